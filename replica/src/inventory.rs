@@ -8,6 +8,7 @@ use crate::{
 };
 use holdfast_io::Disk;
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
+use holdfast_wire::snapshot::SnapshotReport;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// A replica, as of the last entry of its disk's log.
@@ -31,6 +32,8 @@ pub struct InventoriedReplica {
     pub doubtful: bool,
     /// What was given to be kept with it.
     pub replica_label: Arc<[u8]>,
+    /// Its snapshots up to `last`, oldest first. The newest may not be committed.
+    pub snapshots: Vec<SnapshotReport>,
 }
 
 /// What is on a stopped disk.
@@ -50,7 +53,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
     let (id, stored) = SlotStore::stored(disk)?;
     let log = read_log(disk)?;
     let is_damaged = log.mark > log.end;
-    let replica = |state: crate::store::VolumeState| {
+    let replica = |(state, snapshots): (crate::store::VolumeState, Vec<SnapshotReport>)| {
         let left = InventoriedReplica {
             volume: state.volume,
             replica: state.replica,
@@ -61,6 +64,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
             last: state.applied,
             doubtful: state.suspect || state.fetched > state.applied || is_damaged,
             replica_label: state.replica_label,
+            snapshots,
         };
         (left.replica, left)
     };
@@ -97,6 +101,7 @@ fn take(
             last,
             doubtful,
             replica_label,
+            snapshots: Vec::new(),
         });
         return;
     }
@@ -104,6 +109,9 @@ fn take(
     match body {
         EntryBody::Record { lsn, epoch, op, .. } => {
             if lsn > left.last {
+                if let MetaOp::Snapshot(op) = &op {
+                    op.replay(&mut left.snapshots, lsn, left.history, left.blocks);
+                }
                 (left.last, left.last_epoch) = (lsn, epoch);
             }
             if let MetaOp::Resize { blocks } = op {
@@ -114,6 +122,7 @@ fn take(
         EntryBody::Truncate { epoch, last } => {
             left.promised = left.promised.max(epoch);
             left.last = left.last.min(last);
+            left.snapshots.retain(|snapshot| snapshot.applied || snapshot.lsn <= last);
         }
         EntryBody::History { epoch, history } => {
             left.promised = left.promised.max(epoch);

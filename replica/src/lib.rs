@@ -16,8 +16,8 @@ mod store;
 pub use catchup::CatchUpProgress;
 pub use disk_store::{
     DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreError, DiskStoreOptions, EntryBody, EntryMeta,
-    EntryMetaError, Event, Extents, FillError, FormatOptions, FreshSlots, HOLD_MS_MAX, LogSpace,
-    META_VERSION, MetaOp, NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments,
+    EntryMetaError, Event, Extents, FillError, FillPass, FormatOptions, FreshSlots, HOLD_MS_MAX,
+    LogSpace, META_VERSION, MetaOp, NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments,
     RecoveryReport, SLOTS_BYTES_BESIDE_CLIENTS, SlotDigest, SpareSpace, Tag, VolumeReport,
     WantedLog,
 };

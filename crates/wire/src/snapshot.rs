@@ -35,6 +35,34 @@ pub enum SnapshotOp {
     },
 }
 
+impl SnapshotOp {
+    /// Updates a list of snapshots for this operation, logged at `lsn` and not applied yet.
+    pub fn replay(
+        &self,
+        list: &mut Vec<SnapshotReport>,
+        lsn: Lsn,
+        history: HistoryId,
+        blocks: u64,
+    ) {
+        match self {
+            Self::Create { id, label } => {
+                let (id, label) = (*id, label.to_vec());
+                list.push(SnapshotReport {
+                    id,
+                    lsn,
+                    history,
+                    blocks,
+                    label,
+                    parent: None,
+                    applied: false,
+                });
+            }
+            Self::Delete { id } => list.retain(|snapshot| snapshot.id != *id),
+            Self::Revert { .. } => {}
+        }
+    }
+}
+
 /// One snapshot of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotReport {

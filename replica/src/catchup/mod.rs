@@ -17,6 +17,9 @@
 //! and its log goes on where the first source's store ended when it was opened (*Jumping*). It ends when the source
 //! has no more and the disk store has all of it on stable storage.
 //!
+//! A source with snapshots lists its maps. The replica then repeats *Planning*, *Filling* and
+//! *Jumping* for each frozen map that it lacks, and last for the head (ADR 0052).
+//!
 //! Whatever a source answers is input. What makes no sense makes it a failed source, and the next one
 //! is tried.
 
@@ -40,6 +43,7 @@ use holdfast_wire::{
         CatchUp, CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource, SlotCopy,
         SourceState,
     },
+    snapshot::SourceMap,
 };
 use slot_scan::SlotScan;
 use slot_transfer::PendingSlots;
@@ -99,6 +103,8 @@ pub(crate) enum PullerAction {
 pub(crate) enum DiskStoreCall {
     /// Answered by [`Puller::settled_all`].
     SettleAll,
+    /// Answered by [`Puller::pass_begun`].
+    BeginPass(SourceState),
     /// Answered by [`Puller::filled`].
     Fill(Vec<SlotCopy>, Lsn),
     /// Answered by [`Puller::fill_done`].
@@ -140,6 +146,8 @@ pub(crate) struct Puller {
     opened: Option<SourceState>,
     /// Everything up to here was here when this pass began.
     above: Lsn,
+    /// The map that this pass fetches, if the source has listed any.
+    map: Option<SourceMap>,
     /// Who shows which slots.
     walk: SlotScan,
     others: Vec<ExtraSource>,
@@ -183,6 +191,7 @@ impl Puller {
             durable: None,
             opened: None,
             above: Lsn::ZERO,
+            map: None,
             walk: SlotScan::default(),
             others: Vec::new(),
             recruited: false,

@@ -1,7 +1,7 @@
 //! What a replica lacks comes slot by slot.
 
 use super::{CatchUpState, DiskStoreCall, Puller, SourceConnId, slot_scan::SlotScan};
-use crate::disk_store::{FillError, ReadError};
+use crate::disk_store::{FillError, FillPass, ReadError};
 use holdfast_types::{
     Lsn, SLOT_BLOCKS, SlotNo,
     mutant::{self, Mutant},
@@ -9,6 +9,7 @@ use holdfast_types::{
 use holdfast_wire::{
     Refusal,
     catchup::{CatchUpError, CatchUpRequest, SlotCopy},
+    snapshot::SourceMap,
 };
 
 /// An answer that waits until the disk store has taken the one before.
@@ -30,12 +31,10 @@ impl Puller {
         self.deadline_ms = None;
         match result {
             Ok(last) if last == self.last => {
-                self.above = last;
-                let blocks = self.opened.as_ref().map_or(0, |opened| opened.blocks);
-                self.walk = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
-                self.recruited = false;
-                self.step(CatchUpState::Filling);
-                self.employ(now_ms);
+                match self.opened.as_ref().is_some_and(|opened| !opened.maps.is_empty()) {
+                    true => self.plan_pass(),
+                    false => self.begin_filling(None, last, now_ms),
+                }
             }
             Ok(last) => {
                 let cause = format!("the log ends at {last}, expected {}", self.last);
@@ -47,6 +46,33 @@ impl Puller {
         }
     }
 
+    fn plan_pass(&mut self) {
+        let Some(opened) = self.opened.clone() else { unreachable!("a pass has a beginning") };
+        self.step(CatchUpState::Planning);
+        self.call(DiskStoreCall::BeginPass(opened));
+    }
+
+    /// The replica has chosen the next map.
+    pub(crate) fn pass_begun(&mut self, result: Result<FillPass, FillError>, now_ms: u64) {
+        if !self.returned(now_ms) {
+            return;
+        }
+        self.filling_from = self.source;
+        match result {
+            Ok(pass) => self.begin_filling(Some(pass.map), pass.above, now_ms),
+            Err(error) => self.fill_failed(error, now_ms),
+        }
+    }
+
+    fn begin_filling(&mut self, map: Option<SourceMap>, above: Lsn, now_ms: u64) {
+        (self.map, self.above) = (map, above);
+        let blocks = self.opened.as_ref().map_or(0, |opened| opened.blocks);
+        self.walk = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
+        self.recruited = false;
+        self.step(CatchUpState::Filling);
+        self.employ(now_ms);
+    }
+
     /// What a source is to show next, if there is anything.
     pub(super) fn slots_question(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
         let mut above = self.above;
@@ -56,7 +82,11 @@ impl Puller {
         if mutant::active(Mutant::DeltaBaseTooHigh) {
             above = above.max(self.job.catch_up.settle);
         }
-        Some(CatchUpRequest::Slots { from: self.walk.next(lane)?, above })
+        let from = self.walk.next(lane)?;
+        Some(match self.map {
+            Some(map) => CatchUpRequest::MapSlots { map, from, above },
+            None => CatchUpRequest::Slots { from, above },
+        })
     }
 
     /// Whether an answer of this source waits for the disk store.
@@ -124,9 +154,12 @@ impl Puller {
     /// The replica's log goes on where the source stood, durably.
     pub(crate) fn fill_done(&mut self, result: Result<(), FillError>, now_ms: u64) {
         // Whatever became of the source meanwhile, that is gained.
-        if let (Ok(()), Some(opened)) = (&result, &self.opened) {
-            self.progress.pass_ends();
+        let was_frozen = matches!(self.map, Some(SourceMap::Frozen(_)));
+        if result.is_ok() {
             self.source_passes = 0;
+        }
+        if let (Ok(()), Some(opened), false) = (&result, &self.opened, was_frozen) {
+            self.progress.pass_ends();
             self.last = opened.applied;
             self.durable = self.durable.max(Some(opened.applied));
         }
@@ -134,6 +167,7 @@ impl Puller {
             return;
         }
         match result {
+            Ok(()) if was_frozen => self.plan_pass(),
             Ok(()) => self.ask_records(now_ms),
             Err(error) => self.fill_failed(error, now_ms),
         }

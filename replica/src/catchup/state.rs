@@ -11,9 +11,11 @@ pub(crate) enum CatchUpState {
     Opening,
     /// The replica applies all that it has.
     Settling,
+    /// The replica chooses the next map to fetch from a source with snapshots.
+    Planning,
     /// Slots are fetched.
     Filling,
-    /// The replica's log is moved to where the slots are.
+    /// The fetched map is frozen or, after the head, the replica's log is moved to where the slots are.
     Jumping,
     /// Records are fetched.
     Recording,
@@ -47,6 +49,13 @@ const STEPS: &[(CatchUpState, CatchUpState)] = {
         (Settling, Connecting),
         (Settling, Pausing),
         (Settling, Ended),
+        (Settling, Planning),
+        (Jumping, Planning),
+        (Planning, Filling),
+        (Planning, Draining),
+        (Planning, Connecting),
+        (Planning, Pausing),
+        (Planning, Ended),
         (Filling, Jumping),
         (Filling, Draining),
         (Filling, Connecting),
@@ -89,7 +98,7 @@ impl CatchUpState {
             Self::Connecting => "connecting",
             Self::Opening => "opening",
             Self::Settling => "settling",
-            Self::Filling => "slots",
+            Self::Planning | Self::Filling => "slots",
             Self::Jumping => "jumping",
             Self::Recording => "records",
             Self::Finishing => "finishing",

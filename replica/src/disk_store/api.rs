@@ -1,14 +1,15 @@
 //! The options, events, errors and reports of the disk store's public interface.
 
 use super::{
-    rebuild::calls::{FillError, SlotDigest},
+    rebuild::calls::{FillError, FillPass, SlotDigest},
     rebuild::copy::COPY_BYTES_MAX,
 };
 use holdfast_io::{DiskError, signature::Fingerprint};
-use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SlotNo, SnapshotId, VolumeId};
 use holdfast_wire::{
     Ack, Promise, Record, Refusal, StreamSession,
     catchup::{SlotCopy, SourceState},
+    snapshot::SnapshotReply,
 };
 use std::sync::Arc;
 
@@ -198,6 +199,20 @@ pub enum Event {
         /// The slots in address order.
         result: Result<Vec<SlotDigest>, ReadError>,
     },
+    /// Answer to [`DiskStore::begin_pass`](super::DiskStore::begin_pass).
+    PassBegun {
+        /// The tag of the call.
+        tag: Tag,
+        /// What to fetch.
+        result: Result<FillPass, FillError>,
+    },
+    /// Answer to [`DiskStore::snapshot_request`](super::DiskStore::snapshot_request).
+    Snapshot {
+        /// The tag of the call.
+        tag: Tag,
+        /// The reply.
+        result: Result<SnapshotReply, ReadError>,
+    },
     /// Space credits increased after a shortage.
     CreditsGrew,
     /// The disk failed and nothing more will be logged. This event is emitted once.
@@ -302,6 +317,12 @@ pub enum DiskStoreError {
     /// The disk has no replica of the volume.
     #[error("no replica of volume {0} is on this disk")]
     NoVolume(VolumeId),
+    /// The disk does not have the snapshot to clone, or not yet.
+    #[error("snapshot {0} is not on this disk")]
+    NoSnapshot(SnapshotId),
+    /// The disk cannot keep the space free that changing a clone's map may take.
+    #[error("the disk is too full for a clone; delete snapshots or volumes, or add a disk")]
+    NoRoom,
     /// The replica cannot be reset until the current engine has fenced it.
     #[error(
         "no engine of epoch {epoch} has fenced the replica of volume {volume} since its disk was opened"

@@ -16,6 +16,7 @@ use super::{
     rebuild::copy::Copier,
     rebuild::fill::FillHandler,
     rebuild::waiters::ApplyWaitHandler,
+    snapshot::tasks::SnapshotHandler,
     write::append::Appender,
     write::credits::CreditCalculator,
     write::reserve::ReserveHandler,
@@ -92,6 +93,7 @@ impl DiskStore {
             log_migration: &self.log_migration,
             controls: &self.controls,
             peers: &self.peers,
+            snapshots: &self.snapshots,
             clock: &self.clock,
             health: &self.health,
         }
@@ -181,9 +183,21 @@ impl DiskStore {
     pub(super) fn awaiter(&mut self) -> ApplyWaitHandler<'_> {
         ApplyWaitHandler {
             awaited: &mut self.peers.awaited,
+            store: &self.storage.store,
             clock: &mut self.clock,
             out: &mut self.out,
             replicas: &self.replicas,
+            health: &self.health,
+        }
+    }
+
+    pub(super) fn snapshot_handler(&mut self) -> SnapshotHandler<'_> {
+        SnapshotHandler {
+            tasks: &mut self.snapshots,
+            replicas: &mut self.replicas,
+            storage: &mut self.storage,
+            out: &mut self.out,
+            apply_pass: &self.apply_pass,
             health: &self.health,
         }
     }
@@ -192,6 +206,7 @@ impl DiskStore {
         FillHandler {
             fills: &mut self.peers.fills,
             jumps: &mut self.peers.jumps,
+            passes: &mut self.peers.passes,
             replicas: &mut self.replicas,
             storage: &mut self.storage,
             clock: &mut self.clock,

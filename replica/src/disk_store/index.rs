@@ -112,8 +112,8 @@ pub(super) struct SlotEntry {
     pub(super) writes: u32,
     /// Writes that were granted space ahead of their append.
     pub(super) grants: u32,
-    /// Whether a free physical slot is reserved for this slot.
-    pub(super) reserved: bool,
+    /// The number of free physical slots that are reserved for this slot.
+    pub(super) reserved: u32,
 }
 
 impl SlotEntry {
@@ -123,7 +123,7 @@ impl SlotEntry {
         newest_mask: 0,
         writes: 0,
         grants: 0,
-        reserved: false,
+        reserved: 0,
     };
 
     fn set_head(&mut self, nodes: &IndexNodes, head: u32) {
@@ -159,6 +159,19 @@ impl SlotIndex {
     /// The entry of a slot, to be changed.
     pub(super) fn get_mut(&mut self, slot: SlotNo) -> Option<&mut SlotEntry> {
         self.slots.get_mut(&slot)
+    }
+
+    /// Iterates over the LSNs of a slot's records that store data, newest first.
+    pub(super) fn stores<'a>(
+        &self,
+        nodes: &'a IndexNodes,
+        slot: SlotNo,
+    ) -> impl Iterator<Item = Lsn> + use<'a> {
+        let node = |at: u32| (at != NIL).then(|| &nodes.slab[at as usize]);
+        let head = self.slots.get(&slot).and_then(|entry| node(entry.head));
+        std::iter::successors(head, move |newer| node(newer.next))
+            .filter(|node| node.does.stores_data())
+            .map(|node| node.lsn)
     }
 
     /// Every slot that has an entry.

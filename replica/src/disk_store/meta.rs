@@ -7,7 +7,7 @@
 //!       3      transform of the payload: 0 stored as it is, 1 encrypted (kinds 1 and 2, which
 //!              then end with the stamp of each block, and 18)
 //!       4..20  replica id
-//! records (kinds 1 to 5):
+//! records (kinds 1 to 8):
 //!      20..28  LSN
 //!      28..36  epoch
 //!      36..44  committed: all up to this LSN was known to be committed and matched
@@ -18,6 +18,8 @@
 //!   3 Discard  44..52 first block, 52..60 blocks
 //!   4 EpochStart
 //!   5 Resize   44..52 blocks
+//!   6 Snapshot 44..60 snapshot id, 60..68 length of the label, then the label
+//!   7 SnapshotDelete, 8 Revert   44..60 snapshot id
 //! control entries:
 //!  16 Promise  20..28 epoch
 //!  17 Truncate 20..28 epoch, 28..36 last LSN that stays
@@ -34,9 +36,12 @@
 
 use holdfast_types::{
     BlockNo, BlockRange, DISCARD_SLOTS_MAX, Epoch, HistoryId, Lsn, RECORD_BLOCKS_MAX, ReplicaId,
-    SLOT_BLOCKS, VolumeId,
+    SLOT_BLOCKS, SnapshotId, VolumeId,
 };
-use holdfast_wire::{BLOCK_AUTH_BYTES, BlockAuth, BlockAuths};
+use holdfast_wire::{
+    BLOCK_AUTH_BYTES, BlockAuth, BlockAuths,
+    snapshot::{SNAPSHOT_LABEL_BYTES_MAX, SnapshotOp},
+};
 use smallvec::SmallVec;
 use std::fmt;
 
@@ -48,6 +53,9 @@ const KIND_FRESH: u8 = 2;
 const KIND_DISCARD: u8 = 3;
 const KIND_EPOCH_START: u8 = 4;
 const KIND_RESIZE: u8 = 5;
+const KIND_SNAPSHOT: u8 = 6;
+const KIND_SNAPSHOT_DELETE: u8 = 7;
+const KIND_REVERT: u8 = 8;
 const KIND_PROMISE: u8 = 16;
 const KIND_TRUNCATE: u8 = 17;
 const KIND_CREATE: u8 = 18;
@@ -160,6 +168,8 @@ pub enum MetaOp {
         /// The new size in blocks.
         blocks: u64,
     },
+    /// Creates or deletes a snapshot, or reverts to one.
+    Snapshot(SnapshotOp),
 }
 
 /// An error from decoding entry metadata.
@@ -201,6 +211,11 @@ impl EntryMeta {
             EntryBody::Record { op: MetaOp::Discard { .. }, .. } => KIND_DISCARD,
             EntryBody::Record { op: MetaOp::EpochStart, .. } => KIND_EPOCH_START,
             EntryBody::Record { op: MetaOp::Resize { .. }, .. } => KIND_RESIZE,
+            EntryBody::Record { op: MetaOp::Snapshot(op), .. } => match op {
+                SnapshotOp::Create { .. } => KIND_SNAPSHOT,
+                SnapshotOp::Delete { .. } => KIND_SNAPSHOT_DELETE,
+                SnapshotOp::Revert { .. } => KIND_REVERT,
+            },
             EntryBody::Promise { .. } => KIND_PROMISE,
             EntryBody::Truncate { .. } => KIND_TRUNCATE,
             EntryBody::Create { .. } => KIND_CREATE,
@@ -232,6 +247,14 @@ impl EntryMeta {
                     }
                     MetaOp::EpochStart => {}
                     MetaOp::Resize { blocks } => number(out, *blocks),
+                    MetaOp::Snapshot(SnapshotOp::Create { id, label }) => {
+                        out.extend_from_slice(&id.to_bytes());
+                        number(out, label.len() as u64);
+                        out.extend_from_slice(label);
+                    }
+                    MetaOp::Snapshot(SnapshotOp::Delete { id } | SnapshotOp::Revert { id }) => {
+                        out.extend_from_slice(&id.to_bytes())
+                    }
                 }
             }
             EntryBody::Promise { epoch } => number(out, epoch.get()),
@@ -269,7 +292,7 @@ impl EntryMeta {
         };
         let replica = ReplicaId::from_bytes(from.take()?);
         let body = match kind {
-            KIND_WRITE..=KIND_RESIZE => EntryBody::Record {
+            KIND_WRITE..=KIND_REVERT => EntryBody::Record {
                 lsn: Lsn::new(from.number()?),
                 epoch: Epoch::new(from.number()?),
                 committed: Lsn::new(from.number()?),
@@ -328,6 +351,19 @@ impl EntryMetaReader<'_> {
         self.take().map(u64::from_le_bytes)
     }
 
+    fn snapshot(&mut self) -> Result<SnapshotId, EntryMetaError> {
+        self.take().map(SnapshotId::from_bytes)
+    }
+
+    fn label(&mut self) -> Result<&[u8], EntryMetaError> {
+        let len =
+            usize::try_from(self.number()?).ok().filter(|len| *len <= SNAPSHOT_LABEL_BYTES_MAX);
+        let label = len.and_then(|len| self.bytes.get(self.at..self.at + len));
+        let label = label.ok_or(EntryMetaError::Length(self.bytes.len()))?;
+        self.at += label.len();
+        Ok(label)
+    }
+
     fn range(&mut self, blocks_max: u64) -> Result<BlockRange, EntryMetaError> {
         let (start, count) = (self.number()?, self.number()?);
         if count == 0 || count > blocks_max || start.checked_add(count).is_none() {
@@ -356,6 +392,12 @@ impl EntryMetaReader<'_> {
             }
             KIND_EPOCH_START => MetaOp::EpochStart,
             KIND_RESIZE => MetaOp::Resize { blocks: self.number()? },
+            KIND_SNAPSHOT => MetaOp::Snapshot(SnapshotOp::Create {
+                id: self.snapshot()?,
+                label: self.label()?.into(),
+            }),
+            KIND_SNAPSHOT_DELETE => MetaOp::Snapshot(SnapshotOp::Delete { id: self.snapshot()? }),
+            KIND_REVERT => MetaOp::Snapshot(SnapshotOp::Revert { id: self.snapshot()? }),
             other => return Err(EntryMetaError::Kind(other)),
         })
     }
@@ -382,6 +424,15 @@ impl fmt::Display for EntryMeta {
                     MetaOp::Discard { range } => write!(f, "discard {}", run(range)),
                     MetaOp::EpochStart => write!(f, "epoch start"),
                     MetaOp::Resize { blocks } => write!(f, "resize to {blocks} blocks"),
+                    MetaOp::Snapshot(SnapshotOp::Create { id, .. }) => {
+                        write!(f, "create snapshot {id}")
+                    }
+                    MetaOp::Snapshot(SnapshotOp::Delete { id }) => {
+                        write!(f, "delete snapshot {id}")
+                    }
+                    MetaOp::Snapshot(SnapshotOp::Revert { id }) => {
+                        write!(f, "revert to snapshot {id}")
+                    }
                 }
             }
             EntryBody::Promise { epoch } => write!(f, "promise epoch {epoch}"),

@@ -13,6 +13,7 @@
 //! - Apply: an apply pass (`round`) writes settled records to their slots (`apply`), logs the
 //!   others again (`carry`), and takes a checkpoint.
 //! - Control: `control` persists promises, truncations, creations and deletions.
+//! - Snapshots: `snapshot` applies their records, creates clones, and answers requests about them.
 //! - Recovery: `recover` rebuilds the in-memory state from the checkpoint and the WAL.
 //!
 //! A *slot* is the 64 KiB unit of allocation. A record is *settled* when the replica knows both
@@ -38,6 +39,7 @@ mod recovery;
 mod replica;
 mod replica_label;
 mod replicas;
+mod snapshot;
 mod storage;
 mod token;
 mod turn;
@@ -49,17 +51,26 @@ pub use api::{
     ReadSegments, RecoveryReport, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
-pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, HOLD_MS_MAX, SlotDigest};
+pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, FillPass, HOLD_MS_MAX, SlotDigest};
 pub use rebuild::copy::SLOTS_BYTES_BESIDE_CLIENTS;
 pub(crate) use recovery::history::is_of;
 pub use replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use usage::{DiskSpace, LogSpace};
 
 use self::{
-    apply::log_migration::LogMigration, apply::pass::ApplyPass, clock::TickClock,
-    control::PendingControlOps, health::DiskStoreHealth, output::OutputQueues,
-    read::blocks::ReadKind, read::requests::ClientQueries, rebuild::tasks::PeerTasks,
-    replica::Replica, replicas::ReplicaTable, storage::Storage, write::journal::Journal,
+    apply::log_migration::LogMigration,
+    apply::pass::ApplyPass,
+    clock::TickClock,
+    control::PendingControlOps,
+    health::DiskStoreHealth,
+    output::OutputQueues,
+    read::blocks::ReadKind,
+    read::requests::{ClientQueries, ClientQuery},
+    rebuild::tasks::PeerTasks,
+    replica::Replica,
+    replicas::ReplicaTable,
+    storage::Storage,
+    write::journal::Journal,
 };
 use crate::store::{SlotStore, StoreOptions};
 use holdfast_io::{BackingFile, BufPool, Disk, DiskError, signature::WipeConsent};
@@ -79,6 +90,7 @@ pub struct DiskStore {
     controls: PendingControlOps,
     readers: ClientQueries,
     peers: PeerTasks,
+    snapshots: snapshot::tasks::SnapshotTasks,
     clock: TickClock,
     health: DiskStoreHealth,
     out: OutputQueues,
@@ -296,7 +308,7 @@ impl DiskStore {
     /// Answered by [`Event::Read`].
     pub fn read(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.clock.clients.call();
-        self.reader().take_read(tag, volume, epoch, at, range, ReadKind::Blocks);
+        self.query(ClientQuery { tag, volume, epoch, at, range, kind: Some(ReadKind::Blocks) });
     }
 
     /// Like [`Self::read`], but returns only the blocks' authentication metadata and reads no data.
@@ -308,12 +320,12 @@ impl DiskStore {
         at: Lsn,
         range: BlockRange,
     ) {
-        self.reader().take_read(tag, volume, epoch, at, range, ReadKind::Auth);
+        self.query(ClientQuery { tag, volume, epoch, at, range, kind: Some(ReadKind::Auth) });
     }
 
     /// Queries which parts of `range` are allocated at LSN `at`. Answered by [`Event::Status`].
     pub fn status(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
-        self.status_reader().take_status(tag, volume, epoch, at, range);
+        self.query(ClientQuery { tag, volume, epoch, at, range, kind: None });
     }
 
     /// Returns the space credits that can be granted to engines now.
@@ -378,6 +390,7 @@ impl DiskStore {
                 && self.controls.resets.is_empty()
                 && self.readers.reads.is_empty()
                 && !self.peers.is_showing()
+                && self.snapshots.is_at_rest()
                 && !self.peers.is_fetching()
                 && self.log_migration.rests()
                 && self.out.ops.is_empty()

@@ -5,6 +5,8 @@ pub(crate) mod copy;
 pub(crate) mod digest;
 pub(crate) mod fill;
 pub(crate) mod jump;
+pub(crate) mod pass;
+pub(crate) mod plan;
 pub(crate) mod source;
 pub(crate) mod tasks;
 pub(crate) mod waiters;

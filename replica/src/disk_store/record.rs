@@ -7,7 +7,7 @@ use super::{
 use holdfast_io::Buf;
 use holdfast_types::{BlockRange, Epoch, Lsn, ReplicaId};
 use holdfast_wal::{Entry, EntryId, Position};
-use holdfast_wire::{BlockAuths, BlockCrcs, Credits, RecordOp};
+use holdfast_wire::{BlockAuths, BlockCrcs, Credits, RecordOp, snapshot::SnapshotOp};
 
 /// Where a record's entry lies in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,7 @@ pub(super) enum LogOp {
     Resize {
         blocks: u64,
     },
+    Snapshot(SnapshotOp),
 }
 
 impl LogOp {
@@ -63,7 +64,7 @@ impl LogOp {
             Self::Write { range, .. } | Self::Fresh { range, .. } | Self::Discard { range } => {
                 Some(*range)
             }
-            Self::EpochStart | Self::Resize { .. } => None,
+            Self::EpochStart | Self::Resize { .. } | Self::Snapshot(_) => None,
         }
     }
 
@@ -73,7 +74,7 @@ impl LogOp {
             Self::Write { .. } => Some(SlotEffect::Write),
             Self::Fresh { .. } => Some(SlotEffect::Fresh),
             Self::Discard { .. } => Some(SlotEffect::Discard),
-            Self::EpochStart | Self::Resize { .. } => None,
+            Self::EpochStart | Self::Resize { .. } | Self::Snapshot(_) => None,
         }
     }
 
@@ -86,7 +87,11 @@ impl LogOp {
     pub(super) fn ring_bytes(&self) -> u64 {
         let payload = match self {
             Self::Write { range, .. } => range.bytes(),
-            Self::Fresh { .. } | Self::Discard { .. } | Self::EpochStart | Self::Resize { .. } => 0,
+            Self::Fresh { .. }
+            | Self::Discard { .. }
+            | Self::EpochStart
+            | Self::Resize { .. }
+            | Self::Snapshot(_) => 0,
         };
         Entry::ring_bytes(payload)
     }
@@ -96,7 +101,9 @@ impl LogOp {
         match self {
             Self::Write { range, .. } => charge_of(range.bytes(), 0),
             Self::Discard { range } => charge_of(0, range.count),
-            Self::Fresh { .. } | Self::EpochStart | Self::Resize { .. } => charge_of(0, 0),
+            Self::Fresh { .. } | Self::EpochStart | Self::Resize { .. } | Self::Snapshot(_) => {
+                charge_of(0, 0)
+            }
         }
     }
 }
@@ -115,7 +122,7 @@ pub(super) fn charge_on_arrival(op: &RecordOp) -> u64 {
     match op {
         RecordOp::Write { range, .. } => charge_of(range.bytes(), 0),
         RecordOp::Discard { range } => charge_of(0, range.count),
-        RecordOp::EpochStart | RecordOp::Resize { .. } => charge_of(0, 0),
+        RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => charge_of(0, 0),
     }
 }
 
@@ -133,10 +140,13 @@ pub(super) fn record_meta(
         LogOp::Discard { range } => MetaOp::Discard { range: *range },
         LogOp::EpochStart => MetaOp::EpochStart,
         LogOp::Resize { blocks } => MetaOp::Resize { blocks: *blocks },
+        LogOp::Snapshot(op) => MetaOp::Snapshot(op.clone()),
     };
     let stamps = match &record.op {
         LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs.auth().clone(),
-        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } => BlockAuths::NONE,
+        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
+            BlockAuths::NONE
+        }
     };
     EntryMeta {
         replica,
@@ -150,7 +160,9 @@ pub(super) fn record_meta(
 pub(super) fn record_crcs(record: &LogRecord) -> &[u32] {
     match &record.op {
         LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs,
-        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } => &[],
+        LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
+            &[]
+        }
     }
 }
 

@@ -4,7 +4,9 @@ use super::{
     cache::VolumeTotals,
     index::SlotIndex,
     log::{LogTransition, VolumeLog},
+    rebuild::pass::SinkPass,
     record::LogRecord,
+    snapshot::pending::PendingOps,
 };
 use holdfast_types::{
     Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
@@ -29,6 +31,9 @@ pub(super) struct Replica {
     pub(super) encrypted: bool,
     pub(super) log: VolumeLog,
     pub(super) index: SlotIndex,
+    pub(super) snapshot_ops: PendingOps,
+    /// What a catch-up from a source with snapshots is filling.
+    pub(super) pass: SinkPass,
     pub(super) suspect: bool,
     /// Whether it was abandoned because of a damaged map page (see `lost_map`).
     pub(super) map_lost: bool,
@@ -72,6 +77,8 @@ impl Replica {
             encrypted: false,
             log,
             index: SlotIndex::default(),
+            snapshot_ops: PendingOps::default(),
+            pass: SinkPass::None,
             suspect: false,
             map_lost: false,
             floored: true,

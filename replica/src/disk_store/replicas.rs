@@ -8,8 +8,8 @@ use super::{
     Event,
     cache::{PayloadCache, UnappliedTotals},
     health::DiskStoreHealth,
-    index::{Chain, IndexNodes, SlotEffect, SlotIndex},
-    log::LogTransition,
+    index::{Chain, IndexNodes, SlotEffect},
+    log::{LogTransition, VolumeLog},
     output::OutputQueues,
     record::{LogOp, LogRecord, WalLocation},
     replica::{Replica, VolIx, carry_charge, is_logged},
@@ -17,9 +17,10 @@ use super::{
     write::journal::UnappliedLimits,
     write::space::SlotReservations,
 };
-use holdfast_types::{IdMap, Lsn, SlotNo, VolumeId};
+use holdfast_types::{Epoch, IdMap, Lsn, SlotNo, SnapshotId, VolumeId};
 use holdfast_wal::EntryId;
-use holdfast_wire::Refusal;
+use holdfast_wire::{Refusal, snapshot::SnapshotOp};
+use std::collections::BTreeSet;
 
 /// Replicas by number; a number is never used again.
 #[derive(Debug, Default)]
@@ -41,6 +42,10 @@ pub(super) struct ReplicaTable {
     cache: PayloadCache,
     /// The replicas that may need a new acknowledgement.
     acks_due: Vec<VolIx>,
+    /// The replicas that may have unapplied snapshot records.
+    with_snapshot_ops: BTreeSet<VolIx>,
+    /// The snapshots whose deletion has just left the log.
+    deleted_snapshots: Vec<(VolumeId, SnapshotId)>,
 }
 
 impl ReplicaTable {
@@ -52,6 +57,8 @@ impl ReplicaTable {
             totals: UnappliedTotals::default(),
             cache: PayloadCache::new(payload_cache_bytes),
             acks_due: Vec::new(),
+            with_snapshot_ops: BTreeSet::new(),
+            deleted_snapshots: Vec::new(),
         }
     }
 
@@ -141,6 +148,49 @@ impl ReplicaTable {
             && self.iter().any(|volume| volume.log.appliable() > volume.log.applied())
     }
 
+    /// Whether an apply pass could apply a snapshot record now.
+    pub(super) fn has_due_snapshot_ops(&self) -> bool {
+        let mut volumes = self.with_snapshot_ops.iter().filter_map(|at| self.get(*at));
+        volumes.any(|volume| {
+            volume.snapshot_ops.first().is_some_and(|lsn| lsn <= volume.log.appliable())
+        })
+    }
+
+    /// Whether any replica may have unapplied snapshot records.
+    pub(super) fn has_snapshot_ops(&self) -> bool {
+        !self.with_snapshot_ops.is_empty()
+    }
+
+    /// Iterates over the replicas that may have unapplied snapshot records.
+    pub(super) fn with_snapshot_ops(&self) -> impl Iterator<Item = VolIx> {
+        self.with_snapshot_ops.iter().copied()
+    }
+
+    /// Returns how many free physical slots a slot's records and grants may need. `has_place` means
+    /// that its mapped physical slot is writable.
+    pub(super) fn slots_wanted(&self, at: VolIx, slot: SlotNo, has_place: bool) -> u32 {
+        let Some(volume) = self.get(at) else { return 0 };
+        let Some(entry) = volume.index.get(slot) else { return 0 };
+        let ops = &volume.snapshot_ops;
+        if ops.last_barrier().is_none() {
+            return u32::from(entry.wants_space() && !has_place);
+        }
+        let granted = (entry.grants > 0).then(|| volume.log.last().next());
+        let mut intervals: Vec<usize> = granted
+            .into_iter()
+            .chain(volume.index.stores(&self.nodes, slot))
+            .map(|lsn| ops.barriers_below(lsn))
+            .collect();
+        intervals.dedup();
+        intervals.into_iter().filter(|barriers| *barriers > 0 || !has_place).count() as u32
+    }
+
+    /// Whether a write at the end of the log shares the space of an earlier write or grant.
+    pub(super) fn is_spoken_for(&self, volume: &Replica, slot: SlotNo) -> bool {
+        volume.index.get(slot).is_some_and(|entry| entry.grants > 0)
+            || volume.has_written(&self.nodes, slot)
+    }
+
     /// Returns the WAL bytes left in the volume's share, or `None` if its share imposes no limit.
     pub(super) fn share_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
         let volume = self.get(at)?;
@@ -156,19 +206,22 @@ impl ReplicaTable {
 impl ReplicaTable {
     /// Adds a recovered replica and indexes its records. Returns the number of records.
     pub(super) fn adopt(&mut self, mut volume: Replica, storage: &mut Storage) -> u64 {
-        let Replica { id, log, index, share, .. } = &mut volume;
+        let empty = VolumeLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), 0);
+        let log = std::mem::replace(&mut volume.log, empty);
         let mut count = 0;
         for (lsn, record) in log.records() {
-            let charge = self.totals.add(share, &record.op);
+            let charge = self.totals.add(&mut volume.share, &record.op);
             if lsn <= log.settled() {
-                self.totals.settle(share, charge);
+                self.totals.settle(&mut volume.share, charge);
             } else {
                 self.totals.carry += carry_charge(record);
             }
-            index_record(index, &mut self.nodes, storage, *id, lsn, &record.op);
+            volume.index_record(&mut self.nodes, storage, lsn, &record.op);
             count += 1;
         }
-        self.add(volume);
+        let has_snapshot_ops = volume.snapshot_ops.first().is_some();
+        let at = self.add(Replica { log, ..volume });
+        self.with_snapshot_ops.extend(has_snapshot_ops.then_some(at));
         count
     }
 
@@ -183,7 +236,10 @@ impl ReplicaTable {
         let Some(volume) = self.all.get_mut(at) else { unreachable!("it has accepted the record") };
         let charge = self.totals.add(&mut volume.share, &record.op);
         self.totals.outgoing += charge;
-        index_record(&mut volume.index, &mut self.nodes, storage, volume.id, lsn, &record.op);
+        volume.index_record(&mut self.nodes, storage, lsn, &record.op);
+        if matches!(record.op, LogOp::Snapshot(_)) {
+            self.with_snapshot_ops.insert(at);
+        }
         volume.log.step(LogTransition::Push(record));
         charge
     }
@@ -322,11 +378,29 @@ impl ReplicaTable {
             }
             *left -= 1;
             let Some((_, record)) = volume.log.pop_applied() else { break };
+            if let LogOp::Snapshot(SnapshotOp::Delete { id }) = &record.op {
+                self.deleted_snapshots.push((volume.id, *id));
+            }
             self.totals.remove(&mut volume.share, &record, true);
             *charge += record.op.charge();
         }
         volume.log.step(LogTransition::Applied(target));
         true
+    }
+
+    /// Completes the snapshot records that have left the logs. Call this in the same turn as
+    /// [`Self::leave_log`].
+    pub(super) fn finish_snapshot_ops(&mut self, storage: &mut Storage) {
+        for (volume, id) in self.deleted_snapshots.drain(..) {
+            storage.store.delete_snapshot(volume, id);
+        }
+        self.with_snapshot_ops.retain(|at| {
+            let Some(volume) = self.all.get_mut(*at) else { return false };
+            storage
+                .space
+                .forget_pages(volume.snapshot_ops.keep(volume.log.applied(), volume.log.last()));
+            volume.snapshot_ops.first().is_some()
+        });
     }
 
     /// Drops the records above `last`. `entry` is the WAL entry that records the truncation.
@@ -338,19 +412,21 @@ impl ReplicaTable {
         space: &mut SlotReservations,
     ) {
         let Some(volume) = self.all.get_mut(at) else { return };
+        let mut touched = Vec::new();
         while volume.log.last() > last {
             let Some((lsn, record)) = volume.log.pop() else { break };
             if let Some(range) = record.op.range() {
                 for (slot, _) in range.slots() {
-                    let left = volume.index.pop_newest(&mut self.nodes, slot, lsn);
-                    space.release_unwanted(left);
-                    volume.index.forget_if_empty(slot);
+                    volume.index.pop_newest(&mut self.nodes, slot, lsn);
+                    touched.push(slot);
                 }
             }
             space.hold_fresh(entry, &record);
             self.totals.remove(&mut volume.share, &record, false);
         }
         volume.log.step(LogTransition::Truncate(last));
+        space.forget_pages(volume.snapshot_ops.keep(volume.log.applied(), last));
+        touched.into_iter().for_each(|slot| space.release_unwanted(self, at, slot, false));
     }
 
     /// Removes a replica whose deletion is durable, with all its records, and returns its volume
@@ -365,34 +441,58 @@ impl ReplicaTable {
             self.totals.remove(&mut volume.share, &record, lsn <= settled);
         }
         space.release_all(&volume.index);
+        space.forget_pages(volume.snapshot_ops.keep(Lsn::ZERO, Lsn::ZERO));
         volume.index.clear(&mut self.nodes);
         Some(volume.id)
     }
 }
 
-/// Indexes a record and reserves the slots that applying it may need.
-fn index_record(
-    index: &mut SlotIndex,
-    nodes: &mut IndexNodes,
-    storage: &mut Storage,
-    id: VolumeId,
-    lsn: Lsn,
-    op: &LogOp,
-) {
-    let (Some(range), Some(does)) = (op.range(), op.does()) else { return };
-    for (slot, mask) in range.slots() {
-        let entry = index.push(nodes, slot, lsn, mask, does);
-        if does == SlotEffect::Discard {
-            continue;
+impl Replica {
+    /// Whether a record behind the last barrier stores data in the slot.
+    fn has_written(&self, nodes: &IndexNodes, slot: SlotNo) -> bool {
+        match self.snapshot_ops.last_barrier() {
+            None => self.index.get(slot).is_some_and(|entry| entry.writes > 0),
+            Some(barrier) => self.index.stores(nodes, slot).next().is_some_and(|lsn| lsn > barrier),
         }
-        entry.grants = entry.grants.saturating_sub(1);
-        if entry.reserved || does == SlotEffect::Fresh || entry.writes > 1 {
-            // What an earlier record needed is enough: one slot of the disk
-            // for one of the volume. A fresh write has its place already.
-            continue;
+    }
+
+    /// Indexes a record and reserves the space that applying it may need.
+    fn index_record(
+        &mut self,
+        nodes: &mut IndexNodes,
+        storage: &mut Storage,
+        lsn: Lsn,
+        op: &LogOp,
+    ) {
+        if let LogOp::Snapshot(op) = op {
+            let pages = super::snapshot::pending::pages_shared_by(op, self.id, &storage.store);
+            self.snapshot_ops.push(lsn, op, pages);
+            storage.space.expect_pages(pages);
+            storage.store.enable_snapshots();
         }
-        if !storage.is_mapped(id, slot) {
-            storage.space.reserve(entry);
+        let (Some(range), Some(does)) = (op.range(), op.does()) else { return };
+        let has_barrier = self.snapshot_ops.last_barrier().is_some();
+        for (slot, mask) in range.slots() {
+            let follows_write = has_barrier && self.has_written(nodes, slot);
+            let entry = self.index.push(nodes, slot, lsn, mask, does);
+            if does == SlotEffect::Discard {
+                continue;
+            }
+            let was_granted = entry.grants > 0;
+            entry.grants = entry.grants.saturating_sub(1);
+            // What an earlier record or a grant needed is enough, and a fresh write has its place.
+            let has_place = does == SlotEffect::Fresh
+                || match has_barrier {
+                    true => follows_write || was_granted && entry.reserved > 0,
+                    false => {
+                        entry.reserved > 0
+                            || entry.writes > 1
+                            || storage.store.is_known_writable(self.id, slot)
+                    }
+                };
+            if !has_place {
+                storage.space.reserve(entry);
+            }
         }
     }
 }

@@ -12,9 +12,9 @@ use super::{
     write::reserve::ReserveCalls,
     write::space::SlotReservations,
 };
-use crate::store::{MapLookup, SlotStore, StoreEvent};
+use crate::store::{MapId, MapLookup, SlotStore, StoreEvent};
 use holdfast_io::Completion;
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::SlotNo;
 
 /// The interval at which a full data area retries growing.
 const RETRY_GROWTH_MS: u64 = 5000;
@@ -72,18 +72,33 @@ impl Storage {
         let Some(volume) = replicas.get(at) else {
             unreachable!("the volume was looked at just now")
         };
-        self.store.load(volume.id, slot);
-        self.waiters.add(volume, slot, waiter);
+        self.wait_for_map_leaf(volume.id.into(), slot, waiter);
     }
 
-    /// Whether the slot is known to have a physical slot that can be overwritten in place.
-    pub(super) fn is_mapped(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
-        self.store.is_known_allocated(volume, slot)
+    /// Like [`Self::wait_for_leaf`], for any map.
+    pub(super) fn wait_for_map_leaf(&mut self, map: MapId, slot: SlotNo, waiter: Waiter) {
+        self.store.load(map, slot);
+        self.waiters.add(map, self.store.leaf_no(map, slot), slot, waiter);
     }
 
     /// Returns the number of free slots that are not reserved.
     pub(super) fn available(&self) -> u64 {
-        self.store.free_slots().saturating_sub(self.space.reserved())
+        self.store.free_slots().saturating_sub(self.spoken_for())
+    }
+
+    fn spoken_for(&self) -> u64 {
+        self.space.reserved() + SlotStore::slots_for_pages(self.space.pages())
+    }
+
+    /// Whether there is ample room for a map of `pages` pages to become shared. Half of the free
+    /// slots may be lent to engines. If there is not, the data area grows if it can.
+    pub(super) fn has_room_to_share(&mut self, pages: u64) -> bool {
+        let has_room = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
+            && self.store.can_add_map();
+        if !has_room {
+            self.store.want_growth();
+        }
+        has_room
     }
 
     /// Whether someone waits for slots to be freed.
@@ -121,15 +136,17 @@ impl Storage {
         if self.space.reserved() == 0 {
             return;
         }
-        for volume in replicas.iter_mut() {
-            let reserved = volume.index.slots().filter(|(_, entry)| entry.reserved);
-            let reserved: Vec<SlotNo> = reserved.map(|(slot, _)| slot).collect();
+        for at in replicas.numbers() {
+            let Some(volume) = replicas.get(at) else { continue };
+            let reserved = volume.index.slots().filter(|(_, entry)| entry.reserved > 0);
+            let (id, reserved): (_, Vec<SlotNo>) =
+                (volume.id, reserved.map(|(slot, _)| slot).collect());
             for slot in reserved {
-                match self.store.lookup(volume.id, slot) {
-                    MapLookup::Record(map) if map.phys.is_some() => {
-                        self.space.release(volume.index.entry(slot));
+                match self.store.lookup(id, slot) {
+                    MapLookup::Record(map) if self.store.is_writable(id, &map) => {
+                        self.space.release_unwanted(replicas, at, slot, true)
                     }
-                    MapLookup::Miss => self.store.load(volume.id, slot),
+                    MapLookup::Miss => self.store.load(id, slot),
                     MapLookup::Record(_) | MapLookup::Absent => {}
                 }
             }
@@ -139,7 +156,7 @@ impl Storage {
     /// Returns a run of free slots to the underlying storage if one is due. `is_unused` means that
     /// the disk is idle.
     pub(super) fn turn_give_back(&mut self, now_ms: u64, is_unused: bool, out: &mut OutputQueues) {
-        let spoken_for = self.space.reserved();
+        let spoken_for = self.spoken_for();
         let has_surplus = self.store.surplus(spoken_for) > 0;
         if self.reclaim_timer.takes_turn(has_surplus, now_ms, is_unused) {
             self.store.reclaim(&mut out.ops, spoken_for);
@@ -149,6 +166,7 @@ impl Storage {
     /// Advances the timers for returning space and retrying growth.
     pub(super) fn tick(&mut self, now_ms: u64) {
         self.reclaim_timer.tick();
+        self.store.tick(now_ms);
         if now_ms.saturating_sub(self.growth_tried_ms) >= RETRY_GROWTH_MS {
             self.growth_tried_ms = now_ms;
             self.store.retry_growth();

@@ -24,6 +24,8 @@ pub(super) enum IoPurpose {
     Fill = 7,
     /// A step in preparing a new WAL ring or discarding an old one.
     NewLog = 8,
+    /// A read or a repair of one block of a snapshot, identified by task.
+    Snapshot = 9,
 }
 
 const NUMBER_BITS: u32 = 24;
@@ -45,6 +47,7 @@ pub(super) fn parts_of(token: Token) -> (IoPurpose, usize, u32) {
         6 => IoPurpose::Copy,
         7 => IoPurpose::Fill,
         8 => IoPurpose::NewLog,
+        9 => IoPurpose::Snapshot,
         kind => unreachable!("a token of kind {kind}"),
     };
     let mask = (1 << NUMBER_BITS) - 1;

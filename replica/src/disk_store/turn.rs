@@ -11,9 +11,8 @@ use super::{
     read::waiters::{LeafWait, Waiter},
     token::{IoPurpose, TOKEN_OWNER, is_for, parts_of},
 };
-use crate::store::{self, LeafNo, StoreEvent};
+use crate::store::{self, LeafNo, MapId, StoreEvent};
 use holdfast_io::{Completion, DiskError, IoQueue, OpResult};
-use holdfast_types::VolumeId;
 use holdfast_wal::EntryId;
 
 impl DiskStore {
@@ -52,10 +51,13 @@ impl DiskStore {
         self.logger().empty_outbox();
         self.reserver().retry_reserves(false);
         self.filler().turn_fills(false);
+        self.filler().turn_passes();
         self.log_mover().turn_new_log();
         self.turn_give_back();
         self.peers.awaited.end_holds(&mut self.replicas);
+        self.turn_snapshots();
         self.advance_apply_pass();
+        self.turn_snapshots();
         self.awaiter().turn_applied();
         self.peers.jumps.refuse_hopeless(&self.replicas, &self.health, &mut self.out);
         self.replicas.trim_cache();
@@ -92,6 +94,7 @@ impl DiskStore {
         let taken = match kind {
             IoPurpose::Read => return self.reader().read_done(number, part, result),
             IoPurpose::Copy => return self.copier().copy_read(number, part, result),
+            IoPurpose::Snapshot => return self.snapshot_io_done(number, result),
             IoPurpose::Fresh => return self.fresh_written(number, result),
             IoPurpose::Fill => return self.fill_written(number, result),
             IoPurpose::ApplyRead => self.applier().apply_read(number, part, result),
@@ -140,9 +143,9 @@ impl DiskStore {
         let mut said = self.storage.complete(completion);
         for event in said.drain(..) {
             match event {
-                StoreEvent::LeafLoaded { volume, leaf } => self.wake(volume, leaf, None),
-                StoreEvent::LeafFailed { volume, leaf, error } => {
-                    self.wake(volume, leaf, Some(error));
+                StoreEvent::LeafLoaded { map, leaf } => self.wake(map, leaf, None),
+                StoreEvent::LeafFailed { map, leaf, error } => {
+                    self.wake(map, leaf, Some(error));
                 }
                 StoreEvent::CheckpointDone => self.checkpoint_done(),
                 StoreEvent::Failed(error) => self.fail(error),
@@ -153,8 +156,8 @@ impl DiskStore {
 
     /// Resumes the tasks waiting for a map leaf that has loaded or failed to load. `failed` is
     /// `Some(None)` if the leaf is corrupt, and `Some(Some(_))` after an I/O error.
-    fn wake(&mut self, volume: VolumeId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
-        let mut woken = self.storage.waiters.wake(volume, leaf);
+    fn wake(&mut self, map: MapId, leaf: LeafNo, failed: Option<Option<DiskError>>) {
+        let mut woken = self.storage.waiters.wake(map, leaf);
         for LeafWait { slot, waiter, .. } in woken.drain(..) {
             match (waiter, &failed) {
                 (Waiter::Read(number), None) => self.reader().resolve_read(number),
@@ -180,6 +183,9 @@ impl DiskStore {
                 // recycled.
                 (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
                 (Waiter::Apply(number), Some(None)) => {
+                    let MapId::Head(volume) = map else {
+                        unreachable!("records are applied to heads")
+                    };
                     self.controller().lose_map(volume, slot);
                     self.resume_apply(number);
                 }
@@ -251,9 +257,7 @@ impl DiskStore {
             match before {
                 ApplyPhase::Idle => self.begin_apply_pass(),
                 ApplyPhase::Marking => self.apply_pass.await_mark(&self.journal.wal),
-                ApplyPhase::Choosing => {
-                    self.apply_pass.choose_more(&mut self.replicas, &mut self.storage)
-                }
+                ApplyPhase::Choosing => self.choose_more(),
                 ApplyPhase::Applying => self.apply_more(),
                 ApplyPhase::Carrying => match self.carry_forwarder().carry_more() {
                     Ok(()) => self.checkpointer().enter_barrier(),
@@ -287,13 +291,20 @@ impl DiskStore {
         }
     }
 
+    fn choose_more(&mut self) {
+        self.apply_pass.choose_more(&mut self.replicas, &mut self.storage);
+        while let Some(volume) = self.apply_pass.batch.lost.pop() {
+            self.controller().give_up(volume);
+        }
+    }
+
     /// Starts applying more slots of the current piece, and ends the piece when all are done.
     fn apply_more(&mut self) {
         let at_a_time = self.pace().apply_at_a_time();
         if let Err(error) = self.applier().apply_more(at_a_time) {
             return self.fail(error);
         }
-        if self.apply_pass.end_batch(&mut self.replicas) {
+        if self.apply_pass.end_batch(&mut self.replicas, &mut self.storage) {
             self.checkpointer().enter_barrier();
         }
     }
@@ -315,6 +326,7 @@ impl DiskStore {
     /// Finishes a checkpoint after both superblocks have become durable.
     fn checkpoint_done(&mut self) {
         self.apply_pass.checkpoint_done();
+        self.snapshot_handler().confirm_clones();
         if self.health.is_damaged() {
             for control in self.controls.take_checkpointed() {
                 self.control_durable(control);
@@ -341,6 +353,7 @@ impl DiskStore {
         self.cutter().recycle();
         self.reserver().retry_reserves(true);
         self.filler().turn_fills(true);
+        self.filler().turn_passes();
         if self.apply_pass.is_idle() && !self.pace().has_work() {
             self.apply_pass.set_draining(false);
         }

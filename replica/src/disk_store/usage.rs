@@ -14,6 +14,8 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// Bytes that growth could add, if the underlying storage has them.
     pub growth_bytes: u64,
+    /// An estimate of the bytes that only snapshots hold.
+    pub snapshot_bytes: u64,
     /// The approximate usage of each replica, estimated from the size of its map.
     pub replicas: Vec<(ReplicaId, u64)>,
 }
@@ -52,6 +54,7 @@ impl DiskStore {
             used_bytes: bytes(taken + self.storage.space.reserved()),
             free_bytes: bytes(self.creditor().credits_now().slots),
             growth_bytes: bytes(SlotStore::promised(store.growth_slots())),
+            snapshot_bytes: bytes(store.snapshot_slots()),
             replicas: self.shares(volumes.iter().filter_map(|id| store.map_leaves_of(*id))),
         }
     }

@@ -81,6 +81,8 @@ pub(super) fn tag_of(event: &Event) -> Option<Tag> {
         | Event::Filled { tag, .. }
         | Event::FillDone { tag, .. }
         | Event::SettledAll { tag, .. }
+        | Event::PassBegun { tag, .. }
+        | Event::Snapshot { tag, .. }
         | Event::Digest { tag, .. } => Some(*tag),
         Event::Ack(_) | Event::Refused { .. } | Event::CreditsGrew | Event::DiskFailed(_) => None,
     }

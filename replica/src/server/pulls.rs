@@ -292,6 +292,7 @@ impl ReplicaServer {
         };
         match answer {
             Event::SettledAll { result, .. } => pull.puller.settled_all(result, now_ms),
+            Event::PassBegun { result, .. } => pull.puller.pass_begun(result, now_ms),
             Event::Filled { result, .. } => pull.puller.filled(result, now_ms),
             Event::FillDone { result, .. } => pull.puller.fill_done(result, now_ms),
             Event::Reserved { granted, .. } => pull.puller.reserved(granted, now_ms),
@@ -368,6 +369,7 @@ impl ReplicaServer {
         let mut tag = || self.calls.add(PendingCall::Pull { replica_key: place, number, reserved });
         match call {
             DiskStoreCall::SettleAll => disk_store.settle_all(tag(), volume),
+            DiskStoreCall::BeginPass(opened) => disk_store.begin_pass(tag(), volume, opened),
             DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), volume, slots, applied),
             DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), volume, opened),
             DiskStoreCall::Reserve(range) => disk_store.reserve(tag(), volume, range),

@@ -2,7 +2,7 @@
 //! answers it.
 
 use super::{AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput};
-use crate::disk_store::{DiskStore, Event};
+use crate::disk_store::{DiskStore, Event, FillPass};
 use holdfast_types::{DiskId, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Refusal,
@@ -72,7 +72,8 @@ impl ReplicaServer {
         let blocks = disk_store.volume_report(volume).map_or(0, |report| report.blocks);
         let makes_sense = match question {
             CatchUpRequest::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
-            CatchUpRequest::Slots { from, above } => {
+            CatchUpRequest::Slots { from, above }
+            | CatchUpRequest::MapSlots { from, above, .. } => {
                 above <= LSN_MAX && from.get() <= blocks.div_ceil(SLOT_BLOCKS as u64)
             }
             CatchUpRequest::Records { from } => from > Lsn::ZERO && from <= LSN_MAX,
@@ -92,6 +93,9 @@ impl ReplicaServer {
             }
             CatchUpRequest::Slots { from, above } => {
                 disk_store.source_slots(tag, volume, from, above)
+            }
+            CatchUpRequest::MapSlots { map, from, above } => {
+                disk_store.source_map_slots(tag, volume, FillPass { map, above }, from)
             }
             CatchUpRequest::Records { from } => disk_store.source_records(tag, volume, from),
         }

@@ -136,6 +136,13 @@ impl LeafCache {
         }
     }
 
+    /// Forgets all leaves of a map, before its index is reused.
+    pub(super) fn remove_map(&mut self, index: u32) {
+        let keys: Vec<LeafKey> =
+            self.frames.iter().map(|frame| frame.key).filter(|key| key.0 == index).collect();
+        keys.into_iter().for_each(|key| self.remove(key));
+    }
+
     /// Marks all leaves clean after a checkpoint. Loaded leaves that were never accessed become
     /// evictable too.
     pub(super) fn all_clean(&mut self) {

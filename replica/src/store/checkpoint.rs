@@ -21,7 +21,7 @@ use super::{
     LogInfo, PhysSlot, SlotStore, StoreEvent, StoreIoPurpose,
     page::{PAGE_BYTES, seal},
     pages::PagePool,
-    superblock::{Superblock, TreeRoot},
+    superblock::{SnapshotRoot, Superblock, TreeRoot},
     token,
     tree::PageTree,
 };
@@ -109,6 +109,7 @@ enum CheckpointCursor {
     /// page.
     Volume(usize),
     Catalogue(usize),
+    FrozenPages(usize),
     SlotStates(usize),
     End,
 }
@@ -131,10 +132,12 @@ impl SlotStore {
             panic!("the log of another disk");
         };
         self.step_removals();
+        self.collect();
         let mut volumes = take(&mut self.lists.volumes);
         while let Some(index) = self.volumes.dirty.pop_first() {
             self.volumes.catalogue.touch(u64::from(index));
-            let volume = self.volumes.get(index).filter(|_| !self.removals.is_finished(index));
+            let is_gone = self.removals.is_finished(index) || self.collector.is_finished(index);
+            let volume = self.volumes.get(index).filter(|_| !is_gone);
             let page = volume.map(|volume| {
                 let mut page = self.pool.alloc(PAGE_BYTES);
                 volume.encode(&mut page);
@@ -148,6 +151,10 @@ impl SlotStore {
         let mut superblock = self.superblock.clone();
         superblock.generation += 1;
         superblock.start = log.start;
+        // The root is set with the others.
+        superblock.snapshots = self
+            .has_snapshots
+            .then_some(SnapshotRoot { frozen_pages: TreeRoot::EMPTY, slots: self.snapshot_slots });
         let Ring { base, config, stream, indexed, .. } = log.ring;
         superblock.log = place;
         (superblock.wal_base, superblock.config) = (base, config);
@@ -272,7 +279,7 @@ impl SlotStore {
                 CheckpointCursor::Catalogue(level) => {
                     let tree = &mut self.volumes.catalogue;
                     if level > tree.height() {
-                        running.cursor = CheckpointCursor::SlotStates(0);
+                        running.cursor = CheckpointCursor::FrozenPages(0);
                         continue;
                     }
                     match tree.pop_dirty(level) {
@@ -285,6 +292,22 @@ impl SlotStore {
                             None
                         }
                     }
+                }
+                CheckpointCursor::FrozenPages(level) => {
+                    let frozen = &mut self.frozen_pages;
+                    if level > frozen.tree.height() {
+                        running.cursor = CheckpointCursor::SlotStates(0);
+                        continue;
+                    }
+                    let Some(at) = frozen.tree.pop_dirty(level) else {
+                        running.cursor = CheckpointCursor::FrozenPages(level + 1);
+                        continue;
+                    };
+                    let present = match level {
+                        0 => frozen.encode(at, page),
+                        _ => frozen.tree.encode_node(level, at, page),
+                    };
+                    running.put(&mut self.pages, &mut frozen.tree, (level, at), present, page)
                 }
                 CheckpointCursor::SlotStates(level) => {
                     if level > self.slots.tree.height() {
@@ -360,7 +383,12 @@ impl SlotStore {
         } else {
             tree.encode_node(level, at, page)
         };
-        running.put(&mut self.pages, tree, (level, at), present, page)
+        let old = tree.page(level, at);
+        let made = running.put(&mut self.pages, tree, (level, at), present, page);
+        if !old.is_none() && !self.drops_last_reference(index, old.page) {
+            assert_eq!(running.freed_pages.pop(), Some(old.page), "it was just replaced");
+        }
+        made
     }
 
     pub(super) fn pages_written(&mut self, count: u64) {
@@ -374,6 +402,9 @@ impl SlotStore {
         let Some(running) = &mut self.checkpoint else { unreachable!("a checkpoint syncs") };
         running.superblock.catalogue = catalogue;
         running.superblock.states = states;
+        if let Some(snapshots) = &mut running.superblock.snapshots {
+            snapshots.frozen_pages = root_of(&self.frozen_pages.tree);
+        }
         running.stage = CheckpointStage::CopyDue(0);
     }
 
@@ -392,7 +423,11 @@ impl SlotStore {
         for index in done.gone.drain(..) {
             self.volumes.forget(index);
             self.removals.forget(index);
+            self.cache.remove_map(index);
+            self.frozen_loads.resident.retain(|resident| *resident != index);
+            self.frozen_loads.unreadable.retain(|key, _| key.0 != index);
         }
+        self.collected_durably();
         self.release(&mut done.freed_pages, &mut done.deferred);
         let Checkpoint { volumes, gone, freed_pages, deferred, .. } = done;
         let SpareLists { page_numbers: places, bufs, .. } = take(&mut self.lists);

@@ -95,6 +95,7 @@ pub(super) fn format(
         catalogue: TreeRoot::EMPTY,
         states: TreeRoot::EMPTY,
         start,
+        snapshots: None,
     };
     let page = superblock.encode();
     for copy in 0..2 {

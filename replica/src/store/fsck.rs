@@ -7,17 +7,16 @@ pub use super::image::Inconsistency;
 use super::{
     LeafFormat, PhysSlot, StoreError,
     image::{CheckpointImage, PageToRead},
-    page::TreeKind,
     record::MapRecord,
     slots::SlotState,
-    tree::PageTree,
 };
 use holdfast_io::{BufPool, Disk, Op, OpResult, OpenMode};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, DiskId, Epoch, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES,
     SlotNo, VolumeId, block_crc, bound_crc,
 };
-use std::fmt;
+use holdfast_wire::snapshot::SnapshotReport;
+use std::{collections::BTreeSet, fmt};
 
 /// The scope of a check.
 pub struct FsckOptions<'a> {
@@ -72,6 +71,8 @@ pub struct VolumeSummary {
     pub map_leaves: u64,
     /// Interior pages of the map.
     pub map_interiors: u64,
+    /// The replica's snapshots, including any that a catch-up fetched ahead of `applied`.
+    pub snapshots: Vec<SnapshotReport>,
 }
 
 /// What a store holds, and what is wrong with it.
@@ -105,6 +106,8 @@ pub struct FsckReport {
     pub pages_free: u64,
     /// The replicas.
     pub volumes: Vec<VolumeSummary>,
+    /// The number of frozen maps: snapshots, origins of clones, and deleted ones that are not freed.
+    pub frozen_maps: u64,
     /// Blocks compared with their checksum.
     pub blocks_checked: u64,
     /// The faults found. The list is empty if the store is consistent.
@@ -116,14 +119,23 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
     let pool = BufPool::new(0);
     let image = CheckpointImage::load(disk, &pool, OpenMode::ReadOnly)?;
     let named = vec![0; image.slots.count().div_ceil(64) as usize];
-    let mut check = StoreChecker { image, options, pool, named, blocks_checked: 0 };
+    let mut check = StoreChecker {
+        image,
+        options,
+        pool,
+        inherited: named.clone(),
+        named,
+        frozen_pages: BTreeSet::new(),
+        blocks_checked: 0,
+    };
     let indexes: Vec<u32> = check.image.volumes.iter().map(|(index, _)| index).collect();
     let mut volumes = Vec::with_capacity(indexes.len());
     for index in indexes {
-        volumes.extend(check.volume(disk, index)?);
+        volumes.extend(check.map(disk, index)?);
     }
     check.leaks();
     check.external();
+    let frozen_maps = check.image.volumes.frozen_count();
     let CheckpointImage { superblock, slots, pages, faults, .. } = check.image;
     Ok(FsckReport {
         disk: superblock.disk,
@@ -140,6 +152,7 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
         pages_used: pages.used(),
         pages_free: pages.free(),
         volumes,
+        frozen_maps,
         blocks_checked: check.blocks_checked,
         faults,
     })
@@ -149,20 +162,29 @@ struct StoreChecker<'a> {
     image: CheckpointImage,
     options: &'a FsckOptions<'a>,
     pool: BufPool,
-    /// One bit per slot: a map record names it.
+    /// One bit per slot: a map owns it.
     named: Vec<u64>,
+    /// One bit per slot: a map shares it with an ancestor.
+    inherited: Vec<u64>,
+    /// The pages that frozen maps name.
+    frozen_pages: BTreeSet<u64>,
     blocks_checked: u64,
 }
 
 impl StoreChecker<'_> {
-    fn volume(
+    /// Checks one map. Returns its summary if it is a head.
+    fn map(
         &mut self,
         disk: &mut dyn Disk,
         index: u32,
     ) -> Result<Option<VolumeSummary>, StoreError> {
         let Some(volume) = self.image.volumes.get(index) else { return Ok(None) };
-        let state = &volume.state;
-        let id = state.volume;
+        let (state, family) = (&volume.state, volume.lineage.family);
+        let (id, is_frozen) = (state.volume, volume.frozen.is_some());
+        let snapshots = match volume.is_replica() {
+            true => self.image.volumes.snapshots(id, Lsn::new(u64::MAX)),
+            false => Vec::new(),
+        };
         let mut summary = VolumeSummary {
             volume: id,
             replica: state.replica,
@@ -180,19 +202,33 @@ impl StoreChecker<'_> {
             tombstones: 0,
             map_leaves: 0,
             map_interiors: volume.map.pages().filter(|(level, ..)| *level > 0).count() as u64,
+            snapshots,
         };
+        // The pages' identity is all that this tree is asked for, unless the map is frozen.
+        let mut tree = volume.map.unloaded();
         let leaves: Vec<PageToRead> =
-            volume.map.pages().filter(|(level, ..)| *level == 0).collect();
-        // The pages' identity is all that a tree is asked for here.
-        let tree = PageTree::new(TreeKind::Map, id.to_bytes());
-        let mut records: Vec<(SlotNo, MapRecord)> = Vec::new();
+            match volume.frozen.as_ref().map(|frozen| frozen.cursor.unwrap_or(0)) {
+                None => volume.map.pages().filter(|(level, ..)| *level == 0).collect(),
+                Some(cursor) => {
+                    let mut leaves = self.image.load_nodes(disk, &self.pool, &mut tree)?;
+                    leaves.retain(|(_, leaf, _)| *leaf >= cursor);
+                    let pages = tree.interior_pages().chain(leaves.iter().copied());
+                    self.frozen_pages.extend(pages.map(|(.., page)| page.page));
+                    // A leaf that an ancestor shares is checked there.
+                    leaves.retain(|(_, leaf, page)| {
+                        page.generation > self.image.volumes.inherited_upto(index, *leaf).1
+                    });
+                    leaves
+                }
+            };
+        let mut records: Vec<(u64, SlotNo, MapRecord)> = Vec::new();
         for batch in leaves.chunks(64) {
-            let pool = self.pool.clone();
-            self.image.read_pages(disk, &pool, &tree, batch, |_, leaf, page| {
+            self.image.read_pages(disk, &self.pool, &tree, batch, |_, leaf, page| {
                 summary.map_leaves += 1;
-                records.extend(LeafFormat::of(summary.encrypted).decode(leaf, page));
+                let found = LeafFormat::of(summary.encrypted).decode(leaf, page);
+                records.extend(found.map(|(slot, record)| (leaf, slot, record)));
             })?;
-            for (slot, record) in records.drain(..) {
+            for (leaf, slot, record) in records.drain(..) {
                 let lsn = record.lsn;
                 // One that is being removed may have been deleted while it was applied.
                 let newest = summary.applied.max(summary.fetched);
@@ -205,21 +241,26 @@ impl StoreChecker<'_> {
                 };
                 summary.mapped_slots += 1;
                 summary.mapped_blocks += u64::from(record.mask.count_ones());
-                if self.name(id, phys) && self.options.deep {
-                    self.blocks(disk, id, slot, &record, phys)?;
+                let is_inherited = record.birth <= self.image.volumes.inherited_upto(index, leaf).0;
+                if self.name(id, phys, is_inherited) && self.options.deep && !is_inherited {
+                    self.blocks(disk, (id, family), slot, &record, phys)?;
                 }
             }
         }
-        Ok(Some(summary))
+        Ok((!is_frozen).then_some(summary))
     }
 
     /// Records that a map record refers to `phys`, and returns whether it is a data slot.
-    fn name(&mut self, volume: VolumeId, phys: PhysSlot) -> bool {
+    fn name(&mut self, volume: VolumeId, phys: PhysSlot, is_inherited: bool) -> bool {
         if self.image.slots.get(phys) != Some(SlotState::Data) {
             self.image.faults.push(Inconsistency::SlotNotData { phys, volume });
             return false;
         }
         let (word, bit) = ((phys.0 / 64) as usize, 1 << (phys.0 % 64));
+        if is_inherited {
+            self.inherited[word] |= bit;
+            return true;
+        }
         if self.named[word] & bit != 0 {
             self.image.faults.push(Inconsistency::SlotSharedTwice { phys, volume });
         }
@@ -230,7 +271,7 @@ impl StoreChecker<'_> {
     fn blocks(
         &mut self,
         disk: &mut dyn Disk,
-        volume: VolumeId,
+        (volume, family): (VolumeId, VolumeId),
         slot: SlotNo,
         record: &MapRecord,
         phys: PhysSlot,
@@ -247,21 +288,25 @@ impl StoreChecker<'_> {
                 continue;
             }
             self.blocks_checked += 1;
-            if bound_crc(block_crc(bytes), volume, block) != record.crcs[at] {
+            if bound_crc(block_crc(bytes), family, block) != record.crcs[at] {
                 self.image.faults.push(Inconsistency::Block { volume, block });
             }
         }
         Ok(())
     }
 
+    /// Checks that every data slot has an owner, and that exactly the frozen maps' pages are marked.
     fn leaks(&mut self) {
-        let leaked: Vec<PhysSlot> = self
-            .image
-            .slots
-            .all(SlotState::Data)
-            .filter(|slot| self.named[(slot.0 / 64) as usize] & 1 << (slot.0 % 64) == 0)
-            .collect();
-        self.image.faults.extend(leaked.into_iter().map(Inconsistency::SlotLeaked));
+        let has =
+            |bits: &[u64], slot: PhysSlot| bits[(slot.0 / 64) as usize] & 1 << (slot.0 % 64) != 0;
+        let unowned = self.image.slots.all(SlotState::Data).filter(|slot| !has(&self.named, *slot));
+        self.image.faults.extend(unowned.map(|slot| match has(&self.inherited, slot) {
+            true => Inconsistency::SlotOrphaned(slot),
+            false => Inconsistency::SlotLeaked(slot),
+        }));
+        let marked: BTreeSet<u64> = self.image.frozen_pages.iter().collect();
+        let wrong = marked.symmetric_difference(&self.frozen_pages);
+        self.image.faults.extend(wrong.copied().map(Inconsistency::FrozenPage));
     }
 
     /// Checks that no slot in a WAL record holds metadata. A slot beyond the end was added after
@@ -337,6 +382,9 @@ impl fmt::Display for VolumeSummary {
             self.tombstones,
             self.map_leaves,
             self.map_interiors
-        )
+        )?;
+        self.snapshots
+            .iter()
+            .try_for_each(|it| writeln!(f, "  snapshot {} at LSN {}", it.id, it.lsn))
     }
 }

@@ -4,6 +4,8 @@
 
 use super::{
     PhysSlot, StoreError,
+    forest::{Retention, Volumes},
+    frozen_pages::FrozenPages,
     log_location::LogFiles,
     page::{PAGE_BYTES, PageRef, SLOT_PAGES, TreeKind, check},
     pages::PagePool,
@@ -11,7 +13,7 @@ use super::{
     superblock::{SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot, choose},
     token,
     tree::PageTree,
-    volume::{StoredReplica, Volumes},
+    volume::StoredReplica,
 };
 use holdfast_io::{
     Buf, BufPool, Disk, DiskErrorKind, FileId, IoQueue, LOG_DISK_PREFIX, Op, OpResult, OpenMode,
@@ -37,7 +39,13 @@ pub enum Inconsistency {
     /// A page is named twice, or lies in no metadata slot.
     #[error("page {0} is named twice or lies in no metadata slot")]
     PagePlace(u64),
-    /// A slot is named by two map records.
+    /// The stored set of frozen pages differs from what the frozen maps name.
+    #[error("page {0} is marked as frozen although no snapshot names it, or the reverse")]
+    FrozenPage(u64),
+    /// A map shares a slot that none of its ancestors owns.
+    #[error("slot {} is shared with a snapshot, but no snapshot owns it", _0.0)]
+    SlotOrphaned(PhysSlot),
+    /// Two map records own the same slot.
     #[error("slot {} is named by two map records, one of volume {volume}", phys.0)]
     SlotSharedTwice {
         /// The slot.
@@ -109,6 +117,7 @@ pub(super) struct CheckpointImage {
     pub(super) superblock: Superblock,
     pub(super) slots: SlotAllocator,
     pub(super) pages: PagePool,
+    pub(super) frozen_pages: FrozenPages,
     pub(super) volumes: Volumes,
     pub(super) faults: Vec<Inconsistency>,
 }
@@ -162,11 +171,14 @@ impl CheckpointImage {
             superblock,
             slots,
             pages: PagePool::default(),
-            volumes: Volumes::new(Volumes::empty_catalogue()),
+            frozen_pages: FrozenPages::new(),
+            volumes: Volumes::new(),
             faults: Vec::new(),
         };
         image.load_slot_states(disk, pool)?;
+        image.load_frozen_pages(disk, pool)?;
         image.load_volumes(disk, pool)?;
+        image.link_maps();
         image.claim_pages();
         Ok(image)
     }
@@ -188,6 +200,54 @@ impl CheckpointImage {
         Ok(())
     }
 
+    fn load_frozen_pages(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
+        let Some(snapshots) = self.superblock.snapshots else { return Ok(()) };
+        let TreeRoot { child, height } = snapshots.frozen_pages;
+        let mut tree = PageTree::with_root(TreeKind::FrozenPages, [0; 16], child, height as usize);
+        let leaves = self.load_nodes(disk, pool, &mut tree)?;
+        self.read_pages(disk, pool, &tree, &leaves, |image, index, page| {
+            if !image.frozen_pages.decode(index, page, image.slots.count()) {
+                image.faults.push(Inconsistency::Page(format!(
+                    "frozen-pages page {index} lies beyond the disk"
+                )));
+            }
+        })?;
+        self.frozen_pages.tree = tree;
+        Ok(())
+    }
+
+    /// Links each map to its parent, and unlists the snapshots of replicas that are gone.
+    fn link_maps(&mut self) {
+        let indexes: Vec<u32> = self.volumes.iter().map(|(index, _)| index).collect();
+        for index in indexes.iter().copied() {
+            let (parent_lsn, generation) = self.volumes.frozen_at(self.volumes.parent(index));
+            let Some(entry) = self.volumes.get_mut(index) else { continue };
+            // LSNs ascend from parent to child, which rules out cycles.
+            let is_sound =
+                generation > 0 && (entry.frozen.is_none() || parent_lsn < entry.state.applied);
+            if !is_sound && entry.lineage.parent.take().is_some() {
+                self.faults.push(Inconsistency::Page(format!("map {index} has no valid parent")));
+            }
+            entry.copy_upto = parent_lsn;
+
+            self.volumes.link(index);
+        }
+        for index in indexes {
+            let Some(state) = self.volumes.get(index).map(|entry| &entry.state) else { continue };
+            if self
+                .volumes
+                .named(state.volume)
+                .is_none_or(|head| head.state.replica != state.replica)
+            {
+                self.volumes.unlist(index);
+            } else if self.volumes.frozen(index).is_some_and(|it| it.retention == Retention::Listed)
+            {
+                // A snapshot of an earlier replica may have taken its name.
+                self.volumes.register(index);
+            }
+        }
+    }
+
     fn load_volumes(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
         let TreeRoot { child, height } = self.superblock.catalogue;
         let mut tree = PageTree::with_root(TreeKind::Catalogue, [0; 16], child, height as usize);
@@ -205,9 +265,11 @@ impl CheckpointImage {
         )?;
         self.volumes.catalogue = tree;
         for (index, mut volume) in found {
-            self.load_nodes(disk, pool, &mut volume.map)?;
+            if volume.frozen.is_none() {
+                self.load_nodes(disk, pool, &mut volume.map)?;
+            }
             let id = volume.state.volume;
-            if !self.volumes.insert(index as u32, volume) {
+            if !self.volumes.insert(index.try_into().unwrap_or(u32::MAX), volume) {
                 self.faults
                     .push(Inconsistency::Page(format!("volume {id} is in the catalogue twice")));
             }
@@ -216,7 +278,7 @@ impl CheckpointImage {
     }
 
     /// Reads the interior pages of `tree`; returns its leaves.
-    fn load_nodes(
+    pub(super) fn load_nodes(
         &mut self,
         disk: &mut dyn Disk,
         pool: &BufPool,
@@ -312,13 +374,23 @@ impl CheckpointImage {
     }
 
     fn claim_pages(&mut self) {
-        let maps = self.volumes.iter().flat_map(|(_, volume)| volume.map.pages());
-        let named = self.slots.tree.pages().chain(self.volumes.catalogue.pages()).chain(maps);
-        for (_, _, child) in named {
-            if !self.pages.claim(child.page) {
-                self.faults.push(Inconsistency::PagePlace(child.page));
+        let trees = [&self.slots.tree, &self.volumes.catalogue, &self.frozen_pages.tree];
+        let mut named: Vec<u64> =
+            trees.iter().flat_map(|tree| tree.pages()).map(|(.., it)| it.page).collect();
+        named.extend(self.frozen_pages.iter());
+        named.retain(|page| !self.pages.claim(*page));
+        let heads = self.volumes.iter().filter(|(_, entry)| entry.frozen.is_none());
+        for index in heads.map(|(index, _)| index).collect::<Vec<_>>() {
+            let Some(head) = self.volumes.get_mut(index) else { continue };
+            for (.., child) in head.map.pages() {
+                if self.frozen_pages.contains(child.page) {
+                    head.shared_pages += 1;
+                } else if !self.pages.claim(child.page) {
+                    named.push(child.page);
+                }
             }
         }
+        self.faults.extend(named.into_iter().map(Inconsistency::PagePlace));
     }
 
     /// Adds the slots by which the data file grew after the last checkpoint, because WAL records

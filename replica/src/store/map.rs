@@ -3,14 +3,16 @@
 use super::{
     LeafFormat, LeafNo, MapRecord, PhysSlot, SlotStore, StoreEvent, StoreIoPurpose,
     cache::LeafKey,
+    forest::{MapId, Unreadable},
     key_detail,
     page::{PAGE_BYTES, check},
     read_result,
     slots::SlotState,
     token,
+    volume::StoredReplica,
 };
 use holdfast_io::{DiskError, IoQueue, Op, OpResult};
-use holdfast_types::{SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::BlockAuth;
 
 /// What the store knows about a slot of a volume.
@@ -30,14 +32,20 @@ impl SlotStore {
         LeafFormat::of(self.volumes.get(index).is_some_and(|volume| volume.state.encrypted))
     }
 
-    fn key(&self, volume: VolumeId, slot: SlotNo) -> LeafKey {
-        let Some(index) = self.volumes.index(volume) else {
-            unreachable!("volume {volume} is not on this disk");
+    pub(super) fn key(&self, map: impl Into<MapId>, slot: SlotNo) -> LeafKey {
+        let map = map.into();
+        let Some(index) = self.volumes.index(map) else {
+            unreachable!("{map:?} is not on this disk")
         };
         (index, self.leaf_format(index).locate(slot).0.0)
     }
 
-    fn has_leaf(&self, (volume, leaf): LeafKey) -> bool {
+    /// Returns the leaf that holds a slot's record.
+    pub(crate) fn leaf_no(&self, map: MapId, slot: SlotNo) -> LeafNo {
+        LeafNo(self.key(map, slot).1)
+    }
+
+    pub(super) fn has_leaf(&self, (volume, leaf): LeafKey) -> bool {
         self.volumes.get(volume).is_some_and(|volume| !volume.map.leaf(leaf).is_none())
     }
 
@@ -45,20 +53,36 @@ impl SlotStore {
     ///
     /// # Panics
     /// If the volume is not here.
-    pub(crate) fn lookup(&mut self, volume: VolumeId, slot: SlotNo) -> MapLookup {
+    pub(crate) fn lookup(&mut self, volume: impl Into<MapId>, slot: SlotNo) -> MapLookup {
         let key = self.key(volume, slot);
         let at = self.leaf_format(key.0).record_at(slot);
+        if let Some(frozen) = self.volumes.frozen_mut(key.0) {
+            frozen.used_ms = self.now_ms;
+            if !self.is_loaded(key.0) {
+                return MapLookup::Miss;
+            }
+        }
         if let Some(page) = self.cache.get(key) {
             return MapRecord::decode(&page[at]).map_or(MapLookup::Absent, MapLookup::Record);
         }
         if self.has_leaf(key) { MapLookup::Miss } else { MapLookup::Absent }
     }
 
-    /// Whether [`Self::lookup`] would find a record with a physical slot.
-    pub(crate) fn is_known_allocated(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
+    /// Whether [`Self::lookup`] would find a record whose physical slot may be overwritten.
+    pub(crate) fn is_known_writable(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
         let key = self.key(volume, slot);
         let bit = self.leaf_format(key.0).bit_of(slot);
-        self.cache.allocated(key).is_some_and(|placed| *placed & bit != 0)
+        let is_allocated = self.cache.allocated(key).is_some_and(|placed| *placed & bit != 0);
+        if !is_allocated || self.volumes.get(key.0).is_some_and(|head| head.copy_upto == Lsn::ZERO)
+        {
+            return is_allocated;
+        }
+        matches!(self.lookup(volume, slot), MapLookup::Record(record) if self.is_writable(volume, &record))
+    }
+
+    /// Whether a head's record has a physical slot that no snapshot shares.
+    pub(crate) fn is_writable(&self, volume: VolumeId, record: &MapRecord) -> bool {
+        record.phys.is_some() && record.birth > self.copy_upto(volume)
     }
 
     /// Returns the authentication metadata of each block in an encrypted slot. The iterator is
@@ -66,7 +90,11 @@ impl SlotStore {
     ///
     /// # Panics
     /// If [`Self::lookup`] would say [`MapLookup::Miss`].
-    pub(crate) fn auth(&self, volume: VolumeId, slot: SlotNo) -> impl Iterator<Item = BlockAuth> {
+    pub(crate) fn auth(
+        &self,
+        volume: impl Into<MapId>,
+        slot: SlotNo,
+    ) -> impl Iterator<Item = BlockAuth> {
         let key = self.key(volume, slot);
         let page = self.cache.peek(key);
         assert!(page.is_some() || !self.has_leaf(key), "leaf {key:?} is not in memory");
@@ -76,7 +104,7 @@ impl SlotStore {
     /// Replaces a slot's authentication metadata. Call this directly after [`Self::update`].
     pub(crate) fn set_auth(
         &mut self,
-        volume: VolumeId,
+        volume: impl Into<MapId>,
         slot: SlotNo,
         stamps: &[BlockAuth; SLOT_BLOCKS],
     ) {
@@ -86,14 +114,32 @@ impl SlotStore {
         page[at].copy_from_slice(stamps.map(|stamp| stamp.0).as_flattened());
     }
 
-    /// Returns the lowest slot at or above `from` whose map leaf exists. The slot may be unmapped.
+    /// Returns the lowest slot at or above `from` whose map leaf exists and is newer than
+    /// `generation` ([`Self::generation_at`]). The slot may be unmapped.
     ///
     /// # Panics
-    /// If the volume is not here.
-    pub(crate) fn next_leaf(&self, volume: VolumeId, from: SlotNo) -> Option<SlotNo> {
-        let (index, leaf) = self.key(volume, from);
-        let next = self.volumes.get(index)?.map.next_leaf(leaf)?;
+    /// If the map is not here.
+    pub(crate) fn next_leaf_after(
+        &self,
+        map: MapId,
+        from: SlotNo,
+        generation: u64,
+    ) -> Option<SlotNo> {
+        let (index, leaf) = self.key(map, from);
+        if !self.is_loaded(index) {
+            // The lookup misses, and the load brings the interior pages.
+            return Some(from);
+        }
+        let next = self.volumes.get(index)?.map.next_leaf_after(leaf, generation)?;
         Some(from.max(self.leaf_format(index).slot(LeafNo(next), 0)))
+    }
+
+    /// Returns a generation up to which the map's leaves hold no record above `lsn`.
+    pub(crate) fn generation_at(&self, map: MapId, lsn: Lsn) -> u64 {
+        let ancestors =
+            self.volumes.index(map).into_iter().flat_map(|index| self.volumes.ancestors(index));
+        let mut frozen = ancestors.map(|index| self.volumes.frozen_at(Some(index)));
+        frozen.find(|(at, _)| *at <= lsn).map_or(0, |(_, generation)| generation)
     }
 
     /// Requests the leaf of `slot`, which the next [`Self::flush`] starts reading. Concurrent
@@ -101,11 +147,19 @@ impl SlotStore {
     ///
     /// # Panics
     /// If [`Self::lookup`] would not say [`MapLookup::Miss`].
-    pub(crate) fn load(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn load(&mut self, volume: impl Into<MapId>, slot: SlotNo) {
         let key = self.key(volume, slot);
-        assert!(!self.cache.contains(key) && self.has_leaf(key), "load of a leaf without a miss");
-        if self.loads.insert(key, volume).is_none() {
-            self.load_queue.push(key);
+        let misses = !self.is_loaded(key.0) || !self.cache.contains(key) && self.has_leaf(key);
+        assert!(misses, "load of a leaf without a miss");
+        self.request_leaf(key);
+    }
+
+    pub(super) fn request_leaf(&mut self, key: LeafKey) {
+        let Some(name) = self.volumes.get(key.0).map(StoredReplica::name) else { return };
+        match self.loads.insert(key, name) {
+            Some(_) => {}
+            None if self.is_loaded(key.0) => self.load_queue.push(key),
+            None => self.park_load(key),
         }
     }
 
@@ -134,38 +188,54 @@ impl SlotStore {
         key: LeafKey,
         result: Result<OpResult, DiskError>,
     ) -> Option<StoreEvent> {
-        let Some(volume) = self.loads.remove(&key) else { unreachable!("load nobody asked for") };
-        let leaf = LeafNo(key.1);
-        let failed = |error| Some(StoreEvent::LeafFailed { volume, leaf, error });
-        let page = match result {
-            Ok(result) => read_result(result),
-            Err(error) => return failed(Some(error)),
+        let Some(map) = self.loads.remove(&key) else { unreachable!("load nobody asked for") };
+        let failure = match result.map(read_result) {
+            Err(error) => Some(Unreadable::Disk(error)),
+            Ok(_) if self.cache.contains(key) => None,
+            Ok(page) => match self.check_leaf(key, &page) {
+                Ok(()) => {
+                    let placed = self.leaf_format(key.0).allocated(key.1, &page);
+                    self.cache.insert(key, Some((&page, placed)), true);
+                    None
+                }
+                Err(why) => {
+                    if self.volumes.is_named(key.0) {
+                        tracing::warn!(?map, "{why}");
+                    }
+                    Some(Unreadable::Damaged)
+                }
+            },
         };
-        if !self.cache.contains(key) {
-            if let Err(why) = self.check_leaf(key, volume, &page) {
-                tracing::warn!(%volume, "{why}");
-                return failed(None);
-            }
-            let placed = self.leaf_format(key.0).allocated(key.1, &page);
-            self.cache.insert(key, Some((&page, placed)), true);
+        if let Some(why) = &failure {
+            self.frozen_loads.unreadable.insert(key, why.clone());
         }
-        Some(StoreEvent::LeafLoaded { volume, leaf })
+        Some(self.load_event(map, key.0, LeafNo(key.1), failure))
     }
 
-    /// Checks that `page` is the current version of a leaf of `volume` and refers only to data
-    /// slots.
-    pub(super) fn check_leaf(
+    /// Returns the event for a finished load of the map at `index`. If its name has passed to
+    /// another map, a failure is not reported, and the waiters look again.
+    pub(super) fn load_event(
         &self,
-        key: LeafKey,
-        volume: VolumeId,
-        page: &[u8],
-    ) -> Result<(), String> {
-        match self.volumes.get(key.0) {
-            Some(here) if here.state.volume == volume => {
-                check(page, &here.map.identity(0, key.1), here.map.leaf(key.1))?;
+        map: MapId,
+        index: u32,
+        leaf: LeafNo,
+        failure: Option<Unreadable>,
+    ) -> StoreEvent {
+        match failure.filter(|_| self.volumes.index(map).is_none_or(|now| now == index)) {
+            None => StoreEvent::LeafLoaded { map, leaf },
+            Some(Unreadable::Damaged) => StoreEvent::LeafFailed { map, leaf, error: None },
+            Some(Unreadable::Disk(error)) => {
+                StoreEvent::LeafFailed { map, leaf, error: Some(error) }
             }
-            _ => return Err("the volume was removed while its map was read".to_owned()),
         }
+    }
+
+    /// Checks that `page` is the current version of a leaf and refers only to data slots.
+    pub(super) fn check_leaf(&self, key: LeafKey, page: &[u8]) -> Result<(), String> {
+        let Some(here) = self.volumes.get(key.0) else {
+            unreachable!("a map stays while its leaves are read")
+        };
+        check(page, &here.map.identity(0, key.1), here.map.leaf(key.1))?;
         let mut places =
             self.leaf_format(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
         match places.find(|phys| self.slots.get(*phys) != Some(SlotState::Data)) {
@@ -195,7 +265,7 @@ impl SlotStore {
     }
 
     /// Replaces the map record of a slot. If the physical slot changes, the old one is freed after
-    /// the next checkpoint, and the new one must come from [`Self::alloc_run`] or
+    /// the next checkpoint unless a snapshot names it. The new one must come from [`Self::alloc_run`] or
     /// [`Self::mark_used`].
     ///
     /// Discarding a slot that is [`MapLookup::Absent`] must not create a tombstone, because the space
@@ -203,14 +273,20 @@ impl SlotStore {
     ///
     /// # Panics
     /// If [`Self::lookup`] would say [`MapLookup::Miss`]; while a checkpoint runs.
-    pub(crate) fn update(&mut self, volume: VolumeId, slot: SlotNo, record: Option<MapRecord>) {
+    pub(crate) fn update(
+        &mut self,
+        volume: impl Into<MapId>,
+        slot: SlotNo,
+        record: Option<MapRecord>,
+    ) {
         assert!(self.checkpoint.is_none(), "a checkpoint runs");
         let key = self.key(volume, slot);
         self.make_resident(key);
         let at = self.leaf_format(key.0).record_at(slot);
         let Some(page) = self.cache.get_mut(key) else { unreachable!("just made resident") };
         let at = &mut page[at];
-        let old = MapRecord::decode(at).and_then(|old| old.phys);
+        let before = MapRecord::decode(at);
+        let old = before.and_then(|old| old.phys);
         match &record {
             Some(record) => record.encode(at),
             None => at.fill(0),
@@ -221,7 +297,19 @@ impl SlotStore {
         assert_eq!(*placed & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
         *placed = if new.is_some() { *placed | bit } else { *placed & !bit };
         self.touch_leaf(key);
-        self.replace_phys(old, new);
+        if old == new {
+            return;
+        }
+        if let Some(new) = new {
+            assert_eq!(self.slots.get(new), Some(SlotState::Held), "slot {} was not taken", new.0);
+            self.slots.set(new, SlotState::Data);
+        }
+        if let Some(MapRecord { phys: Some(old), birth, .. }) = before {
+            match birth > self.volumes.inherited_upto(key.0, key.1).0 {
+                true => self.free_mapped(old),
+                false => self.snapshot_slots += 1,
+            }
+        }
     }
 
     /// Replaces a damaged leaf with an empty one. The data that it mapped is lost, and its slots
@@ -247,17 +335,9 @@ impl SlotStore {
         self.volumes.dirty.insert(index);
     }
 
-    fn replace_phys(&mut self, old: Option<PhysSlot>, new: Option<PhysSlot>) {
-        if old == new {
-            return;
-        }
-        if let Some(new) = new {
-            assert_eq!(self.slots.get(new), Some(SlotState::Held), "slot {} was not taken", new.0);
-            self.slots.set(new, SlotState::Data);
-        }
-        if let Some(old) = old {
-            self.slots.set(old, SlotState::Held);
-            self.free_deferred(old);
-        }
+    /// Frees a data slot that no map names any more, once the next checkpoint is durable.
+    pub(super) fn free_mapped(&mut self, slot: PhysSlot) {
+        self.slots.set(slot, SlotState::Held);
+        self.free_deferred(slot);
     }
 }

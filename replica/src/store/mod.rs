@@ -2,7 +2,7 @@
 //! free. Checkpoints persist this state atomically, together with the applied LSNs.
 //!
 //! All metadata is kept in 4 KiB pages of copy-on-write trees: the *catalogue* (one leaf per
-//! volume), the *slot states*, and one *map* per volume. A changed page is written to a free
+//! map), the *slot states*, the *frozen pages*, and one *map* per volume and snapshot. A changed page is written to a free
 //! location, its parent holds its location and checksum, and the superblock holds the two roots.
 //! Durable metadata is therefore never overwritten, and a checkpoint takes effect when the
 //! superblock is written.
@@ -14,9 +14,14 @@ mod blank_check;
 mod cache;
 mod checkpoint;
 mod codec;
+mod collect;
+mod compare;
 mod error;
 mod extent;
+mod forest;
 mod format;
+mod frozen_load;
+mod frozen_pages;
 mod fsck;
 mod image;
 mod leaf;
@@ -29,6 +34,7 @@ mod reclaim;
 mod record;
 mod removal;
 mod slots;
+mod snapshot;
 mod sorted;
 mod space;
 mod superblock;
@@ -38,8 +44,11 @@ mod volume;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use compare::Measurement;
 pub use error::StoreError;
 pub use extent::disk_ids_at;
+pub(crate) use forest::{MapId, Unreadable};
+pub(crate) use frozen_load::NotReady;
 pub use fsck::{FsckOptions, FsckReport, Inconsistency, VolumeSummary, fsck};
 pub(crate) use leaf::{LeafFormat, LeafNo, MAP_SLOTS_MAX};
 pub(crate) use map::MapLookup;
@@ -53,6 +62,10 @@ pub(crate) use volume::VolumeState;
 use self::{
     cache::{LeafCache, LeafKey},
     checkpoint::{Checkpoint, SpareLists},
+    collect::Collector,
+    forest::Volumes,
+    frozen_load::FrozenLoads,
+    frozen_pages::FrozenPages,
     image::{CheckpointImage, StoreFiles},
     page::PAGE_BYTES,
     pages::PagePool,
@@ -62,7 +75,7 @@ use self::{
     slots::SlotAllocator,
     space::Growth,
     superblock::Superblock,
-    volume::{StoredReplica, Volumes},
+    volume::StoredReplica,
 };
 use holdfast_io::{
     BufPool, Completion, Disk, DiskError, IoQueue, OpResult, OpenMode, Token,
@@ -70,6 +83,7 @@ use holdfast_io::{
 };
 use holdfast_types::{DiskId, SLOT_BYTES, VolumeId};
 use holdfast_wal::{RecoveryStart, Ring};
+use holdfast_wire::snapshot::SnapshotReport;
 use std::collections::HashMap;
 
 /// Top byte of every token that the store uses.
@@ -103,15 +117,15 @@ pub(crate) struct LogInfo {
 pub(crate) enum StoreEvent {
     /// A requested leaf is in memory. It stays there until its first lookup, or while it is pinned.
     LeafLoaded {
-        /// The volume whose map contains the leaf.
-        volume: VolumeId,
+        /// The map that contains the leaf.
+        map: MapId,
         /// The leaf that was loaded.
         leaf: LeafNo,
     },
     /// A requested leaf could not be loaded. The blocks that it maps must not be served.
     LeafFailed {
-        /// The volume whose map contains the leaf.
-        volume: VolumeId,
+        /// The map that contains the leaf.
+        map: MapId,
         /// The leaf that failed to load.
         leaf: LeafNo,
         /// The I/O error. `None` means that the page failed validation or the volume was removed.
@@ -125,7 +139,7 @@ pub(crate) enum StoreEvent {
     Failed(DiskError),
 }
 
-/// The purpose of a store operation, encoded in the second-highest byte of its token.
+/// The purpose of a store operation, encoded in the four bits below its token's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreIoPurpose {
     /// Detail: volume index and leaf.
@@ -141,9 +155,12 @@ enum StoreIoPurpose {
     /// A dummy read whose completion reports a failure that no I/O caused.
     Nudge = 7,
     Reclaim = 8,
+    /// Detail: the number of the read of a frozen map's interior page.
+    LoadInterior = 9,
 }
 
-const DETAIL_BITS: u32 = 48;
+const DETAIL_BITS: u32 = 52;
+const _: () = assert!(forest::MAPS_MAX == 1 << (DETAIL_BITS - LEAF_BITS));
 /// Leaf numbers get this many of the detail's bits: 2³⁴ leaves of 46 slots map 46 PiB.
 const LEAF_BITS: u32 = 34;
 
@@ -163,7 +180,7 @@ fn detail_key(detail: u64) -> LeafKey {
 
 fn parse(token: Token) -> (StoreIoPurpose, u64) {
     assert_eq!((token.0 >> 56) as u8, TOKEN_OWNER, "a token of another owner");
-    let work = match (token.0 >> DETAIL_BITS) as u8 {
+    let work = match (token.0 >> DETAIL_BITS) as u8 & 0xf {
         1 => StoreIoPurpose::Load,
         2 => StoreIoPurpose::WritePages,
         3 => StoreIoPurpose::SyncData,
@@ -172,6 +189,7 @@ fn parse(token: Token) -> (StoreIoPurpose, u64) {
         6 => StoreIoPurpose::ReadRemoved,
         7 => StoreIoPurpose::Nudge,
         8 => StoreIoPurpose::Reclaim,
+        9 => StoreIoPurpose::LoadInterior,
         other => unreachable!("token kind {other}"),
     };
     (work, token.0 & ((1 << DETAIL_BITS) - 1))
@@ -187,8 +205,19 @@ pub(crate) struct SlotStore {
     pages: PagePool,
     volumes: Volumes,
     cache: LeafCache,
-    /// Leaves being loaded, with their volumes.
-    loads: HashMap<LeafKey, VolumeId>,
+    frozen_pages: FrozenPages,
+    frozen_loads: FrozenLoads,
+    collector: Collector,
+    /// Whether the disk has had a snapshot, which decides the format version.
+    has_snapshots: bool,
+    /// The sum of the heads' `shared_pages`.
+    shared_pages: u64,
+    /// An estimate of the data slots that only snapshots name.
+    snapshot_slots: u64,
+    /// The time of the last [`Self::tick`].
+    now_ms: u64,
+    /// Leaves being loaded, with the names of their maps.
+    loads: HashMap<LeafKey, MapId>,
     load_queue: Vec<LeafKey>,
     /// Number of dirty map pages.
     map_dirty: u64,
@@ -229,10 +258,15 @@ impl SlotStore {
 
     /// Returns a stopped disk's id and its replicas as of the last checkpoint, except those being
     /// removed. The disk is not modified.
-    pub(crate) fn stored(disk: &mut dyn Disk) -> Result<(DiskId, Vec<VolumeState>), StoreError> {
+    pub(crate) fn stored(
+        disk: &mut dyn Disk,
+    ) -> Result<(DiskId, Vec<(VolumeState, Vec<SnapshotReport>)>), StoreError> {
         let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
-        let volumes = image.volumes.iter().filter(|(_, volume)| !volume.removing);
-        Ok((image.superblock.disk, volumes.map(|(_, volume)| volume.state.clone()).collect()))
+        let volumes = image.volumes.iter().filter(|(_, volume)| volume.is_replica());
+        let stored = |state: &VolumeState| {
+            (state.clone(), image.volumes.snapshots(state.volume, state.applied))
+        };
+        Ok((image.superblock.disk, volumes.map(|(_, volume)| stored(&volume.state)).collect()))
     }
 
     /// Returns the location of a stopped disk's WAL, without modifying the disk.
@@ -253,12 +287,19 @@ impl SlotStore {
             return Err(StoreError::Damaged(fault.to_string()));
         }
         image.adopt_growth(disk)?;
-        let CheckpointImage { files, superblock, slots, pages, volumes, .. } = image;
+        let CheckpointImage { files, superblock, slots, pages, frozen_pages, volumes, .. } = image;
         let log = LogInfo { ring: files.ring(&superblock), start: superblock.start };
         let leaves = (cache_bytes / PAGE_BYTES as u64) as usize;
         let growth = Growth::new(&superblock, slots.count());
         let removals = Removals::new(&volumes);
         let store = Self {
+            frozen_pages,
+            frozen_loads: FrozenLoads::default(),
+            collector: Collector::new(&volumes),
+            has_snapshots: superblock.snapshots.is_some(),
+            shared_pages: volumes.iter().map(|(_, head)| head.shared_pages).sum(),
+            snapshot_slots: superblock.snapshots.map_or(0, |snapshots| snapshots.slots),
+            now_ms: 0,
             pool,
             files,
             superblock,
@@ -291,7 +332,10 @@ impl SlotStore {
 
     /// Iterates over the replicas in no particular order, except those being removed.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &VolumeState> {
-        self.volumes.iter().filter(|(_, volume)| !volume.removing).map(|(_, volume)| &volume.state)
+        self.volumes
+            .iter()
+            .filter(|(_, volume)| volume.is_replica())
+            .map(|(_, volume)| &volume.state)
     }
 
     /// A replica's state.
@@ -310,21 +354,47 @@ impl SlotStore {
     /// Adds an empty replica. Returns `false` if it already exists or the disk has
     /// [`volume::VOLUMES_MAX`] replicas.
     pub(crate) fn add_volume(&mut self, state: VolumeState) -> bool {
-        self.volumes.add(StoredReplica::new(state)).is_some()
+        let accepts = self.volumes.accepts(state.volume, self.has_snapshots);
+        accepts.then(|| self.volumes.add(StoredReplica::new(state))).is_some()
     }
 
     /// Removes a replica from [`Self::volumes`] immediately. Its map and slots are freed a few
     /// leaves per [`Self::flush`], resuming after a crash. Returns `false` if it does not exist.
     pub(crate) fn remove_volume(&mut self, id: VolumeId) -> bool {
-        let Some(index) = self.volumes.start_removal(id) else { return false };
-        self.removals.add(index);
-        true
+        let Some(damaged) = self.volume(id).map(|state| state.map_lost) else { return false };
+        self.unlist_all(id, damaged);
+        self.remove_head(MapId::Staging(id));
+        self.remove_head(id.into())
+    }
+
+    /// Advances the clock by which frozen maps are unloaded and unpinned.
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        let is_new_second = now_ms / 1000 != self.now_ms / 1000;
+        self.now_ms = now_ms;
+        if is_new_second {
+            self.unload_unused();
+            self.collector.look_again();
+        }
+    }
+
+    /// Whether freeing a map can go on without waiting for I/O.
+    pub(crate) fn wants_turn(&self) -> bool {
+        self.checkpoint.is_none() && (self.collector.has_more() || self.removals.has_more)
+    }
+
+    /// Whether the space of a deleted snapshot waits for a checkpoint.
+    pub(crate) fn has_collected(&self) -> bool {
+        self.collector.has_finished()
     }
 
     /// Queues every operation that can start: leaf loads, the next checkpoint step, growth and
     /// removal. Call this once per turn.
     pub(crate) fn flush(&mut self, queue: &mut IoQueue) {
+        if self.failure.is_none() {
+            self.collect();
+        }
         self.flush_loads(queue);
+        self.flush_frozen_loads(queue);
         if self.failure.is_none() {
             self.flush_checkpoint(queue);
             self.flush_growth(queue);
@@ -343,6 +413,9 @@ impl SlotStore {
             }
             (StoreIoPurpose::ReadRemoved, result) => {
                 self.removed_leaf_read(detail_key(detail), result)
+            }
+            (StoreIoPurpose::LoadInterior, result) => {
+                self.interior_loaded(detail as usize, result, events)
             }
             (StoreIoPurpose::Grow, result) => self.grown(result),
             (StoreIoPurpose::Reclaim, result) => self.on_reclaimed(result),
@@ -370,6 +443,7 @@ impl SlotStore {
     /// Whether the store waits for no operation and has none to queue.
     pub(crate) fn is_idle(&self) -> bool {
         self.loads.is_empty()
+            && self.frozen_loads.is_idle()
             && self.checkpoint.is_none()
             && !self.growth.is_running()
             && !self.reclaim_state.is_running()
@@ -384,7 +458,7 @@ impl SlotStore {
 
     /// Latches the first failure. Nothing more is written, and a failed sync is never retried,
     /// because it may have dropped data.
-    fn fail(&mut self, error: DiskError) {
+    pub(crate) fn fail(&mut self, error: DiskError) {
         if self.failure.is_none() {
             self.failure = Some(error);
             self.failure_unsaid = true;

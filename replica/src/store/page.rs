@@ -4,7 +4,7 @@
 //! ```text
 //!   0  magic "HFPG"          4
 //!   4  version               2
-//!   6  tree                  1   1 catalogue, 2 slot states, 3 map
+//!   6  tree                  1   1 catalogue, 2 slot states, 3 map, 4 frozen pages
 //!   7  level                 1   0 leaf, 1.. interior
 //!   8  generation            8   checkpoint that wrote it
 //!  16  owner                16   volume id, or zero
@@ -45,6 +45,8 @@ pub(super) enum TreeKind {
     SlotStates = 2,
     /// A volume's map records.
     Map = 3,
+    /// One bit per page, set if a frozen map names the page.
+    FrozenPages = 4,
 }
 
 impl TreeKind {
@@ -53,6 +55,7 @@ impl TreeKind {
             Self::Catalogue => "catalogue",
             Self::SlotStates => "slot-state",
             Self::Map => "map",
+            Self::FrozenPages => "frozen-pages",
         }
     }
 }

@@ -88,7 +88,7 @@ impl SlotStore {
         if mutant::active(Mutant::GivenBackBeforeCheckpoint) && !self.deferred.is_empty() {
             return u64::from(RUN_SLOTS_MAX);
         }
-        let kept = STEPS_KEPT * self.growth_step() + self.headroom() + spoken_for;
+        let kept = STEPS_KEPT * self.growth_step() + self.kept_free() + spoken_for;
         match self.reclaim_state.possible {
             true => self.slots.total(SlotState::Free).saturating_sub(kept),
             false => 0,

@@ -18,10 +18,11 @@ pub(crate) struct MapRecord {
     pub(crate) phys: Option<PhysSlot>,
     /// The newest record that changed the slot; never zero.
     pub(crate) lsn: Lsn,
+    /// The LSN that decides which map owns the physical slot. It is below `lsn` only after a
+    /// partial discard of a slot that belongs to a snapshot.
+    pub(crate) birth: Lsn,
     /// Bit i: block i holds data. Without the bit the block reads as zeroes.
     pub(crate) mask: BlockMask,
-    /// Transform and other per-slot flags; zero in this format version.
-    pub(crate) flags: u16,
     /// Checksum of each present block, bound to its address
     /// ([`holdfast_types::bound_crc`]); zero for the others.
     pub(crate) crcs: [u32; SLOT_BLOCKS],
@@ -31,10 +32,13 @@ pub(crate) struct MapRecord {
 pub(super) const RECORD_BYTES: usize = 88;
 
 impl MapRecord {
+    /// The largest difference between `lsn` and `birth` that a record can store.
+    pub(crate) const AGE_MAX: u64 = (1 << 48) - 1;
+
     /// A discarded slot.
     #[must_use]
     pub(crate) fn tombstone(lsn: Lsn) -> Self {
-        Self { phys: None, lsn, mask: 0, flags: 0, crcs: [0; SLOT_BLOCKS] }
+        Self { phys: None, lsn, birth: lsn, mask: 0, crcs: [0; SLOT_BLOCKS] }
     }
 
     pub(super) fn encode(&self, into: &mut [u8]) {
@@ -46,8 +50,9 @@ impl MapRecord {
             at.copy_from_slice(&crc.to_le_bytes());
         }
         into[80..82].copy_from_slice(&self.mask.to_le_bytes());
-        into[82..84].copy_from_slice(&self.flags.to_le_bytes());
-        into[84..RECORD_BYTES].fill(0);
+        let age = self.lsn.get() - self.birth.get();
+        assert!(age <= Self::AGE_MAX, "an older slot is copied instead");
+        into[82..RECORD_BYTES].copy_from_slice(&age.to_le_bytes()[..6]);
     }
 
     pub(super) fn decode(from: &[u8]) -> Option<Self> {
@@ -63,7 +68,7 @@ impl MapRecord {
             phys: super::codec::u64_at(from, 0).checked_sub(1).map(PhysSlot),
             lsn: Lsn::new(lsn),
             mask: super::codec::u16_at(from, 80),
-            flags: super::codec::u16_at(from, 82),
+            birth: Lsn::new(lsn.saturating_sub(super::codec::u64_at(from, 80) >> 16)),
             crcs,
         })
     }

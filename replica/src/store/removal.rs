@@ -3,8 +3,11 @@
 //! checkpoint. The page itself is dropped after the last leaf.
 
 use super::{
-    PhysSlot, SlotStore, StoreIoPurpose, cache::LeafKey, page::PAGE_BYTES, read_result,
-    slots::SlotState, volume::Volumes,
+    SlotStore, StoreIoPurpose,
+    cache::LeafKey,
+    forest::{MapId, Volumes},
+    page::PAGE_BYTES,
+    read_result,
 };
 use holdfast_io::{BufMut, DiskError, IoQueue, OpResult};
 use std::collections::BTreeMap;
@@ -13,9 +16,11 @@ use std::collections::BTreeMap;
 /// device to foreground I/O.
 const READS_MAX: usize = 8;
 /// Leaves freed per turn at most, so that a turn stays short.
-const LEAVES_PER_TURN: usize = 32;
+pub(super) const LEAVES_PER_TURN: usize = 32;
+/// Skipping this many shared leaves takes about as long as freeing one leaf.
+pub(super) const SHARED_LEAVES_PER_LEAF: usize = 32;
 /// Removal pauses when this many slots are waiting for a checkpoint (8 MiB of memory).
-const DEFERRED_MAX: usize = 1 << 20;
+pub(super) const DEFERRED_MAX: usize = 1 << 20;
 
 struct Removal {
     /// All leaves below are freed or being read.
@@ -33,12 +38,14 @@ pub(super) struct Removals {
     running: BTreeMap<u32, Removal>,
     /// Leaves that were read while a checkpoint ran.
     waiting: Vec<(LeafKey, BufMut)>,
+    /// Whether the last step left shared leaves, which need no I/O, for the next turn.
+    pub(super) has_more: bool,
 }
 
 impl Removals {
     /// Resumes the removals that were unfinished at the last checkpoint.
     pub(super) fn new(volumes: &Volumes) -> Self {
-        let mut this = Self { running: BTreeMap::new(), waiting: Vec::new() };
+        let mut this = Self { running: BTreeMap::new(), waiting: Vec::new(), has_more: false };
         for (index, volume) in volumes.iter() {
             if volume.removing {
                 this.add(index);
@@ -75,12 +82,13 @@ impl SlotStore {
     /// [`Self::dirty_bytes`] reaches [`Self::dirty_limit`] or too many slots await one, and its
     /// last step is a checkpoint.
     pub(crate) fn is_removing(&self) -> bool {
-        self.removals.running.values().any(|removal| !removal.stuck)
+        self.removals.running.values().any(|removal| !removal.stuck) || self.collector.is_busy()
     }
 
     /// Frees leaves and queues reads. During a checkpoint it only reads ahead, because maps must
     /// not change.
     pub(super) fn flush_removals(&mut self, queue: &mut IoQueue) {
+        self.removals.has_more = false;
         if self.removals.running.is_empty() {
             return;
         }
@@ -126,6 +134,7 @@ impl SlotStore {
         let mut turn = LEAVES_PER_TURN;
         let indexes: Vec<u32> = self.removals.running.keys().copied().collect();
         for index in indexes {
+            self.drop_shared_leaves(index);
             while turn > 0
                 && self.dirty_bytes() < self.dirty_limit()
                 && self.deferred.len() < DEFERRED_MAX
@@ -165,6 +174,11 @@ impl SlotStore {
         }
         let Some(leaf) = volume.map.next_leaf(removal.next) else { return false };
         let key = (index, leaf);
+        if !volume.map.is_leaf_dirty(leaf) && self.frozen_pages.contains(volume.map.leaf(leaf).page)
+        {
+            self.removals.has_more = self.checkpoint.is_none();
+            return false;
+        }
         if self.cache.peek(key).is_some() {
             return self.checkpoint.is_none() && self.free_cached_leaf(index);
         }
@@ -193,23 +207,48 @@ impl SlotStore {
     }
 
     fn free_read_leaf(&mut self, key: LeafKey, page: &[u8]) {
-        let Some(volume) = self.volumes.get(key.0) else { unreachable!("removals name volumes") };
-        let id = volume.state.volume;
-        match self.check_leaf(key, id, page) {
+        match self.check_leaf(key, page) {
             Ok(()) => self.free_leaf(key, page),
             Err(why) => {
                 // Nobody can say which slots it named: they stay taken until the disk is formatted anew.
-                tracing::warn!(volume = %id, "cannot reclaim part of the volume's space: {why}");
+                let volume = self.volumes.get(key.0).map(|volume| volume.state.volume);
+                tracing::warn!(?volume, "cannot reclaim part of the volume's space: {why}");
                 self.free_leaf(key, &[0; PAGE_BYTES]);
             }
         }
     }
 
+    /// Drops the next leaves while the parent shares them, without reading them.
+    fn drop_shared_leaves(&mut self, index: u32) {
+        for _ in 0..LEAVES_PER_TURN * SHARED_LEAVES_PER_LEAF {
+            let may_go = self.dirty_bytes() < self.dirty_limit();
+            let Some(removal) = self.removals.running.get_mut(&index).filter(|_| may_go) else {
+                return;
+            };
+            let Some(volume) = self.volumes.get(index).filter(|it| it.shared_pages > 0) else {
+                return;
+            };
+            let Some(leaf) = volume.map.next_leaf(removal.next) else { return };
+            if volume.map.is_leaf_dirty(leaf)
+                || !self.frozen_pages.contains(volume.map.leaf(leaf).page)
+            {
+                return;
+            }
+            removal.next = leaf + 1;
+            self.free_leaf((index, leaf), &[]);
+        }
+        self.removals.has_more = true;
+    }
+
+    /// Removes a leaf from its map, and frees the slots in `page` that no snapshot names.
     fn free_leaf(&mut self, key: LeafKey, page: &[u8]) {
-        let places =
-            self.leaf_format(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
-        for place in places {
-            self.free_mapped(place);
+        if !page.is_empty() {
+            let (inherited, _) = self.volumes.inherited_upto(key.0, key.1);
+            let own = self
+                .leaf_format(key.0)
+                .decode(key.1, page)
+                .filter(|(_, record)| record.birth > inherited);
+            own.filter_map(|(_, record)| record.phys).for_each(|slot| self.free_mapped(slot));
         }
         self.cache.remove(key);
         let Some(volume) = self.volumes.get_mut(key.0) else {
@@ -218,14 +257,24 @@ impl SlotStore {
         let before = volume.map.dirty_pages() as u64;
         let old = volume.map.remove_leaf(key.1);
         self.map_dirty = self.map_dirty + volume.map.dirty_pages() as u64 - before;
-        if !old.is_none() {
+        if !old.is_none() && self.drops_last_reference(key.0, old.page) {
             self.freed_pages.push(old.page);
         }
         self.volumes.dirty.insert(key.0);
     }
 
-    fn free_mapped(&mut self, place: PhysSlot) {
-        self.slots.set(place, SlotState::Held);
-        self.free_deferred(place);
+    /// Accounts for a page that a head no longer names. Returns whether it is to be freed.
+    pub(super) fn drops_last_reference(&mut self, head: u32, page: u64) -> bool {
+        let is_frozen = self.frozen_pages.contains(page);
+        if is_frozen && let Some(head) = self.volumes.get_mut(head) {
+            head.shared_pages -= 1;
+            self.shared_pages -= 1;
+        }
+        !is_frozen
+    }
+
+    /// Starts removing a head or a staging head. Returns `false` if it does not exist.
+    pub(crate) fn remove_head(&mut self, head: MapId) -> bool {
+        self.volumes.start_removal(head).map(|index| self.removals.add(index)).is_some()
     }
 }

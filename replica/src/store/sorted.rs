@@ -39,6 +39,10 @@ impl<T: Copy + Ord> SortedSet<T> {
         }
     }
 
+    pub(super) fn contains(&self, item: T) -> bool {
+        self.items.binary_search(&item).is_ok()
+    }
+
     /// Takes the lowest out.
     pub(super) fn pop_first(&mut self) -> Option<T> {
         self.items.pop_front()

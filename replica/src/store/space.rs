@@ -169,7 +169,37 @@ impl SlotStore {
     /// Returns how many slots can be promised. [`Self::alloc_run`] can supply that many, with
     /// enough left for their map pages and checkpoints.
     pub(crate) fn free_slots(&self) -> u64 {
-        Self::promised(self.slots.total(SlotState::Free).saturating_sub(self.headroom()))
+        Self::promised(self.slots.total(SlotState::Free).saturating_sub(self.kept_free()))
+    }
+
+    /// Returns the pages that may be needed without any promise. A discard copies the shared pages
+    /// that it changes, and deleting a snapshot rewrites its catalogue page.
+    fn copy_pages(&self) -> u64 {
+        self.shared_pages + self.volumes.frozen_count()
+    }
+
+    /// Returns the free slots that are never promised.
+    pub(super) fn kept_free(&self) -> u64 {
+        self.headroom() + Self::slots_for_pages(self.copy_pages())
+    }
+
+    /// Returns the slots that hold this many pages.
+    pub(crate) fn slots_for_pages(pages: u64) -> u64 {
+        pages.div_ceil(SLOT_PAGES)
+    }
+
+    /// Whether `pages` more pages may become shared while `reserved` slots are promised. This may
+    /// take half of the checkpoint headroom, so that a snapshot that had room when it was requested
+    /// does not block the log.
+    pub(crate) fn may_share(&self, pages: u64, reserved: u64) -> bool {
+        let free = self.slots.total(SlotState::Free).saturating_sub(reserved);
+        self.pages_coming() + free * SLOT_PAGES
+            >= self.pages_wanted() / 2 + self.copy_pages() + pages
+    }
+
+    /// Returns an estimate of the data slots that only snapshots name.
+    pub(crate) fn snapshot_slots(&self) -> u64 {
+        self.snapshot_slots.min(self.slots.total(SlotState::Data))
     }
 
     /// Returns how many of `slots` free slots can be promised after metadata overhead.
@@ -192,7 +222,7 @@ impl SlotStore {
     /// Lists the replicas that are not being removed, each with the number of slots that its stored
     /// map leaves cover.
     pub(crate) fn map_leaves(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
-        let stay = self.volumes.iter().filter(|(_, replica)| !replica.removing);
+        let stay = self.volumes.iter().filter(|(_, replica)| replica.is_replica());
         stay.map(|(_, replica)| replica.map_leaves())
     }
 
@@ -242,7 +272,8 @@ impl SlotStore {
             0 => 0,
             n => n.div_ceil(FANOUT) + self.volumes.catalogue.height() as u64,
         };
-        self.map_dirty + volumes + catalogue + self.slots.tree.dirty_pages() as u64
+        let states = self.slots.tree.dirty_pages() + self.frozen_pages.tree.dirty_pages();
+        self.map_dirty + volumes + catalogue + states as u64
     }
 
     /// Returns the dirty limit implied by the disk size and the cache size.
@@ -310,7 +341,7 @@ impl SlotStore {
     /// are reallocated first, which keeps the file short.
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
-        let plenty = self.slots.total(SlotState::Free) > STEPS_AHEAD * step + self.headroom();
+        let plenty = self.slots.total(SlotState::Free) > STEPS_AHEAD * step + self.kept_free();
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;
         }
@@ -376,7 +407,9 @@ impl SlotStore {
     /// Pages that are to be written now, an upper bound.
     pub(super) fn pages_to_write(&self) -> u64 {
         self.map_dirty
-            + (self.volumes.catalogue.dirty_pages() + self.slots.tree.dirty_pages()) as u64
+            + (self.volumes.catalogue.dirty_pages()
+                + self.slots.tree.dirty_pages()
+                + self.frozen_pages.tree.dirty_pages()) as u64
     }
 
     /// Releases the pages and slots that a completed checkpoint freed, emptying both lists. Empty

@@ -8,7 +8,8 @@
 //!  16  disk id              16
 //!  32  generation            8   checkpoint number, from 1
 //!  40  flags                 4   1: a raw device; 2: the log is in the second of its files;
-//!                                4: its segments have indexes; 8: it is on a disk of its own
+//!                                4: its segments have indexes; 8: it is on a disk of its own;
+//!                                16: the disk has had snapshots
 //!  44  reserved              4
 //!  48  wal base              8   byte offset of the ring in its file
 //!  56  data base             8   byte offset of slot 0 in its file
@@ -24,7 +25,10 @@
 //! 152  block metadata bytes  4   per block in a map record: 4, its checksum
 //! 156  reserved              4
 //! 160  wal start            32   see docs/format/wal.md
-//! 192  reserved              –   zero up to 4096
+//! 192  frozen-pages root    20   this and the next two fields only with flag 16
+//! 212  frozen-pages height   4
+//! 216  snapshot slots        8   an estimate of the data slots that only snapshots name
+//! 224  reserved              –   zero up to 4096
 //! ```
 
 use super::{
@@ -42,8 +46,9 @@ use holdfast_wal::{RecoveryStart, RingConfig, StreamId};
 ///
 /// Version 1 lacks the fetched LSN in the volume page. That field is correctly zero there, so such
 /// a disk is readable and becomes version 2 at its first checkpoint. Version 3 adds flags, and is
-/// written only for a disk that uses one of them.
-pub(super) const FORMAT_VERSION: u32 = 3;
+/// written only for a disk that uses one of them. Version 4 is written once a disk has had a snapshot.
+pub(super) const FORMAT_VERSION: u32 = 4;
+const FORMAT_VERSION_FLAGS: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
 /// The version written for a disk without the newer flags, so that older releases can open it.
 const FORMAT_VERSION_PLAIN: u32 = 2;
@@ -55,6 +60,7 @@ const FLAG_DEVICE: u32 = 1;
 const FLAG_SECOND_LOG: u32 = 2;
 const FLAG_INDEXED: u32 = 4;
 const FLAG_LOG_APART: u32 = 8;
+const FLAG_SNAPSHOTS: u32 = 16;
 const BLOCK_METADATA_BYTES: u32 = 4;
 /// An upper bound on stored positions, incarnations, LSNs and epochs, which keeps arithmetic on
 /// them from overflowing.
@@ -90,6 +96,16 @@ pub(super) struct Superblock {
     pub(super) catalogue: TreeRoot,
     pub(super) states: TreeRoot,
     pub(super) start: RecoveryStart,
+    /// Present once the disk has had a snapshot.
+    pub(super) snapshots: Option<SnapshotRoot>,
+}
+
+/// The superblock's fields for snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SnapshotRoot {
+    pub(super) frozen_pages: TreeRoot,
+    /// An estimate of the data slots that only snapshots name.
+    pub(super) slots: u64,
 }
 
 /// The result of decoding one superblock copy.
@@ -134,9 +150,14 @@ impl Superblock {
             (self.log.second, FLAG_SECOND_LOG),
             (self.indexed, FLAG_INDEXED),
             (self.log.apart, FLAG_LOG_APART),
+            (self.snapshots.is_some(), FLAG_SNAPSHOTS),
         ];
         let flags = flags.into_iter().filter(|(set, _)| *set).fold(0, |all, (_, flag)| all | flag);
-        let version = if flags > FLAG_DEVICE { FORMAT_VERSION } else { FORMAT_VERSION_PLAIN };
+        let version = match flags {
+            ..=FLAG_DEVICE => FORMAT_VERSION_PLAIN,
+            FLAG_SNAPSHOTS.. => FORMAT_VERSION,
+            _ => FORMAT_VERSION_FLAGS,
+        };
         put(p, 8, &version.to_le_bytes());
         put(p, 16, &self.disk.to_bytes());
         put(p, 32, &self.generation.to_le_bytes());
@@ -154,6 +175,11 @@ impl Superblock {
         put(p, 148, &self.states.height.to_le_bytes());
         put(p, 152, &BLOCK_METADATA_BYTES.to_le_bytes());
         put(p, 160, &self.start.to_bytes());
+        if let Some(SnapshotRoot { frozen_pages, slots }) = self.snapshots {
+            frozen_pages.child.encode(&mut p[192..212]);
+            put(p, 212, &frozen_pages.height.to_le_bytes());
+            put(p, 216, &slots.to_le_bytes());
+        }
         let crc = crc_without(p, 12);
         put(p, 12, &crc.to_le_bytes());
     }
@@ -180,10 +206,16 @@ impl Superblock {
         let (catalogue, states) = (root(104), root(128));
         let config =
             RingConfig { segment_bytes: u32_at(page, 80), segments: u32_at(page, 84) }.validate();
+        let flags = u32_at(page, 40);
+        let snapshots = (flags & FLAG_SNAPSHOTS != 0)
+            .then(|| SnapshotRoot { frozen_pages: root(192), slots: u64_at(page, 216) });
         let heights = 1..=HEIGHT_MAX as u32;
         let in_range = version >= FORMAT_VERSION_MIN
             && heights.contains(&catalogue.height)
             && heights.contains(&states.height)
+            && snapshots.is_none_or(|it| {
+                heights.contains(&it.frozen_pages.height) && it.slots < COUNTER_MAX
+            })
             && u32_at(page, 152) == BLOCK_METADATA_BYTES
             && u64_at(page, 32) > 0
             && u64_at(page, 96) <= u64_at(page, 88)
@@ -194,7 +226,6 @@ impl Superblock {
         if !in_range {
             return SuperblockCopy::Damaged("superblock holds values out of range".to_owned());
         }
-        let flags = u32_at(page, 40);
         SuperblockCopy::Valid(Box::new(Self {
             disk: DiskId::from_bytes(bytes_at(page, 16)),
             generation: u64_at(page, 32),
@@ -213,6 +244,7 @@ impl Superblock {
             catalogue,
             states,
             start: RecoveryStart::from_bytes(&bytes_at(page, 160)),
+            snapshots,
         }))
     }
 }

@@ -18,6 +18,7 @@ pub(super) const FANOUT: u64 = 200;
 /// damaged root can claim.
 pub(super) const HEIGHT_MAX: usize = 7;
 
+#[derive(Clone)]
 struct InteriorPage {
     children: Box<[PageRef; FANOUT as usize]>,
 }
@@ -49,6 +50,45 @@ impl PageTree {
         Self { kind, owner, root, levels, dirty, leaves: 0 }
     }
 
+    /// Returns a tree with the same stored pages. This one must not be dirty.
+    pub(super) fn fork(&self) -> Self {
+        assert_eq!(self.dirty_pages(), 0, "only stored pages are shared");
+        Self { levels: self.levels.clone(), leaves: self.leaves, ..self.unloaded() }
+    }
+
+    /// Returns a tree with the same root, whose interior pages are not in memory.
+    pub(super) fn unloaded(&self) -> Self {
+        Self::with_root(self.kind, self.owner, self.root, self.height())
+    }
+
+    /// Returns the number of leaves and interior pages.
+    pub(super) fn page_count(&self) -> u64 {
+        self.leaves + self.levels.iter().map(|nodes| nodes.len() as u64).sum::<u64>()
+    }
+
+    /// Returns the reference to any page.
+    pub(super) fn page(&self, level: usize, index: u64) -> PageRef {
+        match self.levels.get(level) {
+            Some(nodes) => nodes
+                .get(&(index / FANOUT))
+                .map_or(PageRef::NONE, |node| node.children[(index % FANOUT) as usize]),
+            None if level == self.height() && index == 0 => self.root,
+            None => PageRef::NONE,
+        }
+    }
+
+    /// Iterates over the references to interior pages: level, index, reference.
+    pub(super) fn interior_pages(&self) -> impl Iterator<Item = (usize, u64, PageRef)> {
+        let levels = (1..).zip(&self.levels);
+        levels.flat_map(move |(level, nodes)| {
+            nodes.keys().map(move |index| (level, *index, self.page(level, *index)))
+        })
+    }
+
+    pub(super) fn is_leaf_dirty(&self, leaf: u64) -> bool {
+        self.dirty[0].contains(leaf)
+    }
+
     /// Leaves that have a page.
     pub(super) fn leaves(&self) -> u64 {
         self.leaves
@@ -69,23 +109,42 @@ impl PageTree {
 
     /// The reference to a leaf.
     pub(super) fn leaf(&self, leaf: u64) -> PageRef {
-        match self.levels[0].get(&(leaf / FANOUT)) {
-            Some(node) => node.children[(leaf % FANOUT) as usize],
-            None => PageRef::NONE,
-        }
+        self.page(0, leaf)
     }
 
     /// The lowest leaf at or above `from` that has a page or is dirty.
     pub(super) fn next_leaf(&self, from: u64) -> Option<u64> {
+        self.next_leaf_after(from, 0)
+    }
+
+    /// Like [`Self::next_leaf`], but skips the leaves that checkpoint `generation` or an earlier one
+    /// wrote.
+    pub(super) fn next_leaf_after(&self, from: u64, generation: u64) -> Option<u64> {
         let stored = self.levels[0].range(from / FANOUT..).find_map(|(index, node)| {
             let first = index * FANOUT;
             (first.max(from)..first + FANOUT)
-                .find(|leaf| !node.children[(leaf - first) as usize].is_none())
+                .find(|leaf| node.children[(leaf - first) as usize].generation > generation)
         });
         let dirty = self.dirty[0].first_from(from);
         match (stored, dirty) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
+        }
+    }
+
+    /// Returns the lowest leaf at or above `from` whose reference differs between two clean trees.
+    pub(super) fn next_different_leaf(&self, other: &Self, mut from: u64) -> Option<u64> {
+        loop {
+            let next_node =
+                |tree: &Self| tree.levels[0].range(from / FANOUT..).next().map(|(at, _)| *at);
+            let node = next_node(self).into_iter().chain(next_node(other)).min()?;
+            let mut leaves = from.max(node * FANOUT)..(node + 1) * FANOUT;
+            from = leaves.end;
+            if self.page(1, node) != other.page(1, node)
+                && let Some(leaf) = leaves.find(|leaf| self.leaf(*leaf) != other.leaf(*leaf))
+            {
+                return Some(leaf);
+            }
         }
     }
 

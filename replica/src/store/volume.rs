@@ -1,5 +1,5 @@
 //! The stored state of a replica apart from its map: identity, size, applied LSN, promised epoch
-//! and epoch history. Each replica has one leaf page in the store's catalogue tree.
+//! and epoch history. Each head and each frozen map has one leaf page in the store's catalogue tree.
 //!
 //! ```text
 //!   0  page header          48   owner: the volume's id
@@ -9,11 +9,20 @@
 //!  88  applied LSN           8
 //!  96  applied epoch         8
 //! 104  promised epoch        8
-//! 112  flags                 4   1 suspect, 2 being removed, 4 a part of the map is lost, 8 encrypted
+//! 112  flags                 4   1 suspect, 2 being removed, 4 a part of the map is lost, 8 encrypted,
+//!                                16 it has a lineage, 32 frozen
 //! 116  map height            4   levels of interior pages
 //! 120  map root             20   page 8, generation 8, crc 4
 //! 140  spans                 4   how many follow, at most 160
 //! 144  epoch spans       n × 16  epoch 8, first LSN 8; oldest first; room for 160
+//!  144 snapshot id          16   this and the next four fields only if frozen, which has no spans
+//!  160 generation            8   the checkpoint that had written all its pages
+//!  168 pages                 8
+//!  176 collector's cursor    8   plus one; zero before the collector begins
+//!  184 retention             1   0 listed, 1 origin, 2 hidden
+//! 2672 family               16   this and the next two fields only with a lineage, which leaves
+//! 2688 since                 8   room for 158 spans
+//! 2696 parent's index        4   plus one; zero: there is none
 //! 2704 fetched LSN            8   since format version 2; zero before
 //! 2712 replica label's length          2   zero: there is none
 //! 2714 replica label                    n  for whoever runs the disk; at most 1382
@@ -21,12 +30,12 @@
 
 use super::{
     codec::{bytes_at, put, u16_at, u32_at, u64_at},
+    forest::{Frozen, Lineage, MapId, Retention},
     page::{PAGE_BYTES, PageRef, TreeKind},
-    sorted::SortedSet,
     superblock::COUNTER_MAX,
     tree::{HEIGHT_MAX, PageTree},
 };
-use holdfast_types::{Epoch, EpochSpan, HistoryId, IdMap, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SnapshotId, VolumeId};
 use std::sync::Arc;
 
 /// Number of epoch spans in a volume page. Older ones are dropped (see [`VolumeState::epochs`]).
@@ -40,6 +49,8 @@ pub const VOLUMES_MAX: usize = 16384;
 const SPANS_AT: usize = 144;
 const SPAN_BYTES: usize = 16;
 const FETCHED_AT: usize = SPANS_AT + EPOCH_SPANS_MAX * SPAN_BYTES;
+const LINEAGE_SPANS: usize = 2;
+const LINEAGE_AT: usize = FETCHED_AT - LINEAGE_SPANS * SPAN_BYTES;
 const REPLICA_LABEL_AT: usize = FETCHED_AT + 8;
 const REPLICA_LABEL_TEXT_AT: usize = REPLICA_LABEL_AT + 2;
 /// Maximum size of a replica label, which takes the rest of the volume page.
@@ -48,6 +59,10 @@ const FLAG_SUSPECT: u32 = 1;
 const FLAG_REMOVING: u32 = 2;
 const FLAG_MAP_LOST: u32 = 4;
 const FLAG_ENCRYPTED: u32 = 8;
+const FLAG_LINEAGE: u32 = 16;
+const FLAG_FROZEN: u32 = 32;
+const FLAGS_END: u32 = 64;
+const _: () = assert!(holdfast_wire::snapshot::SNAPSHOT_LABEL_BYTES_MAX <= REPLICA_LABEL_BYTES_MAX);
 
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,23 +102,58 @@ pub(crate) struct VolumeState {
 }
 
 impl VolumeState {
-    fn stored_epochs(&self) -> &[EpochSpan] {
+    fn stored_epochs(&self, max: usize) -> &[EpochSpan] {
         let end = self.epochs.partition_point(|span| span.first <= self.applied);
-        &self.epochs[end.saturating_sub(EPOCH_SPANS_MAX)..end]
+        &self.epochs[end.saturating_sub(max)..end]
     }
 }
 
-/// A replica with its map.
+/// A map with the state that its catalogue page stores.
 pub(super) struct StoredReplica {
+    /// For a frozen map, this is the replica that lists it, with the snapshot's LSN as `applied`
+    /// and the snapshot's label.
     pub(super) state: VolumeState,
     pub(super) map: PageTree,
     pub(super) removing: bool,
+    /// Whether this is a staging head. It is stored as being removed, so a restart discards it.
+    pub(super) staging: bool,
+    pub(super) lineage: Lineage,
+    /// A head may not overwrite slots that were born at or below this LSN. It is the parent's LSN,
+    /// and stays so until the parent's deletion is durable.
+    pub(super) copy_upto: Lsn,
+    /// The number of a head's pages that a frozen map names too.
+    pub(super) shared_pages: u64,
+    pub(super) frozen: Option<Box<Frozen>>,
 }
 
 impl StoredReplica {
     pub(super) fn new(state: VolumeState) -> Self {
         let map = PageTree::new(TreeKind::Map, state.volume.to_bytes());
-        Self { state, map, removing: false }
+        let lineage = Lineage::root(state.volume);
+        Self {
+            state,
+            map,
+            removing: false,
+            staging: false,
+            lineage,
+            copy_upto: Lsn::ZERO,
+            shared_pages: 0,
+            frozen: None,
+        }
+    }
+
+    /// Returns the name that the map has or had.
+    pub(super) fn name(&self) -> MapId {
+        match &self.frozen {
+            Some(frozen) => MapId::Frozen(frozen.id),
+            None if self.staging => MapId::Staging(self.state.volume),
+            None => MapId::Head(self.state.volume),
+        }
+    }
+
+    /// Whether this is the head of a replica that is in use.
+    pub(super) fn is_replica(&self) -> bool {
+        !self.removing && !self.staging && self.frozen.is_none()
     }
 
     /// Encodes the volume's page, except for the page header and the map root.
@@ -120,7 +170,7 @@ impl StoredReplica {
         if state.suspect {
             flags |= FLAG_SUSPECT;
         }
-        if self.removing {
+        if self.removing || self.staging {
             flags |= FLAG_REMOVING;
         }
         if state.map_lost {
@@ -129,8 +179,26 @@ impl StoredReplica {
         if state.encrypted {
             flags |= FLAG_ENCRYPTED;
         }
+        let mut spans_max = EPOCH_SPANS_MAX;
+        if self.lineage != Lineage::root(state.volume) {
+            flags |= FLAG_LINEAGE;
+            spans_max -= LINEAGE_SPANS;
+            let Lineage { family, parent, since } = self.lineage;
+            put(page, LINEAGE_AT, &family.to_bytes());
+            put(page, LINEAGE_AT + 16, &since.get().to_le_bytes());
+            put(page, LINEAGE_AT + 24, &parent.map_or(0, |index| index + 1).to_le_bytes());
+        }
+        if let Some(frozen) = &self.frozen {
+            flags |= FLAG_FROZEN;
+            spans_max = 0;
+            put(page, 144, &frozen.id.to_bytes());
+            put(page, 160, &frozen.generation.to_le_bytes());
+            put(page, 168, &frozen.pages.to_le_bytes());
+            put(page, 176, &frozen.cursor.map_or(0, |leaf| leaf + 1).to_le_bytes());
+            page[184] = frozen.retention as u8;
+        }
         put(page, 112, &u32::to_le_bytes(flags));
-        let spans = state.stored_epochs();
+        let spans = state.stored_epochs(spans_max);
         put(page, 140, &(spans.len() as u32).to_le_bytes());
         for (i, span) in spans.iter().enumerate() {
             let at = SPANS_AT + i * SPAN_BYTES;
@@ -158,7 +226,15 @@ impl StoredReplica {
         if spans > EPOCH_SPANS_MAX
             || replica_label > REPLICA_LABEL_BYTES_MAX
             || !(1..=HEIGHT_MAX).contains(&height)
-            || flags & !(FLAG_SUSPECT | FLAG_REMOVING | FLAG_MAP_LOST | FLAG_ENCRYPTED) != 0
+            || flags >= FLAGS_END
+            || flags & FLAG_LINEAGE != 0
+                && (spans > EPOCH_SPANS_MAX - LINEAGE_SPANS
+                    || u64_at(page, LINEAGE_AT + 16) >= COUNTER_MAX)
+            || flags & FLAG_FROZEN != 0
+                && (spans > 0
+                    || flags & FLAG_REMOVING != 0
+                    || page[184] > Retention::Hidden as u8
+                    || [160, 168, 176].iter().any(|at| u64_at(page, *at) >= COUNTER_MAX))
             || [80, 88, 96, 104, FETCHED_AT].iter().any(|at| u64_at(page, *at) >= COUNTER_MAX)
             || page[SPANS_AT..][..spans * SPAN_BYTES]
                 .chunks_exact(8)
@@ -175,6 +251,21 @@ impl StoredReplica {
             })
             .collect();
         let root = PageRef::decode(&page[120..140]);
+        let lineage = match flags & FLAG_LINEAGE {
+            0 => Lineage::root(volume),
+            _ => Lineage {
+                family: VolumeId::from_bytes(bytes_at(page, LINEAGE_AT)),
+                since: Lsn::new(u64_at(page, LINEAGE_AT + 16)),
+                parent: u32_at(page, LINEAGE_AT + 24).checked_sub(1),
+            },
+        };
+        let frozen = (flags & FLAG_FROZEN != 0).then(|| {
+            let retention =
+                [Retention::Listed, Retention::Origin, Retention::Hidden][usize::from(page[184])];
+            let id = SnapshotId::from_bytes(bytes_at(page, 144));
+            let frozen = Frozen::new(id, u64_at(page, 160), u64_at(page, 168), retention);
+            Box::new(Frozen { cursor: u64_at(page, 176).checked_sub(1), ..frozen })
+        });
         Ok(Self {
             state: VolumeState {
                 volume,
@@ -191,95 +282,13 @@ impl StoredReplica {
                 epochs,
                 replica_label: page[REPLICA_LABEL_TEXT_AT..][..replica_label].into(),
             },
-            map: PageTree::with_root(TreeKind::Map, volume.to_bytes(), root, height),
+            map: PageTree::with_root(TreeKind::Map, lineage.family.to_bytes(), root, height),
             removing: flags & FLAG_REMOVING != 0,
+            staging: false,
+            lineage,
+            copy_upto: Lsn::ZERO,
+            shared_pages: 0,
+            frozen,
         })
-    }
-}
-
-/// The replicas of a disk, by their index in the catalogue.
-pub(super) struct Volumes {
-    entries: Vec<Option<StoredReplica>>,
-    /// The indexes of the volumes that are not being removed.
-    by_id: IdMap<VolumeId, u32>,
-    /// The volumes whose page the next checkpoint must write.
-    pub(super) dirty: SortedSet<u32>,
-    /// The stored form.
-    pub(super) catalogue: PageTree,
-}
-
-impl Volumes {
-    pub(super) fn new(catalogue: PageTree) -> Self {
-        Self {
-            entries: Vec::new(),
-            by_id: IdMap::default(),
-            dirty: SortedSet::default(),
-            catalogue,
-        }
-    }
-
-    pub(super) fn empty_catalogue() -> PageTree {
-        PageTree::new(TreeKind::Catalogue, [0; 16])
-    }
-
-    pub(super) fn index(&self, id: VolumeId) -> Option<u32> {
-        self.by_id.get(&id).copied()
-    }
-
-    pub(super) fn get(&self, index: u32) -> Option<&StoredReplica> {
-        self.entries.get(index as usize)?.as_ref()
-    }
-
-    pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut StoredReplica> {
-        self.entries.get_mut(index as usize)?.as_mut()
-    }
-
-    /// Iterates over all replicas with their indexes, including those being removed.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &StoredReplica)> {
-        (0..).zip(&self.entries).filter_map(|(index, entry)| Some((index, entry.as_ref()?)))
-    }
-
-    /// Adds a volume at the lowest free index; `None` if it is here or there are
-    /// too many.
-    pub(super) fn add(&mut self, volume: StoredReplica) -> Option<u32> {
-        let free = self.entries.iter().position(Option::is_none).unwrap_or(self.entries.len());
-        if self.by_id.contains_key(&volume.state.volume) || free >= VOLUMES_MAX {
-            return None;
-        }
-        let index = free as u32;
-        self.insert(index, volume);
-        self.dirty.insert(index);
-        Some(index)
-    }
-
-    /// Inserts a loaded volume. Returns `false` if its id is a duplicate or its index is out of
-    /// range.
-    pub(super) fn insert(&mut self, index: u32, volume: StoredReplica) -> bool {
-        let id = volume.state.volume;
-        if index as usize >= VOLUMES_MAX || (!volume.removing && self.by_id.contains_key(&id)) {
-            return false;
-        }
-        if self.entries.len() <= index as usize {
-            self.entries.resize_with(index as usize + 1, || None);
-        }
-        if !volume.removing {
-            self.by_id.insert(id, index);
-        }
-        self.entries[index as usize] = Some(volume);
-        true
-    }
-
-    /// Marks a volume as being removed: its id may be used again.
-    pub(super) fn start_removal(&mut self, id: VolumeId) -> Option<u32> {
-        let index = self.by_id.remove(&id)?;
-        let Some(volume) = self.get_mut(index) else { unreachable!("ids name entries") };
-        volume.removing = true;
-        self.dirty.insert(index);
-        Some(index)
-    }
-
-    /// Forgets a volume whose removal is durable.
-    pub(super) fn forget(&mut self, index: u32) {
-        self.entries[index as usize] = None;
     }
 }

@@ -7,13 +7,19 @@
 
 use crate::disk_store::{
     log::{LogTransition, VolumeLog},
+    record::LogOp,
     replica::{VolIx, is_logged_upto},
     replicas::ReplicaTable,
+    snapshot::apply::{Leading, apply_leading},
     storage::Storage,
 };
 use crate::store::{LeafFormat, LeafNo};
-use holdfast_types::{BLOCK_BYTES, IdMap, Lsn, SlotNo};
+use holdfast_types::{
+    BLOCK_BYTES, IdMap, Lsn, SlotNo, VolumeId,
+    mutant::{self, Mutant},
+};
 use holdfast_wal::EntryId;
+use holdfast_wire::snapshot::SnapshotOp;
 
 /// Maximum number of slots in a piece (4 GiB of data). The last record may exceed it.
 const SLOTS_MAX: usize = 65_536;
@@ -53,12 +59,18 @@ pub(crate) struct ApplyBatch {
     targets: Vec<(VolIx, Lsn)>,
     /// Whether this is the last piece of the pass.
     is_last: bool,
+    /// The number of snapshots that the piece deletes, each of which dirties a page.
+    deletions: usize,
+    /// Whether choosing waits for the map of a snapshot to be loaded.
+    waits: bool,
+    /// The replicas that could not perform a snapshot record, and must be rebuilt.
+    pub(crate) lost: Vec<VolumeId>,
 }
 
 impl ApplyBatch {
     pub(crate) fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
-        (self.given_out, self.charge) = (0, 0);
+        (self.given_out, self.charge, self.deletions) = (0, 0, 0);
         self.leaves.clear();
         self.order.clear();
         self.targets.clear();
@@ -99,6 +111,11 @@ impl ApplyBatch {
         self.is_last
     }
 
+    /// Whether choosing waits for the disk.
+    pub(crate) fn waits(&self) -> bool {
+        self.waits
+    }
+
     /// Adds records from the entries up to `upto`, and returns whether the piece is complete.
     pub(crate) fn choose_more(
         &mut self,
@@ -114,6 +131,18 @@ impl ApplyBatch {
         let mut looked = 0;
         'volumes: while replicas.has_had(VolIx(self.volume)) {
             let at = VolIx(self.volume);
+            if self.chosen == Lsn::ZERO && replicas.has_snapshot_ops() {
+                let leading = apply_leading(at, upto, replicas, storage);
+                self.waits = leading == Leading::Waits;
+                match leading {
+                    Leading::Done => {}
+                    Leading::Waits => return false,
+                    Leading::Lost(volume) => {
+                        self.lost.push(volume);
+                        return false;
+                    }
+                }
+            }
             if let Some(volume) = replicas.get(at) {
                 let (log, form) = (&volume.log, LeafFormat::of(volume.encrypted));
                 let end = log.appliable().min(log.known());
@@ -127,7 +156,25 @@ impl ApplyBatch {
                         self.chosen = chosen;
                         return false;
                     }
-                    let is_full = self.leaves.len() >= leaves_max || self.slots >= slots_max;
+                    match &record.op {
+                        LogOp::Snapshot(SnapshotOp::Delete { .. }) => self.deletions += 1,
+                        LogOp::Snapshot(op) => {
+                            if mutant::active(Mutant::SnapshotAtAnotherPoint) {
+                                crate::disk_store::snapshot::apply::perform(
+                                    volume,
+                                    chosen.next(),
+                                    op,
+                                    &mut storage.store,
+                                );
+                            }
+                            // The next piece begins with it, after this one's checkpoint.
+                            self.is_last = false;
+                            break;
+                        }
+                        _ => {}
+                    }
+                    let is_full =
+                        self.leaves.len() + self.deletions >= leaves_max || self.slots >= slots_max;
                     let is_empty = self.targets.is_empty() && chosen == log.applied();
                     if is_full && !is_empty {
                         self.is_last = false;

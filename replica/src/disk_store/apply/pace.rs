@@ -14,6 +14,7 @@ use crate::disk_store::{
     health::DiskStoreHealth,
     rebuild::tasks::PeerTasks,
     replicas::ReplicaTable,
+    snapshot::tasks::SnapshotTasks,
     storage::Storage,
     write::journal::Journal,
 };
@@ -60,6 +61,7 @@ pub(crate) struct ApplyPacer<'a> {
     pub(crate) log_migration: &'a LogMigration,
     pub(crate) controls: &'a PendingControlOps,
     pub(crate) peers: &'a PeerTasks,
+    pub(crate) snapshots: &'a SnapshotTasks,
     pub(crate) clock: &'a TickClock,
     pub(crate) health: &'a DiskStoreHealth,
 }
@@ -89,6 +91,7 @@ impl ApplyPacer<'_> {
             || self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit()
             || self.is_space_awaited() && (freeing || self.replicas.has_appliable())
             || self.is_apply_pass_awaited()
+            || self.has_snapshot_work()
             || self.controls.replica_labels.are_due(self.clock.now_ms())
             || (self.apply_pass.is_draining() || self.clock.is_idle()) && self.has_work()
     }
@@ -138,7 +141,7 @@ impl ApplyPacer<'_> {
             return APPLY_IN_FLIGHT_MAX;
         }
         let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_passes_due());
-        if taken < PAUSED_TAKEN && fresh == 0 {
+        if taken < PAUSED_TAKEN && fresh == 0 && !self.has_snapshot_work() {
             return 0;
         }
         let urgency = [(debt, URGENT_DEBT), (taken, URGENT_TAKEN), (fresh as f64, URGENT_FRESH)]
@@ -152,12 +155,21 @@ impl ApplyPacer<'_> {
 
     /// Whether the pass can make progress without waiting for I/O.
     pub(crate) fn wants_turn(&self) -> bool {
+        let pass = self.apply_pass;
+        let can_go_on = match pass.phase() {
+            ApplyPhase::Choosing => !pass.batch.waits(),
+            ApplyPhase::Applying => {
+                pass.tasks.is_empty() && (pass.batch.is_given_out() || self.apply_at_a_time() > 0)
+            }
+            _ => false,
+        };
         !self.health.has_failed()
-            && self.apply_pass.holds_volumes()
-            && self.apply_pass.tasks.is_empty()
-            && (self.apply_pass.phase() == ApplyPhase::Choosing
-                || self.apply_pass.batch.is_given_out()
-                || self.apply_at_a_time() > 0)
+            && (can_go_on || self.storage.store.wants_turn() || self.snapshots.wants_turn())
+    }
+
+    /// Whether a pass would apply a snapshot record or free a deleted snapshot's space.
+    fn has_snapshot_work(&self) -> bool {
+        self.replicas.has_due_snapshot_ops() || self.storage.store.has_collected()
     }
 
     /// Whether any caller is waiting for space that a pass may free.
@@ -168,6 +180,8 @@ impl ApplyPacer<'_> {
     /// Whether any caller is waiting for a pass to complete.
     fn is_apply_pass_awaited(&self) -> bool {
         self.peers.jumps.is_due()
+            || self.peers.passes.await_checkpoint()
+            || self.snapshots.await_apply_pass(self.replicas)
             || !self.controls.resets.is_empty()
             || self.peers.awaited.is_due(self.replicas)
             || self.log_migration.is_leaving()

@@ -188,9 +188,11 @@ impl ApplyPass {
     /// Ends the piece if all its slots are applied. Returns whether the barrier comes next. The
     /// last piece is normally followed by carry-forward instead.
     #[must_use]
-    pub(crate) fn end_batch(&mut self, replicas: &mut ReplicaTable) -> bool {
+    pub(crate) fn end_batch(&mut self, replicas: &mut ReplicaTable, storage: &mut Storage) -> bool {
         let is_applied = self.batch.is_given_out() && self.tasks.is_empty();
-        if !is_applied || !self.batch.leave_logs(replicas, &mut self.below.applied) {
+        let has_ended = is_applied && self.batch.leave_logs(replicas, &mut self.below.applied);
+        replicas.finish_snapshot_ops(storage);
+        if !has_ended {
             return false;
         }
         if self.batch.is_last() && !self.abandons_log {

@@ -5,6 +5,9 @@
 //! fresh-slot write, the data goes to that slot instead, and it replaces the mapped one. Writing in
 //! place is safe because the new content of every overwritten block is durable in the WAL, and
 //! reads are served from the WAL until the map record is updated.
+//!
+//! A physical slot that a snapshot shares is never written. Its remaining blocks are copied to a new
+//! one with their old checksums, so that damage stays detectable.
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
@@ -29,6 +32,9 @@ use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
 
+/// The token part of the read from a shared slot. Lower ones number the reads from the WAL.
+const COPY_READ: u32 = SLOT_BLOCKS as u32;
+
 /// A slot that is being applied.
 #[derive(Debug)]
 pub(crate) struct SlotTask {
@@ -40,6 +46,8 @@ pub(crate) struct SlotTask {
     data: [Option<Buf>; SLOT_BLOCKS],
     /// Runs of payload to be read from the log first.
     reads: SmallVec<[LogRead; SLOT_BLOCKS]>,
+    /// The blocks to copy from a shared slot, and that slot.
+    copied: Option<(BlockMask, PhysSlot)>,
     /// Fresh slots that nothing needs any more.
     superseded: SmallVec<[PhysSlot; 8]>,
     /// Operations in flight.
@@ -49,7 +57,7 @@ pub(crate) struct SlotTask {
 /// The effect of applying on the slot's map record.
 #[derive(Clone, Copy, Debug)]
 enum MapUpdate {
-    /// The record is unchanged. The flag tells whether it has a physical slot.
+    /// The record is unchanged. The flag tells whether it has a writable physical slot.
     Stays(bool),
     Becomes(MapRecord),
 }
@@ -73,6 +81,7 @@ impl SlotTask {
             outcome: MapUpdate::Stays(false),
             data: [const { None }; SLOT_BLOCKS],
             reads: SmallVec::new(),
+            copied: None,
             superseded: SmallVec::new(),
             waiting: 0,
         }
@@ -137,7 +146,10 @@ impl Applier<'_> {
             MapLookup::Record(record) => Some(record),
         };
         self.storage.store.pin(id, slot);
-        let mut merge = Merge::over(map);
+        let family = self.storage.store.family(id);
+        let is_shared = map.is_some_and(|map| !self.storage.store.is_writable(id, &map));
+        let mut merge =
+            Merge::over(map, is_shared && !mutant::active(Mutant::FrozenSlotOverwritten));
         for (lsn, covers) in self.replicas.chain(volume, slot, task.target) {
             let Some(record) = volume.log.record(lsn) else {
                 unreachable!("the index names records of the log")
@@ -150,7 +162,7 @@ impl Applier<'_> {
                         let block = BlockNo::new(slot.first_block().get() + i as u64);
                         let nth = (block.get() - range.start.get()) as usize;
                         let bytes = nth * BLOCK_BYTES;
-                        merge.set(i, bound_crc(crcs[nth], id, block));
+                        merge.set(i, bound_crc(crcs[nth], family, block));
                         match payload {
                             Some(payload) => {
                                 task.data[i] = Some(payload.slice(bytes..bytes + BLOCK_BYTES));
@@ -180,7 +192,7 @@ impl Applier<'_> {
                     merge.new_phys = Some(place);
                     for i in bits(take) {
                         let block = BlockNo::new(first.get() + i as u64);
-                        merge.set(i, bound_crc(crcs[nth + i], id, block));
+                        merge.set(i, bound_crc(crcs[nth + i], family, block));
                     }
                 }
                 LogOp::Discard { .. } => {
@@ -189,7 +201,9 @@ impl Applier<'_> {
                         bits(covers).for_each(|i| task.data[i] = None);
                     }
                 }
-                LogOp::EpochStart | LogOp::Resize { .. } => unreachable!("it covers no block"),
+                LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
+                    unreachable!("it covers no block")
+                }
             }
         }
         if merge.needs_phys() {
@@ -202,14 +216,28 @@ impl Applier<'_> {
                 return Err(no_space(slot));
             }
             merge.new_phys = taken;
+            task.copied = merge
+                .old_phys()
+                .map(|shared| (merge.kept(), shared))
+                .filter(|(kept, _)| *kept != 0);
         }
         task.outcome = merge.outcome();
-        if task.reads.is_empty() {
+        task.waiting = task.reads.len() as u32 + u32::from(task.copied.is_some());
+        if task.waiting == 0 {
             self.write_slot(number);
             return Ok(());
         }
+        if let Some((kept, shared)) = task.copied {
+            let (file, base) = self.storage.store.location(shared);
+            let offset = base + u64::from(kept.trailing_zeros()) * BLOCK_BYTES as u64;
+            let span = BlockMask::BITS - kept.leading_zeros() - kept.trailing_zeros();
+            let buf = self.out.pool.alloc(span as usize * BLOCK_BYTES);
+            self.out.ops.push(
+                token(IoPurpose::ApplyRead, number, COPY_READ),
+                Op::Read { file, offset, buf },
+            );
+        }
         let file = self.ring.file;
-        task.waiting = task.reads.len() as u32;
         for (i, read) in task.reads.iter().enumerate() {
             let buf = self.out.pool.alloc(read.count * BLOCK_BYTES);
             self.out.ops.push(
@@ -227,6 +255,10 @@ impl Applier<'_> {
         nth: u32,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
+        if nth == COPY_READ {
+            self.shared_slot_read(number, result);
+            return Ok(());
+        }
         let read = match result? {
             OpResult::Read(buf) => buf.freeze(),
             other => unreachable!("a read ended as {other:?}"),
@@ -240,12 +272,12 @@ impl Applier<'_> {
         let MapUpdate::Becomes(map) = &task.outcome else {
             unreachable!("data is read to be written")
         };
-        let run = task.reads[nth as usize];
+        let (run, family) = (task.reads[nth as usize], self.storage.store.family(volume.id));
         for k in 0..run.count {
             let i = run.first + k;
             let bytes = read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES);
             let block = BlockNo::new(task.slot.first_block().get() + i as u64);
-            if bound_crc(block_crc(&bytes), volume.id, block) != map.crcs[i] {
+            if bound_crc(block_crc(&bytes), family, block) != map.crcs[i] {
                 return Err(ApplyFailure::Payload(run.offset + (k * BLOCK_BYTES) as u64));
             }
             task.data[i] = Some(bytes);
@@ -255,6 +287,31 @@ impl Applier<'_> {
             self.write_slot(number);
         }
         Ok(())
+    }
+
+    /// Takes the blocks to copy from a shared slot. If they cannot be read, zeroes stand in for
+    /// them. Those fail the old checksums, so that they are repaired from another replica.
+    fn shared_slot_read(&mut self, number: usize, result: Result<OpResult, DiskError>) {
+        let Some(task) = self.tasks.get_mut(number) else {
+            unreachable!("a read without a task ended")
+        };
+        let Some((kept, _)) = task.copied else { unreachable!("it was read to be copied") };
+        let read = match result {
+            Ok(OpResult::Read(buf)) => buf.freeze(),
+            Ok(other) => unreachable!("a read ended as {other:?}"),
+            Err(error) => {
+                tracing::warn!("cannot copy a slot that a snapshot shares: {error}");
+                Buf::zeroes(holdfast_types::SLOT_BYTES)
+            }
+        };
+        for i in bits(kept) {
+            let at = (i - kept.trailing_zeros() as usize) * BLOCK_BYTES;
+            task.data[i] = Some(read.slice(at..at + BLOCK_BYTES));
+        }
+        task.waiting -= 1;
+        if task.waiting == 0 {
+            self.write_slot(number);
+        }
     }
 
     /// Writes the slot's new blocks, merging adjacent ones into one operation.
@@ -320,7 +377,7 @@ impl Applier<'_> {
                 if let Some(stamps) = &stamps {
                     self.storage.store.set_auth(volume.id, slot, stamps);
                 }
-                record.phys.is_some()
+                self.storage.store.is_writable(volume.id, &record)
             }
         };
         self.storage.store.unpin(volume.id, slot);
@@ -335,6 +392,8 @@ impl Applier<'_> {
 /// Merges records, newest first, over a slot's existing map record.
 struct Merge {
     map: Option<MapRecord>,
+    /// Whether the mapped physical slot must not be written.
+    is_shared: bool,
     wanted: BlockMask,
     newest: Lsn,
     mask: BlockMask,
@@ -345,8 +404,9 @@ struct Merge {
 }
 
 impl Merge {
-    fn over(map: Option<MapRecord>) -> Self {
+    fn over(map: Option<MapRecord>, is_shared: bool) -> Self {
         Self {
+            is_shared,
             map,
             wanted: BlockMask::MAX,
             newest: Lsn::ZERO,
@@ -384,14 +444,19 @@ impl Merge {
     }
 
     fn needs_phys(&self) -> bool {
-        self.mask | self.kept() != 0 && self.new_phys.or(self.old_phys()).is_none()
+        let is_too_old =
+            |map: MapRecord| self.newest.get().saturating_sub(map.birth.get()) > MapRecord::AGE_MAX;
+        let must_leave = self.is_shared && (self.mask != 0 || self.map.is_some_and(is_too_old));
+        self.mask | self.kept() != 0
+            && self.new_phys.is_none()
+            && (self.old_phys().is_none() || must_leave)
     }
 
     fn outcome(self) -> MapUpdate {
         let old = self.old_phys();
         let kept = self.kept();
         if self.newest == Lsn::ZERO {
-            return MapUpdate::Stays(old.is_some());
+            return MapUpdate::Stays(old.is_some() && !self.is_shared);
         }
         let mask = self.mask | kept;
         if mask == 0 {
@@ -413,7 +478,10 @@ impl Merge {
             phys: self.new_phys.or(old),
             lsn: self.newest,
             mask,
-            flags: 0,
+            birth: self
+                .map
+                .filter(|_| self.is_shared && self.new_phys.is_none())
+                .map_or(self.newest, |map| map.birth),
             crcs,
         })
     }

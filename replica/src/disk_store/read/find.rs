@@ -71,7 +71,7 @@ impl BlockLocator<'_> {
                         BlockLocation::Disk(file, offset + (i * BLOCK_BYTES) as u64, crcs[nth])
                     }
                     LogOp::Discard { .. } => BlockLocation::Zeroes,
-                    LogOp::EpochStart | LogOp::Resize { .. } => {
+                    LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
                         unreachable!("it covers no block")
                     }
                 };
@@ -86,10 +86,11 @@ impl BlockLocator<'_> {
             MapLookup::Record(map) => {
                 if let Some(phys) = map.phys {
                     let (file, offset) = self.store.location(phys);
+                    let family = self.store.family(volume.id);
                     for (i, found) in found.iter_mut().enumerate() {
                         if wanted & map.mask & (1 << i) != 0 {
                             let block = BlockNo::new(slot.first_block().get() + i as u64);
-                            let crc = unbind_crc(map.crcs[i], volume.id, block);
+                            let crc = unbind_crc(map.crcs[i], family, block);
                             *found =
                                 BlockLocation::Disk(file, offset + (i * BLOCK_BYTES) as u64, crc);
                         }

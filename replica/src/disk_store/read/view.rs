@@ -7,9 +7,11 @@ use crate::disk_store::{
     record::LogOp,
     replica::VolIx,
 };
-use crate::store::{MapLookup, PhysSlot};
+use crate::store::{MapId, MapLookup, MapRecord, PhysSlot};
 use holdfast_io::FileId;
-use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
+use holdfast_types::{
+    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, SnapshotId, unbind_crc,
+};
 use holdfast_wire::BlockAuths;
 
 /// A slot that will be handed out.
@@ -32,6 +34,15 @@ pub(crate) struct SlotView {
 }
 
 impl SlotView {
+    fn empty() -> Self {
+        Self {
+            lsn: Lsn::ZERO,
+            mask: 0,
+            at: [(FileId(0), 0, 0); SLOT_BLOCKS],
+            auth: BlockAuths::NONE,
+        }
+    }
+
     /// Converts the view to a reply item, and adds its blocks to the read list.
     pub(crate) fn item(&self, slot: SlotNo, number: u32, runs: &mut Vec<CopyRun>) -> SlotItem {
         for i in (0..SLOT_BLOCKS).filter(|i| self.mask & (1 << i) != 0) {
@@ -56,6 +67,48 @@ pub(crate) enum ViewError {
 }
 
 impl BlockLocator<'_> {
+    /// Adds the `wanted` blocks of a map record to a view.
+    fn add_mapped(
+        &self,
+        view: &mut SlotView,
+        map: MapId,
+        slot: SlotNo,
+        record: &MapRecord,
+        wanted: BlockMask,
+    ) {
+        view.lsn = view.lsn.max(record.lsn);
+        let Some(phys) = record.phys else { return };
+        let ((file, base), family) = (self.store.location(phys), self.store.family(map));
+        for i in bits(record.mask & wanted) {
+            let block = BlockNo::new(slot.first_block().get() + i as u64);
+            view.at[i] =
+                (file, base + (i * BLOCK_BYTES) as u64, unbind_crc(record.crcs[i], family, block));
+            view.mask |= 1 << i;
+        }
+    }
+
+    /// Locates each block of a slot in a snapshot, which must be here.
+    pub(crate) fn view_frozen(
+        &mut self,
+        id: SnapshotId,
+        slot: SlotNo,
+    ) -> Result<Option<SlotView>, ViewError> {
+        let map = MapId::Frozen(id);
+        let record = match self.store.lookup(map, slot) {
+            MapLookup::Miss => return Err(ViewError::Miss),
+            MapLookup::Absent => return Ok(None),
+            MapLookup::Record(record) => record,
+        };
+        let mut view = SlotView::empty();
+        self.add_mapped(&mut view, map, slot, &record, BlockMask::MAX);
+        if self.store.frozen_state(id).is_some_and(|state| state.encrypted) {
+            let stamps = self.store.auth(map, slot).enumerate();
+            view.auth =
+                stamps.filter(|(i, _)| record.mask & 1 << i != 0).map(|(_, stamp)| stamp).collect();
+        }
+        Ok(Some(view))
+    }
+
     /// Locates each block of the slot as of `seen`, which must be durable and not below the floor.
     pub(crate) fn view_slot(
         &mut self,
@@ -69,9 +122,7 @@ impl BlockLocator<'_> {
             MapLookup::Absent => None,
             MapLookup::Record(map) => Some(map),
         };
-        let none = (FileId(0), 0, 0);
-        let mut view =
-            SlotView { lsn: Lsn::ZERO, mask: 0, at: [none; SLOT_BLOCKS], auth: BlockAuths::NONE };
+        let mut view = SlotView::empty();
         let mut wanted = BlockMask::MAX;
         for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
             // A fetched slot has what records at or below its LSN did.
@@ -101,7 +152,7 @@ impl BlockLocator<'_> {
                         (file, base + (i * BLOCK_BYTES) as u64, crcs[nth])
                     }
                     LogOp::Discard { .. } => continue,
-                    LogOp::EpochStart | LogOp::Resize { .. } => {
+                    LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
                         unreachable!("it covers no block")
                     }
                 };
@@ -109,15 +160,7 @@ impl BlockLocator<'_> {
             }
         }
         if let Some(map) = map {
-            view.lsn = view.lsn.max(map.lsn);
-            for i in (0..SLOT_BLOCKS).filter(|i| map.mask & wanted & (1 << i) != 0) {
-                let Some(phys) = map.phys else { break };
-                let (file, base) = self.store.location(phys);
-                let block = BlockNo::new(slot.first_block().get() + i as u64);
-                let crc = unbind_crc(map.crcs[i], volume.id, block);
-                view.at[i] = (file, base + (i * BLOCK_BYTES) as u64, crc);
-                view.mask |= 1 << i;
-            }
+            self.add_mapped(&mut view, volume.id.into(), slot, &map, wanted);
         }
         if volume.encrypted {
             let stamps = self.slot_auth(at, seen, slot);

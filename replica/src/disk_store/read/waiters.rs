@@ -1,8 +1,7 @@
 //! Tracks the tasks that are waiting for a map leaf to load.
 
-use crate::disk_store::replica::Replica;
-use crate::store::{LeafFormat, LeafNo};
-use holdfast_types::{SlotNo, VolumeId};
+use crate::store::{LeafNo, MapId};
+use holdfast_types::SlotNo;
 
 /// A waiting task, identified by its kind and its index in that kind's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +17,7 @@ pub(crate) enum Waiter {
 /// A waiter and what it waits for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeafWait {
-    volume: VolumeId,
+    map: MapId,
     leaf: LeafNo,
     pub(crate) slot: SlotNo,
     pub(crate) waiter: Waiter,
@@ -33,9 +32,8 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    pub(crate) fn add(&mut self, volume: &Replica, slot: SlotNo, waiter: Waiter) {
-        let (leaf, _) = LeafFormat::of(volume.encrypted).locate(slot);
-        self.waiting.push(LeafWait { volume: volume.id, leaf, slot, waiter });
+    pub(crate) fn add(&mut self, map: MapId, leaf: LeafNo, slot: SlotNo, waiter: Waiter) {
+        self.waiting.push(LeafWait { map, leaf, slot, waiter });
     }
 
     pub(crate) fn forget(&mut self, waiter: Waiter) {
@@ -44,10 +42,10 @@ impl Waiters {
 
     /// Removes and returns the tasks waiting for a leaf. Return the list with [`Self::keep_woken`].
     #[must_use]
-    pub(crate) fn wake(&mut self, volume: VolumeId, leaf: LeafNo) -> Vec<LeafWait> {
+    pub(crate) fn wake(&mut self, map: MapId, leaf: LeafNo) -> Vec<LeafWait> {
         let mut woken = std::mem::take(&mut self.woken);
         self.waiting.retain(|waiting| {
-            let hit = waiting.volume == volume && waiting.leaf == leaf;
+            let hit = waiting.map == map && waiting.leaf == leaf;
             if hit {
                 woken.push(*waiting);
             }

@@ -9,6 +9,7 @@ use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::{
     Credits, Refusal,
     catchup::{SlotCopy, SourceState},
+    snapshot::SourceMap,
 };
 
 /// Maximum number of slots in one [`DiskStore::digest`] (4 GiB of data). It bounds the reply (5 MiB)
@@ -48,6 +49,15 @@ pub enum FillError {
     Map(#[from] ReadError),
 }
 
+/// The slots that a sink is to fetch next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FillPass {
+    /// The map to fetch from.
+    pub map: SourceMap,
+    /// The sink has the map's slots up to this LSN.
+    pub above: Lsn,
+}
+
 impl DiskStore {
     /// On the source, reports this replica's state. If its log starts after `above + 1`, it first
     /// applies everything up to `settle`. Otherwise the sink needs only records. Answered by
@@ -60,7 +70,19 @@ impl DiskStore {
     /// `above`, including discarded ones. Answered by
     /// [`Event::SourceSlots`](crate::disk_store::Event::SourceSlots).
     pub fn source_slots(&mut self, tag: Tag, volume: VolumeId, from: SlotNo, above: Lsn) {
-        self.copier().take_source_slots(tag, volume, from, above);
+        self.copier().take_source_slots(tag, volume, None, from, above);
+    }
+
+    /// Like [`Self::source_slots`], for a pass from [`Self::begin_pass`].
+    pub fn source_map_slots(&mut self, tag: Tag, volume: VolumeId, pass: FillPass, from: SlotNo) {
+        self.copier().take_source_slots(tag, volume, Some(pass.map), from, pass.above);
+    }
+
+    /// On the sink, prepares for the next map that it lacks, if `opened` lists any maps. Call this
+    /// after [`Self::settle_all`], and again after each [`Self::fill_done`] of a frozen map. Answered
+    /// by [`Event::PassBegun`](crate::disk_store::Event::PassBegun).
+    pub fn begin_pass(&mut self, tag: Tag, volume: VolumeId, opened: SourceState) {
+        self.filler().take_begin_pass(tag, volume, opened);
     }
 
     /// On the source, reads one reply's worth of records from `from` onward, or none if the log
@@ -79,6 +101,7 @@ impl DiskStore {
 
     /// On the sink, moves the log to `opened.applied` after all slots changed up to that LSN are
     /// stored. [`Event::FillDone`](crate::disk_store::Event::FillDone) reports that this is durable.
+    /// After the pass over a frozen map, it freezes the map instead, and the log stays.
     pub fn fill_done(&mut self, tag: Tag, volume: VolumeId, opened: SourceState) {
         self.filler().take_fill_done(tag, volume, opened);
     }
@@ -87,6 +110,12 @@ impl DiskStore {
     /// for the same volume replaces the first. Answered by
     /// [`Event::SettledAll`](crate::disk_store::Event::SettledAll).
     pub fn settle_all(&mut self, tag: Tag, volume: VolumeId) {
+        if let Some(replica) =
+            self.replicas.serving(volume).ok().and_then(|at| self.replicas.get_mut(at))
+        {
+            replica.abandon_pass(&mut self.storage.store);
+            replica.pass = super::pass::SinkPass::None;
+        }
         self.awaiter().take_settle_all(tag, volume);
     }
 

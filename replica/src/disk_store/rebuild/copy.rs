@@ -19,6 +19,7 @@ use crate::disk_store::{
     storage::Storage,
     token::{IoPurpose, token},
 };
+use crate::store::MapId;
 use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
 use holdfast_wal::Ring;
@@ -183,11 +184,15 @@ impl Copier<'_> {
         };
         task.waiting = if missing.is_none() { task.runs.len() as u32 } else { 0 };
         let waiting = task.waiting;
+        let map = task.what.map();
         // The place that was just emptied is the next to be filled.
         let again = self.copies.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         match missing {
-            Some(slot) => self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Copy(number)),
+            Some(slot) => match map {
+                Some(map) => self.storage.wait_for_map_leaf(map, slot, Waiter::Copy(number)),
+                None => self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Copy(number)),
+            },
             None if waiting == 0 => self.copy_is_read(number),
             None => {
                 self.copies.queue.extend((0..waiting).map(|run| (number, run)));
@@ -287,12 +292,11 @@ impl Copier<'_> {
 
     fn answer_copy(&mut self, task: &mut CopyTask) -> Option<Event> {
         let tag = task.tag;
-        let floor = self.replicas.get(task.volume)?.log.floor();
         let runs = std::mem::take(&mut task.runs);
         match &mut task.what {
             CopyKind::Slots(slots) => {
                 let (copies, next) = slots.take_answer(runs);
-                Some(Event::SourceSlots { tag, result: Ok((copies, next, floor)) })
+                Some(Event::SourceSlots { tag, result: Ok((copies, next, slots.newest)) })
             }
             CopyKind::Records(records) => {
                 let settled = self.replicas.get(task.volume)?.log.settled();
@@ -309,6 +313,11 @@ impl Copier<'_> {
 
     /// Fails a request whose map leaf could not be loaded.
     pub(crate) fn fail_copy(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
+        let map = self.copies.tasks.get(number).and_then(|task| task.what.map());
+        if map.is_some_and(|map| !self.storage.store.has_map(map)) {
+            // The snapshot was deleted while its leaf was read.
+            return self.resume_copy(number);
+        }
         let Some(task) = self.copies.tasks.try_remove(number) else { return };
         let gone = self.replicas.get(task.volume).is_none();
         let error = match error {
@@ -338,6 +347,15 @@ impl CopyRun {
 }
 
 impl CopyKind {
+    /// Returns the map that the last lookup used, unless that was certainly the head.
+    fn map(&self) -> Option<MapId> {
+        match self {
+            Self::Slots(slots) => Some(slots.map),
+            Self::Digest(digest) => digest.frozen_map(),
+            Self::Records(_) => None,
+        }
+    }
+
     fn answer_error(&self, tag: Tag, error: ReadError) -> Event {
         match self {
             Self::Slots(_) => Event::SourceSlots { tag, result: Err(error) },

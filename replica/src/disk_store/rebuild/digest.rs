@@ -9,13 +9,18 @@ use crate::disk_store::{
     rebuild::source::bytes_of,
     replica::VolIx,
 };
-use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
+use crate::store::MapId;
+use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
 use holdfast_wire::Refusal;
 
 /// A digest request, processed in batches (*waves*) of slots.
 #[derive(Debug)]
 pub(crate) struct DigestTask {
+    /// The snapshot to read, or `None` for the volume as of `at`.
+    snapshot: Option<SnapshotId>,
     at: Lsn,
+    /// Slots up to this LSN are left out.
+    above: Lsn,
     /// Where the wave began.
     from: u64,
     next: u64,
@@ -27,6 +32,30 @@ pub(crate) struct DigestTask {
 }
 
 impl DigestTask {
+    fn new(at: Lsn, from: SlotNo, count: u64) -> Self {
+        let (from, end) = (from.get(), from.get().saturating_add(count.min(DIGEST_SLOTS_MAX)));
+        let (indexed, items, found) = (Vec::new(), Vec::new(), Vec::new());
+        Self {
+            snapshot: None,
+            at,
+            above: Lsn::ZERO,
+            from,
+            next: from,
+            end: end.min(crate::store::MAP_SLOTS_MAX),
+            indexed,
+            items,
+            found,
+        }
+    }
+
+    pub(crate) fn of_snapshot(snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64) -> Self {
+        Self { snapshot: Some(snapshot), above, ..Self::new(Lsn::ZERO, from, count) }
+    }
+
+    pub(crate) fn frozen_map(&self) -> Option<MapId> {
+        self.snapshot.map(MapId::Frozen)
+    }
+
     pub(crate) fn rewind(&mut self) {
         self.next = self.from;
         self.items.clear();
@@ -68,14 +97,15 @@ impl Copier<'_> {
                 return self.out.say(Event::Digest { tag, result: Err(refusal.into()) });
             }
         };
-        let from = from.get();
-        let end = from.saturating_add(count.min(DIGEST_SLOTS_MAX));
+        let mut task = DigestTask::new(at, from, count);
         let index = self.replicas.get(volume).map(|volume| &volume.index);
         let slots = index.into_iter().flat_map(|index| index.slots().map(|(slot, _)| slot));
-        let mut indexed: Vec<_> = slots.filter(|s| (from..end).contains(&s.get())).collect();
-        indexed.sort_unstable();
-        let (items, found) = (Vec::new(), Vec::new());
-        let task = DigestTask { at, from, next: from, end, indexed, items, found };
+        task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
+        task.indexed.sort_unstable();
+        self.start_digest(tag, volume, task);
+    }
+
+    pub(crate) fn start_digest(&mut self, tag: Tag, volume: VolIx, task: DigestTask) {
         self.start_copy(tag, volume, CopyKind::Digest(task));
     }
 
@@ -88,20 +118,28 @@ impl Copier<'_> {
     ) -> Result<Option<SlotNo>, ReadError> {
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let (id, log) = (volume.id, &volume.log);
-        if task.at < log.floor() {
-            return Err(ReadError::Overwritten { applied: log.floor() });
-        }
-        let behind = log.firm() < task.at || !volume.is_exact_at(task.at);
-        if behind {
-            return Err(Refusal::Behind { wanted: task.at.max(volume.fetched) }.into());
-        }
+        let behind = log.firm() < task.at
+            || !volume.is_exact_at(task.at)
+            || volume.snapshot_ops.reverts_upto(task.at);
+        let map = match task.snapshot {
+            Some(snapshot) if self.storage.store.is_listed(id, snapshot) => MapId::Frozen(snapshot),
+            Some(_) => return Err(Refusal::NoSnapshot.into()),
+            None if task.at < log.floor() => {
+                return Err(ReadError::Overwritten { applied: log.floor() });
+            }
+            None if behind => {
+                return Err(Refusal::Behind { wanted: task.at.max(volume.fetched) }.into());
+            }
+            None => MapId::Head(id),
+        };
+        let known = self.storage.store.generation_at(map, task.above);
         let mut bytes = bytes_of(runs);
         while task.next < task.end {
             let from = SlotNo::new(task.next);
             if bytes + SLOT_BYTES > COPY_BYTES_MAX {
                 break;
             }
-            let mapped = self.storage.store.next_leaf(id, from);
+            let mapped = self.storage.store.next_leaf_after(map, from, known);
             let nth = task.indexed.partition_point(|slot| *slot < from);
             let next = mapped.into_iter().chain(task.indexed.get(nth).copied()).min();
             let Some(slot) = next.filter(|slot| slot.get() < task.end) else {
@@ -109,10 +147,14 @@ impl Copier<'_> {
                 break;
             };
             task.next = slot.get();
-            match self.finder().view_slot(at, task.at, slot) {
+            let view = match task.snapshot {
+                Some(snapshot) => self.finder().view_frozen(snapshot, slot),
+                None => self.finder().view_slot(at, task.at, slot),
+            };
+            match view {
                 Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
                 Err(ViewError::Miss) => return Ok(Some(slot)),
-                Ok(Some(view)) if !view.is_empty() => {
+                Ok(Some(view)) if !view.is_empty() && view.lsn > task.above => {
                     let item = view.item(slot, task.items.len() as u32, runs);
                     bytes += item.mask.count_ones() as usize * BLOCK_BYTES;
                     task.items.push(item);

@@ -23,6 +23,7 @@ use crate::disk_store::{
     read::waiters::Waiter,
     rebuild::calls::FillError,
     rebuild::jump::{Jumps, LSN_MAX},
+    rebuild::pass::{FillTarget, Passes},
     replica::VolIx,
     replicas::ReplicaTable,
     storage::{RESERVE_CHECKPOINTS, Storage},
@@ -47,6 +48,7 @@ const FILL_SLOTS_MAX: usize = 8192;
 struct FillTask {
     tag: Tag,
     volume: VolIx,
+    target: FillTarget,
     /// The source's applied LSN.
     applied: Lsn,
     slots: Vec<SlotCopy>,
@@ -102,6 +104,10 @@ impl Fills {
         self.unsaved
     }
 
+    pub(crate) fn note_unsaved(&mut self) {
+        self.unsaved = true;
+    }
+
     /// Records that the checkpoint now starting includes all fetched slots.
     pub(crate) fn saved(&mut self) {
         self.unsaved = false;
@@ -112,6 +118,7 @@ impl Fills {
 pub(crate) struct FillHandler<'a> {
     pub(crate) fills: &'a mut Fills,
     pub(crate) jumps: &'a mut Jumps,
+    pub(crate) passes: &'a mut Passes,
     pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) storage: &'a mut Storage,
     pub(crate) clock: &'a mut TickClock,
@@ -132,10 +139,10 @@ impl FillHandler<'_> {
                     Err(FillError::Malformed("more slots than fit in one reply"))
                 }
                 None if self.fills.tasks.len() >= FILLS_MAX => Err(Refusal::Full.into()),
-                None => Ok(at),
+                None => Ok((at, self.target_of(at, applied)?)),
             }
         });
-        let volume = match taken {
+        let (volume, target) = match taken {
             Err(error) => {
                 return self.out.say(Event::Filled { tag, result: Err(error) });
             }
@@ -144,6 +151,7 @@ impl FillHandler<'_> {
         let task = FillTask {
             tag,
             volume,
+            target,
             applied,
             plans: Vec::with_capacity(slots.len()),
             slots,
@@ -198,6 +206,9 @@ impl FillHandler<'_> {
     pub(crate) fn fail_fill(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
         if let Some(task) = self.fills.tasks.get_mut(number) {
             task.on_leaf = false;
+            if !self.storage.store.has_map(task.target.map) {
+                return self.advance_fill(number);
+            }
             let block = slot.first_block().get();
             let error = error.map_or(ReadError::Corrupt { block }, ReadError::Disk);
             task.failed = Some(error.into());
@@ -222,6 +233,8 @@ impl FillHandler<'_> {
                 task.failed = Some(Refusal::Unknown.into());
             } else if self.health.has_failed() {
                 task.failed = Some(Refusal::DiskFailed.into());
+            } else if self.target_of(task.volume, task.applied).ok() != Some(task.target) {
+                task.failed = Some(Refusal::Full.into());
             }
         }
         let mut missing = None;
@@ -240,13 +253,13 @@ impl FillHandler<'_> {
         if done && task.writes == 0 {
             return self.end_fill(task);
         }
-        let at = task.volume;
+        let map = task.target.map;
         task.on_leaf = missing.is_some();
         // The place that was just emptied is the next to be filled.
         let again = self.fills.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         if let Some(slot) = missing {
-            self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Fill(number));
+            self.storage.wait_for_map_leaf(map, slot, Waiter::Fill(number));
         }
     }
 
@@ -271,13 +284,12 @@ impl FillHandler<'_> {
     fn allocate_slots(&mut self, number: usize, task: &mut FillTask) -> Option<SlotNo> {
         task.is_short = false;
         while let Some(copy) = task.slots.get(task.plans.len()) {
-            let volume = self.replicas.get(task.volume)?.id;
-            let here = match self.storage.store.lookup(volume, copy.slot) {
+            let here = match self.storage.store.lookup(task.target.map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
                 MapLookup::Absent => None,
                 MapLookup::Record(map) => Some(map.lsn),
             };
-            if here.is_some_and(|here| here >= copy.lsn) {
+            if here.max(Some(self.storage.store.parent_lsn(task.target.map))) >= Some(copy.lsn) {
                 task.plans.push(SlotFillPlan::Keep);
                 continue;
             }
@@ -349,7 +361,7 @@ impl FillHandler<'_> {
                 }
                 return None;
             }
-            let volume = self.replicas.get_mut(task.volume)?;
+            let (volume, map) = (self.replicas.get_mut(task.volume)?, task.target.map);
             let place = match plan {
                 SlotFillPlan::Keep => {
                     task.turned += 1;
@@ -358,30 +370,32 @@ impl FillHandler<'_> {
                 SlotFillPlan::Tombstone => None,
                 SlotFillPlan::Move(place) => Some(place),
             };
-            let here = match self.storage.store.lookup(volume.id, copy.slot) {
+            let here = match self.storage.store.lookup(map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
                 MapLookup::Absent => None,
                 MapLookup::Record(map) => Some(map),
             };
             task.turned += 1;
-            if here.is_some_and(|here| here.lsn >= copy.lsn) {
+            if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(map)))
+                >= Some(copy.lsn)
+            {
                 // What was applied meanwhile is as new.
                 if let Some(place) = place {
                     self.storage.store.free_unused(place);
                 }
                 continue;
             }
-            // In the same checkpoint as the slot, or one before.
-            volume.fetched = volume.fetched.max(task.applied);
-            if let Some(state) = self.storage.store.volume_mut(volume.id) {
-                state.fetched = volume.fetched;
-            }
-            let record = record_of(volume.id, copy, place);
-            self.storage.store.update(volume.id, copy.slot, Some(record));
+            let record = record_of(self.storage.store.family(map), copy, place);
+            self.storage.store.update(map, copy.slot, Some(record));
             if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
-                self.storage.store.set_auth(volume.id, copy.slot, &auth_of(copy));
+                self.storage.store.set_auth(map, copy.slot, &auth_of(copy));
             }
             self.fills.unsaved = true;
+            if volume.pass.note_staged(task.applied) {
+                continue;
+            }
+            // In the same checkpoint as the slot, or one before.
+            volume.raise_fetched(task.applied, &mut self.storage.store);
             let (at, slot) = (task.volume, copy.slot);
             self.storage.space.settle(self.replicas, at, slot, place.is_some());
         }
@@ -396,7 +410,7 @@ fn record_of(volume: VolumeId, copy: &SlotCopy, phys: Option<PhysSlot>) -> MapRe
         let block = BlockNo::new(copy.slot.first_block().get() + i as u64);
         crcs[i] = bound_crc(*crc, volume, block);
     }
-    MapRecord { phys, lsn: copy.lsn, mask: copy.mask, flags: 0, crcs }
+    MapRecord { phys, lsn: copy.lsn, birth: copy.lsn, mask: copy.mask, crcs }
 }
 
 fn auth_of(copy: &SlotCopy) -> SlotAuth {

@@ -13,6 +13,7 @@ use crate::disk_store::{
     output::OutputQueues,
     rebuild::calls::FillError,
     rebuild::fill::FillHandler,
+    rebuild::pass::{SinkPass, adopt_source_state},
     replica::VolIx,
     replicas::ReplicaTable,
 };
@@ -31,6 +32,8 @@ struct PendingJump {
     tag: Tag,
     volume: VolIx,
     to: SourceState,
+    /// The pass that filled the head, until the jump is staged.
+    pass: SinkPass,
     /// Whether the jump is included in the checkpoint that is running or waiting at its barrier.
     staged: bool,
 }
@@ -46,8 +49,8 @@ impl Jumps {
         self.pending.is_empty()
     }
 
-    pub(crate) fn add(&mut self, tag: Tag, volume: VolIx, to: SourceState) {
-        self.pending.push(PendingJump { tag, volume, to, staged: false });
+    pub(crate) fn add(&mut self, tag: Tag, volume: VolIx, to: SourceState, pass: SinkPass) {
+        self.pending.push(PendingJump { tag, volume, to, pass, staged: false });
     }
 
     /// Whether the volume has a pending jump.
@@ -61,10 +64,11 @@ impl Jumps {
     }
 
     /// Stages the pending jumps in the store for the next checkpoint.
-    pub(crate) fn stage(&mut self, replicas: &ReplicaTable, store: &mut SlotStore) {
+    pub(crate) fn stage(&mut self, replicas: &mut ReplicaTable, store: &mut SlotStore) {
         for jump in &mut self.pending {
-            let volume = replicas.get(jump.volume);
+            let volume = replicas.get_mut(jump.volume);
             let Some(volume) = volume.filter(|volume| !volume.closing) else { continue };
+            adopt_source_state(volume, &jump.to, std::mem::take(&mut jump.pass), store);
             let Some(state) = store.volume_mut(volume.id) else { continue };
             let SourceState { applied, applied_epoch, blocks, .. } = jump.to;
             (state.applied, state.applied_epoch) = (applied, applied_epoch);
@@ -115,9 +119,15 @@ impl Jumps {
 impl FillHandler<'_> {
     pub(crate) fn take_fill_done(&mut self, tag: Tag, id: VolumeId, opened: SourceState) {
         let result = match self.try_fill_done(id, &opened) {
-            Ok(Some(volume)) => {
+            Ok(Some(at)) => {
                 self.clock.note_activity();
-                return self.jumps.add(tag, volume, opened);
+                let Some(volume) = self.replicas.get_mut(at) else {
+                    unreachable!("it was validated")
+                };
+                return match volume.pass.is_of_frozen_map() {
+                    true => self.freeze_later(tag, at),
+                    false => self.jumps.add(tag, at, opened, std::mem::take(&mut volume.pass)),
+                };
             }
             Ok(None) => Ok(()),
             Err(error) => Err(error),
@@ -142,6 +152,9 @@ impl FillHandler<'_> {
         }
         if opened.applied <= log.applied() {
             return Ok(None);
+        }
+        if !volume.pass.is_for(opened) {
+            return Err(Refusal::Full.into());
         }
         match fault_of(opened, log) {
             Some(fault) => Err(FillError::Malformed(fault)),

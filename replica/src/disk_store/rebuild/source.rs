@@ -14,12 +14,17 @@ use crate::disk_store::{
     record::LogOp,
     replica::VolIx,
 };
-use crate::store::PhysSlot;
+use crate::store::{MapId, PhysSlot};
 use holdfast_io::{Buf, BufPool, FileId};
 use holdfast_types::{
     BLOCK_BYTES, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId,
+    mutant::{self, Mutant},
 };
-use holdfast_wire::{BlockCrcs, Record, RecordOp, Refusal, catchup::SlotCopy};
+use holdfast_wire::{
+    BlockCrcs, Record, RecordOp, Refusal,
+    catchup::SlotCopy,
+    snapshot::{SnapshotOp, SourceMap},
+};
 use std::iter::Peekable;
 
 /// Maximum number of map records examined, or log records returned, per reply. It keeps a turn
@@ -29,6 +34,12 @@ const LOOKED_MAX: usize = 4096;
 /// A request for slots.
 #[derive(Debug)]
 pub(crate) struct SlotsTask {
+    /// The map that was requested, or `None` for the head of a source that listed no maps.
+    wanted: Option<SourceMap>,
+    /// The map that was read last.
+    pub(crate) map: MapId,
+    /// The highest LSN of the states that were read. No slot is newer.
+    pub(crate) newest: Lsn,
     above: Lsn,
     from: SlotNo,
     /// The slot to resume from, or `None` at the end.
@@ -150,17 +161,62 @@ fn joined(
 }
 
 impl Copier<'_> {
-    pub(crate) fn take_source_slots(&mut self, tag: Tag, id: VolumeId, from: SlotNo, above: Lsn) {
+    pub(crate) fn take_source_slots(
+        &mut self,
+        tag: Tag,
+        id: VolumeId,
+        wanted: Option<SourceMap>,
+        from: SlotNo,
+        above: Lsn,
+    ) {
         match self.replicas.may_show(self.health, id) {
             Err(refusal) => {
                 self.out.say(Event::SourceSlots { tag, result: Err(refusal.into()) });
             }
             Ok(at) => {
                 let (next, items) = (Some(from), Vec::new());
-                let task = SlotsTask { above, from, next, looked: 0, items };
+                let task = SlotsTask {
+                    wanted,
+                    map: id.into(),
+                    newest: Lsn::ZERO,
+                    above,
+                    from,
+                    next,
+                    looked: 0,
+                    items,
+                };
                 self.start_copy(tag, at, CopyKind::Slots(task));
             }
         }
+    }
+
+    /// Returns the map that answers a request now, and the LSN of its state.
+    ///
+    /// A sink must not store a slot that is newer than the next snapshot that it lacks, or it could
+    /// never freeze that snapshot. That snapshot therefore answers for the head.
+    fn map_to_serve(&mut self, at: VolIx, slots: &SlotsTask) -> Result<(MapId, Lsn), Refusal> {
+        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
+        let store = &mut self.storage.store;
+        let is_same_branch = match slots.wanted {
+            Some(SourceMap::Frozen(id)) => {
+                let lsn = store.frozen_state(id).ok_or(Refusal::NoSnapshot)?.applied;
+                store.pin_frozen(id);
+                return Ok((MapId::Frozen(id), lsn));
+            }
+            Some(SourceMap::Head { since }) => store.since(volume.id) == since,
+            None => store.since(volume.id) <= slots.above,
+        };
+        if volume.fetched > volume.log.applied() {
+            return Err(Refusal::Behind { wanted: volume.fetched });
+        }
+        if !is_same_branch {
+            return Err(volume.log.mismatch());
+        }
+        let next = store
+            .snapshot_after(volume.id, slots.above)
+            .filter(|_| !mutant::active(Mutant::PassIgnoresNewSnapshot));
+        Ok(next
+            .map_or((volume.id.into(), volume.log.floor()), |(id, lsn)| (MapId::Frozen(id), lsn)))
     }
 
     /// Looks up the slots to send. Returns a slot if its map leaf must be loaded first.
@@ -179,18 +235,20 @@ impl Copier<'_> {
             }
             _ => bytes_max,
         };
+        let (map, lsn) = self.map_to_serve(at, slots)?;
+        (slots.map, slots.newest) = (map, slots.newest.max(lsn));
+        let known = self.storage.store.generation_at(map, slots.above);
         while let Some(from) = slots.next {
-            let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
-            let (id, floor) = (volume.id, volume.log.floor());
-            if volume.fetched > volume.log.applied() {
-                return Err(Refusal::Behind { wanted: volume.fetched }.into());
-            }
-            slots.next = self.storage.store.next_leaf(id, from);
+            slots.next = self.storage.store.next_leaf_after(map, from, known);
             let Some(slot) = slots.next else { break };
             if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > most {
                 break;
             }
-            match self.finder().view_slot(at, floor, slot) {
+            let view = match map {
+                MapId::Frozen(id) => self.finder().view_frozen(id, slot),
+                _ => self.finder().view_slot(at, lsn, slot),
+            };
+            match view {
                 Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
                 Err(ViewError::Miss) => return Ok(Some(slot)),
                 Ok(Some(view)) if view.lsn > slots.above => {
@@ -241,6 +299,11 @@ impl Copier<'_> {
                 }
                 LogOp::Discard { range } => RecordOp::Discard { range: *range },
                 LogOp::EpochStart => RecordOp::EpochStart,
+                LogOp::Snapshot(op) => {
+                    // A label goes into the frame's body, whose limit is lower than the payload's.
+                    bytes += usize::from(matches!(op, SnapshotOp::Create { .. })) * 2 * BLOCK_BYTES;
+                    RecordOp::Snapshot(op.clone())
+                }
                 LogOp::Resize { blocks } => RecordOp::Resize { blocks: *blocks },
             };
             let number = records.items.len();

@@ -1,7 +1,7 @@
 //! The state of catch-up and comparison work. The public calls are in `peer`.
 
 use crate::disk_store::{
-    rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps,
+    rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps, rebuild::pass::Passes,
     rebuild::waiters::ApplyWaiters,
 };
 
@@ -13,6 +13,7 @@ pub(crate) struct PeerTasks {
     /// What was fetched from another replica.
     pub(crate) fills: Fills,
     pub(crate) jumps: Jumps,
+    pub(crate) passes: Passes,
     pub(crate) awaited: ApplyWaiters,
 }
 
@@ -22,13 +23,14 @@ impl PeerTasks {
             copies: Copies::new(slots_bytes_max),
             fills: Fills::default(),
             jumps: Jumps::default(),
+            passes: Passes::default(),
             awaited: ApplyWaiters::default(),
         }
     }
 
     /// Whether a local replica is storing fetched slots.
     pub(crate) fn is_fetching(&self) -> bool {
-        !self.fills.is_empty() || !self.jumps.is_empty()
+        !self.fills.is_empty() || !self.jumps.is_empty() || !self.passes.is_empty()
     }
 
     /// Whether a local replica is serving a catch-up or a digest.

@@ -5,6 +5,7 @@ use crate::disk_store::{
     Event, Tag, clock::TickClock, health::DiskStoreHealth, output::OutputQueues, replica::VolIx,
     replicas::ReplicaTable,
 };
+use crate::store::SlotStore;
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Refusal, catchup::SourceState};
 
@@ -73,6 +74,7 @@ pub(crate) struct ApplyWaitHandler<'a> {
     pub(crate) clock: &'a mut TickClock,
     pub(crate) out: &'a mut OutputQueues,
     pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) store: &'a SlotStore,
     pub(crate) health: &'a DiskStoreHealth,
 }
 
@@ -123,6 +125,7 @@ impl ApplyWaitHandler<'_> {
                 epochs: volume.log.applied_epochs().collect(),
                 blocks: volume.log.blocks_at(volume.log.applied()),
                 commit: volume.log.settled(),
+                maps: self.store.source_maps(volume.id, volume.log.applied()).into(),
             }),
         };
         Event::SourceOpened { tag, result }

@@ -21,7 +21,8 @@ impl ControlHandler<'_> {
         self.storage.store.blank_leaf(id, slot);
     }
 
-    fn give_up(&mut self, id: VolumeId) {
+    /// Abandons the replica, so that it is rebuilt in full.
+    pub(crate) fn give_up(&mut self, id: VolumeId) {
         let volume = self.replicas.number(id).and_then(|at| self.replicas.get_mut(at));
         let Some(volume) = volume.filter(|volume| !volume.map_lost) else { return };
         (volume.suspect, volume.map_lost) = (true, true);

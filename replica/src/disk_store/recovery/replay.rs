@@ -288,6 +288,7 @@ fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, stamps: &BlockAuths) -> Result
             LogOp::Fresh { range, crcs: crcs(), slots, payload: None, writing: None }
         }
         MetaOp::Discard { range } => LogOp::Discard { range },
+        MetaOp::Snapshot(op) => LogOp::Snapshot(op),
         MetaOp::EpochStart => LogOp::EpochStart,
         MetaOp::Resize { blocks } => LogOp::Resize { blocks },
     })

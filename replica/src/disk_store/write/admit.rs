@@ -3,14 +3,17 @@
 //! failed check is a rejection and never a panic.
 
 use crate::disk_store::{
-    index::SlotEntry,
     record::charge_on_arrival,
     replica::{Replica, VolIx},
+    snapshot::pending::pages_shared_by,
     write::append::Appender,
 };
 use crate::store::MapLookup;
 use holdfast_types::{BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
-use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal};
+use holdfast_wire::{
+    ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal,
+    snapshot::{SNAPSHOT_LABEL_BYTES_MAX, SnapshotOp},
+};
 use std::collections::BTreeSet;
 
 /// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
@@ -67,6 +70,7 @@ impl Appender<'_> {
     /// slots remaining available for other records. Those may all arrive at once, from a new engine
     /// that must replicate what only one replica holds.
     pub(crate) fn has_slots_for(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
+        self.may_share(at, new)?;
         let available = self.storage.available();
         let writes = || {
             new.iter().filter_map(|record| match &record.op {
@@ -81,19 +85,35 @@ impl Appender<'_> {
         let Some(volume) = self.replicas.get(at) else {
             return Err(Refusal::Unknown);
         };
-        let mut lacking = BTreeSet::new();
-        for (slot, _) in writes().flat_map(|range| range.slots()) {
-            let spoken_for = |entry: &SlotEntry| entry.reserved || entry.wants_space();
-            if volume.index.get(slot).is_some_and(spoken_for) {
-                continue;
+        // Each slot is counted once for each number of barriers before it in this append.
+        let (mut lacking, mut barriers) = (BTreeSet::new(), 0);
+        for record in new {
+            let range = match &record.op {
+                RecordOp::Write { range, .. } => *range,
+                RecordOp::Snapshot(SnapshotOp::Create { .. } | SnapshotOp::Revert { .. }) => {
+                    barriers += 1;
+                    continue;
+                }
+                _ => continue,
+            };
+            for (slot, _) in range.slots() {
+                if barriers == 0 && self.replicas.is_spoken_for(volume, slot) {
+                    continue;
+                }
+                if barriers == 0 && volume.snapshot_ops.last_barrier().is_none() {
+                    match self.storage.store.lookup(volume.id, slot) {
+                        MapLookup::Record(map)
+                            if self.storage.store.is_writable(volume.id, &map) =>
+                        {
+                            continue;
+                        }
+                        // It may well have a place: that is known when it is asked again.
+                        MapLookup::Miss => self.storage.store.load(volume.id, slot),
+                        MapLookup::Record(_) | MapLookup::Absent => {}
+                    }
+                }
+                lacking.insert((barriers, slot));
             }
-            match self.storage.store.lookup(volume.id, slot) {
-                MapLookup::Record(map) if map.phys.is_some() => continue,
-                // It may well have a place: that is known when it is asked again.
-                MapLookup::Miss => self.storage.store.load(volume.id, slot),
-                MapLookup::Record(_) | MapLookup::Absent => {}
-            }
-            lacking.insert(slot);
         }
         if lacking.len() as u64 > available {
             self.storage.review_reserved(self.replicas);
@@ -102,6 +122,21 @@ impl Appender<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Checks that there is room to copy the map pages that new snapshots and reverts will share.
+    fn may_share(&mut self, at: VolIx, new: &[Record]) -> Result<(), Refusal> {
+        let (store, space) = (&self.storage.store, &self.storage.space);
+        let shares = |record: &Record| match &record.op {
+            RecordOp::Snapshot(op) => Some(pages_shared_by(op, self.replicas.get(at)?.id, store)),
+            _ => None,
+        };
+        let pages: u64 = new.iter().filter_map(shares).sum();
+        if pages == 0 || store.may_share(space.pages() + pages, space.reserved()) {
+            return Ok(());
+        }
+        self.storage.store.want_growth();
+        Err(self.storage.space.refuse())
     }
 }
 
@@ -120,7 +155,10 @@ pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
                 && range.count <= DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
                 && ends_within(*range, *blocks)
         }
-        RecordOp::EpochStart => true,
+        RecordOp::Snapshot(SnapshotOp::Create { label, .. }) => {
+            label.len() <= SNAPSHOT_LABEL_BYTES_MAX
+        }
+        RecordOp::EpochStart | RecordOp::Snapshot(_) => true,
         RecordOp::Resize { blocks: new } => {
             // A volume that shrinks would leave data behind its end, to be seen when it grows.
             let grows = *new >= *blocks;
@@ -137,7 +175,7 @@ fn suits(record: &Record, encrypted: bool) -> bool {
         RecordOp::Discard { range } => {
             !encrypted || range.count <= ENCRYPTED_DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
         }
-        RecordOp::EpochStart | RecordOp::Resize { .. } => true,
+        RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => true,
     }
 }
 

@@ -44,6 +44,11 @@ impl Appender<'_> {
         let accepted = volume.log.accept(volume.history, append)?;
         self.may_take(at, volume, &append.records[accepted.known..])?;
         let plenty = self.has_slots_for(at, &append.records[accepted.known..])?;
+        if append.records.len() > accepted.known
+            && let Some(volume) = self.replicas.get_mut(at)
+        {
+            volume.abandon_pass(&mut self.storage.store);
+        }
         for record in append.records.drain(..).skip(accepted.known) {
             self.take_record(at, record, plenty);
         }
@@ -82,6 +87,7 @@ impl Appender<'_> {
                 LogOp::Write { range, crcs, payload: Some(data) }
             }
             RecordOp::Discard { range } => LogOp::Discard { range },
+            RecordOp::Snapshot(op) => LogOp::Snapshot(op),
             RecordOp::EpochStart => LogOp::EpochStart,
             RecordOp::Resize { blocks } => LogOp::Resize { blocks },
         };

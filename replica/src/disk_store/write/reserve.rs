@@ -2,9 +2,8 @@
 //! disk store checks what is already mapped, and waits for space that is about to be freed.
 
 use crate::disk_store::{
-    Event, Tag, apply::pass::ApplyPass, health::DiskStoreHealth, index::SlotEntry,
-    output::OutputQueues, read::waiters::Waiter, replica::VolIx, replicas::ReplicaTable,
-    storage::Storage,
+    Event, Tag, apply::pass::ApplyPass, health::DiskStoreHealth, output::OutputQueues,
+    read::waiters::Waiter, replica::VolIx, replicas::ReplicaTable, storage::Storage,
 };
 use crate::store::MapLookup;
 use holdfast_types::{BlockRange, VolumeId};
@@ -64,23 +63,24 @@ impl ReserveHandler<'_> {
             return self.deny_reserve(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
-            let Some(volume) = self.replicas.get_mut(at) else {
+            let Some(volume) = self.replicas.get(at) else {
                 return self.deny_reserve(number);
             };
-            let has_place = volume.index.get(slot).is_some_and(SlotEntry::wants_space)
-                || match self.storage.store.lookup(volume.id, slot) {
-                    MapLookup::Miss => {
-                        self.note_granted(number, granted);
-                        return self.storage.wait_for_leaf(
-                            self.replicas,
-                            at,
-                            slot,
-                            Waiter::Reserve(number),
-                        );
-                    }
-                    MapLookup::Absent => false,
-                    MapLookup::Record(map) => map.phys.is_some(),
-                };
+            let has_place = self.replicas.is_spoken_for(volume, slot)
+                || volume.snapshot_ops.last_barrier().is_none()
+                    && match self.storage.store.lookup(volume.id, slot) {
+                        MapLookup::Miss => {
+                            self.note_granted(number, granted);
+                            return self.storage.wait_for_leaf(
+                                self.replicas,
+                                at,
+                                slot,
+                                Waiter::Reserve(number),
+                            );
+                        }
+                        MapLookup::Absent => false,
+                        MapLookup::Record(map) => self.storage.store.is_writable(volume.id, &map),
+                    };
             if !has_place && self.storage.available() == 0 {
                 self.note_granted(number, granted);
                 if self.may_find_space(number) {

@@ -3,9 +3,12 @@
 //!
 //! Applying never runs out of space, because one of these holds for every slot with an unapplied
 //! write:
-//! - The map has a physical slot for it, which is overwritten in place.
+//! - The map has a physical slot for it that no snapshot shares, which is overwritten in place.
 //! - One of its records is in a fresh slot, which becomes its physical slot.
 //! - A free physical slot is *reserved* for it.
+//!
+//! An unapplied snapshot or revert is a *barrier*: every slot is shared after it. The rule therefore
+//! holds separately for the records between each pair of barriers.
 //!
 //! When a record is logged, its map leaf is often not cached. A slot is then reserved as a
 //! precaution, and released when the apply pass has read the leaf.
@@ -33,6 +36,8 @@ const SHORT_WAL_BYTES: u64 = 32 << 20;
 pub(crate) struct SlotReservations {
     /// Free slots set aside for slots of the index.
     reserved: u64,
+    /// The map pages that unapplied snapshots and reverts will share.
+    pages: u64,
     /// Fresh slots of records that were dropped without being applied. They can be freed once
     /// recovery starts after the entry that dropped them.
     held: Vec<(EntryId, PhysSlot)>,
@@ -50,31 +55,54 @@ impl SlotReservations {
         self.reserved
     }
 
-    /// Sets a free slot aside for a slot of an index.
+    /// Returns the map pages that unapplied snapshots and reverts will share.
+    pub(crate) fn pages(&self) -> u64 {
+        self.pages
+    }
+
+    /// Accounts for a record that will share `pages` map pages once it is applied.
+    pub(crate) fn expect_pages(&mut self, pages: u64) {
+        self.pages += pages;
+    }
+
+    /// Takes back [`Self::expect_pages`] when the record leaves the log.
+    pub(crate) fn forget_pages(&mut self, pages: u64) {
+        self.pages -= pages;
+    }
+
+    /// Sets one more free slot aside for a slot of an index.
     pub(crate) fn reserve(&mut self, entry: &mut SlotEntry) {
-        entry.reserved = true;
-        self.reserved += 1;
+        self.set(entry, entry.reserved + 1);
     }
 
-    /// Gives back what was set aside for it.
-    pub(crate) fn release(&mut self, entry: &mut SlotEntry) {
-        entry.reserved = false;
-        self.reserved -= 1;
+    fn set(&mut self, entry: &mut SlotEntry, slots: u32) {
+        self.reserved = self.reserved + u64::from(slots) - u64::from(entry.reserved);
+        entry.reserved = slots;
     }
 
-    /// Calls [`Self::release`] if a slot is reserved and no longer needed.
-    pub(crate) fn release_unwanted(&mut self, entry: &mut SlotEntry) {
-        if entry.reserved && !entry.wants_space() {
-            self.release(entry);
-        }
+    /// Releases what a slot's records and grants do not need. `has_place` means that its mapped
+    /// physical slot is known to be writable.
+    pub(crate) fn release_unwanted(
+        &mut self,
+        replicas: &mut ReplicaTable,
+        at: VolIx,
+        slot: SlotNo,
+        has_place: bool,
+    ) {
+        let wanted = replicas.slots_wanted(at, slot, has_place);
+        let Some(volume) = replicas.get_mut(at) else { return };
+        let Some(entry) = volume.index.get_mut(slot) else { return };
+        self.set(entry, entry.reserved.min(wanted));
+        volume.index.forget_if_empty(slot);
     }
 
     /// Releases all reservations of an index that is about to be cleared.
     pub(crate) fn release_all(&mut self, index: &SlotIndex) {
-        self.reserved -= index.slots().filter(|(_, entry)| entry.reserved).count() as u64;
+        self.reserved -= index.slots().map(|(_, entry)| u64::from(entry.reserved)).sum::<u64>();
     }
 
-    /// Updates a slot's reservation after some of its records were applied.
+    /// Updates a slot's reservation after some of its records were applied. It rises if the slot's
+    /// place was freed just now, which comes back with this pass's checkpoint.
     pub(crate) fn settle(
         &mut self,
         replicas: &mut ReplicaTable,
@@ -82,16 +110,10 @@ impl SlotReservations {
         slot: SlotNo,
         has_place: bool,
     ) {
+        let wanted = replicas.slots_wanted(at, slot, has_place);
         let Some(volume) = replicas.get_mut(at) else { return };
         let Some(entry) = volume.index.get_mut(slot) else { return };
-        let wanted = entry.wants_space() && !has_place;
-        if wanted != entry.reserved {
-            match wanted {
-                // Its place was freed just now and comes back with this round's checkpoint.
-                true => self.reserve(entry),
-                false => self.release(entry),
-            }
-        }
+        self.set(entry, wanted);
         volume.index.forget_if_empty(slot);
     }
 
@@ -99,8 +121,7 @@ impl SlotReservations {
         let Some(volume) = replicas.get_mut(at) else { return };
         let Some(entry) = volume.index.get_mut(slot) else { return };
         entry.grants = entry.grants.saturating_sub(1);
-        self.release_unwanted(entry);
-        volume.index.forget_if_empty(slot);
+        self.release_unwanted(replicas, at, slot, false);
     }
 
     /// Releases the space granted to an engine that has been fenced.

@@ -1,0 +1,117 @@
+//! Applies the records that create a snapshot or revert to one.
+//!
+//! They are applied at the start of a volume's piece, when a checkpoint has stored every earlier
+//! record and no slot is being written. The record leaves the log at once, so the list of snapshots
+//! always matches the applied LSN. The piece's checkpoint stores both.
+
+use crate::disk_store::{
+    log::LogTransition,
+    record::LogOp,
+    replica::{Replica, VolIx, is_logged_upto},
+    replicas::ReplicaTable,
+    storage::Storage,
+};
+use crate::store::{NotReady, SlotStore, Unreadable};
+use holdfast_types::{Lsn, SnapshotId, VolumeId};
+use holdfast_wal::EntryId;
+use holdfast_wire::snapshot::{FrozenMap, SnapshotOp};
+
+/// The result of [`apply_leading`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leading {
+    /// The next record is of another kind, or has to wait for a checkpoint.
+    Done,
+    /// A map is being loaded.
+    Waits,
+    /// The replica cannot perform the record. The caller must abandon it and call again.
+    Lost(VolumeId),
+}
+
+/// Applies the snapshot records at the front of a log, from the WAL entries up to `upto`.
+pub(crate) fn apply_leading(
+    at: VolIx,
+    upto: EntryId,
+    replicas: &mut ReplicaTable,
+    storage: &mut Storage,
+) -> Leading {
+    let mut is_first = true;
+    while let Some(volume) = replicas.get(at) {
+        let (log, store) = (&volume.log, &mut storage.store);
+        let lsn = log.applied().next();
+        let is_due = lsn <= log.appliable().min(log.known())
+            && (is_first || store.dirty_bytes() < store.dirty_limit());
+        let record = log.record(lsn).filter(|record| is_due && is_logged_upto(record, upto));
+        let Some(LogOp::Snapshot(op)) = record.map(|record| &record.op) else { break };
+        if let Some(stopped) = perform(volume, lsn, op, store) {
+            return stopped;
+        }
+        if let Some(volume) = replicas.get_mut(at) {
+            volume.log.step(LogTransition::Floor(lsn));
+        }
+        replicas.leave_log(at, lsn, &mut 1, &mut 0);
+        replicas.finish_snapshot_ops(storage);
+        is_first = false;
+    }
+    Leading::Done
+}
+
+/// Changes the maps for one record. Returns why not, if the record cannot be applied now.
+pub(crate) fn perform(
+    volume: &Replica,
+    lsn: Lsn,
+    op: &SnapshotOp,
+    store: &mut SlotStore,
+) -> Option<Leading> {
+    match op {
+        _ if volume.map_lost => None,
+        // It takes effect when it leaves the log.
+        SnapshotOp::Delete { .. } => None,
+        // A catch-up has fetched this snapshot, or has passed it because it is deleted.
+        SnapshotOp::Create { .. } if lsn < volume.fetched || lsn <= store.parent_lsn(volume.id) => {
+            None
+        }
+        _ if !store.can_add_map() => Some(give_up(volume, "the disk has too many snapshots")),
+        SnapshotOp::Create { .. } if !store.is_stored(volume.id) => Some(Leading::Done),
+        SnapshotOp::Create { id, label } => {
+            let map = FrozenMap {
+                id: *id,
+                volume: volume.id,
+                history: volume.history,
+                lsn,
+                since: store.since(volume.id),
+                blocks: volume.log.blocks_at(lsn),
+                parent: None,
+                label: Some(label.to_vec()),
+            };
+            store.freeze(volume.id.into(), &map);
+            None
+        }
+        SnapshotOp::Revert { id } => revert(volume, lsn, *id, store),
+    }
+}
+
+fn revert(volume: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> Option<Leading> {
+    if !store.is_listed(volume.id, id) {
+        return Some(give_up(volume, "it lacks the snapshot that the volume was reverted to"));
+    }
+    match store.prepare_fork(id) {
+        Ok(()) => {
+            store.add_staging(volume.id, Some(id));
+            store.switch_to_staging(volume.id, lsn);
+            None
+        }
+        Err(NotReady::Loading) => Some(Leading::Waits),
+        Err(NotReady::Unreadable(Unreadable::Damaged)) => {
+            Some(give_up(volume, "the map of the snapshot to revert to is damaged"))
+        }
+        Err(NotReady::Unreadable(Unreadable::Disk(error))) => {
+            store.fail(error);
+            Some(Leading::Waits)
+        }
+    }
+}
+
+fn give_up(volume: &Replica, cause: &str) -> Leading {
+    tracing::error!(volume = %volume.id, replica = %volume.replica, "the replica must be rebuilt, because {cause}");
+    Leading::Lost(volume.id)
+}

@@ -1,0 +1,120 @@
+//! The disk store's calls for snapshots and clones.
+
+use super::{
+    clone::PendingClone,
+    tasks::{Attention, SnapshotWork},
+};
+use crate::disk_store::{DiskStore, NewVolume, Tag, record::LogOp};
+use holdfast_io::{DiskError, OpResult};
+use holdfast_types::{Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::{SnapshotReport, SnapshotRequest};
+
+impl DiskStore {
+    /// Lists a replica's snapshots, oldest first, as of the last record that it knows to be
+    /// committed.
+    #[must_use]
+    pub fn snapshots(&self, volume: VolumeId) -> Vec<SnapshotReport> {
+        let Some(replica) = self.replicas.serving(volume).ok().and_then(|at| self.replicas.get(at))
+        else {
+            return Vec::new();
+        };
+        let log = &replica.log;
+        let mut list = self.storage.store.snapshots(volume, log.applied());
+        for lsn in replica.snapshot_ops.iter().take_while(|lsn| *lsn <= log.settled()) {
+            if let Some(LogOp::Snapshot(op)) = log.record(lsn).map(|record| &record.op) {
+                op.replay(&mut list, lsn, replica.history, log.blocks_at(lsn));
+            }
+        }
+        list
+    }
+
+    /// Whether the disk has room for a snapshot or a revert of this replica. If it has not, its
+    /// data file starts to grow if it can.
+    ///
+    /// Ask a commit quorum before logging such a record. A replica without any room rejects it,
+    /// which blocks the records behind it.
+    pub fn has_room_for_snapshot(&mut self, volume: VolumeId) -> bool {
+        let pages = self.storage.store.page_count(volume);
+        self.replicas.may_show(&self.health, volume).is_ok()
+            && self.creditor().credits_now().wal_bytes > 0
+            && self.storage.has_room_to_share(pages)
+    }
+
+    /// Serves a request about a replica's snapshots, once they are applied. Answered by
+    /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot).
+    pub fn snapshot_request(&mut self, tag: Tag, volume: VolumeId, request: SnapshotRequest) {
+        self.snapshot_handler().take(tag, volume, SnapshotWork::Request(request));
+    }
+
+    /// Like [`Self::digest`], for the slots of a snapshot whose LSN exceeds `above`. It needs no
+    /// hold.
+    pub fn digest_snapshot(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        above: Lsn,
+        from: SlotNo,
+        count: u64,
+    ) {
+        self.snapshot_handler().take(
+            tag,
+            volume,
+            SnapshotWork::Digest { snapshot, above, from, count },
+        );
+    }
+
+    /// Creates a replica that shares the content of a snapshot on this disk. Its log starts at the
+    /// snapshot's LSN, in [`CLONE_EPOCH`](holdfast_wire::snapshot::CLONE_EPOCH). A `read_only` clone
+    /// is created on a full disk too. [`Event::VolumeChanged`](crate::disk_store::Event::VolumeChanged)
+    /// reports that a checkpoint has stored it.
+    pub fn create_clone(&mut self, tag: Tag, new: &NewVolume, origin: SnapshotId, read_only: bool) {
+        self.clock.note_activity();
+        self.snapshots.clones.push(PendingClone {
+            tag,
+            new: new.clone(),
+            origin,
+            read_only,
+            added: None,
+        });
+    }
+
+    /// Lists the snapshots that this disk keeps only so that clones share them.
+    #[must_use]
+    pub fn origins(&self) -> Vec<SnapshotId> {
+        self.storage.store.origins()
+    }
+
+    /// Lets an origin be merged into its clone, because the snapshot was deleted. This changes no
+    /// volume's content.
+    pub fn release_origin(&mut self, snapshot: SnapshotId) {
+        self.storage.store.release_origin(snapshot);
+    }
+
+    /// Advances everything that waits for a snapshot record or for map pages.
+    pub(in crate::disk_store) fn turn_snapshots(&mut self) {
+        if self.snapshots.is_empty() {
+            return;
+        }
+        for attention in self.snapshot_handler().turn() {
+            match attention {
+                Attention::Digest(tag, at, task) => self.copier().start_digest(tag, at, task),
+                Attention::Damaged(volume) => self.controller().give_up(volume),
+            }
+        }
+        self.snapshot_handler().turn_clones();
+        for query in std::mem::take(&mut self.snapshots.queries) {
+            self.query(query);
+        }
+    }
+
+    pub(in crate::disk_store) fn snapshot_io_done(
+        &mut self,
+        number: usize,
+        result: Result<OpResult, DiskError>,
+    ) {
+        if let Err(error) = self.snapshot_handler().io_done(number, result) {
+            self.fail(error);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Creates the replicas of clones.
+//!
+//! A clone has no WAL entry. It is added to the store between checkpoints, and serves once the next
+//! one is durable. Recovery therefore never has to load a snapshot's map.
+
+use super::tasks::SnapshotHandler;
+use crate::disk_store::{
+    DiskStoreError, Event, NewVolume, Tag,
+    apply::pass::ApplyPhase,
+    control::{blank_state, damaged_log},
+    log::VolumeLog,
+    replica::{Replica, VolIx},
+};
+use crate::store::{MapId, NotReady, Unreadable, VolumeState};
+use holdfast_types::{EpochSpan, Lsn, SnapshotId};
+use holdfast_wire::snapshot::CLONE_EPOCH;
+
+/// A call of [`DiskStore::create_clone`](crate::disk_store::DiskStore::create_clone).
+#[derive(Debug)]
+pub(crate) struct PendingClone {
+    pub(super) tag: Tag,
+    pub(super) new: NewVolume,
+    pub(super) origin: SnapshotId,
+    pub(super) read_only: bool,
+    /// The replica, once it is in the store.
+    pub(super) added: Option<VolIx>,
+}
+
+impl SnapshotHandler<'_> {
+    /// Adds the clones whose origin is ready, and rejects those that cannot be created.
+    pub(super) fn turn_clones(&mut self) {
+        for mut clone in std::mem::take(&mut self.tasks.clones) {
+            match self.try_clone(&mut clone) {
+                Ok(()) => self.tasks.clones.push(clone),
+                Err(error) => {
+                    self.out.say(Event::VolumeChanged { tag: clone.tag, result: Err(error) })
+                }
+            }
+        }
+    }
+
+    fn try_clone(&mut self, clone: &mut PendingClone) -> Result<(), DiskStoreError> {
+        let PendingClone { new, origin, .. } = &*clone;
+        if let Some(error) = self.health.failure() {
+            return Err(error.clone().into());
+        }
+        if clone.added.is_some() || self.apply_pass.phase() == ApplyPhase::Checkpoint {
+            return Ok(());
+        }
+        if self.health.is_damaged() {
+            return Err(damaged_log());
+        }
+        if self.replicas.number(new.volume).is_some() {
+            return Err(DiskStoreError::VolumeExists(new.volume));
+        }
+        let Some(snapshot) = self.storage.store.frozen_state(*origin) else {
+            let mut logs = self.replicas.with_snapshot_ops().collect::<Vec<_>>().into_iter();
+            let is_coming = logs.any(|at| self.hasten(at, *origin));
+            return if is_coming { Ok(()) } else { Err(DiskStoreError::NoSnapshot(*origin)) };
+        };
+        if new.blocks < snapshot.blocks || new.encrypted != snapshot.encrypted {
+            let cause = "a clone must be as large as its snapshot, and encrypted if that is";
+            return Err(DiskStoreError::Options(cause.to_owned()));
+        }
+        let applied = snapshot.applied;
+        if !clone.read_only
+            && !self
+                .storage
+                .has_room_to_share(self.storage.store.page_count(MapId::Frozen(*origin)))
+        {
+            return if self.storage.store.can_grow() {
+                Ok(())
+            } else {
+                Err(DiskStoreError::NoRoom)
+            };
+        }
+        match self.storage.store.prepare_fork(*origin) {
+            Ok(()) => {}
+            Err(NotReady::Loading) => return Ok(()),
+            Err(NotReady::Unreadable(Unreadable::Disk(error))) => return Err(error.into()),
+            Err(NotReady::Unreadable(Unreadable::Damaged)) => {
+                return Err(DiskStoreError::Damaged(format!(
+                    "the map of snapshot {origin} fails its checksum"
+                )));
+            }
+        }
+        let epochs = vec![EpochSpan { epoch: CLONE_EPOCH, first: Lsn::new(1) }];
+        let log = VolumeLog::new(applied, CLONE_EPOCH, CLONE_EPOCH, epochs.clone(), new.blocks);
+        let state = VolumeState {
+            applied,
+            applied_epoch: CLONE_EPOCH,
+            promised: CLONE_EPOCH,
+            epochs,
+            ..blank_state(new)
+        };
+        if !self.storage.store.add_clone(state, *origin) {
+            return Err(DiskStoreError::TooManyVolumes);
+        }
+        // Until the checkpoint, the replica rejects every call, because its WAL entries would
+        // belong to no replica after a crash.
+        let replica = Replica::new(new.volume, new.replica, new.history, log, false);
+        clone.added =
+            Some(self.replicas.add(Replica { encrypted: new.encrypted, closing: true, ..replica }));
+        Ok(())
+    }
+
+    /// Puts the clones into service that a durable checkpoint has just stored.
+    pub(crate) fn confirm_clones(&mut self) {
+        for clone in self.tasks.clones.extract_if(.., |clone| clone.added.is_some()) {
+            if let Some(replica) = clone.added.and_then(|at| self.replicas.get_mut(at)) {
+                (replica.created, replica.closing) = (true, false);
+            }
+            self.out.say(Event::VolumeChanged { tag: clone.tag, result: Ok(()) });
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Serves requests about snapshots: differences, space usage, digests, and the repair of a block.
+//!
+//! These are rare, so each is simply tried again in every turn until its snapshot is applied and
+//! its map pages are loaded.
+
+use super::clone::PendingClone;
+use crate::disk_store::{
+    Event, ReadError, Tag,
+    apply::pass::ApplyPass,
+    health::DiskStoreHealth,
+    output::OutputQueues,
+    read::requests::ClientQuery,
+    rebuild::digest::DigestTask,
+    record::LogOp,
+    replica::VolIx,
+    replicas::ReplicaTable,
+    storage::Storage,
+    token::{IoPurpose, token},
+};
+use crate::store::{MAP_SLOTS_MAX, MapId, Measurement, NotReady, Unreadable};
+use holdfast_io::{DiskError, Op, OpResult};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, VolumeId, block_crc, unbind_crc,
+};
+use holdfast_wire::{
+    Refusal,
+    snapshot::{SnapshotOp, SnapshotReply, SnapshotRequest},
+};
+use slab::Slab;
+
+/// The maximum number of requests in progress.
+const TASKS_MAX: usize = 64;
+/// The number of leaves that one request examines in a turn, which takes under a millisecond.
+const LEAVES_PER_TURN: usize = 32;
+/// A page of changes ends once it has this many slots (1 GiB), or has taken this many leaves.
+const CHANGED_MAX: usize = 16_384;
+
+/// What a task is to do.
+#[derive(Debug)]
+pub(crate) enum SnapshotWork {
+    Request(SnapshotRequest),
+    Digest { snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64 },
+}
+
+#[derive(Debug)]
+struct SnapshotTask {
+    tag: Tag,
+    volume: VolumeId,
+    work: SnapshotWork,
+    changed: Vec<SlotNo>,
+    leaves: usize,
+    measurement: Measurement,
+    /// The block and the checksum of the read or write that is in flight.
+    in_flight: Option<(BlockNo, u32)>,
+}
+
+/// Work that another handler has to take over.
+pub(crate) enum Attention {
+    Digest(Tag, VolIx, DigestTask),
+    /// A snapshot's map is damaged where a block is to be repaired.
+    Damaged(VolumeId),
+}
+
+/// The calls that wait for a snapshot record to be applied, or for map pages.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotTasks {
+    tasks: Slab<SnapshotTask>,
+    pub(super) clones: Vec<PendingClone>,
+    /// The reads that wait for a revert.
+    pub(crate) queries: Vec<ClientQuery>,
+    /// Whether a task stopped only to keep the turn short.
+    has_more: bool,
+    /// Whether a task or a clone waits for a record that is not applied.
+    awaits_record: bool,
+}
+
+impl SnapshotTasks {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tasks.is_empty() && self.clones.is_empty() && self.queries.is_empty()
+    }
+
+    /// Whether no disk operation is in flight and no clone waits for a checkpoint.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.tasks.iter().all(|(_, task)| task.in_flight.is_none()) && !self.has_unsaved_clones()
+    }
+
+    pub(crate) fn wants_turn(&self) -> bool {
+        self.has_more && !self.tasks.is_empty()
+    }
+
+    fn has_unsaved_clones(&self) -> bool {
+        self.clones.iter().any(|clone| clone.added.is_some())
+    }
+
+    /// Whether a caller waits for something that an apply pass would do now.
+    pub(crate) fn await_apply_pass(&self, replicas: &ReplicaTable) -> bool {
+        let waits = !self.is_empty() && (self.awaits_record || !self.queries.is_empty());
+        self.has_unsaved_clones() || waits && replicas.has_due_snapshot_ops()
+    }
+}
+
+/// Why a task has no reply yet, or will have none.
+enum Stop {
+    Waits,
+    Failed(ReadError),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Self {
+        Self::Failed(refusal.into())
+    }
+}
+
+/// Maps a store's answer for the map page that covers `block`.
+fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
+    move |why| match why {
+        NotReady::Loading => Stop::Waits,
+        NotReady::Unreadable(Unreadable::Damaged) => {
+            Stop::Failed(ReadError::Corrupt { block: block.get() })
+        }
+        NotReady::Unreadable(Unreadable::Disk(error)) => Stop::Failed(error.into()),
+    }
+}
+
+/// Serves the requests about snapshots, and creates clones (`clone`).
+pub(crate) struct SnapshotHandler<'a> {
+    pub(crate) tasks: &'a mut SnapshotTasks,
+    pub(crate) replicas: &'a mut ReplicaTable,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) health: &'a DiskStoreHealth,
+}
+
+impl SnapshotHandler<'_> {
+    pub(super) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
+        let (changed, measurement) = (Vec::new(), Measurement::default());
+        let task =
+            SnapshotTask { tag, volume, work, changed, leaves: 0, measurement, in_flight: None };
+        if self.tasks.tasks.len() >= TASKS_MAX {
+            return self.out.say(task.answer(Err(Refusal::Full.into())));
+        }
+        self.tasks.tasks.insert(task);
+        self.tasks.has_more = true;
+    }
+
+    /// Tries every task that is not waiting for its own disk operation.
+    pub(super) fn turn(&mut self) -> Vec<Attention> {
+        (self.tasks.has_more, self.tasks.awaits_record) = (false, false);
+        for query in &self.tasks.queries {
+            self.replicas.end_hold(query.volume);
+        }
+        let (mut tasks, mut attention) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
+        tasks.retain(|number, task| {
+            let result =
+                match task.in_flight.is_none().then(|| self.step(number, task, &mut attention)) {
+                    None | Some(Err(Stop::Waits)) => return true,
+                    Some(Ok(None)) => return false,
+                    Some(Ok(Some(reply))) => Ok(reply),
+                    Some(Err(Stop::Failed(error))) => Err(error),
+                };
+            self.out.say(task.answer(result));
+            false
+        });
+        self.tasks.tasks = tasks;
+        attention
+    }
+
+    /// Whether a replica's log has the committed record that creates a snapshot. If so, nothing is
+    /// left to delay it.
+    pub(super) fn hasten(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
+        let Some(volume) = self.replicas.get_mut(at) else { return false };
+        let creates = |lsn: Lsn| matches!(volume.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
+        let is_coming =
+            volume.snapshot_ops.iter().take_while(|lsn| *lsn <= volume.log.settled()).any(creates);
+        if is_coming {
+            volume.end_hold();
+            self.tasks.awaits_record = true;
+        }
+        is_coming
+    }
+
+    /// Succeeds once the replica has the snapshot in its store.
+    fn listed(&mut self, volume: VolumeId, snapshot: SnapshotId) -> Result<VolIx, Stop> {
+        let at = self.replicas.may_show(self.health, volume)?;
+        if self.storage.store.is_listed(volume, snapshot) {
+            return Ok(at);
+        }
+        if self.health.has_failed() {
+            return Err(Refusal::DiskFailed.into());
+        }
+        Err(if self.hasten(at, snapshot) { Stop::Waits } else { Refusal::NoSnapshot.into() })
+    }
+
+    /// Returns the reply, or `None` if another handler will send it.
+    fn step(
+        &mut self,
+        number: usize,
+        task: &mut SnapshotTask,
+        attention: &mut Vec<Attention>,
+    ) -> Result<Option<SnapshotReply>, Stop> {
+        let request = match &mut task.work {
+            SnapshotWork::Request(request) => request,
+            SnapshotWork::Digest { snapshot, above, from, count } => {
+                let at = self.listed(task.volume, *snapshot)?;
+                attention.push(Attention::Digest(
+                    task.tag,
+                    at,
+                    DigestTask::of_snapshot(*snapshot, *above, *from, *count),
+                ));
+                return Ok(None);
+            }
+        };
+        match request {
+            SnapshotRequest::Changes { base, target, from } => {
+                for snapshot in base.iter().chain([&*target]) {
+                    self.listed(task.volume, *snapshot)?;
+                }
+                for _ in 0..LEAVES_PER_TURN {
+                    let next = match from.get() < MAP_SLOTS_MAX {
+                        true => self
+                            .storage
+                            .store
+                            .next_changes(*base, *target, *from, &mut task.changed)
+                            .map_err(stop_at(from.first_block()))?,
+                        false => None,
+                    };
+                    task.leaves += 1;
+                    match next.filter(|_| task.changed.len().max(task.leaves) < CHANGED_MAX) {
+                        Some(next) => *from = next,
+                        None => {
+                            let runs = task.changed.chunk_by(|a, b| a.get() + 1 == b.get());
+                            let runs = runs.map(|run| (run[0], run.len() as u64)).collect();
+                            return Ok(Some(SnapshotReply::Changes { runs, next }));
+                        }
+                    }
+                }
+            }
+            SnapshotRequest::Usage { snapshot } => {
+                self.listed(task.volume, *snapshot)?;
+                let slots =
+                    self.storage.store.measure(*snapshot, &mut task.measurement, LEAVES_PER_TURN);
+                if let Some(slots) = slots.map_err(stop_at(BlockNo::new(0)))? {
+                    return Ok(Some(SnapshotReply::Usage(slots * SLOT_BYTES as u64)));
+                }
+            }
+            SnapshotRequest::ReadBlock { snapshot, block } => {
+                self.listed(task.volume, *snapshot)?;
+                task.in_flight = Some((*block, self.start_io(number, *snapshot, *block, None)?));
+                return Err(Stop::Waits);
+            }
+            SnapshotRequest::RepairBlock { snapshot, block, data } => {
+                self.listed(task.volume, *snapshot)?;
+                if self.health.has_failed() {
+                    return Err(Refusal::DiskFailed.into());
+                }
+                if block.slot().get() < MAP_SLOTS_MAX
+                    && let Err(NotReady::Unreadable(Unreadable::Damaged)) =
+                        self.storage.store.frozen_record(*snapshot, block.slot())
+                {
+                    attention.push(Attention::Damaged(task.volume));
+                }
+                task.in_flight =
+                    Some((*block, self.start_io(number, *snapshot, *block, Some(data))?));
+                return Err(Stop::Waits);
+            }
+        }
+        self.tasks.has_more = true;
+        Err(Stop::Waits)
+    }
+
+    /// Starts reading a block, or rewriting it with `data`. Returns its recorded checksum.
+    fn start_io(
+        &mut self,
+        number: usize,
+        snapshot: SnapshotId,
+        block: BlockNo,
+        data: Option<&[u8]>,
+    ) -> Result<u32, Stop> {
+        let store = &mut self.storage.store;
+        let corrupt = || Stop::Failed(ReadError::Corrupt { block: block.get() });
+        if block.slot().get() >= MAP_SLOTS_MAX {
+            return Err(corrupt());
+        }
+        let nth = block.index_in_slot();
+        let record = store.frozen_record(snapshot, block.slot()).map_err(stop_at(block))?;
+        let record = record.filter(|record| record.mask & 1 << nth != 0).ok_or_else(corrupt)?;
+        let (file, base) = store.location(record.phys.ok_or_else(corrupt)?);
+        let crc = unbind_crc(record.crcs[nth], store.family(MapId::Frozen(snapshot)), block);
+        let (offset, mut buf) =
+            (base + (nth * BLOCK_BYTES) as u64, self.out.pool.alloc(BLOCK_BYTES));
+        let op = match data {
+            None => Op::Read { file, offset, buf },
+            Some(data) if data.len() == BLOCK_BYTES && block_crc(data) == crc => {
+                buf.copy_from_slice(data);
+                // The slot must stay the snapshot's until the write has ended.
+                store.pause_collector();
+                Op::Write { file, offset, bufs: vec![buf.freeze()], durable: true }
+            }
+            Some(_) => return Err(corrupt()),
+        };
+        self.out.ops.push(token(IoPurpose::Snapshot, number, 0), op);
+        Ok(crc)
+    }
+
+    /// Answers a read or a repair. An error is a failed write, which the caller must latch.
+    pub(super) fn io_done(
+        &mut self,
+        number: usize,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), DiskError> {
+        let task = self.tasks.tasks.remove(number);
+        let Some((block, crc)) = task.in_flight else { unreachable!("it started the operation") };
+        let is_repair =
+            matches!(task.work, SnapshotWork::Request(SnapshotRequest::RepairBlock { .. }));
+        if is_repair {
+            self.storage.store.resume_collector();
+        }
+        self.out.say(task.answer(match &result {
+            Err(error) => Err(error.clone().into()),
+            Ok(OpResult::Read(data)) if block_crc(data) == crc => {
+                Ok(SnapshotReply::Block(data.to_vec()))
+            }
+            Ok(OpResult::Read(_)) => Err(ReadError::Corrupt { block: block.get() }),
+            Ok(_) => Ok(SnapshotReply::Repaired),
+        }));
+        if is_repair { result.map(drop) } else { Ok(()) }
+    }
+}
+
+impl SnapshotTask {
+    fn answer(&self, result: Result<SnapshotReply, ReadError>) -> Event {
+        match self.work {
+            SnapshotWork::Request(_) => Event::Snapshot { tag: self.tag, result },
+            SnapshotWork::Digest { .. } => {
+                Event::Digest { tag: self.tag, result: result.map(|_| Vec::new()) }
+            }
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Compares related maps leaf by leaf: what only one snapshot holds, and what changed between two.
+//! Leaves that both maps share are not read.
+
+use super::{
+    LeafNo, MapRecord, NotReady, PhysSlot, SlotStore, cache::LeafKey, forest::MapId, page::PageRef,
+};
+use holdfast_types::{
+    BlockNo, Lsn, SlotNo, SnapshotId,
+    mutant::{self, Mutant},
+    unbind_crc,
+};
+
+/// The number of leaves that a comparison reads ahead in each map.
+const READ_AHEAD: usize = 8;
+
+/// The progress of [`SlotStore::measure`].
+#[derive(Debug, Default)]
+pub(crate) struct Measurement {
+    next_leaf: u64,
+    slots: u64,
+    /// The parent and the children when it began.
+    neighbours: Option<(Option<u32>, Vec<u32>)>,
+}
+
+impl SlotStore {
+    fn frozen_index(&self, id: SnapshotId) -> u32 {
+        let Some(index) = self.volumes.index(MapId::Frozen(id)) else {
+            unreachable!("the caller checked snapshot {id}")
+        };
+        index
+    }
+
+    fn children(&self, index: u32) -> Vec<u32> {
+        self.volumes.frozen(index).map(|frozen| frozen.children.clone()).unwrap_or_default()
+    }
+
+    fn leaf_ref(&self, (index, leaf): LeafKey) -> PageRef {
+        self.volumes.get(index).map_or(PageRef::NONE, |entry| entry.map.leaf(leaf))
+    }
+
+    /// Returns the records of a leaf for which [`Self::leaf_of`] has just succeeded.
+    fn records_of(&mut self, key: LeafKey) -> Vec<(SlotNo, MapRecord)> {
+        let format = self.leaf_format(key.0);
+        self.cache.get(key).map(|page| format.decode(key.1, page).collect()).unwrap_or_default()
+    }
+
+    /// Returns the record of one slot of a snapshot.
+    pub(crate) fn frozen_record(
+        &mut self,
+        id: SnapshotId,
+        slot: SlotNo,
+    ) -> Result<Option<MapRecord>, NotReady> {
+        let key = self.key(MapId::Frozen(id), slot);
+        self.leaf_of(key)?;
+        Ok(self.records_of(key).into_iter().find_map(|(at, record)| (at == slot).then_some(record)))
+    }
+
+    /// Returns a frozen map's next leaf that its parent does not share. It loads the interior pages
+    /// of the map and its children.
+    pub(super) fn next_own_leaf(&mut self, index: u32, from: u64) -> Result<Option<u64>, NotReady> {
+        let trees: Vec<_> =
+            self.children(index).into_iter().chain([index]).map(|it| self.tree_of(it)).collect();
+        trees.into_iter().collect::<Result<(), _>>()?;
+        Ok(self.own_leaf(index, from))
+    }
+
+    fn own_leaf(&self, index: u32, from: u64) -> Option<u64> {
+        let (_, inherited) = self.volumes.frozen_at(self.volumes.parent(index));
+        self.volumes.get(index)?.map.next_leaf_after(from, inherited)
+    }
+
+    /// Whether a child has the same leaf, unchanged.
+    fn is_shared_down(&self, (index, leaf): LeafKey) -> bool {
+        let children = self.volumes.frozen(index).into_iter().flat_map(|frozen| &frozen.children);
+        let mut children = children.filter_map(|child| self.volumes.get(*child));
+        children.any(|child| {
+            child.map.leaf(leaf) == self.leaf_ref((index, leaf)) && !child.map.is_leaf_dirty(leaf)
+        })
+    }
+
+    /// Loads one leaf of several maps.
+    fn leaves_of(&mut self, maps: &[u32], leaf: u64) -> Result<(), NotReady> {
+        let mut result = Ok(());
+        for index in maps {
+            match self.leaf_of((*index, leaf)) {
+                Ok(()) => {}
+                Err(NotReady::Loading) => result = Err(NotReady::Loading),
+                Err(unreadable) => return Err(unreadable),
+            }
+        }
+        result
+    }
+
+    /// Starts loading the leaves that `next` yields after `leaf`, unless enough loads are under way.
+    fn read_ahead(
+        &mut self,
+        maps: &[u32],
+        mut leaf: u64,
+        next: impl Fn(&Self, u64) -> Option<u64>,
+    ) {
+        // A small cache must keep the leaves that are waited for.
+        for _ in 0..READ_AHEAD.min(self.cache.limit() / 16) {
+            let Some(ahead) = next(self, leaf + 1).filter(|_| self.loads.len() < 2 * READ_AHEAD)
+            else {
+                return;
+            };
+            leaf = ahead;
+            // A failure is seen when the comparison gets there.
+            let _ = self.leaves_of(maps, leaf);
+        }
+    }
+
+    /// Returns the slots in a frozen map's leaf that neither its parent nor a child names, or
+    /// `None` if a child shares the whole leaf.
+    pub(super) fn exclusive_in(&mut self, key: LeafKey) -> Result<Option<Vec<PhysSlot>>, NotReady> {
+        if self.is_shared_down(key) {
+            return Ok(None);
+        }
+        let ((index, leaf), children) = (key, self.children(key.0));
+        // A child that is being collected has freed some of its leaves.
+        let has_freed =
+            |child: &u32| self.volumes.frozen(*child).is_some_and(|it| it.cursor.is_some());
+        let heirs =
+            |child: &u32| if has_freed(child) { self.children(*child) } else { vec![*child] };
+        let children: Vec<u32> = children.iter().flat_map(heirs).collect();
+        let maps: Vec<u32> = [index].into_iter().chain(children.iter().copied()).collect();
+        if let Err(why) = self.leaves_of(&maps, leaf) {
+            let next = |store: &Self, from| {
+                store.own_leaf(index, from).filter(|leaf| !store.is_shared_down((index, *leaf)))
+            };
+            self.read_ahead(&maps, leaf, next);
+            return Err(why);
+        }
+        let (inherited, _) = self.volumes.inherited_upto(index, leaf);
+        let own = self.records_of(key).into_iter().filter(|(_, record)| record.birth > inherited);
+        let mut slots: Vec<PhysSlot> = own.filter_map(|(_, record)| record.phys).collect();
+        for child in children.into_iter().filter(|_| !mutant::active(Mutant::SharedSlotFreed)) {
+            let named: Vec<PhysSlot> =
+                self.records_of((child, leaf)).iter().filter_map(|(_, it)| it.phys).collect();
+            slots.retain(|slot| !named.contains(slot));
+        }
+        Ok(Some(slots))
+    }
+
+    /// Counts the slots that only this snapshot names, in up to `leaves` more leaves. Returns the
+    /// total when it is known.
+    pub(crate) fn measure(
+        &mut self,
+        id: SnapshotId,
+        progress: &mut Measurement,
+        leaves: usize,
+    ) -> Result<Option<u64>, NotReady> {
+        let index = self.frozen_index(id);
+        if let Some(known) = self.volumes.frozen(index).and_then(|frozen| frozen.exclusive_slots) {
+            return Ok(Some(known));
+        }
+        let neighbours = (self.volumes.parent(index), self.children(index));
+        let began_with = progress.neighbours.get_or_insert_with(|| neighbours.clone());
+        let is_steady =
+            |other: &u32| self.volumes.frozen(*other).is_some_and(|it| it.cursor.is_none());
+        let is_lasting =
+            *began_with == neighbours && neighbours.0.iter().chain(&neighbours.1).all(is_steady);
+        for _ in 0..leaves {
+            let Some(leaf) = self.next_own_leaf(index, progress.next_leaf)? else {
+                if let Some(frozen) = self.volumes.frozen_mut(index).filter(|_| is_lasting) {
+                    frozen.exclusive_slots = Some(progress.slots);
+                }
+                return Ok(Some(progress.slots));
+            };
+            progress.slots +=
+                self.exclusive_in((index, leaf))?.map_or(0, |slots| slots.len() as u64);
+            progress.next_leaf = leaf + 1;
+        }
+        Ok(None)
+    }
+
+    /// Finds the next leaf at or after `from` that differs between two snapshots, and adds its
+    /// changed slots to `changed`. Returns the slot to continue from, or `None` at the end.
+    pub(crate) fn next_changes(
+        &mut self,
+        base: Option<SnapshotId>,
+        target: SnapshotId,
+        from: SlotNo,
+        changed: &mut Vec<SlotNo>,
+    ) -> Result<Option<SlotNo>, NotReady> {
+        let maps: Vec<u32> =
+            [target].into_iter().chain(base).map(|id| self.frozen_index(id)).collect();
+        let trees: Vec<_> = maps.iter().map(|index| self.tree_of(*index)).collect();
+        trees.into_iter().collect::<Result<(), _>>()?;
+        let format = self.leaf_format(maps[0]);
+        let next = |store: &Self, from| store.next_different_leaf(&maps, from);
+        let Some(leaf) = next(self, format.locate(from).0.0) else { return Ok(None) };
+        if let Err(why) = self.leaves_of(&maps, leaf) {
+            self.read_ahead(&maps, leaf, next);
+            return Err(why);
+        }
+        let new = self.contents_of((maps[0], leaf));
+        let old = maps.get(1).map(|index| self.contents_of((*index, leaf))).unwrap_or_default();
+        let slots = (0..format.records() as u32).map(|nth| format.slot(LeafNo(leaf), nth));
+        let differs = |slot: &SlotNo| {
+            new.iter().find(|it| it.0 == *slot) != old.iter().find(|it| it.0 == *slot)
+        };
+        changed.extend(slots.filter(|slot| *slot >= from).filter(differs));
+        Ok(Some(format.slot(LeafNo(leaf + 1), 0)))
+    }
+
+    fn next_different_leaf(&self, maps: &[u32], from: u64) -> Option<u64> {
+        let target = &self.volumes.get(maps[0])?.map;
+        match maps.get(1).and_then(|base| self.volumes.get(*base)) {
+            Some(base) => target.next_different_leaf(&base.map, from),
+            None => target.next_leaf(from),
+        }
+    }
+
+    /// Returns what identifies the content of each slot that has data: its LSN and its checksums.
+    fn contents_of(&mut self, key: LeafKey) -> Vec<(SlotNo, Lsn, Vec<Option<u32>>)> {
+        let Some(family) = self.volumes.get(key.0).map(|entry| entry.lineage.family) else {
+            return Vec::new();
+        };
+        let content = |(slot, record): (SlotNo, MapRecord)| {
+            let crc = |(i, crc): (u64, u32)| {
+                let block = BlockNo::new(slot.first_block().get() + i);
+                (record.mask & 1 << i != 0).then(|| unbind_crc(crc, family, block))
+            };
+            (slot, record.lsn, (0..).zip(record.crcs).map(crc).collect())
+        };
+        self.records_of(key)
+            .into_iter()
+            .filter(|(_, record)| record.mask != 0)
+            .map(content)
+            .collect()
+    }
+}
