@@ -1,6 +1,7 @@
 //! Frames there and back: any way to cut the stream, every bit that can flip, every
 //! length that can lie, and the bytes as they are written down.
 
+use crate::snapshot::{FrozenMap, SnapshotOp, SourceMap, SourceMaps};
 use crate::{
     Ack, Append, BlockCrcs, Decoder, Fence, Frame, FrameError, FromReplica, Kind, KindSet, Promise,
     ReadFailure, Record, RecordOp, Refusal, SendQueue, StreamSession, StreamTag, ToReplica,
@@ -191,7 +192,42 @@ fn samples() -> Vec<Frame> {
         epochs: promise().epochs,
         blocks: 1 << 20,
         commit: lsn(100),
+        maps: Default::default(),
     };
+    let id = holdfast_types::SnapshotId::from_u128(6);
+    let history = holdfast_types::HistoryId::from_u128(7);
+    let frozen = vec![FrozenMap {
+        id,
+        volume,
+        history,
+        lsn: at,
+        since: Lsn::ZERO,
+        blocks: 9,
+        parent: None,
+        label: Some(vec![1]),
+    }];
+    let with_maps = SourceState {
+        maps: SourceMaps { since: at, parent: Some(0), frozen }.into(),
+        ..opened.clone()
+    };
+    let ops = [
+        SnapshotOp::Create { id, label: [1, 2].into() },
+        SnapshotOp::Revert { id },
+        SnapshotOp::Delete { id },
+    ];
+    let records = (7..)
+        .zip(ops)
+        .map(|(at, op)| Record { lsn: lsn(at), epoch, op: RecordOp::Snapshot(op) })
+        .collect();
+    all.extend([
+        Frame::Question(CatchUpRequest::MapSlots {
+            map: SourceMap::Frozen(id),
+            from: SlotNo::new(3),
+            above: at,
+        }),
+        Frame::Answer(CatchUpResponse::Opened(with_maps)),
+        Frame::Answer(CatchUpResponse::Records { records, prev_epoch: epoch, commit: at }),
+    ]);
     let slots = vec![
         slot(1, 0, &[]),
         slot(2, 0x8001, &[blocks(1, 1), blocks(2, 1)]),

@@ -35,6 +35,10 @@ fn wants(puller: &mut Puller) -> Vec<String> {
         PullerAction::Ask(_, CatchUpRequest::Slots { from, above }) => {
             format!("slots {from} {above}")
         }
+        PullerAction::Ask(_, CatchUpRequest::MapSlots { map, from, above }) => {
+            format!("slots of {map:?} {from} {above}")
+        }
+        PullerAction::DiskStore(DiskStoreCall::BeginPass(_)) => "plan".to_owned(),
         PullerAction::Ask(_, CatchUpRequest::Records { from }) => format!("records {from}"),
         PullerAction::DiskStore(DiskStoreCall::SettleAll) => "settle".to_owned(),
         PullerAction::DiskStore(DiskStoreCall::Fill(slots, applied)) => {
@@ -62,6 +66,7 @@ fn wants(puller: &mut Puller) -> Vec<String> {
 
 fn opened(applied: u64) -> CatchUpResponse {
     let opened = SourceState {
+        maps: Default::default(),
         applied: Lsn::new(applied),
         applied_epoch: Epoch::new(1),
         epochs: Vec::new(),

@@ -296,6 +296,11 @@ impl PendingControlOps {
         !self.by_checkpoint.is_empty()
     }
 
+    /// Whether a deleted replica waits for the apply pass to release it.
+    pub(super) fn has_deletions(&self) -> bool {
+        !self.deletions.is_empty()
+    }
+
     /// Assigns the waiting operations to the checkpoint that is starting.
     pub(super) fn checkpoint_begins(&mut self) {
         self.in_checkpoint = self.by_checkpoint.len();

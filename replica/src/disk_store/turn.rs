@@ -254,6 +254,8 @@ impl DiskStore {
     fn advance_apply_pass(&mut self) {
         while !self.health.has_failed() {
             let before = self.apply_pass.phase();
+            self.apply_pass.is_prompt |=
+                before != ApplyPhase::Idle && self.pace().needs_prompt_pass();
             match before {
                 ApplyPhase::Idle => self.begin_apply_pass(),
                 ApplyPhase::Marking => self.apply_pass.await_mark(&self.journal.wal),

@@ -71,6 +71,9 @@ CaughtUp 0260b395
 Question 866016af
 Question c55f611f
 Question 3a02a7e1
+Question 1c71a81a
+OpenedWithMaps ba7aa52f
+Records 08f7b93c
 Opened f6335c53
 Slots 1560ba47
 Slots 8b4d79d8

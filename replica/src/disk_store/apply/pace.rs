@@ -141,7 +141,7 @@ impl ApplyPacer<'_> {
             return APPLY_IN_FLIGHT_MAX;
         }
         let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_passes_due());
-        if taken < PAUSED_TAKEN && fresh == 0 && !self.has_snapshot_work() {
+        if taken < PAUSED_TAKEN && fresh == 0 && !self.apply_pass.is_prompt {
             return 0;
         }
         let urgency = [(debt, URGENT_DEBT), (taken, URGENT_TAKEN), (fresh as f64, URGENT_FRESH)]
@@ -165,6 +165,14 @@ impl ApplyPacer<'_> {
         };
         !self.health.has_failed()
             && (can_go_on || self.storage.store.wants_turn() || self.snapshots.wants_turn())
+    }
+
+    /// Whether something other than the WAL's free space needs the running pass to end.
+    pub(crate) fn needs_prompt_pass(&self) -> bool {
+        self.has_snapshot_work()
+            || self.is_apply_pass_awaited()
+            || self.peers.is_fetching()
+            || self.controls.has_deletions()
     }
 
     /// Whether a pass would apply a snapshot record or free a deleted snapshot's space.

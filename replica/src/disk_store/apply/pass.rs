@@ -91,6 +91,8 @@ pub(crate) struct ApplyPass {
     /// Whether this pass ends by abandoning a damaged WAL.
     abandons_log: bool,
     draining: bool,
+    /// Whether anything has needed this pass to end, so that it must not pause for a light load.
+    pub(crate) is_prompt: bool,
 }
 
 impl ApplyPass {
@@ -110,6 +112,7 @@ impl ApplyPass {
 
             abandons_log: false,
             draining: false,
+            is_prompt: false,
         }
     }
 
@@ -297,6 +300,7 @@ impl WalCutter<'_> {
         self.journal.wal.note_recorded(&self.apply_pass.start);
         if self.apply_pass.batch.is_last() {
             self.apply_pass.below = BelowCut::default();
+            self.apply_pass.is_prompt = false;
             start_known(self.replicas);
             self.journal.wal.recycle(self.apply_pass.start.position);
             self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);

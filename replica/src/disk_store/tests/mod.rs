@@ -17,5 +17,8 @@ mod replica_label;
 mod reuse;
 mod rig;
 mod short;
+mod snapshot_model;
+mod snapshot_rig;
+mod snapshots;
 
 use holdfast_testkit::disk;

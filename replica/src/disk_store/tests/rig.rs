@@ -374,7 +374,7 @@ impl Rig {
 
     /// Every page and every block of the store is sound; but for blocks that committed
     /// records of the log cover, which a round may have begun to overwrite.
-    fn check_store(&mut self) {
+    pub(super) fn check_store(&mut self) {
         let replicas = &self.disk_store.replicas;
         let covered = |id: VolumeId, block: BlockNo| {
             let Some(volume) = replicas.number(id).and_then(|at| replicas.get(at)) else {

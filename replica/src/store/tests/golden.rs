@@ -39,6 +39,7 @@ fn a_superblock() -> Superblock {
     Superblock {
         disk: DiskId::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10),
         generation: 77,
+        snapshots: None,
         device: true,
         wal_base: 1 << 20,
         data_base: 65 << 20,
@@ -91,7 +92,7 @@ fn map_leaf() {
         phys: Some(PhysSlot(0x99)),
         lsn: Lsn::new(0x1234),
         mask: 0x8fff,
-        flags: 0,
+        birth: Lsn::new(0x1234),
         crcs,
     };
     let tombstone = MapRecord::tombstone(Lsn::new(0x5678));
@@ -128,7 +129,7 @@ fn map_leaf_with_stamps() {
     let (mut page, mut crcs) = (blank(), [0; 16]);
     crcs[15] = 0x1010_1010;
     let (phys, lsn) = (Some(PhysSlot(0x99)), Lsn::new(0x1234));
-    let record = MapRecord { phys, lsn, mask: 0x8000, flags: 0, crcs };
+    let record = MapRecord { phys, lsn, mask: 0x8000, birth: lsn, crcs };
     record.encode(&mut page[form.record_at(slot)]);
     page[form.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
     pinned("map leaf with stamps", &page[..], include_str!("golden/map-leaf-stamps.txt"));

@@ -145,7 +145,13 @@ impl Rig {
             self.turn();
         }
         self.disk.run(Op::Write { file, offset, bufs, durable: true }).unwrap();
-        let record = MapRecord { phys: Some(phys), lsn: Lsn::new(self.lsn), mask, flags: 0, crcs };
+        let record = MapRecord {
+            phys: Some(phys),
+            lsn: Lsn::new(self.lsn),
+            mask,
+            birth: Lsn::new(self.lsn),
+            crcs,
+        };
         self.update(volume, slot, Some(record));
         Some(phys)
     }

@@ -1,0 +1,180 @@
+//! What snapshots cost, what they report, and how they behave on a full or damaged disk.
+
+use super::{
+    super::{Event, ReadError},
+    pair::small_options,
+    rig::{MIB, Rig, range},
+    snapshot_rig::Subject,
+};
+use holdfast_io::{BufPool, Disk, Op};
+use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
+use holdfast_wire::{
+    Refusal,
+    snapshot::{SnapshotReply, SnapshotRequest},
+};
+
+fn rig(seed: u64) -> Rig {
+    Rig::with(seed, 64 * MIB, small_options())
+}
+
+/// A volume with data in its first `slots` slots.
+fn filled(rig: &mut Rig, slots: u64) -> Subject {
+    let mut subject = Subject::create(rig, 1);
+    (0..slots).for_each(|slot| subject.write(rig, slot * 16, 16));
+    subject
+}
+
+fn usage(rig: &mut Rig, subject: &Subject, snapshot: SnapshotId) -> u64 {
+    match rig.request(subject.id, SnapshotRequest::Usage { snapshot }) {
+        Ok(SnapshotReply::Usage(bytes)) => bytes / SLOT_BYTES as u64,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_snapshot_holds_only_what_was_overwritten_and_deleting_it_frees_that() {
+    let mut rig = rig(1);
+    let mut subject = filled(&mut rig, 10);
+    let first = subject.snapshot(&mut rig);
+    subject.write(&mut rig, 3, 1);
+    subject.discard(&mut rig, 16, 16);
+    // A partial discard keeps sharing the slot.
+    subject.discard(&mut rig, 33, 2);
+    let second = subject.snapshot(&mut rig);
+    subject.write(&mut rig, 4, 1);
+    assert_eq!(rig.collect().data_slots, 12);
+    assert_eq!((usage(&mut rig, &subject, first), usage(&mut rig, &subject, second)), (2, 1));
+    assert_eq!(rig.disk_store.disk_space().snapshot_bytes, 3 * SLOT_BYTES as u64);
+
+    let changes =
+        SnapshotRequest::Changes { base: Some(second), target: first, from: SlotNo::new(0) };
+    let runs = vec![(SlotNo::new(0), 3)];
+    assert_eq!(
+        rig.request(subject.id, changes).unwrap(),
+        SnapshotReply::Changes { runs, next: None }
+    );
+    let allocated = SnapshotRequest::Changes { base: None, target: second, from: SlotNo::new(0) };
+    let runs = vec![(SlotNo::new(0), 1), (SlotNo::new(2), 8)];
+    assert_eq!(
+        rig.request(subject.id, allocated).unwrap(),
+        SnapshotReply::Changes { runs, next: None }
+    );
+
+    subject.delete(&mut rig, first);
+    assert_eq!(rig.collect().data_slots, 10);
+    subject.check(&mut rig);
+    let gone = rig.request(subject.id, SnapshotRequest::Usage { snapshot: first });
+    assert!(matches!(gone, Err(ReadError::Refused(Refusal::NoSnapshot))), "{gone:?}");
+}
+
+#[test]
+fn a_catch_up_fetches_each_shared_slot_once_and_later_only_the_changes() {
+    let (mut source, mut sink) = (rig(2), rig(3));
+    let mut subject = filled(&mut source, 20);
+    subject.add_replica(&mut sink);
+    assert_eq!(subject.fetch(&mut source, &mut sink, |_, _, _| true), Some(20));
+    for slot in 0..3 {
+        subject.write(&mut source, slot * 16, 1);
+        subject.snapshot(&mut source);
+    }
+    assert_eq!(subject.fetch(&mut source, &mut sink, |_, _, _| true), Some(3));
+    subject.check(&mut sink);
+    assert_eq!(sink.collect().data_slots, source.collect().data_slots);
+}
+
+#[test]
+fn clones_that_move_to_a_disk_share_one_copy_of_their_origin_until_it_is_released() {
+    let (mut source, mut sink) = (rig(4), rig(5));
+    let mut origin = filled(&mut source, 20);
+    let snapshot = origin.snapshot(&mut source);
+    let mut fetched = Vec::new();
+    let mut clones = [2, 3].map(|number| origin.clone_of(&mut source, snapshot, number));
+    for clone in &mut clones {
+        clone.write(&mut source, 0, 1);
+        clone.add_replica(&mut sink);
+        fetched.push(clone.fetch(&mut source, &mut sink, |_, _, _| true).unwrap());
+        sink.collect();
+    }
+    assert_eq!((fetched, sink.collect().data_slots), (vec![21, 1], 22));
+    assert_eq!(sink.disk_store.origins(), [snapshot]);
+    sink.delete_replica(clones[0].id);
+    sink.disk_store.release_origin(snapshot);
+    let report = sink.collect();
+    assert_eq!((report.data_slots, report.frozen_maps), (20, 0));
+    clones[1].check(&mut sink);
+}
+
+#[test]
+fn a_full_disk_refuses_overwrites_of_shared_slots_but_discards_and_deletes() {
+    let mut rig = rig(6);
+    let mut subject = filled(&mut rig, 200);
+    let snapshot = subject.snapshot(&mut rig);
+    let mut slot = 200;
+    while rig.reserve(subject.id, range(slot * 16, 1)).1 {
+        subject.write(&mut rig, slot * 16, 1);
+        slot += 1;
+    }
+    assert!(!rig.reserve(subject.id, range(0, 1)).1, "a shared slot needs a new place");
+    assert!(!rig.disk_store.has_room_for_snapshot(subject.id));
+    assert!(rig.create_clone(VolumeId::from_u128(2), snapshot).unwrap_err().contains("too full"));
+    subject.discard(&mut rig, 100 * 16 + 1, 100 * 16 - 2);
+    subject.check(&mut rig);
+    subject.delete(&mut rig, snapshot);
+    assert!(rig.reserve(subject.id, range(slot * 16, 16 * 50)).1, "the deletion freed 98 slots");
+    assert!(
+        !rig.events
+            .iter()
+            .any(|event| matches!(event, Event::DiskFailed(_) | Event::Refused { .. }))
+    );
+}
+
+#[test]
+fn a_slot_gets_one_reservation_for_each_unapplied_snapshot_that_it_is_written_after() {
+    let mut rig = rig(7);
+    let mut subject = filled(&mut rig, 1);
+    rig.drain();
+    rig.disk_store.hold(subject.id, u64::MAX).unwrap();
+    let mut reserved = Vec::new();
+    for _ in 0..3 {
+        subject.write(&mut rig, 0, 1);
+        subject.write(&mut rig, 1, 1);
+        reserved.push(rig.disk_store.storage.space.reserved());
+        subject.snapshot(&mut rig);
+    }
+    assert_eq!(reserved, [0, 1, 2]);
+    rig.disk_store.release(subject.id);
+    assert_eq!((rig.collect().data_slots, rig.disk_store.storage.space.reserved()), (3, 0));
+}
+
+#[test]
+fn damage_in_a_shared_slot_stays_visible_when_copied_and_is_repaired_only_with_the_right_data() {
+    let mut rig = rig(8);
+    let mut subject = filled(&mut rig, 1);
+    let (snapshot, block) = (subject.snapshot(&mut rig), BlockNo::new(5));
+    let Ok(SnapshotReply::Block(good)) =
+        rig.request(subject.id, SnapshotRequest::ReadBlock { snapshot, block })
+    else {
+        panic!("the block is intact")
+    };
+    rig.drain();
+    let store = &mut rig.disk_store.storage.store;
+    let phys = store.frozen_record(snapshot, block.slot()).unwrap().unwrap().phys.unwrap();
+    let (file, base) = store.location(phys);
+    let bufs = vec![super::rig::data(&BufPool::new(0), 1, 1)];
+    rig.disk
+        .run(Op::Write { file, offset: base + 5 * BLOCK_BYTES as u64, bufs, durable: true })
+        .unwrap();
+
+    subject.write(&mut rig, 0, 1);
+    rig.drain();
+    let read = rig.read(subject.id, subject.writer.epoch, subject.writer.commit, range(5, 1));
+    assert!(matches!(read, Err(ReadError::Corrupt { block: 5 })), "{read:?}");
+    let digest = rig.snapshot_digest(subject.id, snapshot, Lsn::ZERO);
+    assert!(matches!(digest, Err(ReadError::Corrupt { block: 5 })), "{digest:?}");
+
+    let repair = |data| SnapshotRequest::RepairBlock { snapshot, block, data };
+    assert!(rig.request(subject.id, repair(vec![7; BLOCK_BYTES])).is_err());
+    assert_eq!(rig.request(subject.id, repair(good)).unwrap(), SnapshotReply::Repaired);
+    subject.write(&mut rig, 5, 1);
+    subject.check(&mut rig);
+}
