@@ -226,3 +226,52 @@ fn slot_state_page() {
     slots.encode(0, &mut page[..]);
     assert!(short.decode(0, &page).is_err(), "a slot beyond the end");
 }
+
+#[test]
+fn the_forms_of_snapshots() {
+    let snapshots =
+        Some(SnapshotRoot { frozen_pages: TreeRoot { child: child(3), height: 2 }, slots: 0x4321 });
+    let superblock = Superblock { snapshots, ..a_superblock() };
+    let page = superblock.encode();
+    pinned("superblock of version 4", &page[..], include_str!("golden/superblock-v4.txt"));
+    assert_eq!(Superblock::decode(&page[..]), SuperblockCopy::Valid(Box::new(superblock)));
+
+    let id = holdfast_types::SnapshotId::from_u128(0xabcd);
+    let frozen = forest::Frozen {
+        cursor: Some(0x55),
+        ..forest::Frozen::new(id, 0x66, 0x77, forest::Retention::Hidden)
+    };
+    let lineage = forest::Lineage {
+        family: VolumeId::from_u128(0xfa),
+        parent: Some(8),
+        since: Lsn::new(0x44),
+    };
+    let mut stored = StoredReplica {
+        lineage,
+        frozen: Some(Box::new(frozen)),
+        ..StoredReplica::new(volume_state(1))
+    };
+    stored.state.replica = holdfast_types::ReplicaId::from_u128(0xbb);
+    let mut page = blank();
+    stored.encode(&mut page[..]);
+    stored.encode_root(&mut page[..]);
+    pinned("page of a frozen map", &page[..], include_str!("golden/frozen-map.txt"));
+    let decoded = StoredReplica::decode(&page[..]).unwrap();
+    assert_eq!(
+        (decoded.lineage, format!("{:?}", decoded.frozen)),
+        (lineage, format!("{:?}", stored.frozen))
+    );
+
+    let mut pages = frozen_pages::FrozenPages::new();
+    [2024 * 16, 2025 * 16 + 15].into_iter().for_each(|page| pages.insert(page));
+    let mut page = blank();
+    assert!(pages.encode(1, &mut page[..]));
+    assert_eq!(page[48..54], [1, 0, 0, 0x80, 0, 0]);
+
+    let record = MapRecord { birth: Lsn::new(0x34), ..MapRecord::tombstone(Lsn::new(0x1234)) };
+    record.encode(&mut page[..88]);
+    assert_eq!(
+        (&page[82..88], MapRecord::decode(&page[..88])),
+        (&[0, 0x12, 0, 0, 0, 0][..], Some(record))
+    );
+}
