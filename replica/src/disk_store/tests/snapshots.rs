@@ -178,3 +178,40 @@ fn damage_in_a_shared_slot_stays_visible_when_copied_and_is_repaired_only_with_t
     subject.write(&mut rig, 5, 1);
     subject.check(&mut rig);
 }
+
+#[test]
+fn a_replica_does_not_freeze_a_deleted_snapshot_whose_point_its_fetched_slots_have_passed() {
+    let (mut source, mut sink) = (rig(9), rig(10));
+    let (mut subject, mut is_first) = (filled(&mut source, 2), true);
+    subject.add_replica(&mut sink);
+    subject.fetch(&mut source, &mut sink, |subject, source, _| {
+        if std::mem::take(&mut is_first) {
+            let passed = subject.snapshot(source);
+            subject.write(source, 0, 1);
+            subject.delete(source, passed);
+            source.drain();
+        }
+        true
+    });
+    subject.stream(&mut sink, 1);
+    assert_eq!(sink.collect().frozen_maps, 0);
+    subject.stream(&mut sink, usize::MAX);
+    subject.check(&mut sink);
+}
+
+#[test]
+fn a_head_overwrites_an_inherited_slot_only_once_the_deletion_is_durable() {
+    let mut rig = rig(11);
+    let mut subject = filled(&mut rig, 1);
+    let snapshot = subject.snapshot(&mut rig);
+    rig.drain();
+    subject.delete(&mut rig, snapshot);
+    let is_writable =
+        |rig: &mut Rig| rig.disk_store.storage.store.is_known_writable(subject.id, SlotNo::new(0));
+    while !rig.disk_store.storage.store.has_collected() {
+        rig.turn();
+    }
+    assert!(!is_writable(&mut rig), "a crash would make the slot shared again");
+    rig.drain();
+    assert!(is_writable(&mut rig));
+}
