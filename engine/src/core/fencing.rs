@@ -97,6 +97,7 @@ impl Fencer<'_> {
             | Refusal::Unknown
             | Refusal::Suspect
             | Refusal::Full
+            | Refusal::NoSnapshot
             | Refusal::Behind { .. } => {
                 let now = self.time.now;
                 let Some(member) = self.members.get_mut(id) else {

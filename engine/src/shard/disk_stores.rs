@@ -82,6 +82,7 @@ impl AttachedVolumes {
             From::SourceOpened { .. }
             | From::SourceSlots { .. }
             | From::SourceRecords { .. }
+            | From::PassBegun { .. }
             | From::Filled { .. }
             | From::FillDone { .. }
             | From::SettledAll { .. } => {}
