@@ -85,6 +85,7 @@ impl AttachedVolumes {
             | From::PassBegun { .. }
             | From::Filled { .. }
             | From::FillDone { .. }
+            | From::PassBegun { .. }
             | From::SettledAll { .. } => {}
         }
     }
