@@ -5,18 +5,23 @@ use crate::{
     contents::{self, Contents},
     mkfs,
     program::run,
-    registry,
+    registry, superblock,
 };
 use holdfast_io::{
     mountinfo,
     signature::{DetectedSignature, SignatureUsage},
 };
+use rustix::fs::{Mode, OFlags, open};
 use serde::Serialize;
 use std::{
-    io,
+    fs::File,
+    io::{self, Seek as _, SeekFrom},
     path::{Path, PathBuf},
     process::Command,
 };
+
+/// File systems leave a small remainder of their device unused, which is no reason to grow them.
+const GROWTH_BYTES_MIN: u64 = 4 << 20;
 
 /// One that can be made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -58,7 +63,10 @@ pub struct Mount {
     pub read_only: bool,
 }
 
-/// Mounts a device. Gives the kind of file system if it was made.
+/// Mounts a device, and returns the kind of file system if the device had to be formatted.
+///
+/// The file system may have the UUID of one that is already mounted, as a clone does. A writable
+/// file system that is smaller than its device is grown; [`growth_failure`] reports if that fails.
 ///
 /// # Errors
 /// The volume holds something that is no file system, or a damaged one; something else is mounted there.
@@ -78,7 +86,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         found,
         device: device.name.clone(),
     };
-    let mut kind = "";
+    let (mut kind, mut is_first_mount) = ("", false);
     let made = match contents::of(device).await? {
         Contents::Nothing if mount.read_only => return Err(not_empty("nothing".to_owned())),
         Contents::Nothing => {
@@ -90,7 +98,8 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
             [DetectedSignature { usage: SignatureUsage::FileSystem, name, .. }] => {
                 // It may be mounted elsewhere already, and is well then.
                 kind = name;
-                if !mount.read_only && mountinfo::of_device(path).is_empty() {
+                is_first_mount = mountinfo::of_device(path).is_empty();
+                if is_first_mount && !mount.read_only {
                     check(name, path)?;
                 }
                 None
@@ -101,17 +110,55 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
             }
         },
     };
+    if is_first_mount && kind == "btrfs" {
+        separate_btrfs(path, mount.read_only).map_err(Error::system(format!(
+            "mount {} beside another btrfs file system with the same UUID",
+            device.name.display()
+        )))?;
+    }
     let mut command = Command::new("mount");
     let mut options: Vec<&str> = mount.options.iter().map(String::as_str).collect();
     if mount.read_only {
         // What the log of the file system still holds cannot be written to its place.
         options.push(without_log(kind));
     }
+    if kind == "xfs" {
+        options.push("nouuid");
+    }
+    let is_writable = !options.iter().flat_map(|list| list.split(',')).any(|option| option == "ro");
+    let must_grow = is_first_mount && is_writable && is_smaller_than_device(kind, path);
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
     }
     run(command.arg(path).arg(&dir), &[0])?;
+    if must_grow && let Err(error) = grow(device, &dir) {
+        let volume = &device.record.order.source.volume;
+        tracing::warn!(volume, %error, "the file system is mounted, but cannot grow to the volume's size");
+    }
     Ok(made)
+}
+
+fn is_smaller_than_device(kind: &str, path: &Path) -> bool {
+    let Ok(mut device) = File::open(path) else { return false };
+    let sizes = superblock::size_bytes(kind, &device).zip(device.seek(SeekFrom::End(0)).ok());
+    sizes.is_some_and(|(used, available)| used.saturating_add(GROWTH_BYTES_MIN) <= available)
+}
+
+/// Changes the UUID of a btrfs file system if the kernel would otherwise refuse it as a duplicate.
+fn separate_btrfs(path: &Path, read_only: bool) -> io::Result<()> {
+    if !superblock::is_duplicate_btrfs(&File::open(path)?)? {
+        return Ok(());
+    }
+    let access = if read_only { OFlags::RDONLY } else { OFlags::RDWR };
+    match open(path, access | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty()) {
+        // The mounted file system is this very device, in another mount namespace.
+        Err(rustix::io::Errno::BUSY) => Ok(()),
+        Err(error) => Err(error.into()),
+        Ok(_) if read_only => Err(io::Error::other(
+            "a read-only device needs Linux 6.7 for that; mount a clone, or use another machine",
+        )),
+        Ok(device) => superblock::renew_btrfs_uuid(&device.into()),
+    }
 }
 
 /// Options to mount a file system without what it would write for that.

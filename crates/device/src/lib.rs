@@ -22,6 +22,7 @@ mod contents;
 mod detach;
 mod error;
 mod filesystem;
+mod freeze;
 mod fuse;
 pub mod helper;
 mod luks;
@@ -31,6 +32,7 @@ mod program;
 mod registry;
 mod source;
 mod spec;
+mod superblock;
 pub mod supervisor;
 
 pub use attach::{Attached, attach, needs_root, take_up};
@@ -38,6 +40,7 @@ pub use bind::{bind, bound, unbind};
 pub use detach::{Detached, detach};
 pub use error::Error;
 pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
+pub use freeze::Frozen;
 pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use registry::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, lost, now,

@@ -32,6 +32,8 @@ use std::{
 
 /// Where the files are. Gone after a restart of the machine, as the devices are.
 const DIR: &str = "/run/holdfast/device";
+/// A socket's path has at most 107 bytes, which a long `VOLUME@SNAPSHOT` would exceed.
+const SOCKET_NAME_BYTES_MAX: usize = 80;
 /// Where the names of devices are.
 pub(crate) const NAMES: &str = "/dev/holdfast";
 
@@ -185,6 +187,11 @@ pub(crate) fn name_of(volume: &str) -> PathBuf {
 
 /// A file about a volume's device.
 pub(crate) fn file(volume: &str, kind: &str) -> PathBuf {
+    let is_socket = matches!(kind, "sock" | "bind");
+    if is_socket && volume.len() > SOCKET_NAME_BYTES_MAX {
+        let digest = crc32c::crc32c(volume.as_bytes());
+        return Path::new(DIR).join(format!("{volume:.70}~{digest:08x}.{kind}"));
+    }
     Path::new(DIR).join(format!("{volume}.{kind}"))
 }
 

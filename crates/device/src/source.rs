@@ -71,8 +71,9 @@ impl Source {
         self.address == other.address && self.export() == other.export()
     }
 
-    /// What the export is called.
-    fn export(&self) -> String {
+    /// The name of the NBD export, which includes the attachment number.
+    #[must_use]
+    pub fn export(&self) -> String {
         match self.attachment {
             0 => self.volume.clone(),
             attachment => format!("{}@{attachment}", self.volume),
