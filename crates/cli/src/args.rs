@@ -16,6 +16,7 @@ mod node;
 mod placement;
 mod quick_start;
 mod security;
+mod snapshot;
 mod store;
 pub(crate) mod values;
 mod volume_size;
@@ -24,7 +25,7 @@ pub(crate) use client::{ApiArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
 pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
-pub(crate) use device::{DeviceAttachArgs, DeviceCommand};
+pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
 pub(crate) use expect::ExpectArgs;
 pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
 pub(crate) use node::{NodeArgs, NodeSettings};
@@ -33,6 +34,10 @@ pub(crate) use placement::{
 };
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
+pub(crate) use snapshot::{
+    DataSource, ScheduleCommand, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs,
+    SnapshotRef,
+};
 pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
 pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
@@ -98,9 +103,12 @@ pub(crate) enum Command {
     /// A setting comes from its flag, then the environment, then the --config file, then its
     /// default.
     Node(Box<NodeArgs>),
-    /// Create, change, attach and delete volumes.
+    /// Create, clone, import, change, attach and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Create, schedule, attach, compare and revert to snapshots.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
     /// Use volumes as block devices or file systems on this machine.
     #[command(subcommand)]
     Device(DeviceCommand),
@@ -280,6 +288,17 @@ mod tests {
             &["volume", "create", "demo", "--size", "much"],
             &["volume", "create", "demo", "--size", "1GiB", "--replicas", "0"],
             &["volume", "resize", "demo"],
+            &["volume", "clone", "db@", "copy"],
+            &["volume", "import", "db", "db.img", "--format", "vmdk"],
+            &["snapshot", "create", "db"],
+            &["snapshot", "create", "db", "wal", "monday"],
+            &["snapshot", "create", "db", "7"],
+            &["snapshot", "create", "db", "monday", "--label", "key"],
+            &["snapshot", "create", "db", "monday", "--freeze", "--freeze-timeout", "never"],
+            &["snapshot", "delete", "db"],
+            &["snapshot", "delete", "db@monday", "--group", "monday"],
+            &["snapshot", "attach", "db@monday", "--node", "node2", "--mount", "/mnt"],
+            &["snapshot", "schedule", "set", "db", "hourly", "--keep", "0"],
             &["node", "--lease-ms", "0"],
             &["node", "remove"],
             &["status", "-o", "yaml"],

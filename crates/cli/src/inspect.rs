@@ -54,6 +54,7 @@ fn as_json(found: &Inspection) -> Value {
                 "mapped_slots": volume.mapped_slots,
                 "mapped_blocks": volume.mapped_blocks,
                 "tombstones": volume.tombstones,
+                "snapshots": volume.snapshots.iter().map(|it| it.id).collect::<Vec<_>>(),
             })
         })
         .collect();
@@ -64,6 +65,7 @@ fn as_json(found: &Inspection) -> Value {
         "free_slots": store.free_slots,
         "data_slots": store.data_slots,
         "metadata_slots": store.meta_slots,
+        "frozen_maps": store.frozen_maps,
         "blocks_checked": store.blocks_checked,
         "volumes": volumes,
         "faults": store.faults.iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -16,12 +16,14 @@ mod environment;
 mod failure;
 mod foreground;
 mod free_space;
+mod image;
 mod inspect;
 mod kubernetes;
 mod layout;
 mod log_fields;
 mod offline;
 mod print;
+mod progress;
 mod quick_start;
 mod recover;
 mod secrets;
@@ -146,6 +148,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             Some(command) => commands::node(&command).await,
         },
         Command::Volume(command) => commands::volume(&command).await,
+        Command::Snapshot(command) => commands::snapshot(&command).await,
         Command::Device(command) => commands::device(&command).await,
         Command::Disk(command) => commands::disk(&command).await,
         Command::Csi(args) => csi::run(&args).await,

@@ -1,5 +1,6 @@
 //! The signals that end the program.
 
+use crate::failure::Failure;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// signal(7); the same number on every architecture that we build for.
@@ -28,5 +29,41 @@ impl StopSignals {
     /// The next one. Cancel-safe.
     pub(crate) async fn next(&mut self) {
         tokio::select! { _ = self.terminate.recv() => {}, _ = self.interrupt.recv() => {} }
+    }
+}
+
+/// The signals after which a command cleans up and fails: [`StopSignals`], and SIGHUP.
+#[derive(Debug)]
+pub(crate) struct Interrupts {
+    stop: StopSignals,
+    /// Absent under nohup(1).
+    hangup: Option<Signal>,
+}
+
+impl Interrupts {
+    /// From now on these signals take effect only in [`Self::run`].
+    pub(crate) fn new() -> Result<Self, String> {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+        // SIGHUP is the mask's lowest bit.
+        let handles_hangup = ignored.unwrap_or(0) & 1 == 0;
+        let hangup = handles_hangup.then(|| signal(SignalKind::hangup()).ok()).flatten();
+        Ok(Self { stop: StopSignals::new()?, hangup })
+    }
+
+    /// Runs `work`, or drops it and fails if a signal has arrived since the previous call.
+    pub(crate) async fn run<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let hangup = async { self.hangup.as_mut()?.recv().await };
+        tokio::select! {
+            biased;
+            () = self.stop.next() => {}
+            Some(()) = hangup => {}
+            done = work => return done,
+        }
+        Err("the command was interrupted by a signal".to_owned().into())
     }
 }

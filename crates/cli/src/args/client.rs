@@ -8,7 +8,7 @@ use holdfast_meta::VolumeName;
 use std::path::PathBuf;
 
 /// The node to contact, which can be any node of the cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ApiArgs {
     /// A node's management API: http://HOST:PORT, or the path of a unix socket [default: the
@@ -22,7 +22,7 @@ pub(crate) struct ApiArgs {
 }
 
 /// The caller's token.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct TokenArg {
     /// A file with the token for a secure cluster. With a token, TCP connections use TLS. The unix
     /// socket needs no token [default: the token in HOLDFAST_TOKEN, if any]

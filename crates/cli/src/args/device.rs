@@ -1,9 +1,8 @@
 //! `holdfast device …`
 
-use super::{ApiArgs, OutputArg};
+use super::{ApiArgs, DataSource, OutputArg};
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_device::{DeviceKind, Fs};
-use holdfast_meta::VolumeName;
 use std::{path::PathBuf, str::FromStr};
 
 /// What to do with a device.
@@ -19,8 +18,8 @@ pub(crate) enum DeviceCommand {
     Attach(Box<DeviceAttachArgs>),
     /// Unmount and remove a volume's device, and detach the volume.
     Detach {
-        /// The volume.
-        name: VolumeName,
+        /// The volume, or a snapshot as VOLUME@SNAPSHOT.
+        name: DataSource,
         /// Detach even if the device is in use or the volume is unreachable. Unwritten data is
         /// lost.
         #[arg(long)]
@@ -54,17 +53,18 @@ pub(crate) enum DeviceCommand {
     #[command(hide = true)]
     Serve {
         /// The volume, for `ps`.
-        name: VolumeName,
+        name: DataSource,
     },
 }
 
 /// `holdfast device attach`
 #[derive(Debug, Args)]
 pub(crate) struct DeviceAttachArgs {
-    /// The volume.
-    pub(crate) name: VolumeName,
+    /// The volume, or a snapshot as VOLUME@SNAPSHOT. The device of a snapshot is read-only.
+    pub(crate) name: DataSource,
     /// Mount the device on this directory. An empty volume is formatted first, and a volume that
-    /// holds anything other than a file system is refused.
+    /// holds anything other than a file system is refused. A file system that is smaller than the
+    /// volume is grown.
     #[arg(long, value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
     /// The directory written by `holdfast client create`. Needed for a node of a secure cluster on

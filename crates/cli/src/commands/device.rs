@@ -4,7 +4,7 @@ mod supervise;
 
 use super::{duration, show, unless_gone};
 use crate::{
-    args::{DeviceAttachArgs, DeviceCommand, TokenArg},
+    args::{DataSource, DeviceAttachArgs, DeviceCommand, Output, TokenArg},
     endpoint::Endpoint,
     failure::Failure,
     print::remark,
@@ -23,14 +23,7 @@ use std::{path::absolute, process::ExitCode, slice};
 pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
     match command {
         DeviceCommand::Attach(args) if args.supervise => return supervise::run(args).await,
-        DeviceCommand::Attach(args) => {
-            let device = have(args).await.map_err(
-                |(AttachFailure::NotYet(why)
-                 | AttachFailure::Used(why)
-                 | AttachFailure::Never(why))| why,
-            )?;
-            show(&device, crate::args::Output::Table, |device| devices(slice::from_ref(device)))?;
-        }
+        DeviceCommand::Attach(args) => attach_and_show(args, Output::Table).await?,
         DeviceCommand::Detach { name, force, keep_attached, token } => {
             let Some(gone) = detach(name.as_str(), *force)? else {
                 remark(&format!("volume {name} has no device on this machine"));
@@ -48,6 +41,23 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
         DeviceCommand::Serve { .. } => unreachable!("it is done before there is a runtime"),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Attaches a device, mounts it if that was requested, and prints it.
+pub(super) async fn attach_and_show(
+    args: &DeviceAttachArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let device = have(args).await.map_err(
+        |(AttachFailure::NotYet(why) | AttachFailure::Used(why) | AttachFailure::Never(why))| why,
+    )?;
+    if args.mount.is_some() && matches!(args.name, DataSource::Snapshot(_)) {
+        remark(
+            "a read-only mount does not replay the journal, so the latest changes are visible only \
+             if the snapshot was taken with --freeze; a clone always has them",
+        );
+    }
+    show(&device, output, |device| devices(slice::from_ref(device)))
 }
 
 impl From<Error> for Failure {
@@ -105,7 +115,16 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
     let name = args.name.as_str();
     let client = args.api.client().await.map_err(|why| AttachFailure::NotYet(why.into()))?;
     let status = client.status().await?;
-    let volume = own(&client, &status, args).await.map_err(|not| match not {
+    let is_snapshot = matches!(args.name, DataSource::Snapshot(_));
+    let read_only = args.read_only || is_snapshot;
+    let volume = if is_snapshot {
+        // Nobody can write a snapshot, so any number of machines may use its export.
+        let attach = AttachVolume { node: None, read_only };
+        client.attach_snapshot(name, &attach).await.map(|it| it.volume).map_err(Into::into)
+    } else {
+        own(&client, &status, args).await
+    };
+    let volume = volume.map_err(|not| match not {
         AttachFailure::Never(why) if status.cluster.stale.is_some() => AttachFailure::NotYet(why),
         not => not,
     })?;
@@ -115,23 +134,20 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
     order.source.certificates =
         certificates.map_err(|error| AttachFailure::Never(error.to_string().into()))?;
     let attached = attach(&order)?;
-    if !args.read_only
-        && !status.volumes.iter().any(|before| before.attachment == volume.attachment)
-    {
+    if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         give_way(&client, name).await?;
     }
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| AttachFailure::Never(error.to_string().into()))?;
         let options = args.mount_options.clone();
-        let (fs, make_options, read_only) = (args.fs.into(), Vec::new(), args.read_only);
-        let mount = Mount { dir, fs, make_options, options, read_only };
+        let mount = Mount { dir, fs: args.fs.into(), make_options: Vec::new(), options, read_only };
         holdfast_device::mount(&attached.device, &mount).await?;
     }
     Ok(find(name).unwrap_or(attached.device))
 }
 
 /// The attachment number that a device names. A reader of a shared volume borrows that of one of its users.
-fn number(volume: &VolumeStatus) -> u64 {
+pub(super) fn number(volume: &VolumeStatus) -> u64 {
     let shared = volume.attached.as_ref().filter(|attached| attached.shared);
     shared.and_then(|it| it.users.values().next().copied()).unwrap_or(volume.attachment)
 }
@@ -221,12 +237,13 @@ async fn own(
 
 /// Detaches the volume, unless somebody else has it by now.
 async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
+    const GONE: &[Reason] = &[Reason::NoVolume, Reason::NoSnapshot];
     let order = &device.record.order;
     let name = &order.source.volume;
     let freeing = async {
         let client = order.api.parse::<Endpoint>()?.client(token)?;
         let client = client.ok_or_else(|| "no node is known".to_owned())?;
-        let volume = unless_gone(client.volume(name).await, &[Reason::NoVolume])?;
+        let volume = unless_gone(client.volume(name).await, GONE)?;
         if let Some(volume) = volume
             && volume.attached.is_some()
             && volume.id == order.volume_id
@@ -240,7 +257,7 @@ async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
                 Some(node) => own.release_volume(name, node).await,
                 None => own.detach_volume(name).await,
             };
-            unless_gone(freed, &[Reason::NoVolume])?;
+            unless_gone(freed, GONE)?;
         }
         Ok::<_, Failure>(())
     };

@@ -214,7 +214,9 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
     }
     let mut text = table.to_string();
     for disk in disks {
-        for note in disk.failure.clone().into_iter().chain(warning(disk)) {
+        for note in
+            [disk.failure.clone(), warning(disk), disk.space_warning.clone()].into_iter().flatten()
+        {
             text += &format!("{} on {}: {}\n", printable(&disk.path), disk.node, printable(&note));
         }
     }

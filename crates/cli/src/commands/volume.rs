@@ -3,13 +3,15 @@
 use super::{
     nothing_to_do,
     placement::moves,
-    recover, show, text_of, unless_gone,
+    recover, show, text_of,
+    transfer::{self, ExportArgs, ImportArgs},
+    unless_gone,
     volume_tables::{orphans_table, volume, volumes},
 };
 use crate::{
     args::{
-        ApiArgs, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, RebalanceArgs, RequiredTags,
-        VolumeSize, ZonesArg, values::block_size,
+        ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, RebalanceArgs,
+        RequiredTags, VolumeSize, ZonesArg, values::block_size,
     },
     failure::Failure,
     print::{print_more, remark},
@@ -18,7 +20,7 @@ use clap::{Args, Subcommand, value_parser};
 use holdfast_api::client::ClientError;
 use holdfast_api::types::{
     AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
-    ResizeVolume, SetPlacement, SetReplicas, ZoneRule,
+    ResizeVolume, SetPlacement, SetReplicas, VolumeSource, ZoneRule,
 };
 use holdfast_meta::VolumeName;
 use std::{
@@ -35,6 +37,20 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 pub(crate) enum VolumeCommand {
     /// Create a volume. It starts out detached.
     Create(VolumeCreateArgs),
+    /// Create a writable volume from a snapshot or from another volume, without copying data.
+    ///
+    /// The clone starts out detached, on the disks of its source, and has the source's placement
+    /// rules and encryption key. The source can be deleted afterwards.
+    Clone(CloneArgs),
+    /// Create a volume from a raw or qcow2 image, or from a block device. Needs qemu-img.
+    ///
+    /// Zeroes take no space. If the import fails or is interrupted, the volume is deleted.
+    Import(ImportArgs),
+    /// Write a volume or a snapshot to a sparse raw or qcow2 image, or to a block device. Needs
+    /// qemu-img.
+    ///
+    /// A volume is exported from a temporary snapshot, so it can stay in use.
+    Export(ExportArgs),
     /// List all volumes.
     ///
     /// USED estimates the disk space of one replica. It leaves out data that is only in the
@@ -64,6 +80,8 @@ pub(crate) enum VolumeCommand {
         api: ApiArgs,
     },
     /// Delete a detached volume and its data, without asking for confirmation.
+    ///
+    /// Its snapshots and clones stay.
     Delete {
         /// The volume.
         name: VolumeName,
@@ -206,6 +224,17 @@ pub(crate) struct VolumeCreateArgs {
     /// The volume's size, such as 10GiB. Space is allocated only when it is written.
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: VolumeSize,
+    #[command(flatten)]
+    pub(crate) options: VolumeOptions,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// The properties of a new, empty volume.
+#[derive(Debug, Args)]
+pub(crate) struct VolumeOptions {
     /// Logical block size, 512 or 4096.
     #[arg(long, value_name = "BYTES", default_value = "512", value_parser = block_size)]
     pub(crate) block_size: u32,
@@ -224,6 +253,37 @@ pub(crate) struct VolumeCreateArgs {
     /// Encrypt the volume on disk and between nodes. Nodes that serve it need --wrapping-key.
     #[arg(long)]
     pub(crate) encrypted: bool,
+}
+
+impl VolumeOptions {
+    pub(super) fn request(&self, name: &VolumeName, size_bytes: u64) -> CreateVolume {
+        CreateVolume {
+            name: name.to_string(),
+            size_bytes,
+            logical_block_bytes: Some(self.block_size),
+            replicas: self.replicas,
+            min_replicas: Some(self.min_replicas),
+            tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
+            zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
+            encrypted: self.encrypted,
+            ..CreateVolume::default()
+        }
+    }
+}
+
+/// `holdfast volume clone`
+#[derive(Debug, Args)]
+pub(crate) struct CloneArgs {
+    /// A snapshot as VOLUME@SNAPSHOT, or a volume, which may be in use.
+    pub(crate) source: DataSource,
+    /// The name of the new volume.
+    pub(crate) name: VolumeName,
+    /// The clone's size, at least that of the source [default: the source's size]
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
+    pub(crate) size: Option<VolumeSize>,
+    /// Number of replicas, each on a different node [default: as for the source]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    pub(crate) replicas: Option<u8>,
     #[command(flatten)]
     pub(crate) output: OutputArg,
     #[command(flatten)]
@@ -269,21 +329,25 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
     match command {
         VolumeCommand::Create(args) => {
             args.size.notice().iter().for_each(|notice| remark(notice));
+            let create = args.options.request(&args.name, args.size.bytes);
+            changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
+        }
+        VolumeCommand::Clone(args) => {
+            args.size.iter().filter_map(VolumeSize::notice).for_each(|notice| remark(&notice));
             let create = CreateVolume {
                 name: args.name.to_string(),
-                size_bytes: args.size.bytes,
-                logical_block_bytes: Some(args.block_size),
+                size_bytes: args.size.as_ref().map_or(0, |size| size.bytes),
                 replicas: args.replicas,
-                min_replicas: Some(args.min_replicas),
-                tags: args.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
-                zones: (args.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
-                near: None,
-                encrypted: args.encrypted,
-                allow_degraded: false,
-                source: None,
+                source: Some(match &args.source {
+                    DataSource::Volume(name) => VolumeSource::Volume(name.to_string()),
+                    DataSource::Snapshot(name) => VolumeSource::Snapshot(name.to_string()),
+                }),
+                ..CreateVolume::default()
             };
             changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
         }
+        VolumeCommand::Import(args) => transfer::import(args).await?,
+        VolumeCommand::Export(args) => transfer::export(args).await?,
         VolumeCommand::List { wide, api, output } => {
             let found = api.client().await?.volumes().await?;
             show(&found, output.output, |found| volumes(found, *wide))?;
@@ -400,7 +464,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failure> {
+pub(super) fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failure> {
     if let Some(notice) = &changed.notice {
         remark(notice);
     }

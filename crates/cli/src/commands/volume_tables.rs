@@ -142,6 +142,13 @@ pub(super) fn volume(volume: &VolumeStatus, wide: bool) -> String {
         let _ = writeln!(out, "used       about {} per replica", size::show(bytes));
     }
     let _ = writeln!(out, "state      {}", state(volume));
+    if let Some(origin) = &volume.origin {
+        let snapshot = origin.snapshot.as_ref().map(|name| format!("@{name}")).unwrap_or_default();
+        let _ = writeln!(out, "origin     {}{snapshot}", origin.volume);
+    }
+    if volume.snapshots > 0 {
+        let _ = writeln!(out, "snapshots  {}", volume.snapshots);
+    }
     if let Some(key) = &volume.wrapped_by {
         let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
     }

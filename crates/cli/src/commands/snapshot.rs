@@ -1,0 +1,185 @@
+//! `holdfast snapshot …`
+
+mod create;
+mod tables;
+
+use super::{device, show, unless_gone, volume::changed};
+use crate::{
+    args::{
+        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, ScheduleCommand,
+        SnapshotAttachArgs, SnapshotCommand, SnapshotRef,
+    },
+    failure::Failure,
+};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{
+        AttachVolume, DiffQuery, Reason, SetSchedule, SnapshotDetail, SnapshotDiff, SnapshotFilter,
+        SnapshotStatus,
+    },
+};
+use std::{process::ExitCode, slice};
+
+/// The refusals that mean that a snapshot or a schedule does not exist.
+const GONE: &[Reason] = &[Reason::NoSnapshot, Reason::NoVolume];
+const WITH_USAGE: SnapshotDetail = SnapshotDetail { usage: true };
+
+/// Runs a subcommand.
+pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> {
+    match command {
+        SnapshotCommand::Create(args) => create::run(args).await?,
+        SnapshotCommand::List { volume, labels, usage, output, api } => {
+            let client = api.client().await?;
+            let volume = volume.as_ref().map(ToString::to_string);
+            let filter = SnapshotFilter { volume: volume.clone(), ..SnapshotFilter::default() };
+            let mut found = client.all_snapshots(filter).await?;
+            if let Some(volume) = volume.filter(|_| found.is_empty()) {
+                // A misspelt name is an error, not an empty list.
+                client.volume(&volume).await?;
+            }
+            found.retain(|it| labels.iter().all(|(key, value)| it.labels.get(key) == Some(value)));
+            found.sort_by_cached_key(|it| (it.volume.clone(), it.created_ms, it.lsn));
+            if *usage {
+                add_usage(&client, &mut found).await?;
+            }
+            show(&found, output.output, |found| tables::snapshots(found, *usage))?;
+        }
+        SnapshotCommand::Show { snapshot, group, output, api } => {
+            let client = api.client().await?;
+            if let Some(snapshot) = snapshot {
+                let found = client.snapshot(snapshot.as_str(), WITH_USAGE).await?;
+                show(&found, output.output, tables::snapshot)?;
+            }
+            if let Some(group) = group {
+                let mut found = client.snapshot_group(group).await?;
+                add_usage(&client, &mut found.snapshots).await?;
+                show(&found, output.output, |found| tables::snapshots(&found.snapshots, true))?;
+            }
+        }
+        SnapshotCommand::Delete { snapshots, group, api } => {
+            let client = api.client().await?;
+            for snapshot in snapshots {
+                unless_gone(client.delete_snapshot(snapshot.as_str()).await, GONE)?;
+            }
+            if let Some(group) = group {
+                unless_gone(client.delete_snapshot_group(group).await, GONE)?;
+            }
+        }
+        SnapshotCommand::Revert { snapshot, accept_data_loss, output, api } => {
+            let client = api.client().await?;
+            let found = client.snapshot(snapshot.as_str(), SnapshotDetail::default()).await?;
+            if !accept_data_loss {
+                let SnapshotStatus { volume, created, .. } = found;
+                return Err(format!(
+                    "reverting replaces the data of volume {volume} with its state at {created}; \
+                     take a snapshot if you may need the current data, then repeat the command \
+                     with --accept-data-loss"
+                )
+                .into());
+            }
+            changed(client.revert_snapshot(&found.id).await?, output)?;
+        }
+        SnapshotCommand::Diff { first, second, output, api } => {
+            let (base, target) = second.as_ref().map_or((None, first), |it| (Some(first), it));
+            show(&diff(&api.client().await?, base, target).await?, output.output, tables::diff)?;
+        }
+        SnapshotCommand::Attach(args) => attach(args).await?,
+        SnapshotCommand::Detach { snapshot, api } => {
+            let (client, name) = (api.client().await?, snapshot.as_str());
+            if holdfast_device::find(name).is_some() {
+                holdfast_device::detach(name, false)?;
+            }
+            unless_gone(client.detach_snapshot(name).await, GONE)?;
+        }
+        SnapshotCommand::Schedule(command) => schedule(command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn add_usage(client: &Client, snapshots: &mut [SnapshotStatus]) -> Result<(), Failure> {
+    for snapshot in snapshots {
+        match client.snapshot(&snapshot.id, WITH_USAGE).await {
+            // A schedule may delete snapshots while they are listed.
+            Err(ClientError::Refused(error)) if error.reason == Reason::NoSnapshot => {}
+            found => snapshot.exclusive_bytes = found?.exclusive_bytes,
+        }
+    }
+    Ok(())
+}
+
+/// Fetches all pages, and joins the ranges that a page boundary has split.
+async fn diff(
+    client: &Client,
+    base: Option<&SnapshotRef>,
+    target: &SnapshotRef,
+) -> Result<SnapshotDiff, Failure> {
+    if base.is_some_and(|base| base.volume() != target.volume()) {
+        return Err(Failure::usage("both snapshots must be of the same volume".to_owned()));
+    }
+    let mut all = SnapshotDiff { next_offset: Some(0), ..SnapshotDiff::default() };
+    while let Some(offset) = all.next_offset {
+        let query = DiffQuery { base: base.map(ToString::to_string), offset, limit: None };
+        let page = client.diff_snapshot(target.as_str(), query).await?;
+        for range in page.ranges {
+            match all.ranges.last_mut() {
+                Some(last) if range.offset <= last.offset + last.length => {
+                    last.length = range.offset + range.length - last.offset;
+                }
+                _ => all.ranges.push(range),
+            }
+        }
+        all = SnapshotDiff { ranges: all.ranges, ..page };
+    }
+    Ok(all)
+}
+
+async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
+    if !args.device && args.mount.is_none() {
+        let attach = AttachVolume { node: args.node.clone(), read_only: true };
+        let client = args.api.client().await?;
+        return changed(
+            client.attach_snapshot(args.snapshot.as_str(), &attach).await?,
+            &args.output,
+        );
+    }
+    let device = DeviceAttachArgs {
+        name: DataSource::Snapshot(args.snapshot.clone()),
+        mount: args.mount.clone(),
+        certificates: args.certificates.clone(),
+        fs: FsArg::Ext4,
+        mount_options: None,
+        take_over: false,
+        read_only: true,
+        fail_after: IoTimeout(None),
+        kind: KindArg::Auto,
+        supervise: false,
+        api: args.api.clone(),
+    };
+    device::attach_and_show(&device, args.output.output).await
+}
+
+async fn schedule(command: &ScheduleCommand) -> Result<(), Failure> {
+    match command {
+        ScheduleCommand::Set { volume, name, keep, every, output, api } => {
+            let named = SetSchedule::NAMED_INTERVALS.iter().find(|(known, _)| known == name);
+            let interval_s = every.map(|it| it.as_secs()).or(named.map(|(_, seconds)| *seconds));
+            let interval_s = interval_s.ok_or_else(|| {
+                Failure::usage(format!(
+                    "schedule {name:?} needs --every, because it is not hourly, daily or weekly"
+                ))
+            })?;
+            let set = SetSchedule { name: name.clone(), interval_s, keep: *keep };
+            let schedule = api.client().await?.set_schedule(volume.as_str(), &set).await?;
+            show(&schedule, output.output, |it| tables::schedules(slice::from_ref(it)))
+        }
+        ScheduleCommand::List { volume, output, api } => {
+            let mut found = api.client().await?.schedules().await?;
+            found.retain(|it| volume.as_ref().is_none_or(|volume| it.volume == volume.as_str()));
+            show(&found, output.output, |found| tables::schedules(found))
+        }
+        ScheduleCommand::Remove { volume, name, api } => {
+            let removed = api.client().await?.delete_schedule(volume.as_str(), name).await;
+            unless_gone(removed, GONE).map(drop)
+        }
+    }
+}

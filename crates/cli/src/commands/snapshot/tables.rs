@@ -1,0 +1,103 @@
+//! Formats snapshots, their differences and their schedules for a terminal.
+
+use crate::{commands::counted, size, table::Table};
+use holdfast_api::types::{ScheduleStatus, SnapshotDiff, SnapshotState, SnapshotStatus};
+use holdfast_types::text::printable;
+use std::time::Duration;
+
+/// A row for each snapshot; `usage` adds the space that it holds alone.
+pub(super) fn snapshots(snapshots: &[SnapshotStatus], usage: bool) -> String {
+    let headings = ["SNAPSHOT", "CREATED", "SIZE", "STATE", "GROUP", "LABELS", "EXCLUSIVE"];
+    let mut table = Table::new(&headings, &[2, 6]);
+    for snapshot in snapshots {
+        table.row([
+            snapshot.full_name(),
+            snapshot.created.clone(),
+            size::show(snapshot.size_bytes),
+            state(snapshot),
+            snapshot.group.clone().unwrap_or_default(),
+            labels(snapshot).collect::<Vec<_>>().join(","),
+            snapshot.exclusive_bytes.map(size::show).unwrap_or_default(),
+        ]);
+    }
+    table.drop_last_columns(usize::from(!usage));
+    table.to_string()
+}
+
+fn labels(snapshot: &SnapshotStatus) -> impl Iterator<Item = String> {
+    snapshot.labels.iter().map(|(key, value)| format!("{key}={value}"))
+}
+
+fn state(snapshot: &SnapshotStatus) -> String {
+    let state = match (snapshot.state, &snapshot.attached) {
+        (SnapshotState::Creating, _) => "creating".to_owned(),
+        (SnapshotState::Ready, None) => "ready".to_owned(),
+        (SnapshotState::Ready, Some(node)) => format!("attached to {node}"),
+    };
+    if snapshot.volume_deleted { format!("{state}, volume deleted") } else { state }
+}
+
+pub(super) fn snapshot(snapshot: &SnapshotStatus) -> String {
+    let exclusive = match snapshot.exclusive_bytes {
+        Some(bytes) => format!("{} per replica", size::show(bytes)),
+        None => "unknown, because no replica has answered".to_owned(),
+    };
+    let mut lines = vec![
+        ("snapshot", format!("{} ({})", snapshot.full_name(), snapshot.id)),
+        ("created", snapshot.created.clone()),
+        ("state", state(snapshot)),
+        ("size", format!("{} ({} bytes)", size::show(snapshot.size_bytes), snapshot.size_bytes)),
+        ("exclusive", exclusive),
+    ];
+    lines.extend(snapshot.encrypted.then(|| ("encrypted", "with its volume's key".to_owned())));
+    lines.extend(snapshot.group.clone().map(|group| ("group", group)));
+    lines.extend(snapshot.schedule.clone().map(|schedule| ("schedule", schedule)));
+    lines.extend(snapshot.clones.iter().map(|clone| ("clone", clone.clone())));
+    lines.extend(labels(snapshot).map(|label| ("label", label)));
+    lines.iter().map(|(name, value)| format!("{name:<10} {}\n", printable(value))).collect()
+}
+
+pub(super) fn diff(diff: &SnapshotDiff) -> String {
+    let mut table = Table::new(&["OFFSET", "LENGTH"], &[0, 1]);
+    for range in &diff.ranges {
+        table.row([range.offset.to_string(), range.length.to_string()]);
+    }
+    format!(
+        "{table}\n{} of {} in {}, at a granularity of {}\n",
+        size::show(diff.ranges.iter().map(|range| range.length).sum()),
+        size::show(diff.size_bytes),
+        counted(diff.ranges.len() as u64, "range"),
+        size::show(diff.granularity_bytes)
+    )
+}
+
+pub(super) fn schedules(schedules: &[ScheduleStatus]) -> String {
+    let headings = ["VOLUME", "SCHEDULE", "EVERY", "KEEP", "SNAPSHOTS", "LAST", "NEXT"];
+    let mut table = Table::new(&headings, &[3, 4]);
+    for schedule in schedules {
+        table.row([
+            schedule.volume.clone(),
+            schedule.name.clone(),
+            humantime::format_duration(Duration::from_secs(schedule.interval_s)).to_string(),
+            schedule.keep.to_string(),
+            schedule.snapshots.to_string(),
+            schedule.last.clone().unwrap_or_default(),
+            schedule.next.clone(),
+        ]);
+    }
+    table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_cannot_forge_a_line_or_control_the_terminal() {
+        let labels = [("note".to_owned(), "a\nstate      lost\x1b[2J".to_owned())].into();
+        let status = SnapshotStatus { labels, ..SnapshotStatus::default() };
+        for (text, lines) in [(snapshot(&status), 6), (snapshots(&[status], true), 2)] {
+            assert!(text.lines().count() == lines && !text.contains('\x1b'), "{text}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The destination of an export. A file appears under its name only when it is complete.
+
+use super::{Format, length, open_device, qemu_img};
+use holdfast_device::Source;
+use holdfast_io::crashsafe;
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileTypeExt as _,
+    path::{Path, PathBuf, absolute},
+};
+use tempfile::TempPath;
+
+/// An unfinished image. Dropping it deletes the temporary file.
+#[derive(Debug)]
+pub(crate) struct OutputImage {
+    file: File,
+    pub(crate) format: Format,
+    /// The temporary name and the final one; a block device has neither.
+    names: Option<(TempPath, PathBuf)>,
+    overwrite: bool,
+}
+
+impl OutputImage {
+    /// Opens a block device, or creates a temporary file beside `path` that only its owner can read.
+    pub(crate) fn create(path: &Path, format: Option<Format>, overwrite: bool) -> io::Result<Self> {
+        let path = match fs::symlink_metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => absolute(path)?,
+            Err(error) => return Err(error),
+            Ok(_) if !overwrite => {
+                return Err(io::Error::other(
+                    "it exists; pass --overwrite to replace its contents",
+                ));
+            }
+            Ok(_) => path.canonicalize()?,
+        };
+        let format = format.or_else(|| Format::of_name(&path)).unwrap_or(Format::Raw);
+        match fs::metadata(&path).map(|found| found.file_type()) {
+            Ok(kind) if kind.is_block_device() && format == Format::Raw => {
+                Ok(Self { file: open_device(&path, true)?, format, names: None, overwrite })
+            }
+            Ok(kind) if !kind.is_file() => Err(io::Error::other(
+                "an image must be a regular file, or a block device with the raw format",
+            )),
+            _ => {
+                let mut builder = tempfile::Builder::new();
+                let file = builder.prefix(".holdfast-export-").tempfile_in(directory(&path))?;
+                let (file, temporary) = file.into_parts();
+                Ok(Self { file, format, names: Some((temporary, path)), overwrite })
+            }
+        }
+    }
+
+    /// Copies a volume of `size_bytes` into the image.
+    pub(crate) async fn copy_from(&self, volume: &Source, size_bytes: u64) -> Result<(), String> {
+        let is_device = self.names.is_none();
+        let available = length(&self.file).map_err(|error| error.to_string())?;
+        if is_device && available < size_bytes {
+            return Err(format!("the device has {available} bytes, and needs {size_bytes}"));
+        }
+        qemu_img::export(volume, &self.file, self.format, is_device).await
+    }
+
+    /// Makes the image durable, and then gives it its name.
+    pub(crate) fn finish(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        let Some((temporary, path)) = self.names else { return Ok(()) };
+        match self.overwrite {
+            true => temporary.persist(&path)?,
+            false => temporary.persist_noclobber(&path)?,
+        }
+        crashsafe::sync_dir(directory(&path))
+    }
+}
+
+fn directory(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
