@@ -89,6 +89,9 @@ struct Args {
     /// nodes' keys are rotated among the blows.
     #[arg(long, requires = "chaos")]
     secure: bool,
+    /// With --chaos: do not create, clone, delete and verify snapshots.
+    #[arg(long, requires = "chaos")]
+    no_snapshots: bool,
     /// Send no discards.
     #[arg(long)]
     no_discard: bool,
@@ -226,6 +229,7 @@ fn run_chaos(args: &Args, dir: TempDir) -> Result<(), String> {
         let campaign = Campaign {
             nodes: args.nodes.unwrap_or(campaign.nodes),
             secure: args.secure,
+            snapshots: !args.no_snapshots,
             ..campaign
         };
         let place = dir.path().join(format!("campaign{number}"));

@@ -241,7 +241,7 @@ impl FaultInjector {
     }
 
     /// Nodes that can be asked.
-    fn awake(&self) -> Vec<usize> {
+    pub(super) fn awake(&self) -> Vec<usize> {
         let lives = lock(&self.lives);
         let awake = |index: &usize| lives[*index].running && !lives[*index].frozen;
         (0..lives.len()).filter(awake).collect()

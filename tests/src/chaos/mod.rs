@@ -8,6 +8,7 @@
 //! - the volume is served where the catalogue says, and answers;
 //! - every replica is a member, level, and holds the same blocks (`replica verify`);
 //! - every sector of the volume holds what it may hold;
+//! - every snapshot and clone holds what the volume held at one instant of its creation;
 //! - keys that had begun to change have changed;
 //! - each node is the one process that was started last, and none ended by itself.
 //!
@@ -17,8 +18,10 @@
 mod injector;
 pub mod plan;
 mod quiescence;
+mod snapshots;
 
 pub use plan::{Campaign, FaultKind};
+pub use snapshots::SnapshotCounts;
 
 use crate::cluster::{Cluster, Setup, VOLUME};
 use crate::small_disk::SmallDisk;
@@ -27,6 +30,8 @@ use crate::verify::client::Client;
 use crate::verify::report::Report;
 use crate::{Error, Result};
 use injector::{FaultCounts, FaultInjector};
+use snapshots::{SNAPSHOTS_MAX, Snapshots};
+use std::cell::Cell;
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -37,6 +42,9 @@ const VOLUME_BYTES: u64 = 128 << 20;
 /// Size of the file system of each disk: the log, the volume with room for maps and what is
 /// not applied yet, and what ext4 and the store keep for themselves.
 const DISK_BYTES: u64 = 288 << 20;
+/// The additional space for the snapshots, a deleted one that the clone keeps, one that is being
+/// reclaimed, and a replica that fetches a second copy while it catches up.
+const SNAPSHOT_BYTES: u64 = (SNAPSHOTS_MAX as u64 + 3) * VOLUME_BYTES;
 /// Of that, left free at first for a disk that is tight: the log, and less than half of the
 /// volume.
 const TIGHT_FREE_BYTES: u64 = (32 + 56) << 20;
@@ -65,6 +73,8 @@ pub struct CampaignOutcome {
     pub generations: u64,
     /// How often the nodes got keys.
     pub key_generations: u64,
+    /// What was done with snapshots.
+    pub snapshots: SnapshotCounts,
 }
 
 /// What is counted in the nodes' logs: its name, and what its lines contain.
@@ -90,6 +100,7 @@ impl fmt::Display for CampaignOutcome {
             "{} epochs, {} changes of the set, {} generations of keys, {} blocks compared on all replicas",
             self.epochs, self.generations, self.key_generations, self.blocks_compared
         )?;
+        writeln!(f, "snapshots: {}", self.snapshots)?;
         write!(f, "{}", self.report)
     }
 }
@@ -155,8 +166,9 @@ fn prepare(dir: &Path, campaign: &Campaign) -> Result<FaultInjector> {
     setup.secure = campaign.secure;
     let cluster = Cluster::prepare(dir, setup)?;
     let mut disks = Vec::new();
+    let disk_bytes = DISK_BYTES + if campaign.snapshots { SNAPSHOT_BYTES } else { 0 };
     for index in 0..campaign.nodes {
-        let disk = SmallDisk::new(dir, &format!("disk{}", index + 1), DISK_BYTES);
+        let disk = SmallDisk::new(dir, &format!("disk{}", index + 1), disk_bytes);
         match disk {
             Ok(disk) => disks.push(Some(Mutex::new(disk))),
             Err(error) if index == 0 => {
@@ -183,7 +195,9 @@ async fn fight(field: &Arc<FaultInjector>, load: Load) -> Result<CampaignOutcome
         epochs: 0,
         generations: 0,
         key_generations: 0,
+        snapshots: SnapshotCounts::default(),
     };
+    let mut snapshots = Snapshots::new(field, &client, load.seed);
     seen.blocks_compared += quiescence::restore(field, &client, false).await?;
     for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
         println!("phase {}, {} ms:", phase.number, phase.lasts_ms);
@@ -192,12 +206,27 @@ async fn fight(field: &Arc<FaultInjector>, load: Load) -> Result<CampaignOutcome
         }
         let before = client.report();
         client.note(|report| report.longest_silence = Duration::ZERO);
-        let counts = injector::fight(field, &client, &phase).await?;
-        for (kind, count) in counts {
+        let last = phase.number == campaign.phases;
+        // Checking needs free space, which tight disks get only after the last phase.
+        let with_snapshots = campaign.snapshots && (last || !campaign.tight);
+        // After a snapshot, even an overwrite needs free space.
+        let fills_a_disk = phase.faults.iter().any(|it| matches!(it.what, FaultKind::Full(_)));
+        client.allow_full(campaign.tight || (with_snapshots && fills_a_disk));
+        let stop = Cell::new(!with_snapshots);
+        let faults = async {
+            let counts = injector::fight(field, &client, &phase).await;
+            stop.set(true);
+            counts
+        };
+        let (counts, churned) = tokio::join!(faults, snapshots.churn(&stop));
+        churned?;
+        for (kind, count) in counts? {
             *seen.blows.entry(kind).or_default() += count;
         }
-        let last = phase.number == campaign.phases;
         seen.blocks_compared += quiescence::restore(field, &client, last).await?;
+        if with_snapshots {
+            snapshots.verify().await?;
+        }
         if last {
             // Nothing was in flight when there was room for everything.
             client.allow_full(false);
@@ -219,6 +248,7 @@ async fn fight(field: &Arc<FaultInjector>, load: Load) -> Result<CampaignOutcome
     seen.generations = volume["generation"].as_u64().unwrap_or(0);
     seen.key_generations = injector::blocking(field, quiescence::keys).await?;
     injector::blocking(field, quiescence::inspect).await?;
+    seen.snapshots = snapshots.counts;
     seen.report = client.report();
     Ok(seen)
 }

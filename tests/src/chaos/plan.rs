@@ -43,6 +43,8 @@ pub struct Campaign {
     pub shrink_after_ms: u64,
     /// Nodes join with a token and speak TLS, the volume is encrypted, and keys change among the blows.
     pub secure: bool,
+    /// Snapshots are created, cloned and deleted among the faults, and their contents are checked.
+    pub snapshots: bool,
 }
 
 impl Campaign {
@@ -61,6 +63,7 @@ impl Campaign {
             backend: if rng.random_ratio(1, 5) { "threads" } else { "auto" },
             shrink_after_ms: if rng.random_ratio(1, 3) { 5000 } else { 1500 },
             secure: false,
+            snapshots: true,
         }
     }
 
@@ -231,7 +234,7 @@ impl fmt::Display for Campaign {
         write!(
             f,
             "campaign {} of seed {}: {} nodes, {} phases, {} disks, {}, blocks of {}, backend {}, \
-             shrink after {} ms{}",
+             shrink after {} ms{}{}",
             self.number,
             self.seed,
             self.nodes,
@@ -241,7 +244,8 @@ impl fmt::Display for Campaign {
             self.block_bytes,
             self.backend,
             self.shrink_after_ms,
-            if self.secure { ", secure" } else { "" }
+            if self.secure { ", secure" } else { "" },
+            if self.snapshots { ", with snapshots" } else { "" }
         )
     }
 }

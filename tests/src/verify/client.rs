@@ -6,6 +6,7 @@
 
 use super::SECTOR_BYTES;
 use super::history::{Content, History, Tick};
+use super::instant::PointInTime;
 use super::pattern::{self, SectorContent};
 use super::report::Report;
 use super::workload::{LEN_MAX, Operation, WorkloadLimits};
@@ -212,6 +213,20 @@ impl Client {
     #[must_use]
     pub fn report(&self) -> Report {
         self.shared.state.borrow().report.clone()
+    }
+
+    /// Runs `create`, and returns its result and what a snapshot that it takes may contain. The
+    /// contents are unknown before the first connection.
+    pub async fn point_in_time<T>(
+        &self,
+        create: impl Future<Output = T>,
+    ) -> (T, Option<PointInTime>) {
+        let (mut began, mut point) = (None, None);
+        self.shared.history(|history| began = Some(history.begin_read()));
+        let created = create.await;
+        let seed = self.shared.load.seed;
+        self.shared.history(|history| point = began.map(|at| history.end_point_in_time(at, seed)));
+        (created, point)
     }
 
     /// Reads the whole volume over a connection of its own and checks every

@@ -21,6 +21,7 @@
 //! request leaves and the bound after the answer came, so an interval is never
 //! shorter than the truth, and no correct server is ever accused.
 
+use super::instant::{Candidate, PointInTime};
 use super::pattern::SectorContent;
 use smallvec::{SmallVec, smallvec};
 use std::collections::{BTreeMap, HashMap};
@@ -196,6 +197,23 @@ impl History {
             }
         }
         violations
+    }
+
+    /// Ends the read issued at `issued`, which stands for the creation of a snapshot, and returns
+    /// what that snapshot may contain. `seed` is the seed of the data.
+    pub fn end_point_in_time(&mut self, issued: Tick, seed: u64) -> PointInTime {
+        let mut point = PointInTime { seed, candidates: Vec::new(), starts: vec![0] };
+        for sector in &self.sectors {
+            let alive = sector.iter().filter(|value| value.died > issued);
+            point.candidates.extend(alive.map(|value| Candidate {
+                content: value.content,
+                issued: value.issued,
+                overwritten: value.died,
+            }));
+            point.starts.push(point.candidates.len());
+        }
+        self.end_read(issued, 0, &[]);
+        point
     }
 
     /// The server died: every write that is open has happened by now or never will.

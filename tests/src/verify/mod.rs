@@ -4,6 +4,7 @@
 //!
 //! - [`pattern`]: sectors whose contents name the operation that wrote them;
 //! - [`history`]: the values each sector may hold, and the rules that narrow them;
+//! - [`instant`]: the contents that a snapshot may have;
 //! - [`workload`]: random operations;
 //! - [`client`]: connections that carry the workload and check its answers;
 //! - [`rounds`]: starts a server, kills it, starts it again, many times;
@@ -14,6 +15,7 @@
 pub mod client;
 pub mod faults;
 pub mod history;
+pub mod instant;
 mod maintenance;
 pub mod pattern;
 pub mod report;

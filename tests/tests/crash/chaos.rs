@@ -25,6 +25,7 @@ fn survive(campaign: &Campaign) {
         assert!(report.unanswered > 0, "blows must meet operations in flight: {outcome}");
         assert!(outcome.epochs > 1, "no engine ever started again: {outcome}");
         assert!(outcome.blocks_compared > 0, "{outcome}");
+        assert!(outcome.snapshots.created + outcome.snapshots.failed > 0, "{outcome}");
         for (kind, planned) in FaultKind::KINDS.iter().zip(planned(campaign)) {
             let struck = outcome.blows.get(kind).copied().unwrap_or(0);
             assert_eq!(struck, planned, "{kind}: {outcome}");

@@ -70,9 +70,14 @@ pub(crate) fn as_user(user: Option<&str>, command: Command) -> Command {
 }
 
 impl Database {
+    /// One that is already on `mount`.
+    pub(crate) fn existing(kind: &'static Kind, mount: &Path) -> Database {
+        Database { kind, dir: mount.join(kind.name), server: None }
+    }
+
     /// Makes one on `mount`.
     pub(crate) fn make(kind: &'static Kind, mount: &Path) -> Database {
-        let database = Database { kind, dir: mount.join(kind.name), server: None };
+        let database = Database::existing(kind, mount);
         std::fs::create_dir(&database.dir).unwrap();
         if let Some(user) = kind.user {
             tools::succeed(Command::new("chown").arg(format!("{user}:")).arg(&database.dir))
@@ -133,13 +138,18 @@ impl Database {
         }
     }
 
-    /// Insists that it holds all that was acknowledged, and at most one number more. How many it holds.
-    pub(crate) fn check(&self, acknowledged: u64) -> u64 {
+    /// Returns how many numbers it holds, and checks that they have no gap.
+    pub(crate) fn count(&self) -> u64 {
         let mut client = Client::new((self.kind.client)(&self.dir));
         client.say(self.kind.count);
         let (count, last) = (client.hear(), client.hear());
         assert_eq!(count, last, "{}: as many as the last one says", self.kind.name);
-        let count: u64 = count.parse().unwrap();
+        count.parse().unwrap()
+    }
+
+    /// Insists that it holds all that was acknowledged, and at most one number more. How many it holds.
+    pub(crate) fn check(&self, acknowledged: u64) -> u64 {
+        let count = self.count();
         let name = self.kind.name;
         assert!(
             count == acknowledged || count == acknowledged + 1,

@@ -143,7 +143,7 @@ fn postgres_dirs(databases: &[Database]) -> impl Iterator<Item = &Path> {
 }
 
 /// One client of pgbench: its first error is the program's end.
-fn load(dir: &Path) -> Process {
+pub(crate) fn load(dir: &Path) -> Process {
     tools::succeed(&mut pgbench(dir, &["-i", "-q", "-s", "2"])).unwrap();
     Process(
         pgbench(dir, &["-n", "-T", "3600"])
@@ -155,7 +155,7 @@ fn load(dir: &Path) -> Process {
 }
 
 /// Its tables and indexes, then the checksums of all pages, for which it is shut down.
-fn check_postgres(dir: &Path) {
+pub(crate) fn check_postgres(dir: &Path) {
     let mut check = command!(postgres("pg_amcheck"), "--install-missing", "--heapallindexed");
     tools::succeed(check.args(["-U", "postgres", "postgres", "-h"]).arg(dir)).unwrap();
     let stop = command!(postgres("pg_ctl"), "stop", "-m", "fast", "-D", dir.join("data"));

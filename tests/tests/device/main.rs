@@ -11,6 +11,7 @@ mod kinds;
 mod late;
 mod node_faults;
 mod service;
+mod snapshots;
 mod standby;
 mod takeover;
 

@@ -1,0 +1,178 @@
+//! Snapshots and clones of mounted file systems, and of a running database.
+
+use crate::client::{Database, Process, Progress};
+use crate::databases::{check_postgres, load};
+use crate::kinds::POSTGRES;
+use crate::{on_nodes, until, volume};
+use holdfast_tests::cluster::Cluster;
+use holdfast_tests::daemon::binary;
+use holdfast_tests::device::Device;
+use holdfast_tests::{command, tools};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+fn run(cluster: &Cluster, line: &str) -> String {
+    cluster.cli(0, &line.split(' ').collect::<Vec<_>>()).unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn mount<'a>(cluster: &'a Cluster, name: &str, fs: &str) -> (Device<'a>, PathBuf) {
+    let dir = cluster.root().join(name);
+    let args = ["--mount", dir.to_str().unwrap(), "--fs", fs];
+    (Device::attach(cluster, 0, name, &args).unwrap_or_else(|error| panic!("{error}")), dir)
+}
+
+fn capacity(dir: &Path) -> u64 {
+    let stat = rustix::fs::statvfs(dir).unwrap();
+    stat.f_blocks * stat.f_frsize
+}
+
+/// Growing a mounted ext4 needs `CAP_SYS_RESOURCE`, which some sandboxes withhold.
+fn can_grow_mounted_ext4() -> bool {
+    let capabilities = rustix::thread::capabilities(None).unwrap();
+    capabilities.effective.contains(rustix::thread::CapabilitySet::SYS_RESOURCE)
+}
+
+#[test]
+fn clones_and_snapshots_mount_beside_their_origin() {
+    on_nodes(|cluster| {
+        for kind in ["ext4", "xfs", "btrfs"] {
+            let name = volume(cluster, kind, "320MiB");
+            let (origin, dir) = mount(cluster, &name, kind);
+            // Only the freeze flushes this file.
+            fs::write(dir.join("cached"), "frozen").unwrap();
+            run(cluster, &format!("snapshot create {name} clean --freeze"));
+            // Only the journal has this one.
+            fs::write(dir.join("synced"), "journalled").unwrap();
+            File::open(dir.join("synced")).unwrap().sync_all().unwrap();
+            run(cluster, &format!("snapshot create {name} unclean"));
+            fs::write(dir.join("cached"), "later").unwrap();
+
+            let copy = format!("copy-{name}");
+            run(cluster, &format!("volume clone {name}@unclean {copy} --size 640MiB"));
+            let (clone, clone_dir) = mount(cluster, &copy, kind);
+            assert_eq!(
+                fs::read_to_string(clone_dir.join("synced")).unwrap(),
+                "journalled",
+                "{kind}"
+            );
+            fs::write(clone_dir.join("cached"), "clone").unwrap();
+            if kind != "ext4" || can_grow_mounted_ext4() {
+                assert!(capacity(&clone_dir) > capacity(&dir) + (256 << 20), "{kind}");
+            }
+
+            for snapshot in ["clean", "unclean"].map(|it| format!("{name}@{it}")) {
+                let (_device, view) = mount(cluster, &snapshot, kind);
+                run(cluster, &format!("snapshot attach {snapshot} --mount {}", view.display()));
+                assert_eq!(
+                    fs::read_to_string(view.join("cached")).unwrap(),
+                    "frozen",
+                    "{snapshot}"
+                );
+                assert!(fs::write(view.join("new"), "").is_err());
+                run(cluster, &format!("snapshot detach {snapshot}"));
+                assert!(!view.join("cached").exists());
+                run(cluster, &format!("snapshot delete {snapshot}"));
+            }
+            assert_eq!(fs::read_to_string(dir.join("cached")).unwrap(), "later");
+            clone.detach().unwrap();
+            origin.detach().unwrap();
+        }
+    });
+}
+
+/// Thaws a file system, so that a failed test does not leave it frozen.
+struct Thaw<'a>(&'a Path);
+
+impl Drop for Thaw<'_> {
+    fn drop(&mut self) {
+        let _ = tools::run(&mut command!("fsfreeze", "--unfreeze", self.0));
+    }
+}
+
+#[test]
+fn a_frozen_file_system_is_thawed_however_the_command_ends() {
+    on_nodes(|cluster| {
+        let (name, slow) = (volume(cluster, "frozen", "64MiB"), volume(cluster, "slow", "8MiB"));
+        let (device, dir) = mount(cluster, &name, "ext4");
+        let thaw = Thaw(&dir);
+        // A freeze clears the journal's "needs recovery" flag in the superblock, and a thaw sets it.
+        let is_frozen = || {
+            let header = tools::run(&mut command!("dumpe2fs", "-h", device.path())).unwrap();
+            header.code == 0 && !header.out.contains("needs_recovery")
+        };
+        // The hook stops the node that receives the request, which is not the device's node.
+        let node = cluster.pids().unwrap()[2];
+        for (signal, timeout) in [(Signal::KILL, "10m"), (Signal::INT, "10m"), (Signal::STOP, "2s")]
+        {
+            let mut create = command!(binary().unwrap(), "snapshot", "create", &slow);
+            create.arg(format!("s{}", signal.as_raw())).arg("--data-dir").arg(cluster.dir(2));
+            create.args(["--before", &format!("kill -STOP {node}"), "--freeze-timeout", timeout]);
+            let mut create = Process(create.arg("--freeze-dir").arg(&dir).spawn().unwrap());
+            until("the freeze", is_frozen);
+            kill_process(Pid::from_child(&create.0), signal).unwrap();
+            until("the thaw", || !is_frozen());
+            fs::write(dir.join("file"), "writable").unwrap();
+            cluster.signal(2, Signal::CONT).unwrap();
+            kill_process(Pid::from_child(&create.0), Signal::CONT).unwrap();
+            assert!(!create.0.wait().unwrap().success());
+        }
+        // The snapshot that outlasted its freeze is not kept.
+        let late = format!("@s{} ", Signal::STOP.as_raw());
+        assert!(!run(cluster, &format!("snapshot list {slow}")).contains(&late));
+        drop(thaw);
+        device.detach().unwrap();
+    });
+}
+
+#[test]
+fn a_clone_of_a_busy_postgres_has_exactly_the_transactions_before_its_snapshot() {
+    on_nodes(|cluster| {
+        tools::succeed(&mut command!("chmod", "a+x", cluster.root())).unwrap();
+        let name = volume(cluster, "postgres", "512MiB");
+        let (device, dir) = mount(cluster, &name, "ext4");
+        let mut database = Database::make(&POSTGRES, &dir);
+        database.start();
+        let mut pgbench = load(&database.dir);
+        let (stop, progress) = (AtomicBool::new(false), Progress::default());
+        let acknowledged = || progress.acknowledged.load(SeqCst);
+        let (before, after) = std::thread::scope(|threads| {
+            threads.spawn(|| database.store(&stop, &progress));
+            let operator = threads.spawn(|| {
+                until("transactions", || acknowledged() >= 50);
+                let before = acknowledged();
+                run(cluster, &format!("snapshot create {name} busy"));
+                let after = acknowledged();
+                until("later transactions", || acknowledged() >= after + 20);
+                (before, after)
+            });
+            let bounds = operator.join();
+            stop.store(true, SeqCst);
+            bounds.unwrap()
+        });
+
+        let copy = format!("copy-{name}");
+        run(cluster, &format!("volume clone {name}@busy {copy}"));
+        let (clone, clone_dir) = mount(cluster, &copy, "ext4");
+        let mut cloned = Database::existing(&POSTGRES, &clone_dir);
+        // These name the original server, which is still running.
+        for lock in ["data/postmaster.pid", ".s.PGSQL.5432.lock"] {
+            fs::remove_file(cloned.dir.join(lock)).unwrap_or_default();
+        }
+        cloned.start();
+        // Transaction `after + 1` may have begun before the command returned.
+        let found = cloned.count();
+        println!(
+            "{before} acknowledged before the snapshot, {after} after it, {found} in the clone"
+        );
+        assert!((before..=after + 1).contains(&found));
+        let balanced = "select count(*) > 0 and sum(delta) = (select sum(abalance) from pgbench_accounts) \
+                        and sum(delta) = (select sum(bbalance) from pgbench_branches) from pgbench_history";
+        let mut psql = (POSTGRES.client)(&cloned.dir);
+        assert_eq!(tools::succeed(psql.args(["-c", balanced])).unwrap(), "t\n");
+        check_postgres(&cloned.dir);
+        assert!(pgbench.0.try_wait().unwrap().is_none(), "pgbench has ended with an error");
+        drop((pgbench, cloned, database, clone, device));
+    });
+}

@@ -1,0 +1,121 @@
+//! Rebuilds, drains, scrubs and `cluster recover` treat snapshots like any other data.
+
+use crate::rig::{BYTES, KIB, MIB, Rig, nodes};
+use holdfast_testkit::nbd::pattern;
+use holdfast_tests::cluster::{COME_UP_MAX, VOLUME};
+use serde_json::{Value, json};
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+/// Whether the volume is healthy, with replicas on exactly these nodes.
+fn is_on(volume: &Value, nodes: &[&str]) -> bool {
+    let replicas = volume["replicas"].as_array().unwrap();
+    let is_there = |it: &Value| it["voter"] == true && nodes.iter().any(|node| it["node"] == *node);
+    volume["health"]["state"] == "healthy"
+        && replicas.len() == nodes.len()
+        && replicas.iter().all(is_there)
+}
+
+/// The positions in a node's data file at which `block` is stored.
+fn copies(rig: &Rig, node: usize, block: &[u8]) -> Vec<u64> {
+    let data = fs::read(rig.dir(node).join("disk/data")).unwrap();
+    let found = data.chunks(block.len()).enumerate().filter(|(_, found)| *found == block);
+    found.map(|(index, _)| (index * block.len()) as u64).collect()
+}
+
+#[test]
+fn a_rebuild_and_a_drain_carry_snapshots_and_clones_and_keep_their_sharing() {
+    let rig = Rig::prepare(nodes(3).with(["--rebalance", "asked"]));
+    rig.serve(BYTES);
+    rig.run("node tag node1 first");
+    rig.run("volume detach demo");
+    rig.run("volume delete demo");
+    rig.run(&format!("volume create demo --size {BYTES} --replicas 1 --tags first"));
+    rig.attach(0).unwrap();
+    // Every snapshot and the clone contain this block.
+    let shared = pattern(1, 4 * KIB);
+    assert_eq!(rig.connect(0, VOLUME).write(7 * MIB as u64, &shared), 0);
+    let mut states = rig.history(4);
+    states.iter_mut().for_each(|state| state[7 * MIB..][..4 * KIB].copy_from_slice(&shared));
+    rig.run("snapshot delete demo@s2");
+    let mut live = states[3].clone();
+    rig.change(0, VOLUME, &mut live, 4);
+
+    rig.run("volume place demo --tags none");
+    rig.run("node cordon node3");
+    rig.run("volume replicas demo 2");
+    rig.until("volume show demo", |volume| is_on(volume, &["node1", "node2"]));
+    rig.run("volume clone demo@s1 copy");
+    rig.run("volume attach copy");
+    let mut copy = states[1].clone();
+    rig.change(0, "copy", &mut copy, 3);
+    rig.run("node uncordon node3");
+    rig.run("node drain node1");
+    for volume in [VOLUME, "copy"] {
+        rig.until(&format!("volume show {volume}"), |it| is_on(it, &["node2", "node3"]));
+    }
+
+    for node in [1, 2] {
+        for round in [0, 1, 3] {
+            rig.check_snapshot(node, &format!("demo@s{round}"), &states[round]);
+        }
+        for (volume, expected) in [(VOLUME, &live), ("copy", &copy)] {
+            rig.run(&format!("volume attach {volume} --node {}", rig.name(node)));
+            rig.check(node, volume, expected);
+        }
+    }
+    rig.inspect();
+    assert_eq!(copies(&rig, 1, &shared).len(), 1);
+    // A clone that arrives before its origin's volume does not share the older data (ADR 0052).
+    assert!((1..=2).contains(&copies(&rig, 2, &shared).len()));
+}
+
+#[test]
+fn a_scrub_repairs_a_block_that_only_a_snapshot_holds() {
+    let rig = Rig::start(nodes(3));
+    let old = pattern(1, 64 * KIB);
+    assert_eq!(rig.connect(0, VOLUME).write(0, &old), 0);
+    rig.run("snapshot create demo old");
+    assert_eq!(rig.connect(0, VOLUME).write(0, &pattern(2, 64 * KIB)), 0);
+    rig.wait_applied(0, COME_UP_MAX).unwrap();
+    let block = &old[8 * KIB..12 * KIB];
+    let [position] = copies(&rig, 2, block)[..] else { panic!("not exactly one copy") };
+    let data = fs::File::options().write(true).open(rig.dir(2).join("disk/data")).unwrap();
+    data.write_all_at(b"damage", position + 100).and_then(|()| data.sync_all()).unwrap();
+
+    rig.run("volume scrub demo");
+    let scrub = &rig.until("volume show demo", |volume| volume["scrub"]["age_s"].is_u64())["scrub"];
+    assert!(scrub["mended"] == 1 && scrub["different"] == 0, "{scrub}");
+    assert_eq!(copies(&rig, 2, block), [position]);
+    rig.inspect();
+}
+
+#[test]
+fn snapshots_and_clones_survive_the_loss_of_all_metadata() {
+    let rig = Rig::start(nodes(3));
+    let states = rig.history(3);
+    rig.run("snapshot create demo labelled --label kind=manual");
+    rig.run("snapshot delete demo@s1");
+    rig.run("volume clone demo@s0 copy");
+    let mut live = states[2].clone();
+    rig.change(0, VOLUME, &mut live, 3);
+    rig.wait_applied(0, COME_UP_MAX).unwrap();
+    (0..3).for_each(|node| rig.stop(node).unwrap());
+    for node in 0..3 {
+        for part in ["meta", "catalogue"] {
+            fs::remove_dir_all(rig.dir(node).join(part)).unwrap();
+        }
+    }
+    rig.run("cluster recover --majority-is-lost");
+    (0..3).for_each(|node| (*rig).start(node).unwrap());
+    rig.wait_formed().unwrap();
+
+    rig.attach(0).unwrap();
+    let list = rig.until("snapshot list", |list| list[2].is_object());
+    assert_eq!(rig.names("snapshot list"), ["s0", "s2", "labelled"]);
+    assert_eq!(list[2]["labels"], json!({ "kind": "manual" }));
+    rig.check(0, VOLUME, &live);
+    rig.check_snapshot(1, "demo@s2", &states[2]);
+    rig.run("volume attach copy");
+    rig.check(0, "copy", &states[0]);
+}
