@@ -10,7 +10,7 @@
 //! - [`groups`]: which servers fit on the disk together; [`compare`]: the rounds; [`sustain`]: one job for long;
 //! - [`ceph`]: Ceph as one of them; [`floor`]: what system calls alone would take;
 //! - [`slices`]: ratios where the machine is not quiet;
-//! - [`scale`]: how cost grows with volumes;
+//! - [`scale`]: how cost grows with volumes; [`snapshots`]: what snapshots and clones cost;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
 //! - [`machine`], [`work_dir`]: where it runs;
@@ -30,6 +30,7 @@ pub mod report;
 pub mod sampling;
 pub mod scale;
 pub mod slices;
+pub mod snapshots;
 pub mod subject;
 pub mod sustain;
 pub mod work_dir;

@@ -7,6 +7,7 @@ use holdfast_bench::floor;
 use holdfast_bench::heal::{RebuildBench, summary};
 use holdfast_bench::outcome::{Job, Outcome, Plan};
 use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
+use holdfast_bench::snapshots::{self, SnapshotOptions};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, SubjectKind};
 use holdfast_bench::sustain::{SustainOptions, sustain};
 use holdfast_bench::work_dir::WorkDir;
@@ -55,6 +56,16 @@ enum Command {
     ///
     /// Four nodes with default settings, but for `--replace-after 10s`. Needs fio and nbdcopy.
     Heal(HealArgs),
+    /// Measure what snapshots and clones cost, as ratios to the same load without them
+    ///
+    /// Takes about eight minutes. Needs fio, and for the row pgbench also root and PostgreSQL.
+    Snapshots {
+        /// Where the nodes keep their data meanwhile: a directory on the disk to measure
+        #[arg(long, default_value = "target/bench")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: SnapshotOptions,
+    },
     /// Make one report of the outcomes of several runs
     ///
     /// For a disk on which not all peers find room in one. They must be of the same machine, Holdfast and plan.
@@ -224,6 +235,9 @@ fn main() -> ExitCode {
         Command::Sustain(args) => run_sustain(args),
         Command::Scale(args) => run_scale(&args),
         Command::Heal(args) => run_heal(&args).map_err(|error| error.to_string()),
+        Command::Snapshots { dir, options } => WorkDir::take(&dir)
+            .and_then(|dir| snapshots::run(dir.path(), &options, &mut |row| println!("{row}")))
+            .map_err(|error| error.to_string()),
         Command::Report { outcomes, out } => run_report(&outcomes, &out),
         Command::FloorNode(args) => floor::run_node(args).map_err(|error| error.to_string()),
     };
