@@ -85,7 +85,6 @@ impl AttachedVolumes {
             | From::PassBegun { .. }
             | From::Filled { .. }
             | From::FillDone { .. }
-            | From::PassBegun { .. }
             | From::SettledAll { .. } => {}
         }
     }
