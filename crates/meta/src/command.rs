@@ -5,8 +5,8 @@
 
 use crate::{
     DiskSpec, FeatureLevel, FillLimits, Fullness, LabelReport, NodeSpec, PlacementRules,
-    Precondition, ReplicaMember, SchedulingState, SecurityChange, TagOwner, Tags, VolumeChange,
-    VolumeName, VolumeSummary,
+    Precondition, ReplicaMember, SchedulingState, SecurityChange, SnapshotChange, TagOwner, Tags,
+    VolumeChange, VolumeName, VolumeSummary,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use holdfast_types::{
@@ -392,4 +392,6 @@ pub enum Command {
         /// Its wrapped key, if it is encrypted.
         wrapped: Option<String>,
     },
+    /// Changes snapshots, clones or schedules.
+    Snapshot(SnapshotChange),
 }

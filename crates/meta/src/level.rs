@@ -97,6 +97,7 @@ impl Command {
             | Self::CreateDegraded { .. }
             | Self::DrainDisk { .. }
             | Self::MoveWithinNode { .. } => FeatureLevel::V3,
+            Self::Snapshot(_) => FeatureLevel::V4,
             // An ordinary proposal therefore cannot raise the level.
             Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
         }

@@ -28,10 +28,12 @@ mod store;
 mod tag;
 
 pub use catalogue::{
-    Attachment, AttachmentGeneration, Catalogue, Disk, DroppedReplica, FillLimits, Fullness,
-    LifecyclePhase, MEMBERS_MAX, Node, PlacementRules, Precondition, RebalanceRequest,
-    ReplicaMember, ReplicaMove, ReplicaSet, ReplicaState, RetainReason, SchedulingState,
-    SecurityChange, TagOwner, UnconfirmedVolume, Volume, VolumeChange, VolumeReservations,
+    Attachment, AttachmentGeneration, CLONE_EPOCH, Catalogue, CloneOrigin, Disk, DroppedReplica,
+    FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX, LifecyclePhase, Lineage, MEMBERS_MAX,
+    NewClone, Node, PlacementRules, Precondition, RebalanceRequest, ReplicaMember, ReplicaMove,
+    ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
+    SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
+    SnapshotStage, TagOwner, UnconfirmedVolume, Volume, VolumeChange, VolumeReservations,
     VolumeTotals, ZonePolicy,
 };
 pub use command::Command;
@@ -42,7 +44,7 @@ pub use group::{
     MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, ProposeError, Transport,
 };
 pub use level::FeatureLevel;
-pub use name::{BadName, VolumeName};
+pub use name::{BadName, BadSnapshotName, SnapshotName, VolumeName};
 pub use outcome::{CommandOutcome, Rejected};
 pub use replica_label::{LabelReport, ReplicaLabel};
 pub use tag::{BadTag, Tag, Tags};

@@ -1,4 +1,4 @@
-//! Volume names: DNS labels, so that a Kubernetes object can carry one.
+//! Names of volumes and snapshots: DNS labels, so that a Kubernetes object can carry one.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -6,7 +6,8 @@ use std::{fmt, str::FromStr};
 /// Longest name, in bytes (RFC 1123 §2.1: a DNS label).
 const NAME_BYTES_MAX: usize = 63;
 
-/// A volume's name: `[a-z0-9][a-z0-9-]{0,62}`.
+/// A volume's name: `[a-z0-9][a-z0-9-]{0,62}`. The read-only export of a snapshot is a volume named
+/// `VOLUME@SNAPSHOT`. [`FromStr`] refuses that form, so that users cannot create such a volume.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeName(String);
@@ -51,6 +52,82 @@ impl VolumeName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Parses the name of a volume or of a snapshot's export.
+    #[must_use]
+    pub fn parse_export(text: &str) -> Option<Self> {
+        match text.split_once('@') {
+            Some((volume, snapshot)) => {
+                Some(volume.parse::<Self>().ok()?.at(&snapshot.parse().ok()?))
+            }
+            None => text.parse().ok(),
+        }
+    }
+
+    /// `VOLUME@SNAPSHOT`, which names a snapshot of this volume and its export.
+    #[must_use]
+    pub fn at(&self, snapshot: &SnapshotName) -> Self {
+        Self(format!("{self}@{snapshot}"))
+    }
+
+    /// Whether this is the name of a snapshot's export.
+    #[must_use]
+    pub fn is_export(&self) -> bool {
+        self.0.contains('@')
+    }
+}
+
+/// The name of a snapshot, a group or a schedule. It follows the rules for volumes, but is never a
+/// number, because `VOLUME@NUMBER` names an attachment.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct SnapshotName(String);
+
+/// A name that no snapshot, group or schedule can have.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not a valid name: use 1 to 63 of a-z, 0-9 and '-', beginning with a letter or digit, \
+     and not only digits"
+)]
+pub struct BadSnapshotName(String);
+
+impl SnapshotName {
+    /// The name as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for SnapshotName {
+    type Err = BadSnapshotName;
+
+    fn from_str(text: &str) -> Result<Self, BadSnapshotName> {
+        match text.parse::<VolumeName>().is_ok() && !text.bytes().all(|c| c.is_ascii_digit()) {
+            true => Ok(Self(text.to_owned())),
+            false => Err(BadSnapshotName(text.chars().take(NAME_BYTES_MAX + 1).collect())),
+        }
+    }
+}
+
+impl TryFrom<String> for SnapshotName {
+    type Error = BadSnapshotName;
+
+    fn try_from(text: String) -> Result<Self, BadSnapshotName> {
+        text.parse()
+    }
+}
+
+impl From<SnapshotName> for String {
+    fn from(name: SnapshotName) -> Self {
+        name.0
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }
 
 impl FromStr for VolumeName {
@@ -69,7 +146,7 @@ impl TryFrom<String> for VolumeName {
     type Error = BadName;
 
     fn try_from(s: String) -> Result<Self, BadName> {
-        s.parse()
+        Self::parse_export(&s).ok_or(BadName(s))
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the catalogue answers to commands. Answers are stored and sent: variants and fields are appended.
 
-use crate::{DiskSpec, NodeSpec, VolumeName, VolumeSummary};
+use crate::{DiskSpec, NodeSpec, SnapshotRejection, VolumeName, VolumeSummary};
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
     reservations::ReservationError,
@@ -184,4 +184,7 @@ pub enum Rejected {
         "the cluster is secure or is being secured; a node needs a token to join it (--join-token-file)"
     )]
     NoKey,
+    /// The state of a snapshot does not allow the command.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotRejection),
 }

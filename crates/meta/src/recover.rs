@@ -116,8 +116,12 @@ pub fn catalogue_from_labels(
         catalogue.apply(&Command::PutDisk(DiskSpec { id, node, path, capacity_bytes: 0 }))?;
         all.extend(replicas.iter().filter(is_ours).map(|said| (id, said)));
     }
-    // Of two volumes with a name the one that was used later keeps it.
-    all.sort_by_key(|(_, said)| (std::cmp::Reverse(said.promised), said.replica));
+    // Of two volumes with a name, a retained one never keeps it, and otherwise the one used later does.
+    let is_retained =
+        |said: &LabelReport| said.replica_label.as_ref().is_some_and(|it| it.lineage.retained);
+    all.sort_by_key(|(_, said)| {
+        (is_retained(said), std::cmp::Reverse(said.promised), said.replica)
+    });
     if all.is_empty() {
         return Ok(None);
     }
@@ -125,6 +129,9 @@ pub fn catalogue_from_labels(
         let member = ReplicaMember { replica: said.replica, node, disk, ready: true };
         let (reminder, floor) = (Box::new(said.clone()), Epoch::ZERO);
         catalogue.apply(&Command::Adopt { report: reminder, member, floor })?;
+        if let Some(restore) = catalogue.lineage_to_restore(said) {
+            catalogue.apply(&restore)?;
+        }
     }
     let incarnation = newest.map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation);
     let state = ReplicatedState { catalogue: Arc::new(catalogue), ..ReplicatedState::default() };

@@ -4,16 +4,20 @@
 //! Whoever runs a disk keeps it with each replica, and writes it anew when the catalogue says something else.
 //! It is bytes to the disk: one that says the version, then serde's through [`holdfast_types::codec`].
 
-use crate::{Catalogue, Incarnation, ReplicaSet, Volume, VolumeName};
+use crate::{Catalogue, Incarnation, Lineage, ReplicaSet, Volume, VolumeName};
 use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId, codec};
 use serde::{Deserialize, Serialize};
 
 /// Version of the form.
 const VERSION: u8 = 1;
+/// The version of a label that is followed by a [`Lineage`], which needs feature level 4.
+const VERSION_WITH_LINEAGE: u8 = 2;
 /// What a decoded replica label may take: above what one has on disk.
 const BYTES_MAX: usize = 8 << 10;
 /// Of a node's name so much is kept: it is for people.
 const NODE_NAME_CHARS: usize = 24;
+/// The node names in a label that also needs room for a lineage.
+const NODE_NAMES_WITH_LINEAGE: usize = 8;
 
 /// A replica label: the volume's catalogue entry, stored with each replica so that a lost or
 /// outdated catalogue can be rebuilt from the disks.
@@ -39,6 +43,9 @@ pub struct ReplicaLabel {
     pub set: ReplicaSet,
     /// What their nodes are called, in the same order.
     pub nodes: Vec<String>,
+    /// This is stored with the label, but the released messages and commands cannot carry it.
+    #[serde(skip)]
+    pub lineage: Lineage,
 }
 
 impl ReplicaLabel {
@@ -49,6 +56,9 @@ impl ReplicaLabel {
             let name = catalogue.node(node).map(|node| node.name.as_str()).unwrap_or_default();
             name.chars().take(NODE_NAME_CHARS).collect()
         };
+        let lineage = volume.lineage();
+        let named =
+            if lineage == Lineage::default() { usize::MAX } else { NODE_NAMES_WITH_LINEAGE };
         Some(Self {
             cluster: catalogue.cluster()?,
             incarnation,
@@ -59,7 +69,8 @@ impl ReplicaLabel {
             replicas: volume.replicas,
             min_replicas: volume.min_replicas,
             set: volume.set.clone(),
-            nodes: volume.set.all().map(|copy| name(copy.node)).collect(),
+            nodes: volume.set.all().take(named).map(|copy| name(copy.node)).collect(),
+            lineage,
         })
     }
 
@@ -74,14 +85,24 @@ impl ReplicaLabel {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         codec::encode_into(self, &mut bytes);
+        if self.lineage != Lineage::default() {
+            bytes[0] = VERSION_WITH_LINEAGE;
+            codec::encode_into(&self.lineage, &mut bytes);
+        }
         bytes
     }
 
     /// Reads one; `None` if there is none, or one of a later release.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let body = bytes.strip_prefix(&[VERSION])?;
-        codec::decode::<_, BYTES_MAX>(body).ok()
+        match bytes.split_first()? {
+            (&VERSION, body) => codec::decode::<_, BYTES_MAX>(body).ok(),
+            (&VERSION_WITH_LINEAGE, body) => {
+                let (label, lineage) = codec::decode::<(Self, Lineage), BYTES_MAX>(body).ok()?;
+                Some(Self { lineage, ..label })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -135,7 +156,28 @@ mod tests {
             min_replicas: 7,
             nodes: set.all().map(|_| "m".repeat(NODE_NAME_CHARS)).collect(),
             set,
+            lineage: Lineage::default(),
         }
+    }
+
+    #[test]
+    fn the_largest_label_with_a_lineage_has_room_on_disk_and_is_read_again() {
+        let mut label = largest();
+        let snapshot = "s".repeat(63).parse().unwrap();
+        let (volume_name, volume) = (label.name.clone(), VolumeId::from_u128(u128::MAX));
+        label.name = volume_name.at(&snapshot);
+        label.nodes.truncate(NODE_NAMES_WITH_LINEAGE);
+        let origin = crate::CloneOrigin {
+            snapshot: holdfast_types::SnapshotId::from_u128(u128::MAX),
+            name: Some(snapshot),
+            volume,
+            volume_name,
+            size_bytes: u64::MAX,
+        };
+        label.lineage = Lineage { origin: Some(origin), key_owner: Some(volume), retained: true };
+        let bytes = label.to_bytes();
+        assert!(bytes.len() <= ROOM, "{} bytes", bytes.len());
+        assert_eq!(ReplicaLabel::from_bytes(&bytes), Some(label));
     }
 
     #[test]

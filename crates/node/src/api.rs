@@ -20,6 +20,7 @@ mod preconditions;
 mod read_only;
 mod rebuild_progress;
 mod recover;
+mod snapshots;
 mod verify;
 mod view;
 pub(crate) mod volumes;
@@ -153,7 +154,7 @@ impl ClusterApi for ApiService {
                 feature_level: self.member.meta.cluster().map(|_| level),
                 nodes: view.nodes(),
                 disks: view.disks(),
-                volumes: view.volumes(),
+                volumes: view.volumes(true),
             };
             Ok(status.visible_to(&caller))
         })
@@ -193,13 +194,13 @@ impl ClusterApi for ApiService {
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for ApiService {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
-        Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes()) })
+        Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes(false)) })
     }
 
     fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {
         Box::pin(async move {
             let volume = ClusterView::volume(&self.member, &name).await?;
-            Ok(with_usage(&self.member, volume).await)
+            Ok(with_usage(&self.member, &name, volume).await)
         })
     }
 
@@ -209,7 +210,10 @@ impl VolumeApi for ApiService {
             let mut registered = self.registered.clone();
             let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
             let name = create.name.clone();
-            let notice = volumes::create(&self.member, create).await?;
+            let notice = match create.source.clone() {
+                Some(source) => snapshots::clones::create(&self.member, create, source).await?,
+                None => volumes::create(&self.member, create).await?,
+            };
             self.changed(&name, notice).await
         })
     }
@@ -237,6 +241,7 @@ impl VolumeApi for ApiService {
         attach: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
+            let attach = snapshots::exports::prepare(&self.member, &name, &expect, attach).await?;
             let notice = attach::attach(&self.member, &name, &expect, attach).await?;
             self.changed(&name, notice).await
         })
@@ -244,7 +249,9 @@ impl VolumeApi for ApiService {
 
     fn detach_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let notice = attach::detach(&self.member, &name, &expect).await?;
+            let detached = attach::detach(&self.member, &name, &expect).await;
+            let notice =
+                snapshots::exports::clean_up(&self.member, &name, &expect, detached).await?;
             self.changed(&name, notice).await
         })
     }
@@ -256,6 +263,7 @@ impl VolumeApi for ApiService {
         with: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
+            let with = snapshots::exports::prepare(&self.member, &name, &expect, with).await?;
             attach::share(&self.member, &name, &expect, with).await?;
             self.changed(&name, None).await
         })
@@ -268,7 +276,9 @@ impl VolumeApi for ApiService {
         from: ReleaseVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let notice = attach::release(&self.member, &name, &expect, &from.node).await?;
+            let released = attach::release(&self.member, &name, &expect, &from.node).await;
+            let notice =
+                snapshots::exports::clean_up(&self.member, &name, &expect, released).await?;
             self.changed(&name, notice).await
         })
     }
@@ -344,8 +354,6 @@ impl VolumeApi for ApiService {
 }
 
 #[deny(clippy::missing_trait_methods)]
-impl holdfast_api::SnapshotApi for ApiService {}
-
 impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async { Ok(ClusterView::without_volumes(&self.member).await.nodes()) })
@@ -442,10 +450,9 @@ fn scrub_status(scrubbed: ScrubRecord) -> ScrubStatus {
 }
 
 /// Adds what the node that serves a volume says of its clients and replicas.
-async fn with_usage(member: &NodeContext, mut volume: VolumeStatus) -> VolumeStatus {
+async fn with_usage(member: &NodeContext, name: &str, mut volume: VolumeStatus) -> VolumeStatus {
     let catalogue = member.catalogue();
-    let known = volume.name.parse().ok().and_then(|name| catalogue.by_name(&name));
-    let Some(known) = known else { return volume };
+    let Some(known) = catalogue.find_volume(name) else { return volume };
     rebuild_progress::add(member, known, &mut volume.replicas).await;
     if let Some(attached) = known.attached {
         let id = known.id;

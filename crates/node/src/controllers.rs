@@ -10,4 +10,5 @@ pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod set_proposals;
+pub(crate) mod snapshots;
 pub(crate) mod voter_events;

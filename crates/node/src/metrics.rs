@@ -60,9 +60,12 @@ pub(crate) async fn page(member: &NodeContext) -> Result<String, ShardGone> {
 }
 
 impl MetricSources {
-    /// The name of a volume, or the id of one that the catalogue has forgotten.
+    /// The name of a volume, or the id of one that was deleted, whose name may be in use again.
     fn volume(&self, id: VolumeId) -> String {
-        self.catalogue.volume(id).map_or_else(|| id.to_string(), |volume| volume.name.to_string())
+        self.catalogue
+            .volume(id)
+            .filter(|it| !it.retained)
+            .map_or_else(|| id.to_string(), |volume| volume.name.to_string())
     }
 
     fn node(&self, id: NodeId) -> String {

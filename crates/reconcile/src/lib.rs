@@ -7,6 +7,7 @@
 mod attachment;
 mod label;
 mod replica;
+mod snapshot;
 
 #[cfg(test)]
 mod tests;
@@ -16,3 +17,4 @@ pub use label::{LabelAction, label_action, label_report};
 pub use replica::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
 };
+pub use snapshot::{SnapshotWork, check_commands, snapshot_work};

@@ -2,7 +2,7 @@
 
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
 use holdfast_replica::{NewVolume, VolumeReport};
-use holdfast_types::{Epoch, HistoryId, ReplicaId};
+use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, ReplicaId, SnapshotId};
 
 /// What the node finds on the disk that the catalogue names for a replica.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +34,15 @@ impl<'a> LocalDisk<'a> {
 pub enum ReplicaAction {
     /// Create the replica, and propose `ReplicaReady` once it is durable (I8).
     Create(NewVolume),
+    /// Like [`Self::Create`], for a first member of a clone, which must never be created blank.
+    CreateClone {
+        /// The replica.
+        new: NewVolume,
+        /// The snapshot on the same disk that it starts from.
+        origin: SnapshotId,
+        /// Whether the clone is the export of that snapshot.
+        read_only: bool,
+    },
     /// Delete the replica, and then propose `ReplicaGone`.
     Delete,
     /// Delete the replica although its log is damaged.
@@ -61,7 +70,10 @@ impl ReplicaAction {
     /// to an earlier history, or a seal could be mistaken for the retry of another node's seal.
     #[must_use]
     pub fn needs_read_barrier(&self) -> bool {
-        matches!(self, Self::Create(_) | Self::BeginHistory { .. } | Self::Seal(_))
+        matches!(
+            self,
+            Self::Create(_) | Self::CreateClone { .. } | Self::BeginHistory { .. } | Self::Seal(_)
+        )
     }
 }
 
@@ -122,14 +134,27 @@ pub fn replica_action(
         }
         // A retired replica of the volume still occupies the disk.
         (LifecyclePhase::Active, None) if held.is_some() => None,
-        (LifecyclePhase::Active, None) => Some(ReplicaAction::Create(NewVolume {
-            volume: id,
-            replica,
-            history: volume.history,
-            // The replica learns its size from the log, which may not have reached the catalogue's size.
-            blocks: 0,
-            encrypted: catalogue.wrapped_key(id).is_some(),
-        })),
+        (LifecyclePhase::Active, None) => Some(create(volume, replica)),
+    }
+}
+
+fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
+    let new = NewVolume {
+        volume: volume.id,
+        replica,
+        history: volume.history,
+        // The replica learns its size from the log, which may not have reached the catalogue's size.
+        blocks: 0,
+        encrypted: volume.wrapped_key.is_some(),
+    };
+    // A learner gets the origin by catch-up, so it can be on any disk.
+    match volume.origin.as_ref().filter(|_| !is_learner(&volume.set, replica)) {
+        Some(origin) => ReplicaAction::CreateClone {
+            new: NewVolume { blocks: origin.size_bytes / BLOCK_BYTES as u64, ..new },
+            origin: origin.snapshot,
+            read_only: volume.name.is_export(),
+        },
+        None => ReplicaAction::Create(new),
     }
 }
 

@@ -1,9 +1,12 @@
 use super::*;
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, Incarnation, NodeSpec, Rejected, ReplicaMember as Copy, Volume,
+    Catalogue, CloneOrigin, Command, DiskSpec, Incarnation, NodeSpec, Rejected,
+    ReplicaMember as Copy, SnapshotChange, SnapshotLabel, SnapshotPart, Volume,
 };
 use holdfast_replica::VolumeReport;
-use holdfast_types::{ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{
+    ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SnapshotId, VolumeId,
+};
 use std::sync::Arc;
 
 const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -160,4 +163,85 @@ fn a_label_is_replaced_only_by_a_newer_one() {
     held.replica_label = label.to_bytes().into();
     assert_eq!(action(&held, Incarnation::FIRST), None, "this node's catalogue lags");
     assert!(action(&held, Incarnation(1)).is_some(), "the catalogue was restored since");
+}
+
+fn change_snapshots(catalogue: &mut Catalogue, change: SnapshotChange) {
+    catalogue.apply(&Command::Snapshot(change)).unwrap();
+}
+
+/// Adds a ready snapshot with the id `n`.
+fn snapshot(catalogue: &mut Catalogue, n: u128) -> SnapshotId {
+    let id = SnapshotId::from_u128(n);
+    let label = SnapshotLabel { name: format!("s{n}").parse().ok(), ..SnapshotLabel::default() };
+    let parts = vec![SnapshotPart { id, volume: VOLUME, engine: copy(1).node }];
+    change_snapshots(catalogue, SnapshotChange::Begin { label, parts });
+    change_snapshots(catalogue, SnapshotChange::Finish(vec![(id, Lsn::new(n as u64))]));
+    id
+}
+
+#[test]
+fn only_the_current_engine_deletes_and_only_one_without_clients_reverts() {
+    let mut catalogue = alone();
+    let (kept, deleted) = (snapshot(&mut catalogue, 1), snapshot(&mut catalogue, 2));
+    let clients = AttachMode::Clients { read_only: false, attachment: Default::default() };
+    let work = |catalogue: &Catalogue, epoch, access| {
+        snapshot_work(catalogue, VOLUME, Epoch::new(epoch), access)
+    };
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    change_snapshots(&mut catalogue, SnapshotChange::Delete(vec![deleted]));
+    change_snapshots(
+        &mut catalogue,
+        SnapshotChange::Revert { snapshot: kept, engine: copy(1).node },
+    );
+    assert_eq!(work(&catalogue, 0, clients), None);
+    assert_eq!(work(&catalogue, 1, clients), Some(SnapshotWork::Delete(vec![deleted])));
+    change_snapshots(&mut catalogue, SnapshotChange::Forget(vec![deleted]));
+    assert_eq!(work(&catalogue, 1, clients), None);
+    assert_eq!(work(&catalogue, 1, AttachMode::Maintenance), Some(SnapshotWork::Revert(kept)));
+}
+
+#[test]
+fn a_check_removes_lost_snapshots_and_keeps_one_whose_label_is_unreadable() {
+    let mut catalogue = alone();
+    snapshot(&mut catalogue, 1);
+    change_snapshots(&mut catalogue, SnapshotChange::RequestCheck(VOLUME));
+    let held = holdfast_wire::snapshot::SnapshotReport {
+        id: SnapshotId::from_u128(2),
+        lsn: Lsn::new(5),
+        history: volume(&catalogue).history,
+        blocks: 1,
+        label: vec![255],
+        parent: None,
+        applied: true,
+    };
+    for command in
+        check_commands(&catalogue.clone(), VOLUME, Epoch::new(1), std::slice::from_ref(&held))
+    {
+        catalogue.apply(&command).unwrap();
+    }
+    let listed = catalogue.snapshots_of(VOLUME).map(|it| (it.id, it.lsn(), it.is_listed()));
+    assert!(listed.eq([(held.id, Some(held.lsn), true)]));
+    assert!(!volume(&catalogue).snapshots_unchecked);
+}
+
+#[test]
+fn a_first_member_of_a_clone_is_never_created_blank() {
+    let catalogue = alone();
+    let (mut clone, origin) = (volume(&catalogue), SnapshotId::from_u128(1));
+    let volume_name = clone.name.clone();
+    clone.origin = Some(CloneOrigin {
+        snapshot: origin,
+        name: None,
+        volume: VOLUME,
+        volume_name,
+        size_bytes: 8192,
+    });
+    let action = |n| {
+        let disk = LocalDisk::Open { failed: false, held: None };
+        replica_action(&catalogue, &clone, &Copy { ready: false, ..copy(n) }, disk).unwrap()
+    };
+    assert!(
+        matches!(action(1), ReplicaAction::CreateClone { new, origin: from, .. } if from == origin && new.blocks == 2)
+    );
+    assert!(matches!(action(2), ReplicaAction::Create(new) if new.blocks == 0));
 }

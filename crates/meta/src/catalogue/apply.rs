@@ -134,6 +134,7 @@ impl Catalogue {
             Command::AttachReader { volume, node, attachment } => {
                 self.attach_reader(*volume, *node, *attachment)
             }
+            Command::Snapshot(change) => self.change_snapshots(change),
         }
     }
 

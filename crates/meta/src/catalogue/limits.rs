@@ -1,7 +1,7 @@
 //! What the catalogue accepts at most: it is in every node's memory and in every
 //! snapshot, so each of its lists and texts has a bound.
 
-use super::{Catalogue, FillLimits, SecurityChange, VolumeChange};
+use super::{Catalogue, FillLimits, SecurityChange, SnapshotChange, VolumeChange};
 use crate::{Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
 
 /// Most nodes: ten times the clusters that this design is for.
@@ -20,7 +20,7 @@ pub const MEMBERS_MAX: usize = 7;
 pub(super) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
 /// Most replicas that are not confirmed gone.
 pub(super) const DROPPED_MAX: usize = VOLUMES_MAX;
-/// The size to which users may grow the nodes, disks and volumes. It is half of a snapshot's limit.
+/// The size to which users may grow the records. It is half of a Raft snapshot's limit.
 /// The other half is for grants, cached results, and the changes that repair and failover need.
 const STORED_BYTES_MAX: usize = crate::raft::snapshot::BODY_BYTES_MAX / 2;
 /// A volume is whole blocks.
@@ -36,7 +36,8 @@ const PATH_BYTES_MAX: usize = 4096;
 
 impl Catalogue {
     fn stored_bytes(&self) -> usize {
-        self.nodes.stored_bytes() + self.disks.stored_bytes() + self.volumes.by_id().stored_bytes()
+        let volumes = self.volumes.by_id().stored_bytes() + self.snapshots.by_id().stored_bytes();
+        self.nodes.stored_bytes() + self.disks.stored_bytes() + volumes
     }
 
     /// Refuses a user's `command` if its result, `next`, has grown beyond [`STORED_BYTES_MAX`].
@@ -54,13 +55,20 @@ impl Catalogue {
                 | Command::Reserve { .. }
                 | Command::Relay { .. }
                 | Command::AttachReader { .. }
+                | Command::Snapshot(
+                    SnapshotChange::Begin { .. }
+                        | SnapshotChange::Clone(_)
+                        | SnapshotChange::SetSchedule { .. }
+                )
                 | Command::Change { change: VolumeChange::Share { .. }, .. }
         );
         // Nodes of lower levels have no such limit, and all nodes must decide alike.
         let applies = can_be_refused && self.cluster.stored_level >= FeatureLevel::V3;
         if applies && next.stored_bytes() > self.stored_bytes().max(STORED_BYTES_MAX) {
             let mib = STORED_BYTES_MAX >> 20;
-            return Err(Rejected::Full(format!("{mib} MiB of nodes, disks and volumes")));
+            return Err(Rejected::Full(format!(
+                "{mib} MiB of nodes, disks, volumes and snapshots"
+            )));
         }
         Ok(())
     }

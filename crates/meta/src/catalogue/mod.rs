@@ -22,6 +22,7 @@ mod retired;
 mod routes;
 mod security;
 mod set;
+mod snapshots;
 mod table;
 mod unconfirmed;
 mod usage;
@@ -34,7 +35,10 @@ pub(crate) mod tests;
 pub use attachment_generations::AttachmentGeneration;
 pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
-pub use model::{Attachment, Disk, LifecyclePhase, Node, ReplicaMember, ReplicaSet, Volume};
+pub use model::{
+    Attachment, CloneOrigin, Disk, LifecyclePhase, Lineage, Node, ReplicaMember, ReplicaSet,
+    Schedule, Snapshot, SnapshotLabel, SnapshotStage, Volume,
+};
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };
@@ -43,11 +47,16 @@ pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};
 pub use security::SecurityChange;
+pub use snapshots::{
+    CLONE_EPOCH, FoundSnapshot, GROUP_VOLUMES_MAX, NewClone, SNAPSHOTS_PER_VOLUME_MAX,
+    SnapshotChange, SnapshotPart, SnapshotRejection,
+};
 pub use unconfirmed::UnconfirmedVolume;
 pub use volume_table::VolumeTotals;
 
 use crate::VolumeName;
 use holdfast_types::{AttachmentNo, ClusterId, DiskId, NodeId, ReplicaId, VolumeId};
+use snapshots::SnapshotTable;
 use std::{collections::BTreeSet, sync::Arc};
 use table::Table;
 use volume_table::{IndexKey, VolumeTable};
@@ -65,6 +74,7 @@ pub struct Catalogue {
     pub(crate) volumes: VolumeTable,
     /// Dropped replicas have a table of their own, because they can outlive their volumes.
     pub(crate) dropped: Table<ReplicaId, DroppedReplica>,
+    pub(crate) snapshots: SnapshotTable,
 }
 
 impl Catalogue {
@@ -163,7 +173,8 @@ impl Catalogue {
     }
 
     /// The volumes that were added, removed or changed since `earlier`, each once and by id. A
-    /// change of a volume's [dropped](Self::dropped) replicas counts, even after its removal.
+    /// change of a volume's [dropped](Self::dropped) replicas or snapshots counts, even after its
+    /// removal, and so does a change of a clone that [pins](Self::is_pinned) one of its snapshots.
     ///
     /// The cost is proportional to the change if this catalogue descends from `earlier`. The result
     /// is also correct for unrelated catalogues, for which all volumes are compared.
@@ -171,6 +182,9 @@ impl Catalogue {
         let volumes = self.volumes.by_id().differences(earlier.volumes.by_id());
         let dropped = self.dropped.differences(&earlier.dropped);
         let ids = volumes.iter().map(|it| it.id).chain(dropped.iter().map(|it| it.volume));
+        let snapshots = self.snapshots.by_id().differences(earlier.snapshots.by_id());
+        let origins = volumes.iter().filter_map(|it| it.pinned_origin()).map(|it| it.volume);
+        let ids = ids.chain(snapshots.iter().map(|it| it.volume)).chain(origins);
         ids.collect::<BTreeSet<_>>().into_iter()
     }
 

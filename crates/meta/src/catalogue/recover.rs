@@ -123,6 +123,7 @@ impl Catalogue {
             self.begin_attachment(&mut held, last.node);
             held.shares.values_mut().for_each(|number| *number = self.next_attachment_no());
         }
+        self.doubt_snapshots(&mut held);
         self.mark_dropped(volume, lost);
         Ok(self.store(held))
     }

@@ -6,7 +6,7 @@
 
 use super::limits::{COPIES_MAX, DROPPED_MAX, MEMBERS_MAX, check_capacity};
 use super::{Catalogue, ReplicaMember, ReplicaSet, Volume};
-use crate::{CommandOutcome, Rejected, record::fields};
+use crate::{CommandOutcome, Rejected, SnapshotRejection, record::fields};
 use holdfast_types::{
     DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -167,6 +167,9 @@ impl Catalogue {
             return Err(Rejected::Attached(attached.node));
         }
         held.check_epoch(epoch)?;
+        if node.is_none() && self.has_snapshot_work(&held) {
+            return Err(SnapshotRejection::Busy(held.name).into());
+        }
         held.maintenance_node = node;
         Ok(self.store(held))
     }

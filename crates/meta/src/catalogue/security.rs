@@ -81,8 +81,8 @@ impl Catalogue {
         let Some(volume) = self.volume(id).filter(|it| it.wrapped_key.is_some()) else {
             return false;
         };
-        self.volumes.put(Volume { attached: None, ..volume.clone() });
-        self.delete_volume(id).is_ok()
+        self.purge_volume(Volume { attached: None, ..volume.clone() });
+        true
     }
 
     pub(super) fn change_security(

@@ -13,6 +13,7 @@ mod repair_state;
 mod reservations;
 mod retired;
 mod routes;
+mod snapshots;
 mod unconfirmed;
 mod usage;
 

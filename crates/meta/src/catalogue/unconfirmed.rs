@@ -53,6 +53,7 @@ impl Catalogue {
         for mut volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
             let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
             volume.unconfirmed.get_or_insert(new).reported.clear();
+            self.doubt_snapshots(&mut volume);
             self.volumes.put(volume);
         }
     }
@@ -219,6 +220,7 @@ impl Catalogue {
         let id = volume.to_string();
         let id = &id[..8];
         let old = old.as_ref().map_or("found", VolumeName::as_str);
+        let old = old.replace('@', "-");
         // 63 characters at most, all of them plain.
         let old = &old[..old.len().min(54)];
         let Ok(name) = format!("{old}-{id}").parse() else {

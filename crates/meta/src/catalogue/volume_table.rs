@@ -7,7 +7,7 @@ use super::range::keys_between;
 use super::table::{CHUNK_ENTRIES, Table};
 use super::{LifecyclePhase, Volume};
 use crate::VolumeName;
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, SnapshotId, VolumeId};
 use immutable_chunkmap::map::Map;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,7 +17,7 @@ const LAST_VOLUME: VolumeId = VolumeId::from_u128(u128::MAX);
 /// A property by which volumes can be found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum IndexKey {
-    /// The volume is active and has this name.
+    /// The volume is active, is not retained, and has this name.
     Name(Arc<VolumeName>),
     /// The volume's set lists this replica.
     Replica(ReplicaId),
@@ -33,12 +33,20 @@ pub(super) enum IndexKey {
     Encrypted,
     /// The volume has state that release 0.1 cannot store.
     Level2,
+    /// The volume is a clone or the export of this snapshot.
+    Origin(SnapshotId),
+    /// Some of the volume's first replicas have yet to be cloned from this snapshot.
+    Pins(SnapshotId),
+    /// The volume is the export of a snapshot, and is not attached.
+    IdleExport,
 }
 
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
-    if volume.phase == LifecyclePhase::Active {
+    if volume.phase == LifecyclePhase::Active && !volume.retained {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
+        let is_idle_export = volume.name.is_export() && volume.attached.is_none();
+        keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
     }
     for copy in volume.set.all() {
         keys.insert(IndexKey::Replica(copy.replica));
@@ -52,6 +60,8 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(engines.chain(clients).map(IndexKey::Node));
     keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
+    keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
+    keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
     if *volume != Volume::from(volume.summary()) {
         keys.insert(IndexKey::Level2);
     }

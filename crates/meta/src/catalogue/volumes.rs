@@ -100,6 +100,18 @@ impl Catalogue {
         if let Some(attached) = volume.attached {
             return Err(Rejected::Attached(attached.node));
         }
+        if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked {
+            return Ok(self.purge_volume(volume.clone()));
+        }
+        self.retain_volume(id)
+    }
+
+    /// Starts the deletion of a volume's replicas, with all snapshots that they hold.
+    pub(super) fn purge_volume(&mut self, volume: Volume) -> CommandOutcome {
+        let id = volume.id;
+        for snapshot in self.snapshots_of(id).map(|it| it.id).collect::<Vec<_>>() {
+            self.snapshots.remove(snapshot);
+        }
         let deleted = Volume {
             phase: LifecyclePhase::Deleting,
             reservations: volume.reservations.clone(),
@@ -108,7 +120,7 @@ impl Catalogue {
         if self.rebalance().volumes.contains(&id) {
             self.cluster_mut().rebalance.volumes.remove(&id);
         }
-        Ok(self.store(deleted))
+        self.store(deleted)
     }
 
     pub(super) fn replica_ready(
@@ -158,6 +170,7 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         self.known_node(attachment.node)?;
         let mut held = self.active(volume)?;
+        held.check_attachable(attachment)?;
         let continues = held.attached.is_some()
             && held.shares.is_empty()
             && held.attachment_generation.is_some_and(|last| last.node == attachment.node);
@@ -200,6 +213,7 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         check_size(size_bytes)?;
         let mut held = self.active(volume)?;
+        held.check_writable()?;
         if size_bytes < held.size_bytes {
             return Err(Rejected::Shrinks { held_bytes: held.size_bytes });
         }
@@ -210,7 +224,7 @@ impl Catalogue {
 
 impl Volume {
     /// Sets or clears the attachment, and ends everything that depended on the previous one.
-    fn replace_attachment(&mut self, attachment: Option<Attachment>) {
+    pub(super) fn replace_attachment(&mut self, attachment: Option<Attachment>) {
         self.attached = attachment;
         self.engine_move = None;
         self.relays.clear();

@@ -236,6 +236,7 @@ impl VolumePlanner<'_> {
             && self.catalogue.unconfirmed_volume(volume.id).is_none()
             && self.catalogue.maintenance_attachment(volume.id).is_none()
             && self.catalogue.moves_to(volume.id).is_none()
+            && (volume.attached.is_some() || !self.has_snapshot_work())
             && !self.catalogue.dropped().any(|dropped| dropped.volume == volume.id)
     }
 
@@ -265,6 +266,15 @@ impl VolumePlanner<'_> {
         self.is_leaving(copy)
             || self.observed.lost.contains(&copy.replica)
             || missing_ms.is_some_and(|ms| *ms >= self.rules.replace_after_ms)
+    }
+
+    /// Whether an engine has snapshot records to log, or may have to demote a clone's member whose
+    /// disk has lost the origin. As a learner, that replica is created blank and catches up.
+    fn has_snapshot_work(&self) -> bool {
+        let members = &self.volume.set.members;
+        let has_quorum = 2 * members.iter().filter(|copy| copy.ready).count() > members.len();
+        self.catalogue.has_snapshot_work(self.volume)
+            || has_quorum && self.volume.pinned_origin().is_some()
     }
 
     fn wanted(&self) -> usize {
@@ -407,7 +417,8 @@ impl VolumePlanner<'_> {
         let set = &self.volume.set;
         let whole = set.members.len() == self.wanted()
             && set.learners.is_empty()
-            && !set.members.iter().any(|copy| self.needs_replacement(copy));
+            && !set.members.iter().any(|copy| self.needs_replacement(copy))
+            && !self.has_snapshot_work();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
         if self.volume.attached.is_some()
             || whole
@@ -429,7 +440,8 @@ impl VolumePlanner<'_> {
     /// It is whole: nobody needs to tend it.
     fn end_maintenance(&self) -> Option<Command> {
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
-        let settled = self.volume.set.members.len() == self.wanted();
+        let settled = self.volume.set.members.len() == self.wanted()
+            && !self.catalogue.has_snapshot_work(self.volume);
         let tended = self.catalogue.maintenance_attachment(volume).is_some() && settled;
         tended.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
     }

@@ -7,9 +7,11 @@ use crate::{
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{
-    BlockReason, Disk, FeatureLevel, LevelBlocked, ProposeError, Rejected, Volume, VolumeName,
+    BlockReason, Disk, FeatureLevel, LevelBlocked, ProposeError, Rejected, SnapshotRejection,
+    Volume, VolumeName,
 };
 use holdfast_types::NodeId;
+use std::{fmt::Display, str::FromStr};
 
 /// Why a proposal came to nothing.
 pub(super) fn refused(member: &NodeContext, error: ProposeError) -> ErrorBody {
@@ -64,9 +66,30 @@ fn rejection(member: &NodeContext, rejected: Rejected) -> ErrorBody {
             (ErrorCode::Conflict, Reason::NoPlace, "")
         }
         Rejected::HoldsReplicas(_) => (ErrorCode::Conflict, Reason::InUse, ""),
+        Rejected::Snapshot(rejection) => classify_snapshot_rejection(rejection),
         _ => (ErrorCode::Conflict, Reason::Other, ""),
     };
     ErrorBody::new(code, rejected.to_string(), remedy).because(reason)
+}
+
+fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Reason, &'static str) {
+    use {
+        ErrorCode::{Conflict, Invalid, NotFound},
+        SnapshotRejection as Why,
+    };
+    match rejection {
+        Why::NoSnapshot(_) => (NotFound, Reason::NoSnapshot, "see `holdfast snapshot list`"),
+        Why::NameTaken(_) => (Conflict, Reason::Exists, "choose another name"),
+        Why::Limit(_) => (Conflict, Reason::LimitReached, "delete some, or keep fewer"),
+        Why::Busy(_) | Why::SourceMoved(_) => (Conflict, Reason::InProgress, "try again"),
+        Why::Exported(_) => {
+            (Conflict, Reason::Attached, "detach it first (holdfast snapshot detach)")
+        }
+        Why::ReadOnly(_) | Why::Retained(_) => {
+            (Conflict, Reason::Other, "clone the snapshot instead (holdfast volume clone)")
+        }
+        Why::TooSmall(_) => (Invalid, Reason::SmallerThanSource, ""),
+    }
 }
 
 /// Waits until the local catalogue is current. Clean-up commands take a 404 for success, so it must not be stale.
@@ -117,15 +140,24 @@ pub(super) fn attached(node: &str) -> ErrorBody {
 
 /// The volume of that name.
 pub(super) fn volume(member: &NodeContext, name: &str) -> Result<Volume, ErrorBody> {
-    let parsed: VolumeName =
-        name.parse().map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))?;
-    member.catalogue().by_name(&parsed).cloned().ok_or_else(|| no_volume(name))
+    if VolumeName::parse_export(name).is_none() {
+        parse::<VolumeName>(name)?;
+    }
+    member.catalogue().find_volume(name).cloned().ok_or_else(|| no_volume(name))
+}
+
+/// Parses a name from a request.
+pub(super) fn parse<T: FromStr<Err: Display>>(name: &str) -> Result<T, ErrorBody> {
+    name.parse().map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))
 }
 
 /// There is none of that name.
 pub(super) fn no_volume(name: &str) -> ErrorBody {
-    let remedy = "see `holdfast volume list`";
-    ErrorBody::new(ErrorCode::NotFound, format!("there is no volume {name}"), remedy)
+    let (what, remedy) = match name.contains('@') {
+        true => ("attached snapshot", "see `holdfast snapshot list`"),
+        false => ("volume", "see `holdfast volume list`"),
+    };
+    ErrorBody::new(ErrorCode::NotFound, format!("there is no {what} {name}"), remedy)
         .because(Reason::NoVolume)
 }
 

@@ -17,13 +17,18 @@ pub(super) async fn volume(
     let found = current(member, name).await;
     let Some(id) = &expect.if_id else { return found };
     match found {
-        Ok(volume) if volume.id.to_string() != *id => {
+        Ok(volume) if shown_id(&volume) != *id => {
             let message = format!("there is no volume {name} with the id {id}");
             let remedy = "the name now belongs to a different volume; see `holdfast volume show`";
             Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoVolume))
         }
         found => found,
     }
+}
+
+/// The id that the API reports. An export has that of its snapshot, which outlasts each export.
+pub(super) fn shown_id(volume: &Volume) -> String {
+    volume.exported().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
 }
 
 fn expected(member: &NodeContext, expect: &Expect) -> Result<Precondition, ErrorBody> {

@@ -2,7 +2,7 @@
 
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
-    errors,
+    errors, snapshots,
 };
 use crate::{
     cluster::{PROPOSE_MAX, Scope, name_of},
@@ -92,6 +92,9 @@ pub(super) async fn recover(
                 tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {said}");
                 let begun = wait_for_new_history(member, &volume, &kept.at, history).await;
                 let mut notice = said;
+                if snapshots::check_after_recovery(member, volume.id, &kept.at).await {
+                    notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
+                }
                 if !begun {
                     notice += "; its node has not applied the recovery yet";
                 }

@@ -1,13 +1,16 @@
 //! The cluster at one moment: the catalogue as applied here, and what every node
 //! that answers says of itself.
 
-use super::{errors, health};
+use super::{errors, health, preconditions::shown_id, snapshots};
 use crate::{
     cluster::Scope,
     context::NodeContext,
     frontends::portals::{self, Portals},
     peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
-    storage::{disks::UnopenedDisk, space::SpaceReport},
+    storage::{
+        disks::UnopenedDisk,
+        space::{SpaceReport, blame_snapshots},
+    },
     uri,
 };
 use holdfast_api::types::{
@@ -31,6 +34,8 @@ pub(super) struct ClusterView {
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
     spaces: BTreeMap<DiskId, SpaceReport>,
+    /// The space that only snapshots hold on each disk.
+    snapshot_bytes: BTreeMap<DiskId, u64>,
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
     fill_limits: FillLimits,
@@ -60,20 +65,33 @@ impl ClusterView {
         name: &str,
     ) -> Result<VolumeStatus, ErrorBody> {
         let catalogue = member.catalogue();
-        let volume = name.parse().ok().and_then(|name| catalogue.by_name(&name));
+        let unexported = snapshots::exports::placeholder(&catalogue, name);
+        let volume = catalogue.find_volume(name).or(unexported.as_ref());
         let volume = volume.ok_or_else(|| errors::no_volume(name))?;
         let scope = Scope::default().with_volume(&catalogue, volume);
         let serving = volume.serving_nodes().collect();
-        Ok(Self::of_scope(member, catalogue.clone(), &scope, serving).await.status(volume))
+        let status =
+            Self::of_scope(member, catalogue.clone(), &scope, serving).await.status(volume);
+        Ok(match unexported {
+            Some(_) => VolumeStatus {
+                attachment: 0,
+                relays: Vec::new(),
+                moves_to: None,
+                snapshots: 0,
+                ..status
+            },
+            None => status,
+        })
     }
 
     async fn of_cluster(member: &NodeContext, scope: &Scope) -> Self {
         let nodes: Vec<NodeId> = scope.nodes().collect();
-        let (view, metadata_faults) = tokio::join!(
+        let (view, snapshot_bytes, metadata_faults) = tokio::join!(
             Self::of_scope(member, member.catalogue(), scope, nodes.clone()),
+            member.snapshot_space(nodes.clone()),
             member.metadata_faults(nodes)
         );
-        Self { metadata_faults, ..view }
+        Self { snapshot_bytes, metadata_faults, ..view }
     }
 
     async fn of_scope(
@@ -101,6 +119,7 @@ impl ClusterView {
             meta: member.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
+            snapshot_bytes: BTreeMap::new(),
             unopened: member.disks.unopened(),
             fill_limits: member.rules.fill_limits,
             metadata_faults: BTreeMap::new(),
@@ -248,9 +267,18 @@ impl ClusterView {
             },
             limits: Some(self.limits(disk.id)),
             draining: self.catalogue.is_draining(disk.id),
-            snapshot_bytes: None,
-            space_warning: None,
+            snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
+            space_warning: self.space_warning(disk),
         }
+    }
+
+    /// The usage is checked too, because the catalogue learns of a full disk only after some seconds.
+    fn space_warning(&self, disk: &Disk) -> Option<String> {
+        let space = self.spaces.get(&disk.id)?.space();
+        let is_short = disk.fullness != Fullness::Normal
+            || space.percent() >= self.limits(disk.id).nearly_full.min(99);
+        let snapshot_bytes = self.snapshot_bytes.get(&disk.id).filter(|_| is_short)?;
+        blame_snapshots(space.used_bytes, *snapshot_bytes)
     }
 
     /// Only the disk's own node knows the cause. It also records the cause as an event.
@@ -268,9 +296,10 @@ impl ClusterView {
         DiskLimits { nearly_full, full, own: own.is_some() }
     }
 
-    /// All volumes, by name.
-    pub(super) fn volumes(&self) -> Vec<VolumeStatus> {
-        let mut all: Vec<_> = self.catalogue.volumes().map(|volume| self.status(volume)).collect();
+    /// All volumes by name. Drains and health checks must also see the `retained` ones.
+    pub(super) fn volumes(&self, retained: bool) -> Vec<VolumeStatus> {
+        let shown = self.catalogue.volumes().filter(|volume| retained || !volume.retained);
+        let mut all: Vec<_> = shown.map(|volume| self.status(volume)).collect();
         all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         all
     }
@@ -299,10 +328,12 @@ impl ClusterView {
         let failed = volume.set.all().filter(|copy| self.is_on_failed_disk(copy));
         let failed: Vec<String> = failed.map(|copy| copy.disk.to_string()).collect();
         let wanted = usize::from(volume.replicas);
+        // Another volume may have the name of a retained one.
+        let name = if volume.retained { volume.id.to_string() } else { volume.name.to_string() };
         VolumeStatus {
-            health: health::assess(volume.name.as_str(), &replicas, wanted, &failed),
-            name: volume.name.to_string(),
-            id: volume.id.to_string(),
+            health: health::assess(&name, &replicas, wanted, &failed),
+            name,
+            id: shown_id(volume),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
             wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
@@ -353,8 +384,9 @@ impl ClusterView {
             notes: Vec::new(),
             scrub: None,
             placement: self.placement(volume),
-            origin: None,
-            snapshots: 0,
+            origin: volume.origin.as_ref().map(snapshots::status::origin),
+            snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
+                as u32,
         }
     }
 
@@ -379,6 +411,9 @@ impl ClusterView {
     fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> String {
         let Some(attached) = volume.attached else {
             return match volume.phase {
+                LifecyclePhase::Active if volume.retained => {
+                    format!("retained: holds the snapshots of {}", volume.name)
+                }
                 LifecyclePhase::Active => "detached".to_owned(),
                 LifecyclePhase::Deleting => "deleting".to_owned(),
             };

@@ -34,10 +34,7 @@ pub(crate) async fn create(
     member: &NodeContext,
     create: CreateVolume,
 ) -> Result<Option<String>, ErrorBody> {
-    let name: VolumeName = create
-        .name
-        .parse()
-        .map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))?;
+    let name: VolumeName = errors::parse(&create.name)?;
     check_size(create.size_bytes)?;
     let zones = placement_rules::zones(create.zones.unwrap_or_default());
     let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
@@ -191,13 +188,15 @@ fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
 }
 
 /// Whether the volume of that name is the one that is asked for, as it is now.
-fn check_same(
+pub(super) fn check_same(
     held: &Volume,
     create: &CreateVolume,
     rules: &PlacementRules,
     catalogue: &Catalogue,
 ) -> Result<(), ErrorBody> {
-    let other = if held.size_bytes != create.size_bytes {
+    let other = if held.origin.is_some() != create.source.is_some() {
+        "has a different source".to_owned()
+    } else if held.size_bytes != create.size_bytes {
         format!("has {} bytes", held.size_bytes)
     } else if create.logical_block_bytes.is_some_and(|bytes| bytes != held.logical_block_bytes) {
         format!("has blocks of {} bytes", held.logical_block_bytes)
@@ -221,13 +220,13 @@ fn check_same(
     Err(exists.because(Reason::Exists))
 }
 
-fn both(one: Option<String>, other: Option<String>) -> Option<String> {
+pub(super) fn both(one: Option<String>, other: Option<String>) -> Option<String> {
     let notices: Vec<String> = one.into_iter().chain(other).collect();
     (!notices.is_empty()).then(|| notices.join("; "))
 }
 
 /// Refuses a size that no volume can have, with the nearest that one can.
-fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
+pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
     const UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
     match size_bytes.max(1).checked_next_multiple_of(UNIT) {
         Some(whole) if whole != size_bytes => {
@@ -291,7 +290,10 @@ async fn healthy_disks(member: &NodeContext, nodes: Vec<NodeId>) -> BTreeSet<Dis
 }
 
 /// Returns when a quorum is ready, and, if they are soon, all.
-async fn wait_ready(member: &NodeContext, id: VolumeId) -> Result<Option<String>, ErrorBody> {
+pub(super) async fn wait_ready(
+    member: &NodeContext,
+    id: VolumeId,
+) -> Result<Option<String>, ErrorBody> {
     let began = Instant::now();
     let mut catalogues = member.meta.catalogue();
     loop {
@@ -367,7 +369,17 @@ pub(super) async fn delete(
         Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
         found => found?,
     };
+    if volume.name.is_export() || volume.retained {
+        let message = format!("{name} is not a volume that can be deleted");
+        let remedy = "delete the snapshots instead (holdfast snapshot delete)";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    }
     preconditions::propose(member, volume.id, expect, VolumeChange::Delete).await?;
+    if member.volume(volume.id).is_some_and(|it| it.retained) {
+        member
+            .events
+            .record(format!("volume {name}: deleted; its snapshots stay, and keep using space"));
+    }
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use crate::{
     storage::space::SpaceReport,
 };
 use holdfast_meta::{Catalogue, Volume};
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
@@ -103,6 +103,23 @@ impl Cluster {
         };
         let asked: JoinSet<_> = scope.0.clone().into_iter().map(ask).collect();
         asked.join_all().await.concat()
+    }
+
+    /// The bytes that only snapshots hold on the disks of those `nodes` that answer. Nobody is asked
+    /// while the cluster has no snapshots.
+    pub(crate) async fn snapshot_space(&self, nodes: Vec<NodeId>) -> BTreeMap<DiskId, u64> {
+        let ask = |node| {
+            let cluster = self.clone();
+            async move {
+                match cluster.query(node, PeerQuery::SnapshotSpace, REPORT_MAX).await {
+                    Ok(PeerResponse::SnapshotSpace(disks)) => disks,
+                    _ => Vec::new(),
+                }
+            }
+        };
+        let has_snapshots = self.catalogue().snapshot_count() > 0;
+        let asked: JoinSet<_> = nodes.into_iter().filter(|_| has_snapshots).map(ask).collect();
+        asked.join_all().await.into_iter().flatten().collect()
     }
 
     async fn report(

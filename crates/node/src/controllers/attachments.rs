@@ -8,7 +8,7 @@ pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};
 
 use crate::{
     cluster::{Cluster, name_of, work::Work},
-    controllers::handover,
+    controllers::{handover, snapshots},
     frontends::{
         attach_failures::AttachFailures,
         exports::{self, ExportList},
@@ -110,6 +110,7 @@ impl AttachmentTask {
                     let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
                     tokio::select! {
                         () = reservations::follow(&cluster, self.volume, Some(epoch), self.touched.clone()) => {}
+                        () = snapshots::intents::follow(&cluster, self.volume, epoch, access, self.touched.clone()) => {}
                         () = self.watch(serving) => {}
                     }
                     self.exports.withdraw(self.volume);

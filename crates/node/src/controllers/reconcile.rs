@@ -4,6 +4,7 @@ mod labels;
 mod passes;
 mod replicas;
 mod retire;
+mod snapshots;
 
 use crate::{
     NodeError, PlacementConfig,
@@ -40,6 +41,8 @@ pub(crate) struct Reconciler {
     registered: watch::Sender<bool>,
     /// What a catalogue in doubt was told.
     reported_labels: ReportedLabels,
+    /// The replicas that were searched for snapshots after a cluster recovery.
+    searched: BTreeSet<ReplicaId>,
 }
 
 impl Reconciler {
@@ -66,6 +69,7 @@ impl Reconciler {
             tasks,
             registered,
             reported_labels: ReportedLabels::default(),
+            searched: BTreeSet::new(),
         }
     }
 
@@ -90,6 +94,7 @@ impl Reconciler {
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
                 open = open && self.reconcile_replica(catalogue, volume, copy, status).await;
+                open = open && self.search_for_snapshots(catalogue, volume, copy).await;
             }
         }
         Ok(open)

@@ -10,7 +10,7 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
     peer::{MemberReport, NodeReport},
     security::{key_holders::KeyHolders, volume_keys},
-    storage::space::SpaceReport,
+    storage::space::{SpaceReport, blame_snapshots},
 };
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, ProposeError, ReplicaMember, Volume,
@@ -144,7 +144,10 @@ impl RepairController {
         }
         let mut changed = false;
         for command in commands {
-            let what = self.describe(&catalogue, &command);
+            let mut what = self.describe(&catalogue, &command);
+            if let Some(cause) = self.cause_of_fullness(&catalogue, &command, &spaces).await {
+                what = format!("{what}; {cause}");
+            }
             match self.cluster.propose(command).await {
                 Ok(_) => {
                     (changed, self.warned_level) = (true, false);
@@ -168,6 +171,21 @@ impl RepairController {
             }
         }
         changed
+    }
+
+    /// Names snapshots if `command` marks a disk as full or nearly full because of them.
+    async fn cause_of_fullness(
+        &self,
+        catalogue: &Catalogue,
+        command: &Command,
+        spaces: &[SpaceReport],
+    ) -> Option<String> {
+        let Command::NoteFullness { disk, fullness: Fullness::Nearly | Fullness::Full } = *command
+        else {
+            return None;
+        };
+        let held = self.cluster.snapshot_space(vec![catalogue.disk(disk)?.node]).await;
+        blame_snapshots(spaces.iter().find(|it| it.disk == disk)?.used_bytes, *held.get(&disk)?)
     }
 
     /// Whether a full pass can be skipped: the same nodes and disks work, and no changed or unsettled

@@ -167,12 +167,14 @@ impl Admission {
         }
     }
 
-    /// See [`ClientCertificate::only_reads`].
+    /// See [`ClientCertificate::only_reads`]. A certificate for a volume also covers its snapshots.
     fn only_reads(
         &self,
         catalogue: &Catalogue,
         volume: Option<VolumeId>,
     ) -> Result<bool, TrustError> {
+        let exported = volume.and_then(|id| catalogue.volume(id)?.exported());
+        let volume = exported.map(|origin| origin.volume).or(volume);
         self.certificate.get().map_or(Ok(false), |it| it.only_reads(catalogue.grants(), volume))
     }
 

@@ -1,5 +1,5 @@
 //! What a client asks for: `NAME`, or `NAME@NUMBER`, which stands for the volume only as long as its attachment has
-//! that number. No volume has an `@` in its name.
+//! that number. `NAME` is a volume, or `VOLUME@SNAPSHOT`. A snapshot's name is never a number.
 
 use holdfast_meta::{Catalogue, Volume, VolumeName};
 use holdfast_types::AttachmentNo;
@@ -27,14 +27,15 @@ pub(crate) enum ExportLookup<'a> {
 impl ExportSelector {
     /// `None` if no volume can be called that.
     pub(crate) fn parse(export: &str) -> Option<Self> {
-        let (name, by) = match export.split_once('@') {
-            None => (export, None),
-            Some((name, number)) => {
-                let by = number.parse::<u64>().ok().filter(|by| by.to_string() == number)?;
-                (name, Some(AttachmentNo::new(by)))
-            }
-        };
-        Some(Self { name: name.parse().ok()?, attachment: by })
+        if let Some(name) = VolumeName::parse_export(export) {
+            return Some(Self { name, attachment: None });
+        }
+        let (name, number) = export.rsplit_once('@')?;
+        let by = number.parse::<u64>().ok().filter(|by| by.to_string() == number)?;
+        Some(Self {
+            name: VolumeName::parse_export(name)?,
+            attachment: Some(AttachmentNo::new(by)),
+        })
     }
 
     pub(crate) fn look_up<'a>(&self, catalogue: &'a Catalogue) -> ExportLookup<'a> {

@@ -185,7 +185,7 @@ impl Acceptor {
                 .for_each(|portal| portal.address.clone_from(&address));
         }
         let name = |export: Export| {
-            let volume = catalogue.by_name(&export.name.parse().ok()?)?;
+            let volume = catalogue.find_volume(&export.name)?;
             Some((portals::target_name(&catalogue, volume), export.name))
         };
         InitiatorTargets {

@@ -121,10 +121,11 @@ pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId, me: NodeId) -> Vec<
     serving(volume, me).into_iter().map(path).collect()
 }
 
-/// The iSCSI name of a volume.
+/// The iSCSI name of a volume. The export of a snapshot ends in `VOLUME:SNAPSHOT`, because iSCSI names
+/// cannot contain `@`.
 pub(crate) fn target_name(catalogue: &Catalogue, volume: &Volume) -> String {
     let cluster = catalogue.cluster().unwrap_or_default().to_string().replace('-', "");
-    format!("{AUTHORITY}:{}:{}", &cluster[..CLUSTER_DIGITS], volume.name)
+    format!("{AUTHORITY}:{}:{}", &cluster[..CLUSTER_DIGITS], volume.name.as_str().replace('@', ":"))
 }
 
 /// A volume as a target.

@@ -71,6 +71,8 @@ pub(crate) enum PeerQuery {
     SpaceOf { volumes: Vec<VolumeId> },
     /// Queries the volume's engine or one of its replicas about snapshots.
     Snapshot { volume: VolumeId, query: SnapshotQuery },
+    /// Reports the bytes that only snapshots hold on each of the node's disks.
+    SnapshotSpace,
 }
 
 impl PeerQuery {
@@ -98,7 +100,7 @@ impl PeerQuery {
             | Self::RemoveDisk { .. }
             | Self::ReportOf { .. }
             | Self::SpaceOf { .. } => FeatureLevel::V3,
-            Self::Snapshot { .. } => FeatureLevel::V4,
+            Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
         }
     }
 }
@@ -144,6 +146,8 @@ pub(crate) enum PeerResponse {
     Clock(u64),
     /// To [`PeerQuery::Snapshot`].
     Snapshot(SnapshotResponse),
+    /// To [`PeerQuery::SnapshotSpace`].
+    SnapshotSpace(Vec<(DiskId, u64)>),
 }
 
 /// A replica of a volume that the catalogue does not know.
@@ -311,6 +315,11 @@ pub(crate) struct SurvivingState {
 }
 
 impl SurvivingState {
+    /// Whether the replica is intact, and knows that the records up to `lsn` are committed.
+    pub(crate) fn holds(&self, history: HistoryId, lsn: Lsn) -> bool {
+        self.history == history && self.commit >= lsn && !self.damaged && !self.mixed
+    }
+
     pub(crate) fn of(held: &VolumeReport) -> Self {
         let end = |lsn: Lsn| {
             let span = held.epochs.iter().rev().find(|span| span.first <= lsn);

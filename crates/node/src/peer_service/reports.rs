@@ -81,6 +81,9 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         }
         PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
         PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard, None).await?)),
+        PeerQuery::SnapshotSpace => {
+            Ok(PeerResponse::SnapshotSpace(space::of_snapshots(&member.shard).await?))
+        }
         PeerQuery::SpaceOf { volumes } => {
             Ok(PeerResponse::Space(space::of_disks(&member.shard, Some(volumes)).await?))
         }

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
-use holdfast_meta::{Command, SecurityChange};
+use holdfast_meta::{Command, SecurityChange, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
@@ -34,12 +34,17 @@ impl CachedVolumeKey {
             _ if !for_clients => return Ok(Encryption::Locked),
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
-                let key = unwrap(security, volume, wrapped).await;
-                VolumeKey::new(&*key?)
+                let owner = key_id(&security.cluster, volume);
+                VolumeKey::new(&*unwrap(security, owner, wrapped).await?).owned_by(owner)
             }
         };
         Ok(Encryption::Key(self.0.insert(key).clone()))
     }
+}
+
+/// The id that a volume's key is bound to. A clone has that of the volume that first had the key.
+fn key_id(cluster: &Cluster, volume: VolumeId) -> VolumeId {
+    cluster.catalogue().volume(volume).map_or(volume, Volume::key_id)
 }
 
 /// A new key, wrapped.
@@ -68,6 +73,7 @@ async fn can_unwrap(
     volume: VolumeId,
     wrapped: &str,
 ) -> Result<(), KeyUnavailable> {
+    let volume = key_id(cluster, volume);
     let asked = cluster
         .query(node, PeerQuery::CanUnwrapKey { volume, wrapped: wrapped.to_owned() }, QUERY_TIMEOUT)
         .await;
@@ -112,7 +118,8 @@ pub(crate) async fn rewrap(
     old: &str,
     nodes: &[NodeId],
 ) -> Result<String, RewrapError> {
-    let new = async { wrap(security, volume, &*unwrap(security, volume, old).await?).await };
+    let owner = key_id(&security.cluster, volume);
+    let new = async { wrap(security, owner, &*unwrap(security, owner, old).await?).await };
     let new = new.await?;
     for &node in nodes {
         if let Err(cause) = can_unwrap(&security.cluster, node, volume, &new).await

@@ -9,7 +9,7 @@ use crate::{
         disk_monitor::DiskMonitor,
         reconcile::Reconciler,
         repair::RepairController,
-        scrub, voter_events,
+        scrub, snapshots, voter_events,
     },
     storage::catalogue_backups,
 };
@@ -50,6 +50,7 @@ pub(super) fn spawn(
     };
     tasks.spawn(infallible(data_dir_monitor.run(data)));
     tasks.spawn(infallible(voter_events::run(cluster())));
+    tasks.spawn(infallible(snapshots::leader::run(cluster())));
     let backups = catalogue_backups::run(node.meta.clone(), catalogue_backups::dir(data));
     tasks.spawn(infallible(backups));
 }

@@ -59,3 +59,21 @@ async fn file_system_free_bytes(path: PathBuf) -> u64 {
         _ => 0,
     }
 }
+
+/// Names snapshots as the cause of a disk's lack of space, if they hold a tenth of its data or more.
+pub(crate) fn blame_snapshots(used_bytes: u64, snapshot_bytes: u64) -> Option<String> {
+    (snapshot_bytes > 0 && snapshot_bytes >= used_bytes / 10).then(|| {
+        format!(
+            "snapshots hold {} MiB of the {} MiB in use; delete some to free space (holdfast \
+             snapshot list)",
+            snapshot_bytes.div_ceil(1 << 20),
+            used_bytes.div_ceil(1 << 20)
+        )
+    })
+}
+
+/// The space that only snapshots hold, for each working disk.
+pub(crate) async fn of_snapshots(shard: &ShardHandle) -> Result<Vec<(DiskId, u64)>, ShardGone> {
+    let disks = shard.run(|shard| async move { shard.space(Some(&[])) }).await?;
+    Ok(disks.into_iter().map(|(disk, _, space)| (disk, space.snapshot_bytes)).collect())
+}

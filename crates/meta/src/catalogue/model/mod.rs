@@ -3,8 +3,10 @@
 
 mod cluster;
 mod node;
+mod snapshot;
 mod volume;
 
 pub(crate) use cluster::Cluster;
 pub use node::{Disk, Node};
+pub use snapshot::{CloneOrigin, Lineage, Schedule, Snapshot, SnapshotLabel, SnapshotStage};
 pub use volume::{Attachment, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};

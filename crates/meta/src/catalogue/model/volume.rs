@@ -1,11 +1,11 @@
 //! Volumes and their replica sets.
 
 use crate::{
-    AttachmentGeneration, PlacementRules, UnconfirmedVolume, VolumeName, VolumeReservations,
-    VolumeSummary, record::fields,
+    AttachmentGeneration, CloneOrigin, PlacementRules, Schedule, SnapshotName, UnconfirmedVolume,
+    VolumeName, VolumeReservations, VolumeSummary, record::fields,
 };
 use holdfast_types::{
-    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, SnapshotId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +60,22 @@ pub struct Volume {
     /// The nodes that refuse their clients' writes while others hold the attachment. Each of them
     /// relays the volume or, after a failover, runs its engine.
     pub readers: BTreeSet<NodeId>,
+    /// The source of a clone or of a snapshot's export.
+    pub origin: Option<CloneOrigin>,
+    /// The volume that first had the key, if this is an encrypted clone. See [`Self::key_id`].
+    pub key_owner: Option<VolumeId>,
+    /// Whether the user has deleted the volume, and it stays only for its snapshots. Its name is
+    /// free, and it cannot be attached, but it is still repaired.
+    pub retained: bool,
+    /// The snapshot that an engine has yet to revert the volume to. It cannot be attached meanwhile.
+    pub revert: Option<SnapshotId>,
+    /// The target of the last revert, once that has succeeded.
+    pub reverted_to: Option<SnapshotId>,
+    /// Whether the replicas may have other snapshots than the catalogue lists, because one of the
+    /// two was recovered. An engine compares them before any snapshot is used.
+    pub snapshots_unchecked: bool,
+    /// The snapshot schedules.
+    pub schedules: BTreeMap<SnapshotName, Schedule>,
 }
 
 fields!(Volume {
@@ -89,6 +105,13 @@ fields!(Volume {
         21 => keep_local,
         22 => wrapped_key,
         23 => readers,
+        24 => origin,
+        25 => key_owner,
+        26 => retained,
+        27 => revert,
+        28 => reverted_to,
+        29 => snapshots_unchecked,
+        30 => schedules,
     }
 });
 
@@ -120,6 +143,13 @@ impl From<VolumeSummary> for Volume {
             keep_local: false,
             wrapped_key: None,
             readers: BTreeSet::new(),
+            origin: None,
+            key_owner: None,
+            retained: false,
+            revert: None,
+            reverted_to: None,
+            snapshots_unchecked: false,
+            schedules: BTreeMap::new(),
         }
     }
 }

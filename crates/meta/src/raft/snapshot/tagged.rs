@@ -5,7 +5,7 @@ use crate::catalogue::Cluster;
 use crate::raft::ReplicatedState;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
 use crate::record::{self, Fields, Records};
-use crate::{Catalogue, Disk, DroppedReplica, Node, Volume};
+use crate::{Catalogue, Disk, DroppedReplica, Node, Snapshot, Volume};
 use std::sync::Arc;
 
 const LAST_LOG_ID: u16 = 1;
@@ -17,9 +17,10 @@ const NODE: u16 = 6;
 const DISK: u16 = 7;
 const VOLUME: u16 = 8;
 const DROPPED_REPLICA: u16 = 9;
+const SNAPSHOT: u16 = 10;
 
 pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
-    let Catalogue { cluster, last_attachment_no, nodes, disks, volumes: _, dropped } =
+    let Catalogue { cluster, last_attachment_no, nodes, disks, volumes: _, dropped, snapshots } =
         state.catalogue.as_ref();
     record::write_optional(out, LAST_LOG_ID, &state.last.map(LogIdRepr::from));
     record::write_value(out, MEMBERSHIP, &StoredMembershipRepr::from(&state.membership));
@@ -30,6 +31,7 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     write_all(out, DISK, disks.values());
     write_all(out, VOLUME, state.catalogue.volumes());
     write_all(out, DROPPED_REPLICA, dropped.values());
+    write_all(out, SNAPSHOT, snapshots.by_id().values());
 }
 
 fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
@@ -57,6 +59,9 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     for payload in records.all(DROPPED_REPLICA) {
         let dropped = DroppedReplica::read(payload)?;
         catalogue.dropped.put(dropped.copy.replica, dropped);
+    }
+    for payload in records.all(SNAPSHOT) {
+        catalogue.snapshots.put(Snapshot::read(payload)?);
     }
     let state = ReplicatedState {
         last: records.optional::<Option<LogIdRepr>>(LAST_LOG_ID)?.map(Into::into),

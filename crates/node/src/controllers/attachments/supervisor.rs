@@ -38,7 +38,7 @@ pub(crate) struct AttachmentSupervisor {
 
 struct TaskInputs {
     desired: watch::Sender<Option<DesiredAttachment>>,
-    /// Signals that the volume's reservations or paths may have changed.
+    /// Signals that the volume's reservations, paths or snapshots may have changed.
     touched: watch::Sender<()>,
 }
 

@@ -32,6 +32,10 @@ impl Reconciler {
                             catalogue.unconfirmed_volume(volume.id).map(|it| it.incarnation);
                         let state = (restored, volume.set.generation, volume.history, owner);
                         if self.reported_labels.get(&held.replica) != Some(&state) {
+                            // The report may confirm the volume, after which this is refused.
+                            if !self.restore_lineage(catalogue, &report).await {
+                                return false;
+                            }
                             reminders.push((report, state));
                         }
                     }

@@ -51,6 +51,7 @@ impl Reconciler {
             let mut volumes = match tracker.next(&catalogue, now) {
                 Pass::Full => {
                     let all = self.local_volumes(&catalogue).await?;
+                    self.release_origins(&catalogue).await.map_err(|_| NodeError::shard_gone())?;
                     tracker.resynced(all.len(), now);
                     self.cluster.work.add(Work::Resync, all.len());
                     all

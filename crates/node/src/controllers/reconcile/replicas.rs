@@ -62,6 +62,9 @@ impl Reconciler {
                 }
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot create a replica"),
             },
+            ReplicaAction::CreateClone { new, origin, read_only } => {
+                self.create_clone(disk, new, origin, read_only);
+            }
             ReplicaAction::Delete => match shard.delete_replica(disk, id).await {
                 Ok(()) => {
                     tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");

@@ -208,6 +208,12 @@ impl World {
                     process.creating.insert(tag, (id, replica));
                 }
             }
+            Some(ReplicaAction::CreateClone { new, origin, read_only }) => {
+                let new = NewVolume { encrypted: self.shape.encrypted.is_some(), ..new };
+                if let Ok(tag) = process.core.create_clone(member.disk, &new, origin, read_only) {
+                    process.creating.insert(tag, (id, replica));
+                }
+            }
             Some(ReplicaAction::Delete) => {
                 drop(process.core.delete_replica(member.disk, id, now_ms))
             }

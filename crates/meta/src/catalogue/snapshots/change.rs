@@ -1,0 +1,148 @@
+//! The commands that concern snapshots, and their rejections. Variants are only ever appended.
+
+use crate::{
+    Lineage, PlacementRules, Schedule, SnapshotLabel, SnapshotName, VolumeName, VolumeSummary,
+};
+use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A change of snapshots, clones or schedules. A command that names several snapshots is atomic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotChange {
+    /// Stores the intent to create snapshots, and binds each to the epoch of its volume's engine.
+    Begin {
+        /// The description that they share.
+        label: SnapshotLabel,
+        /// One snapshot, or those of a group.
+        parts: Vec<SnapshotPart>,
+    },
+    /// Stores the LSNs of committed snapshots, and applies the retention of their schedule.
+    Finish(Vec<(SnapshotId, Lsn)>),
+    /// Deletes those of the snapshots that are [provisional](crate::Snapshot::is_provisional).
+    Abandon(Vec<SnapshotId>),
+    /// Frees the snapshots' names, and stores the intent to log their deletion.
+    Delete(Vec<SnapshotId>),
+    /// Removes snapshots whose deletion is committed.
+    Forget(Vec<SnapshotId>),
+    /// Stores the intent to revert a detached volume.
+    Revert {
+        /// The snapshot to revert to.
+        snapshot: SnapshotId,
+        /// The node for a maintenance engine, if the volume has none.
+        engine: NodeId,
+    },
+    /// Ends a revert, so that the volume can be attached again.
+    EndRevert {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// The target of the revert.
+        snapshot: SnapshotId,
+        /// Whether the revert is committed. Otherwise the replicas had no room for it.
+        succeeded: bool,
+    },
+    /// Creates a clone, or the export of a snapshot. A hidden snapshot is deleted with this step.
+    Clone(Box<NewClone>),
+    /// Adds, replaces or removes a schedule.
+    SetSchedule {
+        /// The volume.
+        volume: VolumeId,
+        /// The schedule's name.
+        name: SnapshotName,
+        /// `None` removes the schedule, and exempts its snapshots from retention.
+        schedule: Option<Schedule>,
+    },
+    /// Has an engine compare a volume's snapshots with those that its replicas hold.
+    RequestCheck(VolumeId),
+    /// Reports differences that such a comparison has found.
+    Checked {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// Snapshots that only the replicas have.
+        found: Vec<FoundSnapshot>,
+        /// Snapshots that only the catalogue has.
+        lost: Vec<SnapshotId>,
+        /// Whether these are the last differences.
+        complete: bool,
+    },
+    /// Completes the record of an unconfirmed volume from a replica label.
+    RestoreLineage {
+        /// The volume.
+        volume: VolumeId,
+        /// The name in the label.
+        name: VolumeName,
+        /// The lineage in the label.
+        lineage: Box<Lineage>,
+    },
+}
+
+/// One snapshot of [`SnapshotChange::Begin`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotPart {
+    /// A new id.
+    pub id: SnapshotId,
+    /// The volume.
+    pub volume: VolumeId,
+    /// The node for a maintenance engine, if the volume has no engine.
+    pub engine: NodeId,
+}
+
+/// The parameters of a clone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewClone {
+    /// The origin.
+    pub snapshot: SnapshotId,
+    /// The new volume. Its members must be on disks of the origin's members, and may be fewer than
+    /// its replica count. Its sector size, epoch, attachment, phase and learners are ignored.
+    pub volume: VolumeSummary,
+    /// The rules that its replicas are moved to satisfy.
+    pub rules: PlacementRules,
+}
+
+/// A snapshot as a replica reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundSnapshot {
+    /// Its id.
+    pub id: SnapshotId,
+    /// Its position in the log.
+    pub lsn: Lsn,
+    /// The size that the volume had.
+    pub size_bytes: u64,
+    /// The label that it was logged with.
+    pub label: SnapshotLabel,
+}
+
+/// Why a command that concerns snapshots changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum SnapshotRejection {
+    /// The snapshot does not exist, or was deleted.
+    #[error("there is no snapshot {0}")]
+    NoSnapshot(SnapshotId),
+    /// A snapshot has this `VOLUME@NAME`, or a group has this name.
+    #[error("a snapshot or group named {0} exists")]
+    NameTaken(String),
+    /// A limit is reached.
+    #[error("{0}")]
+    Limit(String),
+    /// Another operation on the volume's snapshots must end first.
+    #[error("a snapshot of volume {0} is being created, reverted to, or checked after a recovery")]
+    Busy(VolumeName),
+    /// The snapshot's export is attached.
+    #[error("snapshot {0} is attached")]
+    Exported(VolumeName),
+    /// The operation needs a writable volume.
+    #[error("{0} is a snapshot, which is read-only")]
+    ReadOnly(VolumeName),
+    /// The volume stays only for its snapshots.
+    #[error("volume {0} was deleted, and only its snapshots remain")]
+    Retained(VolumeName),
+    /// A clone cannot be smaller than its origin.
+    #[error("a clone must have at least the {0} bytes of its source")]
+    TooSmall(u64),
+    /// The source's replica set has changed since the proposer chose the clone's disks.
+    #[error("the replicas of volume {0} have moved meanwhile")]
+    SourceMoved(VolumeName),
+}

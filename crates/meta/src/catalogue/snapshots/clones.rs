@@ -1,0 +1,95 @@
+//! Clones, and the read-only clones that export snapshots.
+
+use super::{NewClone, SnapshotRejection};
+use crate::{
+    Catalogue, CloneOrigin, Lineage, Rejected, ReplicaMember, Volume, VolumeName, VolumeSummary,
+    catalogue::IndexKey,
+};
+use holdfast_types::{Epoch, SnapshotId, VolumeId};
+
+/// The epoch in which the log of a clone starts. No engine is granted it.
+pub const CLONE_EPOCH: Epoch = Epoch::new(1);
+
+impl Volume {
+    /// The volume id that the cipher and the wrapped key are bound to.
+    #[must_use]
+    pub fn key_id(&self) -> VolumeId {
+        self.key_owner.unwrap_or(self.id)
+    }
+
+    /// The origin, while a voting replica has yet to be cloned from it. Only first members can be
+    /// in that state, because a learner must exist before it votes.
+    #[must_use]
+    pub fn pinned_origin(&self) -> Option<&CloneOrigin> {
+        self.origin.as_ref().filter(|_| self.set.members.iter().any(|member| !member.ready))
+    }
+
+    /// The origin, if this is the export of a snapshot.
+    #[must_use]
+    pub fn exported(&self) -> Option<&CloneOrigin> {
+        self.origin.as_ref().filter(|_| self.name.is_export())
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        Lineage { origin: self.origin.clone(), key_owner: self.key_owner, retained: self.retained }
+    }
+}
+
+impl Catalogue {
+    /// The volume or export with this name, or the retained volume with this id, which has no name.
+    #[must_use]
+    pub fn find_volume(&self, text: &str) -> Option<&Volume> {
+        let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.retained);
+        VolumeName::parse_export(text).and_then(|name| self.by_name(&name)).or_else(retained)
+    }
+
+    /// The volumes that were cloned from a snapshot and have not been deleted.
+    pub fn clones_of(&self, snapshot: SnapshotId) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::Origin(snapshot)).filter(|it| it.check_writable().is_ok())
+    }
+
+    /// The volume that exports a snapshot.
+    #[must_use]
+    pub fn export_of(&self, snapshot: SnapshotId) -> Option<&Volume> {
+        let export = self.by_name(&self.snapshot(snapshot)?.full_name()?);
+        export.filter(|it| it.exported().is_some_and(|origin| origin.snapshot == snapshot))
+    }
+
+    /// The exports that are not attached. Only a running or crashed request leaves one.
+    pub fn idle_exports(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::IdleExport)
+    }
+
+    /// Whether the replicas must keep a snapshot because a clone has yet to be made from it.
+    #[must_use]
+    pub fn is_pinned(&self, snapshot: SnapshotId) -> bool {
+        self.volumes.find(IndexKey::Pins(snapshot)).next().is_some()
+    }
+
+    pub(super) fn create_clone(&mut self, new: &NewClone) -> Result<(), Rejected> {
+        let (snapshot, source) = self.usable_snapshot(new.snapshot)?;
+        let logical_block_bytes = source.logical_block_bytes;
+        let wanted = VolumeSummary { logical_block_bytes, ..new.volume.clone() };
+        if wanted.size_bytes < snapshot.size_bytes {
+            return Err(SnapshotRejection::TooSmall(snapshot.size_bytes).into());
+        }
+        let has_origin =
+            |new: &ReplicaMember| source.set.members.iter().any(|it| it.disk == new.disk);
+        if !wanted.set.members.iter().all(has_origin) {
+            return Err(SnapshotRejection::SourceMoved(source.name).into());
+        }
+        self.create_degraded(&wanted, &new.rules, source.wrapped_key.clone())?;
+        self.update(wanted.id, |clone| {
+            clone.epoch = CLONE_EPOCH;
+            clone.key_owner = source.wrapped_key.as_ref().map(|_| source.key_id());
+            clone.origin = Some(CloneOrigin {
+                snapshot: snapshot.id,
+                name: snapshot.label.name,
+                volume: source.id,
+                volume_name: snapshot.volume_name,
+                size_bytes: wanted.size_bytes,
+            });
+        })?;
+        self.delete_snapshots(&[new.snapshot], crate::Snapshot::is_provisional)
+    }
+}

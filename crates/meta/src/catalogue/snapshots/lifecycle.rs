@@ -1,0 +1,246 @@
+//! Creating, deleting and reverting to snapshots, and volumes that stay for their snapshots.
+
+use super::{
+    GROUP_VOLUMES_MAX, SNAPSHOTS_MAX, SNAPSHOTS_PER_VOLUME_MAX, SnapshotPart, SnapshotRejection,
+};
+use crate::{
+    Attachment, Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotLabel, SnapshotStage, Volume,
+};
+use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
+use std::collections::BTreeSet;
+
+/// The most user labels, and their total size. With these, a stored label fits a log record.
+const LABELS_MAX: usize = 16;
+const LABELS_BYTES_MAX: usize = 512;
+
+impl Volume {
+    /// Refuses to change a snapshot's export or a retained volume.
+    pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
+        match (self.retained, self.name.is_export()) {
+            (true, _) => Err(SnapshotRejection::Retained(self.name.clone())),
+            (_, true) => Err(SnapshotRejection::ReadOnly(self.name.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_attachable(&self, attachment: Attachment) -> Result<(), SnapshotRejection> {
+        if self.retained || !attachment.read_only {
+            self.check_writable()?;
+        }
+        self.revert.map_or(Ok(()), |_| Err(SnapshotRejection::Busy(self.name.clone())))
+    }
+}
+
+impl Catalogue {
+    /// Checks that `volume` can get a snapshot with `label` now.
+    ///
+    /// # Errors
+    /// The reason why [`SnapshotChange::Begin`](super::SnapshotChange::Begin) would be rejected.
+    pub fn check_new_snapshot(
+        &self,
+        volume: &Volume,
+        label: &SnapshotLabel,
+    ) -> Result<(), Rejected> {
+        let bytes: usize = label.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if label.labels.len() > LABELS_MAX
+            || bytes > LABELS_BYTES_MAX
+            || label.labels.contains_key("")
+        {
+            return Err(Rejected::Text(format!(
+                "a snapshot can have up to {LABELS_MAX} labels with {LABELS_BYTES_MAX} bytes in \
+                 total, and a label's key cannot be empty"
+            )));
+        }
+        volume.check_writable()?;
+        self.require_confirmed(volume.id)?;
+        let full_name = label.name.as_ref().map(|name| volume.name.at(name));
+        let rejection =
+            if let Some(taken) = full_name.filter(|it| self.snapshot_by_name(it).is_some()) {
+                SnapshotRejection::NameTaken(taken.into())
+            } else if volume.revert.is_some() || volume.snapshots_unchecked {
+                SnapshotRejection::Busy(volume.name.clone())
+            } else if self.snapshots_of(volume.id).count() >= SNAPSHOTS_PER_VOLUME_MAX {
+                SnapshotRejection::Limit(format!(
+                    "volume {} has reached the limit of {SNAPSHOTS_PER_VOLUME_MAX} snapshots",
+                    volume.name
+                ))
+            } else if self.snapshot_count() >= SNAPSHOTS_MAX {
+                SnapshotRejection::Limit(format!(
+                    "the cluster has reached the limit of {SNAPSHOTS_MAX} snapshots"
+                ))
+            } else {
+                return Ok(());
+            };
+        Err(rejection.into())
+    }
+
+    pub(super) fn begin_snapshots(
+        &mut self,
+        label: &SnapshotLabel,
+        parts: &[SnapshotPart],
+    ) -> Result<(), Rejected> {
+        let volumes: BTreeSet<_> = parts.iter().map(|part| part.volume).collect();
+        if !(1..=GROUP_VOLUMES_MAX).contains(&parts.len()) || volumes.len() != parts.len() {
+            let text = format!("a group must have 1 to {GROUP_VOLUMES_MAX} different volumes");
+            return Err(Rejected::Text(text));
+        }
+        let group_name = label.group.and(label.name.as_ref());
+        if let Some(taken) = group_name.filter(|name| self.group_by_name(name).is_some()) {
+            return Err(SnapshotRejection::NameTaken(taken.to_string()).into());
+        }
+        for &SnapshotPart { id, volume, engine } in parts {
+            let mut held = self.active(volume)?;
+            self.check_new_snapshot(&held, label)?;
+            if self.snapshot(id).is_some() {
+                return Err(SnapshotRejection::NameTaken(id.to_string()).into());
+            }
+            let starts_engine = self.require_engine(&mut held, engine)?;
+            let epoch = if starts_engine { held.epoch.next() } else { held.epoch };
+            self.snapshots.put(Snapshot {
+                id,
+                volume,
+                volume_name: held.name.clone(),
+                label: label.clone(),
+                size_bytes: held.size_bytes,
+                stage: SnapshotStage::Creating(epoch),
+            });
+            self.volumes.put(held);
+        }
+        Ok(())
+    }
+
+    /// Gives a volume without an engine a maintenance engine on `node`, and returns whether it did.
+    fn require_engine(&self, volume: &mut Volume, node: NodeId) -> Result<bool, Rejected> {
+        let has_none = volume.attached.is_none() && volume.maintenance_node.is_none();
+        if has_none {
+            volume.maintenance_node = Some(self.known_node(node)?.id);
+        }
+        Ok(has_none)
+    }
+
+    pub(super) fn finish_snapshots(&mut self, parts: &[(SnapshotId, Lsn)]) -> Result<(), Rejected> {
+        for &(id, lsn) in parts {
+            let snapshot = self.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
+            let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?.clone();
+            if snapshot.lsn().is_none() {
+                // The volume may have grown between the intent and the record.
+                let size_bytes = self.active(snapshot.volume)?.size_bytes;
+                let stage = SnapshotStage::Ready(lsn);
+                self.snapshots.put(Snapshot { size_bytes, stage, ..snapshot.clone() });
+                self.advance_schedule(&snapshot)?;
+                self.settle_retained(snapshot.volume);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_snapshots(
+        &mut self,
+        ids: &[SnapshotId],
+        matches: impl Fn(&Snapshot) -> bool,
+    ) -> Result<(), Rejected> {
+        for &id in ids {
+            let Some(snapshot) = self.snapshot(id).filter(|it| matches(it)).cloned() else {
+                continue;
+            };
+            self.check_deletable(&snapshot)?;
+            if let Some(idle) = self.export_of(id).cloned() {
+                self.purge_volume(idle);
+            }
+            let volume = snapshot.volume;
+            self.snapshots.put(Snapshot { stage: SnapshotStage::Deleting, ..snapshot });
+            self.settle_retained(volume);
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), SnapshotRejection> {
+        if let Some(export) = self.export_of(snapshot.id).filter(|it| it.attached.is_some()) {
+            return Err(SnapshotRejection::Exported(export.name.clone()));
+        }
+        match self.volume(snapshot.volume) {
+            Some(volume) if volume.revert == Some(snapshot.id) && !volume.retained => {
+                Err(SnapshotRejection::Busy(volume.name.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn forget_snapshots(&mut self, ids: &[SnapshotId]) -> Result<(), Rejected> {
+        let mut volumes = BTreeSet::new();
+        for &id in ids {
+            if let Some(deleted) =
+                self.snapshot(id).filter(|it| it.stage == SnapshotStage::Deleting)
+            {
+                volumes.insert(deleted.volume);
+                self.snapshots.remove(id);
+            }
+        }
+        volumes.into_iter().for_each(|volume| self.settle_retained(volume));
+        Ok(())
+    }
+
+    pub(super) fn begin_revert(&mut self, id: SnapshotId, engine: NodeId) -> Result<(), Rejected> {
+        let (_, mut volume) = self.usable_snapshot(id)?;
+        volume.check_writable()?;
+        if let Some(attached) = volume.attached {
+            return Err(Rejected::Attached(attached.node));
+        }
+        // A snapshot that was requested earlier must not capture the reverted data.
+        if volume.revert.is_some_and(|other| other != id) || self.is_creating_snapshot(volume.id) {
+            return Err(SnapshotRejection::Busy(volume.name).into());
+        }
+        self.require_engine(&mut volume, engine)?;
+        self.volumes.put(Volume { revert: Some(id), reverted_to: None, ..volume });
+        Ok(())
+    }
+
+    pub(super) fn end_revert(
+        &mut self,
+        volume: VolumeId,
+        epoch: Epoch,
+        snapshot: SnapshotId,
+        succeeded: bool,
+    ) -> Result<(), Rejected> {
+        let mut held = self.active(volume)?;
+        // Clients may have written since an earlier engine's revert.
+        held.check_epoch(epoch)?;
+        if held.revert.take_if(|target| *target == snapshot).is_some() {
+            held.reverted_to = succeeded.then_some(snapshot);
+            self.volumes.put(held);
+        }
+        Ok(())
+    }
+
+    /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its replicas.
+    pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+        let outcome = self.update(id, |volume| {
+            if !std::mem::replace(&mut volume.retained, true) {
+                volume.replace_attachment(None);
+                volume.schedules.clear();
+                volume.reverted_to = None;
+            }
+        })?;
+        self.settle_retained(id);
+        Ok(outcome)
+    }
+
+    /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
+    /// newest snapshot, so that it holds no space of its own.
+    pub(super) fn settle_retained(&mut self, id: VolumeId) {
+        let Some(mut volume) = self.volume(id).filter(|it| it.retained).cloned() else { return };
+        if volume.snapshots_unchecked {
+            return;
+        }
+        let is_needed =
+            |it: &Snapshot| it.stage != SnapshotStage::Deleting || self.is_pinned(it.id);
+        if !self.snapshots_of(id).any(is_needed) {
+            self.purge_volume(volume);
+            return;
+        }
+        let ready = self.snapshots_of(id).filter_map(|it| Some((it.lsn()?, it.id)));
+        let newest = ready.max().map(|(_, id)| id).filter(|_| !self.is_creating_snapshot(id));
+        volume.revert = newest.filter(|_| newest != volume.reverted_to);
+        self.volumes.put(volume);
+    }
+}

@@ -1,0 +1,150 @@
+//! Snapshots, groups, clones and schedules (ADR 0053).
+//!
+//! The catalogue stores an intent, an engine logs the record, and a second command stores the result.
+
+mod change;
+mod clones;
+mod lifecycle;
+mod recovery;
+mod schedules;
+mod table;
+
+pub use change::{FoundSnapshot, NewClone, SnapshotChange, SnapshotPart, SnapshotRejection};
+pub use clones::CLONE_EPOCH;
+pub(crate) use table::SnapshotTable;
+
+use super::{Catalogue, Snapshot, SnapshotStage, Volume};
+use crate::{CommandOutcome, Rejected, SnapshotName, VolumeName};
+use holdfast_types::{SnapshotId, VolumeId};
+use table::Key;
+
+/// The most snapshots of one volume, including those that are being deleted.
+pub const SNAPSHOTS_PER_VOLUME_MAX: usize = 1024;
+/// The most volumes in a group. All of them pause until the slowest has.
+pub const GROUP_VOLUMES_MAX: usize = 64;
+/// The most snapshots in the cluster, which keeps the catalogue within its size limit.
+const SNAPSHOTS_MAX: usize = 100_000;
+
+impl Catalogue {
+    /// The snapshot with this id, in any stage.
+    #[must_use]
+    pub fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
+        self.snapshots.by_id().get(id)
+    }
+
+    /// The number of snapshots, including those that are being deleted.
+    #[must_use]
+    pub fn snapshot_count(&self) -> usize {
+        self.snapshots.by_id().len()
+    }
+
+    /// The listed snapshot named `VOLUME@NAME`.
+    #[must_use]
+    pub fn snapshot_by_name(&self, full_name: &VolumeName) -> Option<&Snapshot> {
+        self.snapshots.find(Key::FullName(full_name.as_str().into())).next()
+    }
+
+    /// The listed snapshots whose `VOLUME@NAME` starts with `prefix` and sorts after `after`, in
+    /// that order.
+    pub fn snapshots_after(&self, prefix: &str, after: &str) -> impl Iterator<Item = &Snapshot> {
+        // Names are printable ASCII.
+        let (first, last) = (format!("{after}\0").max(prefix.to_owned()), format!("{prefix}\x7f"));
+        self.snapshots.find_between(Key::FullName(first.into()), Key::FullName(last.into()))
+    }
+
+    /// The listed snapshots of all volumes that have this name.
+    pub fn snapshots_named(
+        &self,
+        name: &SnapshotName,
+    ) -> impl Iterator<Item = &Snapshot> + use<'_> {
+        self.snapshots.find(Key::Name(name.as_str().into()))
+    }
+
+    /// A volume's snapshots in any stage, by id.
+    pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(Key::Volume(volume))
+    }
+
+    /// The listed snapshots of the group with this id.
+    pub fn group(&self, id: SnapshotId) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(Key::Group(id))
+    }
+
+    /// The id of the group with this name.
+    #[must_use]
+    pub fn group_by_name(&self, name: &SnapshotName) -> Option<SnapshotId> {
+        self.snapshots.find(Key::GroupName(name.as_str().into())).next()?.label.group
+    }
+
+    /// The listed snapshots that belong to a group, in the order of the groups' names.
+    pub fn grouped_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find_between(Key::GroupName("".into()), Key::GroupName("\x7f".into()))
+    }
+
+    /// The snapshots that are [provisional](Snapshot::is_provisional).
+    pub fn provisional_snapshots(&self) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(Key::Provisional)
+    }
+
+    /// The deleted snapshots of a volume whose deletion an engine can log now.
+    pub fn deletable_snapshots(&self, volume: VolumeId) -> impl Iterator<Item = SnapshotId> {
+        self.snapshots.find(Key::Deleting(volume)).map(|it| it.id).filter(|id| !self.is_pinned(*id))
+    }
+
+    /// Whether the volume needs an engine for its snapshots.
+    #[must_use]
+    pub fn has_snapshot_work(&self, volume: &Volume) -> bool {
+        volume.unconfirmed.is_none()
+            && (volume.revert.is_some()
+                || volume.snapshots_unchecked
+                || self.is_creating_snapshot(volume.id)
+                || self.deletable_snapshots(volume.id).next().is_some())
+    }
+
+    fn is_creating_snapshot(&self, volume: VolumeId) -> bool {
+        self.snapshots.find(Key::Creating(volume)).next().is_some()
+    }
+
+    /// A copy of a snapshot that is ready, and of its volume, if the replicas certainly have it.
+    fn usable_snapshot(&self, id: SnapshotId) -> Result<(Snapshot, Volume), Rejected> {
+        let snapshot = self.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
+        let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?;
+        self.require_confirmed(snapshot.volume)?;
+        let volume = self.active(snapshot.volume)?;
+        if snapshot.lsn().is_none() || volume.snapshots_unchecked {
+            return Err(SnapshotRejection::Busy(volume.name).into());
+        }
+        Ok((snapshot.clone(), volume))
+    }
+
+    pub(super) fn change_snapshots(
+        &mut self,
+        change: &SnapshotChange,
+    ) -> Result<CommandOutcome, Rejected> {
+        match change {
+            SnapshotChange::Begin { label, parts } => self.begin_snapshots(label, parts),
+            SnapshotChange::Finish(parts) => self.finish_snapshots(parts),
+            SnapshotChange::Abandon(ids) => self.delete_snapshots(ids, Snapshot::is_provisional),
+            SnapshotChange::Delete(ids) => self.delete_snapshots(ids, |_| true),
+            SnapshotChange::Forget(ids) => self.forget_snapshots(ids),
+            SnapshotChange::Revert { snapshot, engine } => self.begin_revert(*snapshot, *engine),
+            SnapshotChange::EndRevert { volume, epoch, snapshot, succeeded } => {
+                self.end_revert(*volume, *epoch, *snapshot, *succeeded)
+            }
+            SnapshotChange::Clone(new) => self.create_clone(new),
+            SnapshotChange::SetSchedule { volume, name, schedule } => {
+                self.set_schedule(*volume, name, *schedule)
+            }
+            SnapshotChange::RequestCheck(volume) => {
+                self.update(*volume, |it| it.snapshots_unchecked = true).map(drop)
+            }
+            SnapshotChange::Checked { volume, epoch, found, lost, complete } => {
+                self.correct_snapshots(*volume, *epoch, found, lost, *complete)
+            }
+            SnapshotChange::RestoreLineage { volume, name, lineage } => {
+                self.restore_lineage(*volume, name, lineage)
+            }
+        }?;
+        Ok(CommandOutcome::Done)
+    }
+}

@@ -1,0 +1,112 @@
+//! Snapshots after `volume recover` or `cluster recover`, when the replicas know better.
+
+use super::{FoundSnapshot, SnapshotChange};
+use crate::{
+    Catalogue, Command, LabelReport, Lineage, Rejected, Snapshot, SnapshotName, SnapshotStage,
+    Volume, VolumeName,
+};
+use holdfast_types::{Epoch, SnapshotId, VolumeId};
+
+impl Catalogue {
+    /// The command that adds the lineage in a replica's label to its unconfirmed volume, if the
+    /// catalogue lacks some of it.
+    #[must_use]
+    pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
+        let volume = self.volume(report.volume).filter(|it| it.unconfirmed.is_some())?;
+        let label = report.replica_label.as_ref()?;
+        let is_missing = label.lineage.retained && !volume.retained
+            || label.lineage.origin.is_some() && volume.origin.is_none();
+        is_missing.then(|| {
+            let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
+            Command::Snapshot(SnapshotChange::RestoreLineage { volume: volume.id, name, lineage })
+        })
+    }
+
+    pub(super) fn restore_lineage(
+        &mut self,
+        id: VolumeId,
+        name: &VolumeName,
+        lineage: &Lineage,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        // A confirmed volume may have been written since, so it must not be retained and reverted.
+        if volume.unconfirmed.is_none() {
+            return Ok(());
+        }
+        (volume.origin, volume.key_owner) = (lineage.origin.clone(), lineage.key_owner);
+        if let Some(owner) = lineage.key_owner.filter(|_| volume.wrapped_key.is_none()) {
+            let mut encrypted = self.encrypted().filter_map(|id| self.volume(id));
+            let relative = encrypted.find(|other| other.key_id() == owner);
+            volume.wrapped_key = relative.and_then(|other| other.wrapped_key.clone());
+        }
+        if !lineage.retained {
+            self.volumes.put(volume);
+            return Ok(());
+        }
+        // Adoption renames a volume whose name is taken, but a retained volume occupies no name.
+        self.volumes.put(Volume { name: name.clone(), snapshots_unchecked: true, ..volume });
+        self.retain_volume(id).map(drop)
+    }
+
+    /// Voids a recovered volume's intents, which may have been carried out long ago, and has an
+    /// engine check its snapshots.
+    pub(crate) fn doubt_snapshots(&mut self, volume: &mut Volume) {
+        volume.snapshots_unchecked |= self.snapshots_of(volume.id).next().is_some();
+        (volume.revert, volume.reverted_to) = (None, None);
+        let is_creating = |it: &&Snapshot| matches!(it.stage, SnapshotStage::Creating(_));
+        let creating = self.snapshots_of(volume.id).filter(is_creating).map(|it| it.id);
+        // The check finds those again that were logged.
+        for id in creating.collect::<Vec<_>>() {
+            self.snapshots.remove(id);
+        }
+    }
+
+    pub(super) fn correct_snapshots(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        found: &[FoundSnapshot],
+        lost: &[SnapshotId],
+        complete: bool,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        volume.check_epoch(epoch)?;
+        if !volume.snapshots_unchecked {
+            return Ok(());
+        }
+        for &lost in lost {
+            if self.snapshot(lost).is_some_and(|it| it.volume == id) {
+                self.snapshots.remove(lost);
+            }
+            volume.revert.take_if(|target| *target == lost);
+        }
+        for found in found {
+            if self.snapshot(found.id).is_none() {
+                self.snapshots.put(self.restored_snapshot(&volume, found));
+            }
+        }
+        self.volumes.put(Volume { snapshots_unchecked: !complete, ..volume });
+        self.settle_retained(id);
+        Ok(())
+    }
+
+    /// The record for a found snapshot. It gets part of its id as a suffix if its name is taken.
+    fn restored_snapshot(&self, volume: &Volume, found: &FoundSnapshot) -> Snapshot {
+        let mut label = found.label.clone();
+        let is_taken =
+            |name: &&SnapshotName| self.snapshot_by_name(&volume.name.at(name)).is_some();
+        if let Some(taken) = label.name.as_ref().filter(is_taken) {
+            let renamed = format!("{:.54}-{:.8}", taken.as_str(), found.id.to_string());
+            (label.name, label.group) = (renamed.parse().ok(), None);
+        }
+        let namesake = label.name.as_ref().and_then(|name| self.group_by_name(name));
+        label.group.take_if(|group| namesake.is_some_and(|other| other != *group));
+        label.schedule.take_if(|schedule| !volume.schedules.contains_key(schedule));
+        let stage = match label.name {
+            Some(_) => SnapshotStage::Ready(found.lsn),
+            None => SnapshotStage::Deleting,
+        };
+        let (id, size_bytes, volume_name) = (found.id, found.size_bytes, volume.name.clone());
+        Snapshot { id, volume: volume.id, volume_name, label, size_bytes, stage }
+    }
+}

@@ -1,0 +1,84 @@
+//! Snapshot schedules and their retention. The leader's clock decides when a snapshot is due.
+
+use super::SnapshotRejection;
+use crate::{Catalogue, Rejected, Schedule, Snapshot, SnapshotName};
+use holdfast_types::VolumeId;
+
+const SCHEDULES_PER_VOLUME_MAX: usize = 8;
+/// Leaves room for the time in the names of the schedule's snapshots.
+const NAME_BYTES_MAX: usize = 47;
+const INTERVAL_S_MAX: u64 = 366 * 86_400;
+/// Leaves room below the volume's limit for the next snapshot and for deletions in progress.
+const KEEP_MAX: u64 = 1000;
+
+impl Catalogue {
+    /// The ready snapshots that a schedule has created, oldest first.
+    #[must_use]
+    pub fn scheduled_snapshots(&self, volume: VolumeId, schedule: &SnapshotName) -> Vec<&Snapshot> {
+        let is_own =
+            |it: &&Snapshot| it.label.schedule.as_ref() == Some(schedule) && it.lsn().is_some();
+        let mut own: Vec<_> = self.snapshots_of(volume).filter(is_own).collect();
+        own.sort_by_key(|it| it.lsn());
+        own
+    }
+
+    pub(super) fn set_schedule(
+        &mut self,
+        id: VolumeId,
+        name: &SnapshotName,
+        schedule: Option<Schedule>,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        volume.check_writable()?;
+        let old = volume.schedules.remove(name);
+        if let Some(new) = schedule {
+            check_schedule(name, new)?;
+            let last_s = old.map_or(new.last_s, |old| old.last_s);
+            volume.schedules.insert(name.clone(), Schedule { last_s, ..new });
+            let kept: u64 = volume.schedules.values().map(|it| u64::from(it.keep)).sum();
+            if volume.schedules.len() > SCHEDULES_PER_VOLUME_MAX || kept > KEEP_MAX {
+                return Err(Rejected::Snapshot(SnapshotRejection::Limit(format!(
+                    "a volume can have {SCHEDULES_PER_VOLUME_MAX} schedules, which together keep \
+                     at most {KEEP_MAX} snapshots"
+                ))));
+            }
+        } else {
+            // A later schedule of the same name must not delete these snapshots.
+            let own = self.snapshots_of(id).filter(|it| it.label.schedule.as_ref() == Some(name));
+            for mut snapshot in own.cloned().collect::<Vec<_>>() {
+                snapshot.label.schedule = None;
+                self.snapshots.put(snapshot);
+            }
+        }
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    /// Notes that a schedule has created `snapshot`, and deletes its oldest ones. A snapshot that is
+    /// in use stays until a later one is created.
+    pub(super) fn advance_schedule(&mut self, snapshot: &Snapshot) -> Result<(), Rejected> {
+        let Some(name) = &snapshot.label.schedule else { return Ok(()) };
+        let mut volume = self.active(snapshot.volume)?;
+        let Some(schedule) = volume.schedules.get_mut(name) else { return Ok(()) };
+        schedule.last_s = snapshot.label.created_ms / 1000;
+        let mut own = self.scheduled_snapshots(snapshot.volume, name);
+        own.truncate(own.len().saturating_sub(schedule.keep as usize));
+        let expired = own.into_iter().filter(|it| self.check_deletable(it).is_ok());
+        let expired: Vec<_> = expired.map(|it| it.id).collect();
+        self.volumes.put(volume);
+        self.delete_snapshots(&expired, |_| true)
+    }
+}
+
+fn check_schedule(name: &SnapshotName, schedule: Schedule) -> Result<(), Rejected> {
+    let problem = if name.as_str().len() > NAME_BYTES_MAX {
+        format!("a schedule's name must not exceed {NAME_BYTES_MAX} characters")
+    } else if !(1..=INTERVAL_S_MAX).contains(&schedule.interval_s) {
+        "a schedule's interval must be between one second and one year".to_owned()
+    } else if schedule.keep == 0 {
+        "a schedule must keep at least one snapshot".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Rejected::Text(problem))
+}

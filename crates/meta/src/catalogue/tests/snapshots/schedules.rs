@@ -1,0 +1,72 @@
+//! Schedules and their retention.
+
+use super::*;
+
+pub(super) fn set(name: &str, interval_s: u64, keep: u32) -> SnapshotChange {
+    let schedule = Some(Schedule { interval_s, keep, last_s: 0 });
+    SnapshotChange::SetSchedule { volume: VOLUME, name: name.parse().unwrap(), schedule }
+}
+
+fn scheduled(catalogue: &mut Catalogue, n: u128, schedule: &str) {
+    let (created_ms, name) = (n as u64 * 3_600_000, format!("s{n}"));
+    take(
+        catalogue,
+        n,
+        SnapshotLabel { schedule: named(schedule).name, created_ms, ..named(&name) },
+    );
+}
+
+#[test]
+fn intervals_are_counted_from_a_monday_at_midnight() {
+    // Wednesday, 1 January 2025, 12:34:56 UTC.
+    let due = |interval_s| Schedule { interval_s, keep: 1, last_s: 1_735_734_896 }.due_s();
+    assert_eq!(
+        [due(3600), due(86_400), due(604_800)],
+        [1_735_736_400, 1_735_776_000, 1_736_121_600]
+    );
+}
+
+#[test]
+fn retention_deletes_only_the_oldest_snapshots_of_its_own_schedule() {
+    let mut catalogue = sample();
+    apply(&mut catalogue, set("hourly", 3600, 2));
+    apply(&mut catalogue, set("daily", 86_400, 1));
+    take(&mut catalogue, 1, named("manual"));
+    scheduled(&mut catalogue, 2, "daily");
+    (3..=5).for_each(|n| scheduled(&mut catalogue, n, "hourly"));
+    assert_eq!(listed(&catalogue), ["demo@manual", "demo@s2", "demo@s4", "demo@s5"]);
+    assert_eq!(demo(&catalogue).schedules[&"hourly".parse().unwrap()].due_s(), 6 * 3600);
+
+    let name = "hourly".parse().unwrap();
+    apply(&mut catalogue, SnapshotChange::SetSchedule { volume: VOLUME, name, schedule: None });
+    apply(&mut catalogue, set("hourly", 3600, 1));
+    (6..=7).for_each(|n| scheduled(&mut catalogue, n, "hourly"));
+    assert_eq!(listed(&catalogue), ["demo@manual", "demo@s2", "demo@s4", "demo@s5", "demo@s7"]);
+}
+
+#[test]
+fn retention_skips_an_attached_snapshot_until_it_is_detached() {
+    let mut catalogue = sample();
+    apply(&mut catalogue, set("hourly", 3600, 1));
+    scheduled(&mut catalogue, 1, "hourly");
+    apply(&mut catalogue, clones::clone_of(1, "demo@s1", 1));
+    let volume = clones::CLONE;
+    catalogue.apply(&Command::Attach { volume, node: node_id(1), read_only: true }).unwrap();
+    scheduled(&mut catalogue, 2, "hourly");
+    assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
+    catalogue.apply(&Command::Detach { volume }).unwrap();
+    scheduled(&mut catalogue, 3, "hourly");
+    assert_eq!(listed(&catalogue), ["demo@s3"]);
+}
+
+#[test]
+fn a_schedule_that_could_not_work_is_refused() {
+    let mut catalogue = sample();
+    for invalid in
+        [set("a", 0, 1), set("a", u64::MAX, 1), set("a", 60, 0), set(&"a".repeat(48), 60, 1)]
+    {
+        assert!(matches!(reject(&mut catalogue, &Command::Snapshot(invalid)), Rejected::Text(_)));
+    }
+    apply(&mut catalogue, set("a", 60, 1000));
+    assert!(matches!(refuse(&mut catalogue, set("b", 60, 1)), Why::Limit(_)));
+}

@@ -1,0 +1,185 @@
+//! The API's operations on snapshots, groups, schedules and clones (ADR 0053).
+
+pub(super) mod clones;
+pub(super) mod exports;
+mod groups;
+mod lifecycle;
+mod listing;
+mod schedules;
+pub(super) mod status;
+
+use super::{ApiService, errors};
+use crate::{
+    context::NodeContext,
+    controllers::snapshots::{self, create::CreateError},
+};
+use holdfast_api::{
+    ServiceFuture, SnapshotApi, VolumeApi as _,
+    types::{
+        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DiffQuery, ErrorBody,
+        ErrorCode, Expect, Reason, ScheduleStatus, SetSchedule, SnapshotDetail, SnapshotDiff,
+        SnapshotFilter, SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
+    },
+};
+use holdfast_meta::{Catalogue, ReplicaMember, Snapshot, SnapshotChange, Volume, VolumeName};
+use holdfast_types::VolumeId;
+
+#[deny(clippy::missing_trait_methods)]
+impl SnapshotApi for ApiService {
+    fn create_snapshot(
+        &self,
+        name: String,
+        expect: Expect,
+        create: CreateSnapshot,
+    ) -> ServiceFuture<'_, SnapshotStatus> {
+        Box::pin(async move { lifecycle::create(&self.member, &name, &expect, create).await })
+    }
+
+    fn volume_snapshots(&self, name: String) -> ServiceFuture<'_, Vec<SnapshotStatus>> {
+        Box::pin(async move { listing::of_volume(&self.member, &name).await })
+    }
+
+    fn snapshots(&self, filter: SnapshotFilter) -> ServiceFuture<'_, SnapshotPage> {
+        Box::pin(async move { listing::page(&self.member, &filter).await })
+    }
+
+    fn snapshot(
+        &self,
+        snapshot: String,
+        detail: SnapshotDetail,
+    ) -> ServiceFuture<'_, SnapshotStatus> {
+        Box::pin(async move { listing::show(&self.member, &snapshot, detail).await })
+    }
+
+    fn delete_snapshot(&self, snapshot: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { lifecycle::delete(&self.member, &snapshot).await })
+    }
+
+    fn revert_snapshot(&self, snapshot: String) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let name = lifecycle::revert(&self.member, &snapshot).await?;
+            self.changed(name.as_str(), None).await
+        })
+    }
+
+    fn diff_snapshot(&self, snapshot: String, diff: DiffQuery) -> ServiceFuture<'_, SnapshotDiff> {
+        Box::pin(async move { listing::diff(&self.member, &snapshot, diff).await })
+    }
+
+    fn attach_snapshot(
+        &self,
+        snapshot: String,
+        expect: Expect,
+        attach: AttachVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let name = status::full_name(&current(&self.member, &snapshot).await?.0);
+            self.attach_volume(name, expect, attach).await
+        })
+    }
+
+    fn detach_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
+        Box::pin(async move {
+            let name = status::full_name(&current(&self.member, &snapshot).await?.0);
+            self.detach_volume(name, expect).await.map(drop)
+        })
+    }
+
+    fn create_snapshot_group(
+        &self,
+        create: CreateSnapshotGroup,
+    ) -> ServiceFuture<'_, SnapshotGroupStatus> {
+        Box::pin(groups::create(&self.member, create))
+    }
+
+    fn snapshot_groups(&self) -> ServiceFuture<'_, Vec<SnapshotGroupStatus>> {
+        Box::pin(async { Ok(groups::list(&*latest(&self.member).await)) })
+    }
+
+    fn snapshot_group(&self, group: String) -> ServiceFuture<'_, SnapshotGroupStatus> {
+        Box::pin(async move { groups::show(&self.member, &group).await })
+    }
+
+    fn delete_snapshot_group(&self, group: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { groups::delete(&self.member, &group).await })
+    }
+
+    fn schedules(&self) -> ServiceFuture<'_, Vec<ScheduleStatus>> {
+        Box::pin(async { Ok(schedules::list(&*latest(&self.member).await)) })
+    }
+
+    fn set_schedule(&self, name: String, set: SetSchedule) -> ServiceFuture<'_, ScheduleStatus> {
+        Box::pin(async move { schedules::set(&self.member, &name, set).await })
+    }
+
+    fn delete_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { schedules::delete(&self.member, &name, &schedule).await })
+    }
+}
+
+/// The catalogue for a read: the current one, or the local one if the metadata group does not answer.
+async fn latest(member: &NodeContext) -> std::sync::Arc<Catalogue> {
+    let _ = member.meta.read_barrier(crate::cluster::REPORT_MAX).await;
+    member.catalogue()
+}
+
+/// The snapshot that `text` names, as `VOLUME@NAME` or by id, and its volume.
+fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
+    let snapshot = match text.parse() {
+        Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed()),
+        Err(_) => VolumeName::parse_export(text).and_then(|name| catalogue.snapshot_by_name(&name)),
+    };
+    let found = snapshot.and_then(|it| Some((it.clone(), catalogue.volume(it.volume)?.clone())));
+    found.ok_or_else(|| {
+        not_found("snapshot", text, "name it as VOLUME@SNAPSHOT; see `holdfast snapshot list`")
+    })
+}
+
+/// Like [`find`], in the current catalogue.
+async fn current(member: &NodeContext, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
+    errors::catch_up(member).await?;
+    find(&member.catalogue(), text)
+}
+
+fn not_found(kind: &str, name: &str, remedy: &str) -> ErrorBody {
+    let message = format!("there is no {kind} {name}");
+    ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoSnapshot)
+}
+
+async fn propose(member: &NodeContext, change: SnapshotChange) -> Result<(), ErrorBody> {
+    snapshots::propose(member, change).await.map_err(|error| errors::refused(member, error))
+}
+
+fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
+    let message = error.to_string();
+    match error {
+        CreateError::Propose(error) => errors::refused(member, error),
+        CreateError::NoSpace(_) => {
+            let remedy = "delete snapshots or add disks; see `holdfast disk list`";
+            ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoSpace)
+        }
+        CreateError::NoQuorum(..) | CreateError::Engine(..) | CreateError::Interrupted(_) => {
+            let remedy = "nothing was changed; see `holdfast volume show`, and try again";
+            ErrorBody::new(ErrorCode::Unavailable, message, remedy)
+        }
+    }
+}
+
+/// Makes sure that an engine compares the catalogue's snapshots with those of the replica that a
+/// volume was recovered from. Returns whether the catalogue has any.
+pub(super) async fn check_after_recovery(
+    member: &NodeContext,
+    volume: VolumeId,
+    kept: &ReplicaMember,
+) -> bool {
+    if member.catalogue().snapshots_of(volume).next().is_some() {
+        // The recovery has requested the check.
+        return true;
+    }
+    // The replica may have missed the deletion of its snapshots, which then return.
+    let held = member.replica_snapshots(kept.node, volume, kept.replica).await;
+    if held.is_ok_and(|held| !held.is_empty()) {
+        let _ = propose(member, SnapshotChange::RequestCheck(volume)).await;
+    }
+    false
+}

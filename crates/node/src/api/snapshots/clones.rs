@@ -1,0 +1,298 @@
+//! Creates clones. Their first replicas are on the source's disks, and the repair controller then
+//! adds and moves replicas until the clone's own count and rules are met.
+
+use super::{failed, find, propose};
+use crate::{
+    api::{errors, placement_rules, volumes},
+    context::NodeContext,
+    controllers::snapshots::{
+        create::{self, check_room},
+        engine_node,
+    },
+};
+use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource};
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, NewClone, PlacementRules, Rejected, ReplicaMember,
+    ReplicaSet, Snapshot, SnapshotChange, SnapshotLabel, SnapshotRejection, Volume, VolumeName,
+    VolumeSummary, placement,
+};
+use holdfast_replica::REPLICAS_PER_DISK_MAX;
+use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use std::time::Duration;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// How long replicas that have the snapshot wait for those that lag.
+const LAG_MAX: Duration = Duration::from_millis(500);
+/// The wait for any replica to learn that the snapshot is committed, which may need a new engine.
+const COMMIT_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Creates a clone, and returns a notice for the caller.
+pub(in crate::api) async fn create(
+    member: &NodeContext,
+    create: CreateVolume,
+    source: VolumeSource,
+) -> Result<Option<String>, ErrorBody> {
+    let name: VolumeName = errors::parse(&create.name)?;
+    errors::catch_up(member).await?;
+    errors::require_level(member, FeatureLevel::V4).await?;
+    let mut notice = None;
+    if member.catalogue().by_name(&name).is_none() {
+        match create_new(member, &name, &create, &source).await {
+            // A concurrent request has taken the name, perhaps for the same clone.
+            Err(error) if error.reason == Reason::Exists => {}
+            created => notice = created?,
+        }
+    }
+    let held = errors::volume(member, name.as_str())?;
+    check_same(&member.catalogue(), &held, create, &source)?;
+    Ok(volumes::both(notice, volumes::wait_ready(member, held.id).await?))
+}
+
+async fn create_new(
+    member: &NodeContext,
+    name: &VolumeName,
+    create: &CreateVolume,
+    source: &VolumeSource,
+) -> Result<Option<String>, ErrorBody> {
+    let (snapshot, volume) = match source {
+        VolumeSource::Snapshot(text) => {
+            find(&member.catalogue(), text).map(|(it, volume)| (Some(it), volume))?
+        }
+        VolumeSource::Volume(name) => (None, errors::volume(member, name)?),
+    };
+    let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
+    let (wanted, rules) = specify(member, name, create, &volume, source_bytes)?;
+    let snapshot = match snapshot {
+        Some(snapshot) => snapshot,
+        None => hidden_snapshot(member, &volume).await?,
+    };
+    let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
+    let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
+    let created = async {
+        let members = choose_members(member, &snapshot, &volume, &rules, near, replicas).await?;
+        let count = members.len();
+        let new = NewClone { snapshot: snapshot.id, volume: with_members(wanted, members), rules };
+        propose(member, SnapshotChange::Clone(Box::new(new))).await.map(|()| count)
+    };
+    let created = created.await;
+    if created.is_err() && is_hidden {
+        // If this fails, the leader abandons the snapshot later.
+        let _ = propose(member, SnapshotChange::Abandon(vec![snapshot.id])).await;
+    }
+    let count = created?;
+    let from = snapshot.full_name().unwrap_or(volume.name);
+    member.events.record(format!("volume {name}: cloned from {from}"));
+    Ok((count < usize::from(replicas)).then(|| {
+        format!("the clone starts with {count} of {replicas} replicas, and the rest is built in the background")
+    }))
+}
+
+/// Completes the request with the source's settings, and refuses what cannot be.
+fn specify(
+    member: &NodeContext,
+    name: &VolumeName,
+    create: &CreateVolume,
+    source: &Volume,
+    source_bytes: u64,
+) -> Result<(VolumeSummary, PlacementRules), ErrorBody> {
+    let invalid = |message: String| Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+    let size_bytes = if create.size_bytes == 0 { source_bytes } else { create.size_bytes };
+    volumes::check_size(size_bytes)?;
+    if size_bytes < source_bytes {
+        return Err(rejected(member, SnapshotRejection::TooSmall(source_bytes)));
+    }
+    if create.logical_block_bytes.is_some_and(|bytes| bytes != source.logical_block_bytes) {
+        return invalid(format!(
+            "a clone has its source's logical block size of {} bytes",
+            source.logical_block_bytes
+        ));
+    }
+    if create.encrypted && source.wrapped_key.is_none() {
+        return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
+    }
+    let replicas = create.replicas.unwrap_or(source.replicas);
+    let min_replicas = create.min_replicas.unwrap_or(source.min_replicas.min(replicas));
+    if !(1..=holdfast_meta::MEMBERS_MAX).contains(&usize::from(replicas)) {
+        return invalid(format!("a volume must have 1 to {} replicas", holdfast_meta::MEMBERS_MAX));
+    }
+    let rules = rules(create, &source.rules)?;
+    // Counts and rules that the source does not have must be reachable.
+    if (replicas > source.replicas || rules != source.rules) && !create.allow_degraded {
+        let catalogue = member.catalogue();
+        let request = placement::PlacementRequest { replicas, size_bytes, rules: &rules };
+        let places = placement::select_disks(&catalogue, request, &|disk| {
+            placement::is_open(&catalogue, source, disk)
+        });
+        places.map_err(|rejected| errors::refused(member, rejected.into()))?;
+    }
+    Ok((VolumeSummary { size_bytes, replicas, min_replicas, ..fresh(name.clone(), source) }, rules))
+}
+
+fn rules(create: &CreateVolume, default: &PlacementRules) -> Result<PlacementRules, ErrorBody> {
+    let tags = placement_rules::tags(&create.tags)?;
+    Ok(PlacementRules {
+        tags: if tags.is_empty() { default.tags.clone() } else { tags },
+        zones: create.zones.map_or(default.zones, placement_rules::zones),
+    })
+}
+
+/// Checks that the volume of that name is the requested clone. Its source may be gone by now.
+fn check_same(
+    catalogue: &Catalogue,
+    held: &Volume,
+    mut create: CreateVolume,
+    source: &VolumeSource,
+) -> Result<(), ErrorBody> {
+    let is_same = held.origin.as_ref().is_some_and(|origin| match (source, &origin.name) {
+        (VolumeSource::Volume(name), None) => origin.volume_name.as_str() == name,
+        (VolumeSource::Snapshot(text), Some(name)) => {
+            *text == origin.snapshot.to_string()
+                || text == origin.volume_name.at(name).as_str()
+                    && find(catalogue, text).ok().is_none_or(|(now, _)| now.id == origin.snapshot)
+        }
+        _ => false,
+    });
+    if !is_same {
+        let message = format!("a volume named {} exists, and has a different source", held.name);
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, "choose another name")
+            .because(Reason::Exists));
+    }
+    if create.size_bytes == 0 {
+        create.size_bytes = held.size_bytes;
+    }
+    create.encrypted |= held.wrapped_key.is_some();
+    volumes::check_same(held, &create, &rules(&create, &held.rules)?, catalogue)
+}
+
+/// Creates the read-only clone that exports `snapshot`, and waits for a quorum of its replicas.
+pub(super) async fn export(
+    member: &NodeContext,
+    name: VolumeName,
+    snapshot: &Snapshot,
+    source: &Volume,
+    near: NodeId,
+) -> Result<(), ErrorBody> {
+    let members =
+        choose_members(member, snapshot, source, &source.rules, Some(near), source.replicas)
+            .await?;
+    // It holds no data of its own, so a missing replica is not worth a rebuild.
+    let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
+    let wanted =
+        VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name.clone(), source) };
+    let new = NewClone {
+        snapshot: snapshot.id,
+        volume: with_members(wanted, members),
+        rules: source.rules.clone(),
+    };
+    match propose(member, SnapshotChange::Clone(Box::new(new))).await {
+        Err(error) if error.reason != Reason::Exists => Err(error),
+        _ => volumes::wait_ready(member, errors::volume(member, name.as_str())?.id).await.map(drop),
+    }
+}
+
+fn fresh(name: VolumeName, source: &Volume) -> VolumeSummary {
+    VolumeSummary { id: VolumeId::random(), name, history: HistoryId::random(), ..source.summary() }
+}
+
+fn with_members(volume: VolumeSummary, members: Vec<ReplicaMember>) -> VolumeSummary {
+    let set = ReplicaSet { generation: Generation::new(1), members, learners: Vec::new() };
+    VolumeSummary { set, ..volume }
+}
+
+fn rejected(member: &NodeContext, rejection: SnapshotRejection) -> ErrorBody {
+    errors::refused(member, Rejected::Snapshot(rejection).into())
+}
+
+async fn hidden_snapshot(member: &NodeContext, volume: &Volume) -> Result<Snapshot, ErrorBody> {
+    let created = create::create(member, &[volume.id], &SnapshotLabel::default()).await;
+    let (ids, catalogue) = (created.map_err(|error| failed(member, error))?, member.catalogue());
+    let snapshot = ids.first().and_then(|id| catalogue.snapshot(*id)).cloned();
+    snapshot.ok_or_else(|| rejected(member, SnapshotRejection::Busy(volume.name.clone())))
+}
+
+/// Up to `count` new replicas on disks that have the snapshot. Those that can stay come first.
+async fn choose_members(
+    member: &NodeContext,
+    snapshot: &Snapshot,
+    source: &Volume,
+    rules: &PlacementRules,
+    near: Option<NodeId>,
+    count: u8,
+) -> Result<Vec<ReplicaMember>, ErrorBody> {
+    check_room(member.cluster.clone(), source.clone())
+        .await
+        .map_err(|error| failed(member, error))?;
+    let mut holders = holders(member, snapshot, source).await?;
+    let catalogue = member.catalogue();
+    holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);
+    if holders.is_empty() {
+        let message = format!(
+            "the disks of volume {} have reached the limit of {REPLICAS_PER_DISK_MAX} replicas",
+            source.name
+        );
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, "delete other volumes")
+            .because(Reason::NoPlace));
+    }
+    holders.sort_by_key(|it| {
+        let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
+        (!is_tagged, catalogue.is_leaving(it), catalogue.fullness(it.disk), Some(it.node) != near)
+    });
+    let new =
+        |it: ReplicaMember| ReplicaMember { replica: ReplicaId::random(), ready: false, ..it };
+    Ok(holders.into_iter().take(count.into()).map(new).collect())
+}
+
+/// The source's voters that answer, and know that the snapshot is committed.
+async fn holders(
+    member: &NodeContext,
+    snapshot: &Snapshot,
+    source: &Volume,
+) -> Result<Vec<ReplicaMember>, ErrorBody> {
+    let busy = || rejected(member, SnapshotRejection::Busy(source.name.clone()));
+    let lsn = snapshot.lsn().filter(|_| !source.snapshots_unchecked).ok_or_else(busy)?;
+    let (began, mut asked) = (Instant::now(), source.set.members.clone());
+    let (mut holders, mut limit) = (Vec::new(), LAG_MAX);
+    loop {
+        let ask = |copy: ReplicaMember| {
+            let (member, volume) = (member.clone(), source.id);
+            async move { (copy, member.surviving_state(copy.node, volume, copy.replica).await) }
+        };
+        let answers = asked.drain(..).map(ask).collect::<JoinSet<_>>().join_all().await;
+        let mut needs_engine = false;
+        for (copy, state) in answers {
+            match state {
+                Ok(state) if state.holds(source.history, lsn) => holders.push(copy),
+                Ok(state) if !state.damaged && !state.mixed => {
+                    needs_engine |= state.last.lsn >= lsn;
+                    asked.push(copy);
+                }
+                _ => {}
+            }
+        }
+        // A replica of a detached volume may have the record without knowing that it is committed.
+        let idle =
+            member.volume(source.id).filter(|it| member.catalogue().engine_node(it).is_none());
+        if let Some(idle) = idle.filter(|_| needs_engine && limit == LAG_MAX) {
+            let node = Some(engine_node(member, &idle).await);
+            let _ = member
+                .propose(Command::MaintenanceAttach { volume: idle.id, epoch: idle.epoch, node })
+                .await;
+            limit = COMMIT_MAX;
+        }
+        if asked.is_empty()
+            || began.elapsed() >= if holders.is_empty() { COMMIT_MAX } else { limit }
+        {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    if holders.is_empty() {
+        let message = format!("no available replica of volume {} has the snapshot", source.name);
+        return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`"));
+    }
+    Ok(holders)
+}

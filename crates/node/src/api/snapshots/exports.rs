@@ -1,0 +1,80 @@
+//! The read-only clone that serves a snapshot as `VOLUME@SNAPSHOT`. It exists only while it is
+//! attached, and the operations on volumes do the rest.
+
+use super::{clones, find};
+use crate::{api::errors, context::NodeContext};
+use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
+use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName};
+
+/// The snapshot and the volume that `name` refers to, if that is a snapshot without an export.
+fn unexported(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
+    let is_candidate = name.contains('@') && catalogue.find_volume(name).is_none();
+    is_candidate.then(|| find(catalogue, name).ok()).flatten()
+}
+
+fn is_expected(snapshot: &Snapshot, expect: &Expect) -> bool {
+    expect.if_id.as_ref().is_none_or(|id| *id == snapshot.id.to_string())
+}
+
+/// A detached volume on the source's replicas, which describes a snapshot that has no export.
+pub(in crate::api) fn placeholder(catalogue: &Catalogue, name: &str) -> Option<Volume> {
+    let (snapshot, source) = unexported(catalogue, name)?;
+    let (name, size_bytes) = (snapshot.full_name()?, snapshot.size_bytes);
+    let origin = CloneOrigin {
+        snapshot: snapshot.id,
+        name: snapshot.label.name,
+        volume: source.id,
+        volume_name: snapshot.volume_name,
+        size_bytes,
+    };
+    Some(Volume {
+        name,
+        size_bytes,
+        attached: None,
+        origin: Some(origin),
+        ..source.summary().into()
+    })
+}
+
+/// If `name` is a snapshot, creates its export and makes the request read-only.
+pub(in crate::api) async fn prepare(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    attach: AttachVolume,
+) -> Result<AttachVolume, ErrorBody> {
+    let Some(export) = VolumeName::parse_export(name).filter(VolumeName::is_export) else {
+        return Ok(attach);
+    };
+    errors::catch_up(member).await?;
+    let node = errors::node(member, attach.node.as_deref())?;
+    let missing = unexported(&member.catalogue(), name);
+    if let Some((snapshot, source)) = missing.filter(|(it, _)| is_expected(it, expect)) {
+        errors::check_key(member, node, &source).await?;
+        clones::export(member, export, &snapshot, &source, node).await?;
+    }
+    Ok(AttachVolume { read_only: true, ..attach })
+}
+
+/// Takes the result of a detach or release of `name`, and deletes the export if it is idle now.
+pub(in crate::api) async fn clean_up(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    detached: Result<Option<String>, ErrorBody>,
+) -> Result<Option<String>, ErrorBody> {
+    let catalogue = member.catalogue();
+    if detached.as_ref().is_err_and(|error| error.reason == Reason::NoVolume)
+        && unexported(&catalogue, name).is_some_and(|(it, _)| is_expected(&it, expect))
+    {
+        return Ok(Some(format!("snapshot {name} was not attached")));
+    }
+    let notice = detached?;
+    if let Some(idle) =
+        catalogue.find_volume(name).filter(|it| it.name.is_export() && it.attached.is_none())
+    {
+        // This is refused if it has been attached again. After any other failure, the leader deletes it.
+        let _ = member.propose(Command::DeleteVolume { volume: idle.id }).await;
+    }
+    Ok(notice)
+}

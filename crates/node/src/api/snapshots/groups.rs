@@ -1,0 +1,79 @@
+//! Snapshot groups. A group has no record of its own: it is the snapshots that carry its id.
+
+use super::{failed, latest, not_found, propose, status};
+use crate::{api::errors, context::NodeContext, controllers::snapshots::create};
+use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, SnapshotGroupStatus};
+use holdfast_meta::{Catalogue, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel};
+use holdfast_types::SnapshotId;
+use std::collections::BTreeSet;
+
+pub(super) async fn create(
+    member: &NodeContext,
+    create: CreateSnapshotGroup,
+) -> Result<SnapshotGroupStatus, ErrorBody> {
+    let name = errors::parse(&create.name)?;
+    let names: BTreeSet<_> = create.volumes.iter().collect();
+    if !(1..=GROUP_VOLUMES_MAX).contains(&names.len()) {
+        let message = format!("a group must have 1 to {GROUP_VOLUMES_MAX} volumes");
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+    }
+    errors::catch_up(member).await?;
+    errors::require_level(member, FeatureLevel::V4).await?;
+    let id = |name: &String| errors::volume(member, name).map(|volume| volume.id);
+    let volumes = names.into_iter().map(id).collect::<Result<Vec<_>, _>>()?;
+    let is_new = member.catalogue().group_by_name(&name).is_none();
+    let (group, labels) = (Some(SnapshotId::default()), create.labels);
+    let label = SnapshotLabel { name: Some(name), group, labels, ..Default::default() };
+    create::create(member, &volumes, &label).await.map_err(|error| failed(member, error))?;
+    if is_new {
+        let volumes = create.volumes.join(", ");
+        member.events.record(format!("snapshot group {}: created for {volumes}", create.name));
+    }
+    let catalogue = member.catalogue();
+    Ok(describe(&catalogue, find(&catalogue, &create.name)?))
+}
+
+pub(super) fn list(catalogue: &Catalogue) -> Vec<SnapshotGroupStatus> {
+    let mut ids: Vec<_> = catalogue.grouped_snapshots().filter_map(|it| it.label.group).collect();
+    ids.dedup();
+    ids.into_iter().map(|id| describe(catalogue, id)).collect()
+}
+
+pub(super) async fn show(
+    member: &NodeContext,
+    text: &str,
+) -> Result<SnapshotGroupStatus, ErrorBody> {
+    let catalogue = latest(member).await;
+    Ok(describe(&catalogue, find(&catalogue, text)?))
+}
+
+pub(super) async fn delete(member: &NodeContext, text: &str) -> Result<(), ErrorBody> {
+    errors::catch_up(member).await?;
+    let catalogue = member.catalogue();
+    let id = find(&catalogue, text)?;
+    propose(member, SnapshotChange::Delete(catalogue.group(id).map(|it| it.id).collect())).await?;
+    member.events.record(format!("snapshot group {}: deleted", describe(&catalogue, id).name));
+    Ok(())
+}
+
+fn find(catalogue: &Catalogue, text: &str) -> Result<SnapshotId, ErrorBody> {
+    let by_id = text.parse().ok().filter(|id| catalogue.group(*id).next().is_some());
+    let found = by_id.or_else(|| catalogue.group_by_name(&text.parse().ok()?));
+    found.ok_or_else(|| not_found("snapshot group", text, "see `holdfast snapshot list`"))
+}
+
+fn describe(catalogue: &Catalogue, id: SnapshotId) -> SnapshotGroupStatus {
+    let mut snapshots: Vec<_> =
+        catalogue.group(id).map(|it| status::snapshot(catalogue, it)).collect();
+    snapshots.sort_by(|a, b| a.volume.cmp(&b.volume));
+    // The snapshots share one label, and change their state together.
+    let first = snapshots.first().cloned().unwrap_or_default();
+    SnapshotGroupStatus {
+        id: id.to_string(),
+        name: first.name,
+        state: first.state,
+        created: first.created,
+        created_ms: first.created_ms,
+        snapshots,
+    }
+}

@@ -1,0 +1,80 @@
+//! Creates and deletes snapshots, and reverts volumes to them.
+
+use super::{current, failed, find, propose, status};
+use crate::{
+    api::{errors, preconditions},
+    context::NodeContext,
+    controllers::snapshots::{
+        create::{self, CreateError, check_room},
+        engine_node,
+    },
+};
+use holdfast_api::types::{CreateSnapshot, ErrorBody, ErrorCode, Expect, SnapshotStatus};
+use holdfast_meta::{Catalogue, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+/// The wait for a revert, which needs a new engine.
+const REVERT_MAX: Duration = Duration::from_secs(60);
+
+pub(super) async fn create(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    create: CreateSnapshot,
+) -> Result<SnapshotStatus, ErrorBody> {
+    let snapshot_name = errors::parse(&create.name)?;
+    let volume = preconditions::volume(member, name, expect).await?;
+    preconditions::compare(member, &volume, expect)?;
+    errors::require_level(member, FeatureLevel::V4).await?;
+    let full_name = volume.name.at(&snapshot_name);
+    let is_new = member.catalogue().snapshot_by_name(&full_name).is_none();
+    let label =
+        SnapshotLabel { name: Some(snapshot_name), labels: create.labels, ..Default::default() };
+    create::create(member, &[volume.id], &label).await.map_err(|error| failed(member, error))?;
+    if is_new {
+        member.events.record(format!("snapshot {full_name}: created"));
+    }
+    let catalogue = member.catalogue();
+    Ok(status::snapshot(&catalogue, &find(&catalogue, full_name.as_str())?.0))
+}
+
+pub(super) async fn delete(member: &NodeContext, text: &str) -> Result<(), ErrorBody> {
+    let (snapshot, _) = current(member, text).await?;
+    propose(member, SnapshotChange::Delete(vec![snapshot.id])).await?;
+    member.events.record(format!("snapshot {}: deleted", status::full_name(&snapshot)));
+    Ok(())
+}
+
+/// Returns the volume's name when the revert is committed.
+pub(super) async fn revert(member: &NodeContext, text: &str) -> Result<VolumeName, ErrorBody> {
+    let (snapshot, volume) = current(member, text).await?;
+    let checked = check_room(member.cluster.clone(), volume.clone()).await;
+    checked.map_err(|error| failed(member, error))?;
+    let engine = engine_node(member, &volume).await;
+    propose(member, SnapshotChange::Revert { snapshot: snapshot.id, engine }).await?;
+    let has_ended = |catalogue: &Arc<Catalogue>| {
+        catalogue.volume(volume.id).is_none_or(|it| it.revert != Some(snapshot.id))
+    };
+    let mut catalogues = member.meta.catalogue();
+    let ended = async { catalogues.wait_for(has_ended).await.map(|catalogue| catalogue.clone()) };
+    let Ok(Ok(catalogue)) = timeout(REVERT_MAX, ended).await else {
+        let message = format!("the revert of volume {} is not committed yet", volume.name);
+        let remedy = "it continues when a majority of the replicas is available, and the volume cannot be attached until then";
+        return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
+    };
+    match catalogue.volume(volume.id).filter(|it| !it.retained) {
+        Some(now) if now.reverted_to == Some(snapshot.id) => Ok(volume.name),
+        Some(now) if now.revert.is_none() && !now.snapshots_unchecked => {
+            Err(failed(member, CreateError::NoSpace(volume.name)))
+        }
+        _ => {
+            let message = format!(
+                "volume {} was deleted, recovered or reverted again meanwhile",
+                volume.name
+            );
+            let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast events`");
+            Err(overtaken.because(holdfast_api::types::Reason::Overtaken))
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The reconciler's work for clones and snapshots.
+
+use super::Reconciler;
+use holdfast_engine::runtime::ShardGone;
+use holdfast_meta::{
+    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, ReplicaMember,
+    SnapshotChange, Volume,
+};
+use holdfast_replica::NewVolume;
+use holdfast_types::{Backoff, DiskId, SnapshotId};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long one attempt to create a clone waits for the disk to apply a new snapshot.
+const ORIGIN_WAIT: Duration = Duration::from_secs(5);
+/// The first and the longest pause during that wait.
+const RETRY_FIRST: Duration = Duration::from_millis(5);
+const RETRY_MAX: Duration = Duration::from_millis(200);
+
+impl Reconciler {
+    /// Creates a clone's replica in a task, because that waits for a checkpoint.
+    pub(super) fn create_clone(
+        &mut self,
+        disk: DiskId,
+        new: NewVolume,
+        origin: SnapshotId,
+        read_only: bool,
+    ) {
+        let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
+        self.heal(replica, async move {
+            let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
+            while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only).await {
+                if began.elapsed() > ORIGIN_WAIT {
+                    tracing::warn!(%volume, %origin, %disk, %error, "cannot create the replica of a clone yet");
+                    return;
+                }
+                sleep(backoff.next_delay()).await;
+            }
+            tracing::info!(%volume, %replica, %origin, %disk, "replica cloned");
+            // If this fails, the next pass finds the replica and reports it.
+            let _ = cluster.propose(Command::ReplicaReady { volume, replica }).await;
+        });
+    }
+
+    /// Lets the disks merge the origins of clones whose snapshots have been deleted.
+    pub(super) async fn release_origins(&self, catalogue: &Catalogue) -> Result<(), ShardGone> {
+        for (disk, origin) in self.cluster.shard.origins().await? {
+            if catalogue.snapshot(origin).is_none() {
+                self.cluster.shard.release_origin(disk, origin).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells a recovered catalogue that a volume is a clone or was deleted. Returns whether the
+    /// metadata group answered, or was not needed.
+    pub(super) async fn restore_lineage(
+        &self,
+        catalogue: &Catalogue,
+        report: &LabelReport,
+    ) -> bool {
+        let Some(restore) = catalogue.lineage_to_restore(report) else { return true };
+        // A level that cannot rise must not keep the volume from being confirmed.
+        let result = self.cluster.propose(restore).await;
+        !matches!(result, Err(ProposeError::Unavailable(_) | ProposeError::Unknown))
+    }
+
+    /// Requests a check if a replica has snapshots of which a recovered catalogue knows none. The
+    /// recovery itself requests it for the other volumes. Returns as [`Self::restore_lineage`] does.
+    pub(super) async fn search_for_snapshots(
+        &mut self,
+        catalogue: &Catalogue,
+        volume: &Volume,
+        member: &ReplicaMember,
+    ) -> bool {
+        if self.cluster.meta.status().incarnation == Incarnation::FIRST
+            || catalogue.feature_level() < FeatureLevel::V4
+            || self.searched.contains(&member.replica)
+        {
+            return true;
+        }
+        if !volume.snapshots_unchecked && catalogue.snapshots_of(volume.id).next().is_none() {
+            let Ok(held) = self.cluster.shard.snapshots(member.disk, volume.id).await else {
+                return true;
+            };
+            let request = Command::Snapshot(SnapshotChange::RequestCheck(volume.id));
+            if !held.is_empty() && !self.propose(request).await {
+                return false;
+            }
+        }
+        self.searched.insert(member.replica);
+        true
+    }
+}

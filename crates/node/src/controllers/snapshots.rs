@@ -1,0 +1,30 @@
+//! Carries out the catalogue's snapshot intents (ADR 0053).
+
+pub(crate) mod create;
+pub(crate) mod intents;
+pub(crate) mod leader;
+
+use crate::cluster::Cluster;
+use holdfast_meta::{Command, ProposeError, SnapshotChange, Volume};
+use holdfast_types::NodeId;
+
+pub(crate) async fn propose(cluster: &Cluster, change: SnapshotChange) -> Result<(), ProposeError> {
+    cluster.propose(Command::Snapshot(change)).await.map(drop)
+}
+
+/// The node that runs the volume's engine, or else a good one for a maintenance engine: a node with
+/// a voting replica that is not silent, and this node if possible.
+pub(crate) async fn engine_node(cluster: &Cluster, volume: &Volume) -> NodeId {
+    let me = cluster.me.id;
+    if let Some(node) = cluster.catalogue().engine_node(volume) {
+        return node;
+    }
+    let mut nodes: Vec<_> = volume.set.members.iter().map(|member| member.node).collect();
+    nodes.sort_by_key(|node| *node != me);
+    for node in nodes {
+        if node == me || cluster.silent_ms(node).await.is_none() {
+            return node;
+        }
+    }
+    me
+}

@@ -1,0 +1,284 @@
+//! Creates a snapshot or a group: stores the intent, has the engines log it, and stores the LSNs.
+//!
+//! Any node can coordinate this, and can complete an intent that another one has stored, because an
+//! engine answers a repeated call with its first result.
+
+use super::{engine_node, propose};
+use crate::{
+    clock::now,
+    cluster::{Cluster, SnapshotCallError},
+};
+use holdfast_engine::runtime::{PAUSE_MS_MAX, SnapshotAction, SnapshotError};
+use holdfast_meta::{
+    Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
+    SnapshotRejection, SnapshotStage, Volume, VolumeName,
+};
+use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
+use std::{collections::BTreeSet, time::Duration};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// An attempt ends when an engine is replaced, which an attach or a failover does once or twice.
+const ATTEMPTS_MAX: usize = 3;
+/// The wait for an engine to commit a record. It may have to start and wait for an old lease first.
+const COMMIT_MAX: Duration = Duration::from_secs(15);
+/// The longest that a group holds back clients' writes in one attempt.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The first and the longest pause between calls to an engine that is not running yet.
+const RETRY_FIRST: Duration = Duration::from_millis(2);
+const RETRY_MAX: Duration = Duration::from_millis(100);
+
+/// Why no snapshot was created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CreateError {
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error("too few disks of volume {0} have enough free space")]
+    NoSpace(VolumeName),
+    #[error("a majority of the replicas of volume {0} is not available: {1}")]
+    NoQuorum(VolumeName, SnapshotCallError),
+    #[error("the engine of volume {0} did not take the snapshot: {1}")]
+    Engine(VolumeName, SnapshotCallError),
+    #[error("the snapshot of volume {0} was interrupted by an engine restart or a timeout")]
+    Interrupted(VolumeName),
+}
+
+impl From<Rejected> for CreateError {
+    fn from(rejected: Rejected) -> Self {
+        Self::Propose(rejected.into())
+    }
+}
+
+/// Snapshots `volumes` at one instant, and returns the ids. Existing snapshots of the same name are
+/// returned instead. The time in `label` is ignored, and so is the value of its group id.
+///
+/// The caller has passed a read barrier.
+pub(crate) async fn create(
+    cluster: &Cluster,
+    volumes: &[VolumeId],
+    label: &SnapshotLabel,
+) -> Result<Vec<SnapshotId>, CreateError> {
+    let mut attempts = 1;
+    loop {
+        match attempt(cluster, volumes, label).await {
+            // A concurrent request may have stored the same intent.
+            Err(
+                CreateError::Interrupted(_)
+                | CreateError::Propose(ProposeError::Rejected(Rejected::Snapshot(
+                    SnapshotRejection::NameTaken(_) | SnapshotRejection::NoSnapshot(_),
+                ))),
+            ) if attempts < ATTEMPTS_MAX => attempts += 1,
+            result => return result,
+        }
+    }
+}
+
+async fn attempt(
+    cluster: &Cluster,
+    ids: &[VolumeId],
+    label: &SnapshotLabel,
+) -> Result<Vec<SnapshotId>, CreateError> {
+    let catalogue = cluster.catalogue();
+    let volume = |id: &VolumeId| catalogue.volume(*id).cloned().ok_or(Rejected::NoVolume(*id));
+    let volumes = ids.iter().map(volume).collect::<Result<Vec<_>, _>>()?;
+    let existing = existing(&catalogue, &volumes, label)?;
+    let mut snapshots: Vec<_> = existing.iter().map(|it| it.id).collect();
+    if existing.is_empty() {
+        volumes.iter().try_for_each(|volume| catalogue.check_new_snapshot(volume, label))?;
+    } else if existing.iter().all(|it| it.lsn().is_some()) {
+        return Ok(snapshots);
+    }
+    each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
+    if snapshots.is_empty() {
+        snapshots = begin(cluster, &volumes, label).await?;
+    }
+    let result = complete(cluster, &snapshots).await;
+    if result.is_err() {
+        // If this fails, the leader abandons the intent later.
+        let _ = propose(cluster, SnapshotChange::Abandon(snapshots.clone())).await;
+    }
+    result.map(|()| snapshots)
+}
+
+/// The snapshots that an earlier request for the same name and volumes has created or begun.
+fn existing<'a>(
+    catalogue: &'a Catalogue,
+    volumes: &[Volume],
+    label: &SnapshotLabel,
+) -> Result<Vec<&'a Snapshot>, Rejected> {
+    let (Some(name), Some(first)) = (&label.name, volumes.first()) else { return Ok(Vec::new()) };
+    let (found, shown): (Vec<_>, _) = if label.group.is_some() {
+        let group = catalogue.group_by_name(name);
+        (group.into_iter().flat_map(|id| catalogue.group(id)).collect(), name.to_string())
+    } else {
+        let full_name = first.name.at(name);
+        (catalogue.snapshot_by_name(&full_name).into_iter().collect(), full_name.into())
+    };
+    let covered: BTreeSet<_> = found.iter().map(|it| it.volume).collect();
+    match found.is_empty() || covered == volumes.iter().map(|volume| volume.id).collect() {
+        true => Ok(found),
+        false => Err(SnapshotRejection::NameTaken(shown).into()),
+    }
+}
+
+/// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
+pub(crate) async fn check_room(cluster: Cluster, volume: Volume) -> Result<(), CreateError> {
+    match cluster.quorum_has_room_for_snapshot(&volume).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(CreateError::NoSpace(volume.name)),
+        Err(cause) => Err(CreateError::NoQuorum(volume.name, cause)),
+    }
+}
+
+async fn begin(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    label: &SnapshotLabel,
+) -> Result<Vec<SnapshotId>, ProposeError> {
+    let mut parts = Vec::new();
+    for volume in volumes {
+        let engine = engine_node(cluster, volume).await;
+        parts.push(SnapshotPart { id: SnapshotId::random(), volume: volume.id, engine });
+    }
+    let ids = parts.iter().map(|part| part.id).collect();
+    let (created_ms, group) = (now().as_millis() as u64, label.group.map(|_| SnapshotId::random()));
+    let label = SnapshotLabel { created_ms, group, ..label.clone() };
+    propose(cluster, SnapshotChange::Begin { label, parts }).await.map(|()| ids)
+}
+
+/// Has the engines log stored intents, and stores the LSNs.
+async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateError> {
+    let catalogue = cluster.catalogue();
+    let mut parts = Vec::new();
+    for &id in ids {
+        let snapshot = catalogue.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
+        let snapshot = snapshot.ok_or(Rejected::Snapshot(SnapshotRejection::NoSnapshot(id)))?;
+        // Otherwise a concurrent request has finished all of them.
+        let SnapshotStage::Creating(epoch) = snapshot.stage else { return Ok(()) };
+        let has_clients = catalogue.volume(snapshot.volume).is_some_and(|it| it.attached.is_some());
+        parts.push(Part {
+            cluster: cluster.clone(),
+            snapshot: snapshot.clone(),
+            epoch,
+            has_clients,
+        });
+    }
+    let paused = parts.len() > 1;
+    if paused && let Err(error) = pause(&parts).await {
+        let resume =
+            |part: &Part| part.call(SnapshotAction::Resume { id: part.snapshot.id }, PAUSE_MAX);
+        parts.iter().map(resume).collect::<JoinSet<_>>().join_all().await;
+        return Err(error);
+    }
+    let log = |part: &Part| {
+        let (id, label) = (part.snapshot.id, part.snapshot.label.to_bytes());
+        part.call(SnapshotAction::Create { id, label, paused }, COMMIT_MAX)
+    };
+    let logged = each(parts.iter().map(log)).await?;
+    Ok(propose(cluster, SnapshotChange::Finish(logged)).await?)
+}
+
+/// Pauses the writes of all volumes. Clients are paused last, when every engine has answered.
+async fn pause(parts: &[Part]) -> Result<(), CreateError> {
+    let prepare = |part: &Part| {
+        let action = match part.has_clients {
+            // Ending a pause that does not exist only shows that the engine is there.
+            true => SnapshotAction::Resume { id: SnapshotId::random() },
+            false => SnapshotAction::Pause { id: part.snapshot.id, for_ms: PAUSE_MS_MAX },
+        };
+        part.call(action, COMMIT_MAX)
+    };
+    each(parts.iter().map(prepare)).await?;
+    let for_ms = PAUSE_MAX.as_millis() as u64;
+    let pause =
+        |part: &Part| part.call(SnapshotAction::Pause { id: part.snapshot.id, for_ms }, PAUSE_MAX);
+    each(parts.iter().filter(|part| part.has_clients).map(pause)).await.map(drop)
+}
+
+/// Runs calls concurrently, and stops at the first error.
+async fn each<T: Send + 'static>(
+    calls: impl Iterator<Item = impl Future<Output = Result<T, CreateError>> + Send + 'static>,
+) -> Result<Vec<T>, CreateError> {
+    let (mut running, mut results) = (calls.collect::<JoinSet<_>>(), Vec::new());
+    while let Some(joined) = running.join_next().await {
+        results.push(joined.map_err(|_| ProposeError::Unknown)??);
+    }
+    Ok(results)
+}
+
+/// One snapshot whose intent is stored.
+#[derive(Clone)]
+struct Part {
+    cluster: Cluster,
+    snapshot: Snapshot,
+    epoch: Epoch,
+    has_clients: bool,
+}
+
+impl Part {
+    /// Calls the engine that the intent is bound to, and waits for it if it is still starting.
+    fn call(
+        &self,
+        action: SnapshotAction,
+        within: Duration,
+    ) -> impl Future<Output = Result<(SnapshotId, Lsn), CreateError>> + use<> {
+        let part = self.clone();
+        async move {
+            let mut catalogues = part.cluster.meta.catalogue();
+            let void = async {
+                let _ =
+                    catalogues.wait_for(|it| is_void(it, part.snapshot.volume, part.epoch)).await;
+            };
+            let name = part.snapshot.volume_name.clone();
+            tokio::select! {
+                biased;
+                result = part.call_until(action, Instant::now() + within) => match result {
+                    Ok(lsn) => Ok((part.snapshot.id, lsn)),
+                    Err(SnapshotCallError::Engine(SnapshotError::Ended)) => Err(CreateError::Interrupted(name)),
+                    Err(cause) => Err(CreateError::Engine(name, cause)),
+                },
+                () = void => Err(CreateError::Interrupted(name)),
+            }
+        }
+    }
+
+    async fn call_until(
+        &self,
+        action: SnapshotAction,
+        deadline: Instant,
+    ) -> Result<Lsn, SnapshotCallError> {
+        let (cluster, volume) = (&self.cluster, self.snapshot.volume);
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        loop {
+            let catalogue = cluster.catalogue();
+            let node = catalogue.volume(volume).and_then(|it| catalogue.engine_node(it));
+            let left = deadline.saturating_duration_since(Instant::now());
+            let result = match node {
+                Some(node) => {
+                    cluster.snapshot_action(node, volume, self.epoch, action.clone(), left).await
+                }
+                None => Err(SnapshotError::NoEngine.into()),
+            };
+            match result {
+                Err(
+                    SnapshotCallError::Query(_)
+                    | SnapshotCallError::Engine(
+                        SnapshotError::NoEngine
+                        | SnapshotError::OtherEpoch(_)
+                        | SnapshotError::Stopped,
+                    ),
+                ) if Instant::now() + 2 * RETRY_MAX < deadline => sleep(backoff.next_delay()).await,
+                result => return result.map(|point| point.lsn),
+            }
+        }
+    }
+}
+
+/// Whether the engine of `epoch` has been replaced or detached, so that it cannot log an intent.
+pub(super) fn is_void(catalogue: &Catalogue, volume: VolumeId, epoch: Epoch) -> bool {
+    catalogue
+        .volume(volume)
+        .is_none_or(|it| it.epoch > epoch || catalogue.engine_node(it).is_none())
+}

@@ -1,0 +1,165 @@
+//! Carries out the step that [`snapshot_work`] chooses for an engine on this node.
+
+use super::propose;
+use crate::cluster::{Cluster, SnapshotCallError};
+use holdfast_engine::runtime::{ShardGone, SnapshotAction, SnapshotError};
+use holdfast_meta::{Catalogue, Command, ProposeError, SnapshotChange, Volume};
+use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
+use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::SnapshotReport;
+use std::time::Duration;
+use tokio::{sync::watch, time::sleep};
+
+/// The first and the longest pause after a step has failed.
+const RETRY_FIRST: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// The lost snapshots that an event names.
+const NAMED_MAX: usize = 10;
+
+/// Why a step has to be repeated.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Engine(#[from] SnapshotError),
+    #[error(transparent)]
+    Call(#[from] SnapshotCallError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+    #[error("no replica knows all committed records yet")]
+    NoCurrentReplica,
+}
+
+/// Works for the engine of `epoch` until it is dropped. `touched` signals a change of the volume.
+pub(crate) async fn follow(
+    cluster: &Cluster,
+    volume: VolumeId,
+    epoch: Epoch,
+    access: AttachMode,
+    mut touched: watch::Receiver<()>,
+) {
+    let mut worker = Worker { cluster, epoch, reverts: 0 };
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    loop {
+        touched.mark_unchanged();
+        let catalogue = cluster.catalogue();
+        let work = snapshot_work(&catalogue, volume, epoch, access);
+        let Some((work, held)) = work.zip(catalogue.volume(volume)) else {
+            // An idle task must not keep an old version of the catalogue alive.
+            drop(catalogue);
+            if touched.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+            continue;
+        };
+        let result = match work {
+            SnapshotWork::Check => worker.check(&catalogue, held).await,
+            SnapshotWork::Delete(snapshots) => worker.delete(held, snapshots).await,
+            SnapshotWork::Revert(snapshot) => worker.revert(&catalogue, held, snapshot).await,
+        };
+        match result {
+            Ok(()) => backoff.reset(),
+            Err(error) => {
+                tracing::debug!(%volume, %error, "cannot carry out a snapshot operation yet");
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+struct Worker<'a> {
+    cluster: &'a Cluster,
+    epoch: Epoch,
+    /// The number of reverts that were sent to the engine.
+    reverts: u64,
+}
+
+impl Worker<'_> {
+    async fn delete(&self, volume: &Volume, snapshots: Vec<SnapshotId>) -> Result<(), StepError> {
+        for &id in &snapshots {
+            let delete = SnapshotAction::Delete { id };
+            self.cluster.shard.snapshot_action(volume.id, self.epoch, delete).await?;
+        }
+        Ok(propose(self.cluster, SnapshotChange::Forget(snapshots)).await?)
+    }
+
+    /// Without room the revert is given up, because it keeps the volume from being attached.
+    async fn revert(
+        &mut self,
+        catalogue: &Catalogue,
+        volume: &Volume,
+        snapshot: SnapshotId,
+    ) -> Result<(), StepError> {
+        let (cluster, epoch) = (self.cluster, self.epoch);
+        let succeeded = cluster.quorum_has_room_for_snapshot(volume).await?;
+        if succeeded {
+            self.reverts += 1;
+            let revert = SnapshotAction::Revert { id: snapshot, serial: self.reverts };
+            cluster.shard.snapshot_action(volume.id, epoch, revert).await?;
+        }
+        if !volume.retained {
+            let target = name_of(catalogue, snapshot);
+            cluster.events.record(match succeeded {
+                true => format!("volume {}: reverted to snapshot {target}", volume.name),
+                false => format!(
+                    "volume {}: cannot revert to snapshot {target}, because its disks are full",
+                    volume.name
+                ),
+            });
+        }
+        let end = SnapshotChange::EndRevert { volume: volume.id, epoch, snapshot, succeeded };
+        Ok(propose(cluster, end).await?)
+    }
+
+    async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
+        let held = self.committed_snapshots(volume).await?;
+        for command in check_commands(catalogue, volume.id, self.epoch, &held) {
+            self.cluster.propose(command.clone()).await?;
+            let Command::Snapshot(SnapshotChange::Checked { found, lost, .. }) = command else {
+                continue;
+            };
+            if !lost.is_empty() {
+                let names: Vec<_> =
+                    lost.iter().take(NAMED_MAX).map(|id| name_of(catalogue, *id)).collect();
+                let more = if lost.len() > NAMED_MAX { " and others" } else { "" };
+                self.cluster.events.record(format!(
+                    "volume {}: the recovered replicas do not have these snapshots, which are no \
+                     longer listed: {}{more}",
+                    volume.name,
+                    names.join(", ")
+                ));
+            }
+            if !found.is_empty() {
+                let (name, count) = (&volume.name, found.len());
+                self.cluster.events.record(format!(
+                    "volume {name}: snapshots restored from its replicas: {count}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the snapshots of a voter that knows every record that the engine has committed so far.
+    async fn committed_snapshots(&self, volume: &Volume) -> Result<Vec<SnapshotReport>, StepError> {
+        let status = self.cluster.shard.status_of(vec![volume.id]).await?;
+        let engine =
+            status.volumes.iter().find(|it| (it.volume, it.epoch) == (volume.id, self.epoch));
+        let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
+        for member in &volume.set.members {
+            let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
+            if state.is_ok_and(|it| it.holds(volume.history, commit)) {
+                return Ok(self
+                    .cluster
+                    .replica_snapshots(member.node, volume.id, member.replica)
+                    .await?);
+            }
+        }
+        Err(StepError::NoCurrentReplica)
+    }
+}
+
+fn name_of(catalogue: &Catalogue, snapshot: SnapshotId) -> String {
+    let name = catalogue.snapshot(snapshot).and_then(|it| it.label.name.as_ref());
+    name.map_or_else(|| snapshot.to_string(), ToString::to_string)
+}

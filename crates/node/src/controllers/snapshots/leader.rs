@@ -1,0 +1,197 @@
+//! The leader's part: it runs the schedules, and removes what crashed requests have left behind.
+
+use super::{
+    create::{create, is_void},
+    propose,
+};
+use crate::{
+    clock::{now, now_s},
+    cluster::{Cluster, PROPOSE_MAX},
+};
+use chrono::{DateTime, Datelike as _, Timelike as _};
+use holdfast_meta::{
+    Catalogue, Command, SnapshotChange, SnapshotLabel, SnapshotName, SnapshotStage,
+};
+use holdfast_types::{SnapshotId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::Instant};
+
+/// The scheduled snapshots that are created at the same time. Many are due at each full hour.
+const RUNNING_MAX: usize = 16;
+/// The pause after a scheduled snapshot has failed, unless its interval is shorter.
+const RETRY_S: u64 = 60;
+/// A provisional snapshot or an idle export is a leftover after this time. No request takes longer.
+const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
+
+/// Runs until it is dropped, and acts only while this node leads the metadata group.
+pub(crate) async fn run(cluster: Cluster) {
+    let mut leader = Leader::default();
+    loop {
+        let to_next_second =
+            Duration::from_secs(1) - Duration::from_nanos(now().subsec_nanos().into());
+        let ended = tokio::select! {
+            () = tokio::time::sleep(to_next_second) => None,
+            Some(Ok(ended)) = leader.tasks.join_next() => Some(ended),
+        };
+        if cluster.meta.status().leader != Some(cluster.me.id) {
+            // Running snapshots may finish, because the next leader asks for the same names.
+            leader.tasks.detach_all();
+            leader = Leader::default();
+            continue;
+        }
+        let catalogue = cluster.catalogue();
+        let seen = std::mem::replace(&mut leader.seen, catalogue.clone());
+        catalogue.changed_volumes(&seen).for_each(|volume| leader.plan(volume));
+        match ended {
+            Some((volume, result)) => leader.ended(&cluster, volume, result),
+            None => leader.remove_leftovers(&cluster).await,
+        }
+        leader.start_due(&cluster);
+    }
+}
+
+#[derive(Default)]
+struct Leader {
+    seen: Arc<Catalogue>,
+    /// When each volume with a schedule is due, in Unix time. Both hold the same entries.
+    due: BTreeMap<VolumeId, u64>,
+    queue: BTreeSet<(u64, VolumeId)>,
+    running: BTreeSet<VolumeId>,
+    tasks: JoinSet<(VolumeId, Result<(), String>)>,
+    /// When to try again, for the volumes whose last scheduled snapshot has failed.
+    failing: BTreeMap<VolumeId, u64>,
+    /// When each possible leftover was first seen.
+    provisional: BTreeMap<SnapshotId, Instant>,
+    idle_exports: BTreeMap<VolumeId, Instant>,
+}
+
+impl Leader {
+    /// Updates a volume's place in the queue.
+    fn plan(&mut self, id: VolumeId) {
+        if let Some(due_s) = self.due.remove(&id) {
+            self.queue.remove(&(due_s, id));
+        }
+        let schedules = self.seen.volume(id).into_iter().flat_map(|it| it.schedules.values());
+        match schedules.map(|schedule| schedule.due_s()).min() {
+            Some(due_s) if !self.running.contains(&id) => {
+                let due_s = due_s.max(self.failing.get(&id).copied().unwrap_or(0));
+                self.due.insert(id, due_s);
+                self.queue.insert((due_s, id));
+            }
+            Some(_) => {}
+            None => _ = self.failing.remove(&id),
+        }
+    }
+
+    fn start_due(&mut self, cluster: &Cluster) {
+        while self.running.len() < RUNNING_MAX
+            && let Some(&(_, volume)) = self.queue.first().filter(|(due_s, _)| *due_s <= now_s())
+        {
+            self.queue.pop_first();
+            self.running.insert(volume);
+            let cluster = cluster.clone();
+            self.tasks.spawn(async move { (volume, run_schedules(&cluster, volume).await) });
+        }
+    }
+
+    fn ended(&mut self, cluster: &Cluster, id: VolumeId, result: Result<(), String>) {
+        self.running.remove(&id);
+        let was_failing = self.failing.remove(&id).is_some();
+        if let Some(volume) = self.seen.volume(id) {
+            let name = &volume.name;
+            match result {
+                Ok(()) if was_failing => {
+                    cluster
+                        .events
+                        .record(format!("volume {name}: scheduled snapshots succeed again"));
+                }
+                Ok(()) => {}
+                Err(cause) => {
+                    let intervals = volume.schedules.values().map(|schedule| schedule.interval_s);
+                    self.failing.insert(id, now_s() + intervals.fold(RETRY_S, u64::min));
+                    if !was_failing {
+                        tracing::warn!(volume = %id, %name, cause, "a scheduled snapshot failed");
+                        cluster.events.record(format!(
+                            "volume {name}: a scheduled snapshot failed, and is retried: {cause}"
+                        ));
+                    }
+                }
+            }
+        }
+        self.plan(id);
+    }
+
+    async fn remove_leftovers(&mut self, cluster: &Cluster) {
+        let catalogue = &self.seen;
+        let mut abandoned =
+            overdue(&mut self.provisional, catalogue.provisional_snapshots().map(|it| it.id));
+        for snapshot in catalogue.provisional_snapshots() {
+            if matches!(snapshot.stage, SnapshotStage::Creating(epoch) if is_void(catalogue, snapshot.volume, epoch))
+            {
+                abandoned.insert(snapshot.id);
+            }
+        }
+        for id in abandoned {
+            // A group is abandoned as a whole.
+            let group = catalogue.snapshot(id).and_then(|it| it.label.group);
+            let parts =
+                group.map_or(vec![id], |group| catalogue.group(group).map(|it| it.id).collect());
+            let is_left = cluster.catalogue().snapshot(id).is_some_and(|it| it.is_provisional());
+            if is_left && propose(cluster, SnapshotChange::Abandon(parts)).await.is_err() {
+                return;
+            }
+        }
+        for volume in overdue(&mut self.idle_exports, catalogue.idle_exports().map(|it| it.id)) {
+            // The catalogue refuses this if the export has been attached meanwhile.
+            if cluster.propose(Command::DeleteVolume { volume }).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Remembers since when each of `present` has been there, and returns those that are leftovers.
+fn overdue<K: Ord + Copy>(
+    since: &mut BTreeMap<K, Instant>,
+    present: impl Iterator<Item = K>,
+) -> BTreeSet<K> {
+    *since =
+        present.map(|key| (key, since.get(&key).copied().unwrap_or_else(Instant::now))).collect();
+    since.iter().filter(|(_, at)| at.elapsed() >= LEFTOVER_AFTER).map(|(key, _)| *key).collect()
+}
+
+/// Creates one snapshot for each of a volume's schedules that is due. Missed ones are not made up.
+async fn run_schedules(cluster: &Cluster, volume: VolumeId) -> Result<(), String> {
+    cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
+    let mut result = Ok(());
+    let schedules = cluster.volume(volume).map(|it| it.schedules).unwrap_or_default();
+    for (name, schedule) in schedules.into_iter().filter(|(_, it)| it.due_s() <= now_s()) {
+        let snapshot = snapshot_name(&name, schedule.interval_start_s(now_s()));
+        let snapshot = snapshot.ok_or("the clock is outside the calendar")?;
+        let label = SnapshotLabel {
+            name: Some(snapshot.clone()),
+            schedule: Some(name.clone()),
+            ..Default::default()
+        };
+        let created = create(cluster, &[volume], &label).await;
+        let has_advanced =
+            cluster.volume(volume).is_none_or(|it| it.schedules.get(&name) != Some(&schedule));
+        match created {
+            Err(error) => result = Err(error.to_string()),
+            Ok(_) if !has_advanced => result = Err(format!("another snapshot is named {snapshot}")),
+            Ok(_) => {}
+        }
+    }
+    result
+}
+
+/// `SCHEDULE-YYYYMMDD-HHMMSS`, in UTC.
+fn snapshot_name(schedule: &SnapshotName, at_s: u64) -> Option<SnapshotName> {
+    let at = DateTime::from_timestamp(i64::try_from(at_s).ok()?, 0)?;
+    let date = format!("{:04}{:02}{:02}", at.year(), at.month(), at.day());
+    format!("{schedule}-{date}-{:02}{:02}{:02}", at.hour(), at.minute(), at.second()).parse().ok()
+}
