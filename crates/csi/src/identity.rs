@@ -41,6 +41,10 @@ impl Identity for IdentityService {
         let can = [
             service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
+            service(service::Type::GroupControllerService),
+            service(service::Type::SnapshotMetadataService),
+            // A snapshot is usable on every node, so it meets any requirement.
+            service(service::Type::SnapshotAccessibilityConstraints),
             Type::VolumeExpansion(growth),
         ];
         let capabilities =

@@ -1,4 +1,4 @@
-//! What volumes are called on both sides.
+//! The names and ids of volumes and snapshots, in CSI and in Holdfast.
 
 use holdfast_api::types::VolumeStatus;
 use sha2::{Digest as _, Sha256};
@@ -30,7 +30,16 @@ impl VolumeHandle {
     }
 
     pub(crate) fn of(volume: &VolumeStatus) -> String {
-        format!("{}.{}", volume.name, volume.id)
+        Self::format(&volume.name, &volume.id)
+    }
+
+    pub(crate) fn format(name: &str, id: &str) -> String {
+        format!("{name}.{id}")
+    }
+
+    /// Whether `text` is a handle of the volume with this name and id.
+    pub(crate) fn names(text: &str, name: &str, id: &str) -> bool {
+        Self::parse(text).is_some_and(|handle| handle.name == name && handle.is(id))
     }
 
     pub(crate) fn is(&self, volume_id: &str) -> bool {
@@ -49,9 +58,21 @@ fn is_name(text: &str) -> bool {
 /// The volume's name for one that an orchestrator chose, which may be any text: the same if it can be, else what
 /// is left of it and a hash of the whole.
 pub(crate) fn volume_name(asked: &str) -> String {
-    if is_name(asked) {
-        return asked.to_owned();
-    }
+    if is_name(asked) { asked.to_owned() } else { hashed_name(asked) }
+}
+
+/// The same for a snapshot or a group, whose name cannot consist of digits only.
+pub(crate) fn snapshot_name(asked: &str) -> String {
+    let is_number = asked.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number { hashed_name(asked) } else { volume_name(asked) }
+}
+
+/// Whether `text` has the form of an id, a group's name or `VOLUME@NAME`.
+pub(crate) fn is_snapshot_handle(text: &str) -> bool {
+    text.splitn(2, '@').all(is_name)
+}
+
+fn hashed_name(asked: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let kept: String = asked.chars().take(KEPT_MAX).map(plain).collect();
     let mut name = match kept.trim_matches('-') {
@@ -80,6 +101,12 @@ mod tests {
         names.sort();
         names.dedup();
         assert_eq!(names.len(), others.len());
+    }
+
+    #[test]
+    fn a_snapshot_name_is_never_a_number() {
+        assert_eq!(snapshot_name("snapshot-17"), "snapshot-17");
+        assert!(snapshot_name("17").starts_with("17-"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Volumes for containers: a driver for the [Container Storage Interface].
 //!
-//! An orchestrator, such as Kubernetes, asks the driver on any node to make, attach, grow and delete volumes
+//! An orchestrator, such as Kubernetes, asks the driver on any node to create, attach, expand, snapshot and delete volumes
 //! (`controller`), and the one on a container's own node to show it the volume as a directory or a device
 //! (`node`). The driver keeps nothing: what there is, is in the cluster's catalogue, in the kernel, and in the
 //! records of devices (`holdfast-device`). So any call may be repeated, or go to another instance.

@@ -1,7 +1,7 @@
-//! What storage classes say of their volumes.
+//! The parameters of storage classes and snapshot classes.
 
 use holdfast_api::types::{VolumeStatus, ZoneRule};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
 /// The orchestrator's own, which it may add.
@@ -106,6 +106,27 @@ impl Parameters {
                 )
             })
     }
+}
+
+/// Returns labels that name the Kubernetes object of a snapshot or group, which the sidecar passes as
+/// parameters. A snapshot class has no parameters of its own.
+pub(crate) fn snapshot_labels(
+    parameters: &HashMap<String, String>,
+) -> Result<BTreeMap<String, String>, Status> {
+    let mut labels = BTreeMap::new();
+    for (name, value) in parameters {
+        let Some(field) = name.strip_prefix(FOREIGN) else {
+            return Err(Status::invalid_argument(format!(
+                "unknown parameter {name:?}; a snapshot class takes no parameters"
+            )));
+        };
+        if let Some(("volumesnapshot" | "volumegroupsnapshot", key @ ("name" | "namespace"))) =
+            field.split_once('/')
+        {
+            labels.insert(format!("kubernetes-{key}"), value.clone());
+        }
+    }
+    Ok(labels)
 }
 
 /// By a volume's context. People write that, too, and no slip of theirs may leave it in plain text.

@@ -5,8 +5,9 @@ use crate::{
     identity::IdentityService,
     node::NodeService,
     proto::{
-        controller_server::ControllerServer, identity_server::IdentityServer,
-        node_server::NodeServer,
+        controller_server::ControllerServer, group_controller_server::GroupControllerServer,
+        identity_server::IdentityServer, node_server::NodeServer,
+        snapshot_metadata_server::SnapshotMetadataServer,
     },
 };
 use holdfast_api::client::Client;
@@ -22,7 +23,7 @@ pub struct Config {
     pub socket: PathBuf,
     /// The node to ask.
     pub client: Client,
-    /// Make, attach, grow and delete volumes.
+    /// Serve the controller, group controller and snapshot metadata services.
     pub controls: bool,
     /// Show volumes to containers of this machine.
     pub mounts: bool,
@@ -46,13 +47,14 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
     if mounts && !needs_supervisor {
         std::thread::spawn(holdfast_device::take_up);
     }
-    let controller =
-        controls.then(|| ControllerServer::new(ControllerService::new(client.clone(), gone_after)));
+    let controller = controls.then(|| ControllerService::new(client.clone(), gone_after));
     let node = mounts
         .then(|| NodeServer::new(NodeService::new(client.clone(), node_name, needs_supervisor)));
     let served = Server::builder()
         .add_service(IdentityServer::new(IdentityService { client }))
-        .add_optional_service(controller)
+        .add_optional_service(controller.clone().map(GroupControllerServer::new))
+        .add_optional_service(controller.clone().map(SnapshotMetadataServer::new))
+        .add_optional_service(controller.map(ControllerServer::new))
         .add_optional_service(node)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), end)
         .await;

@@ -13,9 +13,13 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
         ClientError::NotRunning { .. } | ClientError::NoAnswer { .. } => Code::Unavailable,
         ClientError::Refused(body) => match (body.reason, body.code) {
             (Reason::Exists, _) => Code::AlreadyExists,
-            (Reason::NoPlace, _) => Code::ResourceExhausted,
-            (Reason::WouldShrink, _) => Code::OutOfRange,
-            (Reason::Overtaken | Reason::Deleting, _) => Code::Aborted,
+            (Reason::NoPlace | Reason::NoSpace | Reason::LimitReached, _) => {
+                Code::ResourceExhausted
+            }
+            (Reason::WouldShrink | Reason::SmallerThanSource, _) => Code::OutOfRange,
+            (Reason::Overtaken | Reason::Deleting | Reason::InProgress, _) => Code::Aborted,
+            // During an upgrade, this machine's node can be older than the driver.
+            (Reason::NoPath, _) => Code::Unavailable,
             (_, ErrorCode::Invalid | ErrorCode::TooLarge) => Code::InvalidArgument,
             (_, ErrorCode::NotFound) => Code::NotFound,
             (_, ErrorCode::Conflict) => Code::FailedPrecondition,
@@ -47,6 +51,11 @@ pub(crate) fn of_device(error: &Error) -> Status {
 /// Whether the volume is not there (any more).
 pub(crate) fn is_gone(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.reason == Reason::NoVolume)
+}
+
+/// Whether the snapshot or group does not exist.
+pub(crate) fn is_no_snapshot(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(body) if body.reason == Reason::NoSnapshot)
 }
 
 /// Something that every call has to say.

@@ -29,9 +29,7 @@ impl VolumeLocks {
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
         if !self.held().insert(volume.to_owned()) {
-            return Err(Status::aborted(format!(
-                "another operation is in progress on volume {volume}"
-            )));
+            return Err(Status::aborted(format!("another operation is in progress on {volume}")));
         }
         let turn = VolumeGuard { turns: self.clone(), volume: volume.to_owned() };
         let done = tokio::spawn(async move {

@@ -2,8 +2,11 @@
 
 use crate::Error;
 use holdfast_api::{
-    client::Client,
-    types::{HealthState, NodeRole, NodeStatus, Status, VolumePhase, VolumeStatus},
+    client::{Client, ClientError},
+    types::{
+        HealthState, NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase,
+        VolumeStatus,
+    },
 };
 
 /// Volumes that a refusal names.
@@ -18,7 +21,7 @@ pub enum Check {
     Others,
     /// Every volume has all its replicas, or one on every node, and all voters work: a node may go.
     Healthy,
-    /// There is no volume.
+    /// There is no volume and no snapshot.
     Empty,
 }
 
@@ -29,7 +32,11 @@ impl Check {
     /// It is not so, or that is not known.
     pub async fn ask(self, client: &Client) -> Result<(), Error> {
         client.ready().await?;
-        self.obstacle(&client.status().await?).map_or(Ok(()), |why| Err(Error::Other(why)))
+        let mut obstacle = self.obstacle(&client.status().await?);
+        if self == Self::Empty && obstacle.is_none() {
+            obstacle = remaining_snapshots(client).await?;
+        }
+        obstacle.map_or(Ok(()), |why| Err(Error::Other(why)))
     }
 
     fn obstacle(self, status: &Status) -> Option<String> {
@@ -72,4 +79,16 @@ impl Check {
         let some = names[..names.len().min(NAMED_MAX)].join(", ");
         (!names.is_empty()).then(|| format!("{what} ({}): {some}", names.len()))
     }
+}
+
+/// Names some of the snapshots, which outlive their volumes, if there are any.
+async fn remaining_snapshots(client: &Client) -> Result<Option<String>, Error> {
+    let snapshots = match client.snapshots(SnapshotFilter::default()).await {
+        // A node of an earlier release has none.
+        Err(ClientError::Refused(body)) if body.reason == Reason::NoPath => return Ok(None),
+        page => page?.snapshots,
+    };
+    let names: Vec<String> = snapshots.iter().take(NAMED_MAX).map(|it| it.full_name()).collect();
+    let some = names.join(", ");
+    Ok((!names.is_empty()).then(|| format!("snapshots have to be deleted first, such as {some}")))
 }

@@ -161,6 +161,6 @@ pub(crate) enum CheckArg {
     Others,
     /// every volume has all its replicas or one on every node, and all metadata voters work.
     Healthy,
-    /// the cluster has no volumes.
+    /// the cluster has no volumes and no snapshots.
     Empty,
 }

@@ -1,6 +1,6 @@
 //! New volumes.
 
-use super::{ControllerService, describe};
+use super::{ControllerService, describe, source};
 use crate::{
     capability::VolumeUsageMode,
     ids::volume_name,
@@ -11,10 +11,10 @@ use crate::{
 };
 use holdfast_api::{
     client::ClientError,
-    types::{Changed, CreateVolume, Reason, SetPlacement},
+    types::{Changed, CreateVolume, SetPlacement, VolumeStatus},
 };
 use holdfast_device::LUKS_HEADER_BYTES;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Sizes are multiples of it.
 const UNIT: u64 = 4096;
@@ -72,6 +72,7 @@ pub(super) struct VolumeRequest {
     pub(super) create: CreateVolume,
     size: SizeRange,
     parameters: Parameters,
+    source: Option<proto::VolumeContentSource>,
 }
 
 impl VolumeRequest {
@@ -80,12 +81,12 @@ impl VolumeRequest {
             return Err(missing("name"));
         }
         let usages = VolumeUsageMode::of_all(&request.volume_capabilities)?;
-        if request.volume_content_source.is_some() {
-            return Err(Status::invalid_argument(
-                "a volume content source is not supported: snapshots and clones are not implemented",
-            ));
-        }
+        let source = request.volume_content_source;
         let mut size = SizeRange::of(request.capacity_range.as_ref())?;
+        if source.is_some() && request.capacity_range.is_none_or(|it| it.required_bytes == 0) {
+            // The source's size replaces the default.
+            size.least = UNIT;
+        }
         let parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
         let header = if is_encrypted(&parameters.context)? { LUKS_HEADER_BYTES } else { 0 };
         let files = usages.iter().filter_map(|usage| usage.files.as_ref());
@@ -105,7 +106,25 @@ impl VolumeRequest {
             allow_degraded: true,
             source: None,
         };
-        Ok(Self { create, size, parameters })
+        Ok(Self { create, size, parameters, source })
+    }
+
+    /// Checks that an existing volume of the requested name satisfies the request.
+    fn check_existing(&self, volume: &VolumeStatus) -> Result<(), Status> {
+        let size = volume.size_bytes;
+        let differs = if !source::matches(self.source.as_ref(), volume.origin.as_ref()) {
+            Some("content source")
+        } else if size < self.size.least || self.size.check(size).is_err() {
+            Some("size")
+        } else {
+            self.parameters.differs(volume)
+        };
+        differs.map_or(Ok(()), |what| {
+            Err(Status::already_exists(format!(
+                "volume {} already exists with a different {what}",
+                volume.name
+            )))
+        })
     }
 }
 
@@ -113,26 +132,23 @@ impl ControllerService {
     /// Has a volume there. One of that name that is already what is asked for is it.
     pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
-        let volume = match self.create_on_any_release(&asked.create).await {
-            Ok(Changed { volume, notice }) => {
-                if let Some(notice) = notice {
-                    tracing::warn!(volume = name, "{notice}");
-                }
-                volume
+        let volume = match self.provision(asked).await {
+            Ok(volume) => volume,
+            // A retry must also succeed if the source has been deleted or expanded since.
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Code::AlreadyExists | Code::NotFound | Code::OutOfRange
+                ) =>
+            {
+                let existing = match self.find(name).await {
+                    Err(absent) if absent.code() == Code::NotFound => return Err(error),
+                    existing => existing?,
+                };
+                asked.check_existing(&existing)?;
+                existing
             }
-            Err(ClientError::Refused(refused)) if refused.reason == Reason::Exists => {
-                let there = self.client.volume(name).await.map_err(|error| of_api(&error))?;
-                let other_size = there.size_bytes < asked.size.least
-                    || asked.size.check(there.size_bytes).is_err();
-                let differs = other_size.then_some("size").or(asked.parameters.differs(&there));
-                if let Some(what) = differs {
-                    return Err(Status::already_exists(format!(
-                        "volume {name} already exists with a different {what}"
-                    )));
-                }
-                there
-            }
-            Err(error) => return Err(of_api(&error)),
+            Err(error) => return Err(error),
         };
         if asked.parameters.local == Some(true) {
             let set = SetPlacement { local: Some(true), ..SetPlacement::default() };
@@ -141,7 +157,25 @@ impl ControllerService {
         let mut volume_context = asked.parameters.context.clone();
         let pending = asked.create.min_replicas.filter(|least| *least > volume.min_replicas);
         volume_context.extend(pending.map(|least| (PENDING_MINIMUM.to_owned(), least.to_string())));
-        Ok(proto::Volume { volume_context, ..describe::volume(&volume) })
+        let content_source = asked.source.clone();
+        Ok(proto::Volume { volume_context, content_source, ..describe::volume(&volume) })
+    }
+
+    /// Asks the node for the volume. A clone is at least as large as its source.
+    async fn provision(&self, asked: &VolumeRequest) -> Result<VolumeStatus, Status> {
+        let mut create = asked.create.clone();
+        if let Some(source) = &asked.source {
+            let (source, size_bytes) = self.find_source(source).await?;
+            create.source = Some(source);
+            create.size_bytes = create.size_bytes.max(size_bytes);
+            asked.size.check(create.size_bytes)?;
+        }
+        let Changed { volume, notice } =
+            self.create_on_any_release(&create).await.map_err(|error| of_api(&error))?;
+        if let Some(notice) = notice {
+            tracing::warn!(volume = volume.name, "{notice}");
+        }
+        Ok(volume)
     }
 
     /// During an upgrade, this machine's node may be too old to know `allow_degraded`.

@@ -1,11 +1,15 @@
-//! Volumes in the words of the interface.
+//! Volumes and snapshots as CSI messages.
 
+use super::source;
 use crate::{ids::VolumeHandle, proto, topology};
-use holdfast_api::types::{HealthState, VolumePhase, VolumeStatus};
+use holdfast_api::types::{
+    HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus, VolumePhase, VolumeStatus,
+};
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
+use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 
-/// How a token begins that continues a list; the name of the volume before follows.
+/// How a token begins that continues a list; the position in the list follows.
 const TOKEN: &str = "after/";
 
 /// A volume. It can be used from every node.
@@ -14,9 +18,35 @@ pub(super) fn volume(volume: &VolumeStatus) -> proto::Volume {
         capacity_bytes: volume.size_bytes.cast_signed(),
         volume_id: VolumeHandle::of(volume),
         volume_context: [].into(),
-        content_source: None,
+        content_source: volume.origin.as_ref().map(source::describe),
         accessible_topology: vec![topology::everywhere()],
     }
+}
+
+/// A snapshot. It has no topology, which means that it can be restored on every node.
+pub(super) fn snapshot(snapshot: &SnapshotStatus) -> proto::Snapshot {
+    proto::Snapshot {
+        size_bytes: snapshot.size_bytes.cast_signed(),
+        snapshot_id: snapshot.id.clone(),
+        source_volume_id: VolumeHandle::format(&snapshot.volume, &snapshot.volume_id),
+        creation_time: Some(timestamp(snapshot.created_ms)),
+        ready_to_use: snapshot.state == SnapshotState::Ready,
+        group_snapshot_id: snapshot.group_id.clone().unwrap_or_default(),
+        accessible_topology: Vec::new(),
+    }
+}
+
+pub(super) fn group(group: &SnapshotGroupStatus) -> proto::VolumeGroupSnapshot {
+    proto::VolumeGroupSnapshot {
+        group_snapshot_id: group.id.clone(),
+        snapshots: group.snapshots.iter().map(snapshot).collect(),
+        creation_time: Some(timestamp(group.created_ms)),
+        ready_to_use: group.state == SnapshotState::Ready,
+    }
+}
+
+fn timestamp(unix_ms: u64) -> prost_types::Timestamp {
+    (UNIX_EPOCH + Duration::from_millis(unix_ms)).into()
 }
 
 /// The nodes that a volume was given to.
@@ -43,10 +73,11 @@ pub(super) fn health(volume: &VolumeStatus) -> proto::VolumeHealth {
     proto::VolumeHealth { volume_id: VolumeHandle::of(volume), health_statuses }
 }
 
-/// A part of all volumes, by name.
+/// A requested page of a list.
 pub(super) struct Page {
-    after: Option<String>,
-    most: usize,
+    /// The name of the preceding volume, or the node's token for a list of snapshots.
+    pub(super) after: Option<String>,
+    pub(super) most: usize,
 }
 
 impl Page {
@@ -54,11 +85,7 @@ impl Page {
         let after = match (token, token.strip_prefix(TOKEN)) {
             ("", _) => None,
             (_, Some(name)) => Some(name.to_owned()),
-            _ => {
-                return Err(Status::aborted(format!(
-                    "invalid starting token {token:?}; restart the listing"
-                )));
-            }
+            _ => return Err(Self::invalid_token(token)),
         };
         let most = match usize::try_from(max_entries) {
             Ok(0) => usize::MAX,
@@ -68,6 +95,15 @@ impl Page {
             }
         };
         Ok(Self { after, most })
+    }
+
+    pub(super) fn invalid_token(token: &str) -> Status {
+        Status::aborted(format!("invalid starting token {token:?}; restart the listing"))
+    }
+
+    /// The token that continues a list after this position. It is empty at the end of the list.
+    pub(super) fn token(after: Option<&str>) -> String {
+        after.map(|after| format!("{TOKEN}{after}")).unwrap_or_default()
     }
 
     /// The volumes on it, and the next one's token.
@@ -81,7 +117,7 @@ impl Page {
         let has_more = volumes.len() > self.most;
         volumes.truncate(self.most);
         let last = volumes.last().filter(|_| has_more);
-        let next = last.map(|volume| format!("{TOKEN}{}", volume.name)).unwrap_or_default();
+        let next = Self::token(last.map(|volume| volume.name.as_str()));
         (volumes, next)
     }
 

@@ -1,4 +1,4 @@
-//! Volumes of the cluster: made, attached, grown, listed, deleted.
+//! The controller services, which manage the volumes and snapshots of the cluster.
 //!
 //! A volume belongs to the node that it was attached to until that gives it back. Another node gets it before only if
 //! its node is *gone*: no other one has heard of it for [`Config::gone_after`](crate::Config::gone_after). It is shut
@@ -8,7 +8,11 @@
 mod capacity;
 mod create;
 mod describe;
+mod group;
+mod metadata;
 mod publish;
+mod snapshot;
+mod source;
 
 use crate::{
     capability::VolumeUsageMode,
@@ -27,7 +31,7 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 /// What is claimed to orchestrators.
-const CAPABILITIES: [rpc::Type; 12] = [
+const CAPABILITIES: [rpc::Type; 16] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
     rpc::Type::PublishReadonly,
@@ -40,19 +44,26 @@ const CAPABILITIES: [rpc::Type; 12] = [
     rpc::Type::SingleNodeMultiWriter,
     rpc::Type::GetVolumeHealth,
     rpc::Type::ListVolumeHealth,
+    rpc::Type::CreateDeleteSnapshot,
+    rpc::Type::ListSnapshots,
+    rpc::Type::GetSnapshot,
+    rpc::Type::CloneVolume,
 ];
 
-/// The CSI controller service, which creates, attaches, expands, lists and deletes volumes.
+/// The CSI controller service, which creates, attaches, expands, snapshots and deletes volumes.
 #[derive(Clone)]
 pub(crate) struct ControllerService {
     client: Client,
     gone_after: Duration,
     turns: VolumeLocks,
+    /// By the name of a snapshot or group. Creating one does not block other calls on its volumes.
+    snapshot_turns: VolumeLocks,
 }
 
 impl ControllerService {
     pub(crate) fn new(client: Client, gone_after: Duration) -> Self {
-        Self { client, gone_after, turns: VolumeLocks::default() }
+        let (turns, snapshot_turns) = Default::default();
+        Self { client, gone_after, turns, snapshot_turns }
     }
 
     /// Does something to a volume, given by its handle or name, to the end and by itself.
@@ -314,33 +325,36 @@ impl Controller for ControllerService {
 
     async fn create_snapshot(
         &self,
-        _: Request<proto::CreateSnapshotRequest>,
+        request: Request<proto::CreateSnapshotRequest>,
     ) -> Result<Response<proto::CreateSnapshotResponse>, Status> {
-        Err(no_snapshots())
+        let snapshot = Some(self.take_snapshot(request.into_inner()).await?);
+        Ok(Response::new(proto::CreateSnapshotResponse { snapshot }))
     }
 
     async fn delete_snapshot(
         &self,
-        _: Request<proto::DeleteSnapshotRequest>,
+        request: Request<proto::DeleteSnapshotRequest>,
     ) -> Result<Response<proto::DeleteSnapshotResponse>, Status> {
-        Err(no_snapshots())
+        self.remove_snapshot(&request.into_inner().snapshot_id).await?;
+        Ok(Response::new(proto::DeleteSnapshotResponse {}))
     }
 
     async fn list_snapshots(
         &self,
-        _: Request<proto::ListSnapshotsRequest>,
+        request: Request<proto::ListSnapshotsRequest>,
     ) -> Result<Response<proto::ListSnapshotsResponse>, Status> {
-        Err(no_snapshots())
+        let (snapshots, next_token) = self.snapshot_page(&request.into_inner()).await?;
+        let entry =
+            |it| proto::list_snapshots_response::Entry { snapshot: Some(describe::snapshot(it)) };
+        let entries = snapshots.iter().map(entry).collect();
+        Ok(Response::new(proto::ListSnapshotsResponse { entries, next_token }))
     }
 
     async fn get_snapshot(
         &self,
-        _: Request<proto::GetSnapshotRequest>,
+        request: Request<proto::GetSnapshotRequest>,
     ) -> Result<Response<proto::GetSnapshotResponse>, Status> {
-        Err(no_snapshots())
+        let found = self.find_snapshot(&request.into_inner().snapshot_id).await?;
+        Ok(Response::new(proto::GetSnapshotResponse { snapshot: Some(describe::snapshot(&found)) }))
     }
-}
-
-fn no_snapshots() -> Status {
-    Status::unimplemented("snapshots are not supported")
 }

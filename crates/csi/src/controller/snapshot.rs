@@ -1,0 +1,151 @@
+//! Snapshots of single volumes.
+//!
+//! A snapshot's CSI id is its Holdfast id, which is never reused. Calls also accept `VOLUME@NAME`,
+//! so that an administrator can register an existing snapshot by name.
+
+use super::{
+    ControllerService,
+    describe::{self, Page},
+};
+use crate::{
+    ids::{VolumeHandle, is_snapshot_handle, snapshot_name},
+    parameters::snapshot_labels,
+    proto,
+    status::{is_no_snapshot, missing, of_api},
+};
+use holdfast_api::{
+    client::ClientError,
+    types::{
+        CreateSnapshot, ErrorCode, SnapshotDetail, SnapshotFilter, SnapshotState, SnapshotStatus,
+    },
+};
+use tonic::Status;
+
+/// The largest page of snapshots that the node's API returns.
+const API_PAGE_MAX: u32 = 1000;
+
+impl ControllerService {
+    /// Returns the snapshot if it exists and is ready. CSI does not show one that is being created.
+    pub(super) async fn lookup_snapshot(&self, id: &str) -> Result<Option<SnapshotStatus>, Status> {
+        if id.is_empty() {
+            return Err(missing("snapshot id"));
+        }
+        if !is_snapshot_handle(id) {
+            return Ok(None);
+        }
+        match self.client.snapshot(id, SnapshotDetail::default()).await {
+            Ok(snapshot) => Ok(Some(snapshot).filter(is_ready)),
+            Err(error) if is_no_snapshot(&error) => Ok(None),
+            Err(error) => Err(of_api(&error)),
+        }
+    }
+
+    pub(super) async fn find_snapshot(&self, id: &str) -> Result<SnapshotStatus, Status> {
+        let found = self.lookup_snapshot(id).await?;
+        found.ok_or_else(|| Status::not_found(format!("there is no snapshot {id}")))
+    }
+
+    pub(super) async fn take_snapshot(
+        &self,
+        request: proto::CreateSnapshotRequest,
+    ) -> Result<proto::Snapshot, Status> {
+        if request.name.is_empty() {
+            return Err(missing("name"));
+        }
+        if request.source_volume_id.is_empty() {
+            return Err(missing("source volume id"));
+        }
+        let labels = snapshot_labels(&request.parameters)?;
+        let create = CreateSnapshot { name: snapshot_name(&request.name), labels };
+        let (this, name) = (self.clone(), create.name.clone());
+        let work = async move { this.ensure_snapshot(&request.source_volume_id, &create).await };
+        Ok(describe::snapshot(&self.snapshot_turns.take(&name, work).await?))
+    }
+
+    async fn ensure_snapshot(
+        &self,
+        volume_id: &str,
+        create: &CreateSnapshot,
+    ) -> Result<SnapshotStatus, Status> {
+        // A CSI name is unique in the cluster, but a Holdfast name only within its volume. Looking
+        // first also lets a retry succeed after the volume has been deleted.
+        let filter = SnapshotFilter { name: Some(create.name.clone()), ..Default::default() };
+        let namesakes = self.client.all_snapshots(filter).await.map_err(|error| of_api(&error))?;
+        match (namesakes.iter().find(|it| is_of(it, volume_id)), namesakes.first()) {
+            (Some(existing), _) if is_ready(existing) => return Ok(existing.clone()),
+            (None, Some(other)) => {
+                return Err(Status::already_exists(format!(
+                    "snapshot {} already exists for a different volume, {}",
+                    other.name, other.volume
+                )));
+            }
+            _ => {}
+        }
+        let volume = self.find(volume_id).await?;
+        let created = self.only(Some(volume.id)).create_snapshot(&volume.name, create).await;
+        created.map_err(|error| of_api(&error))
+    }
+
+    pub(super) async fn remove_snapshot(&self, id: &str) -> Result<(), Status> {
+        if let Some(group) = self.lookup_snapshot(id).await?.and_then(|it| it.group_id) {
+            return Err(Status::invalid_argument(format!(
+                "snapshot {id} is part of group snapshot {group}; delete the group instead"
+            )));
+        }
+        if !is_snapshot_handle(id) {
+            return Ok(());
+        }
+        // This node may not have heard of the snapshot yet. Only a change asks the metadata group.
+        match self.client.delete_snapshot(id).await {
+            Err(error) if !is_no_snapshot(&error) => Err(of_api(&error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns a page of snapshots, and the token for the next page.
+    pub(super) async fn snapshot_page(
+        &self,
+        request: &proto::ListSnapshotsRequest,
+    ) -> Result<(Vec<SnapshotStatus>, String), Status> {
+        let Page { after, most } = Page::of(request.max_entries, &request.starting_token)?;
+        let source = request.source_volume_id.as_str();
+        let selected =
+            |it: &SnapshotStatus| is_ready(it) && (source.is_empty() || is_of(it, source));
+        if !request.snapshot_id.is_empty() {
+            let found = self.lookup_snapshot(&request.snapshot_id).await?;
+            return Ok((found.into_iter().filter(selected).collect(), String::new()));
+        }
+        let volume = VolumeHandle::parse(source).map(|handle| handle.name);
+        if volume.is_none() && !source.is_empty() {
+            return Ok(Default::default());
+        }
+        let mut filter = SnapshotFilter { volume, after, ..Default::default() };
+        let mut found = Vec::new();
+        while found.len() < most {
+            let wanted = u32::try_from(most - found.len()).unwrap_or(u32::MAX);
+            filter.limit = Some(wanted.min(API_PAGE_MAX));
+            let page =
+                self.client.snapshots(filter.clone()).await.map_err(|error| match error {
+                    ClientError::Refused(body) if body.code == ErrorCode::Invalid => {
+                        Page::invalid_token(&request.starting_token)
+                    }
+                    error => of_api(&error),
+                })?;
+            found.extend(page.snapshots.into_iter().filter(selected));
+            filter.after = page.next;
+            if filter.after.is_none() {
+                break;
+            }
+        }
+        Ok((found, Page::token(filter.after.as_deref())))
+    }
+}
+
+fn is_ready(snapshot: &SnapshotStatus) -> bool {
+    snapshot.state == SnapshotState::Ready
+}
+
+/// Whether the snapshot was taken of the volume with this CSI id.
+pub(super) fn is_of(snapshot: &SnapshotStatus, volume_id: &str) -> bool {
+    VolumeHandle::names(volume_id, &snapshot.volume, &snapshot.volume_id)
+}
