@@ -19,6 +19,9 @@ step_secure() {
     [ "$(token_name join)" = "$join" ] || fail "helm upgrade replaced the join token"
     holdfast token revoke "$join"
     eventually is_replaced join "$join"
+    holdfast token create expiring --expires 5s >/dev/null
+    system patch secret holdfast-managed-tokens -p '{"stringData": {"join-name": "expiring"}}'
+    eventually is_replaced join expiring
 }
 
 budget_is() { [ "$(system get pdb holdfast-guard -o 'jsonpath={.status.disruptionsAllowed}')" = "$1" ]; }
@@ -70,6 +73,27 @@ step_foreign_volumes() {
     recover_victim
     eventually fill mixed
     remove pod/mixed pvc/mixed pvc/foreign persistentvolume/holdfast-test-foreign
+}
+
+is_in_service() { ! matches "node/$victim" .spec.taints out-of-service; }
+
+# The out-of-service taint evicts network plugins such as Flannel, without which the node pod cannot start. It must
+# therefore end as soon as the kubelet is back. Here, a taint of the test keeps the node pod away.
+step_out_of_service() {
+    chart upgrade "$image" --set controller.lostNodes=out-of-service
+    system rollout status --timeout "${timeout_s}s" deployment/holdfast-controller
+    have_examples "$victim"
+    excuse_boot
+    lose_victim "$power_off" "$power_on"
+    check_examples "power cut, with the out-of-service taint"
+    eventually matches "node/$victim" .spec.taints out-of-service
+    k taint node "$victim" "$MARK:NoSchedule"
+    system delete --force "$(pod_of node "$victim")"
+    restore_victim
+    eventually is_in_service
+    matches "node/$victim" .spec.taints csi.holdfast.internal/lost || fail "$victim accepts pods without its Holdfast node"
+    k taint node "$victim" "$MARK-"
+    recover_victim
 }
 
 # New claims are served while a node is down, and get their third replica when it returns.

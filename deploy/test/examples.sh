@@ -27,7 +27,9 @@ END
 }
 
 start_client() {
-    local client_image=$TOOLS_IMAGE
+    local client_image=$TOOLS_IMAGE pause=0.1
+    # Each write starts a process, so all clients together would saturate two cores.
+    ((${#examples[@]} <= 2)) || pause=0.5
     case $1 in
     etcd | s3 | wordpress) ;;
     *) client_image=$(sed -n 's/^ *image: //p' "$here/../examples/$1.yaml") ;;
@@ -49,7 +51,7 @@ spec:
       env:
         - {name: APPLICATION, value: $1}
         # So that hours of writes fit into the examples' volumes and memory.
-        - {name: PAUSE_S, value: "0.1"}
+        - {name: PAUSE_S, value: "$pause"}
         - {name: TIMEOUT_S, value: "$timeout_s"}
         - {name: PASSWORD, valueFrom: {secretKeyRef: {name: $1, key: password}}}
       volumeMounts: [{name: clients, mountPath: /clients}]

@@ -9,10 +9,10 @@ refuse_a_used_cluster() {
     silent k get nodes "${nodes[@]}" -o 'jsonpath={.items[*].spec.unschedulable}' || fail "one of the nodes is cordoned"
 }
 
-# chart install|upgrade IMAGE
+# chart install|upgrade IMAGE [HELM_OPTION...]
 chart() {
     h "$1" holdfast "$here/../chart" "${values[@]}" --wait --timeout "${timeout_s}s" \
-        --set-string "image.repository=${2%:*},image.tag=${2##*:}" >/dev/null
+        --set-string "image.repository=${2%:*},image.tag=${2##*:}" "${@:3}" >/dev/null
 }
 
 await_daemons() {

@@ -5,7 +5,7 @@ prepare() { kafka topics --create --if-not-exists --partitions 1; }
 put() {
     local line acknowledged='"producer_send_success".*"value":"([0-9.]+)"'
     printf '%s\n' "request.timeout.ms=${REQUEST_S}000" socket.connection.setup.timeout{,.max}.ms=1000 >/tmp/producer
-    kafka verifiable-producer --producer.config /tmp/producer --acks -1 --throughput 100 --value-prefix "$1" |
+    kafka verifiable-producer --producer.config /tmp/producer --acks -1 --throughput 20 --value-prefix "$1" |
         while read -r line; do
             if [[ $line =~ $acknowledged ]]; then echo "${BASH_REMATCH[1]}"; fi
         done

@@ -9,7 +9,7 @@ put() {
     until [ -s /tmp/errors ]; do
         record "$1.$((++i))"
         echo "create /writes/$1.$i $record" || break
-        sleep 0.05
+        sleep 0.2
     done | zk | sed -un -e '/KeeperErrorCode/w /tmp/errors' -e 's|.*Created /writes/\([0-9.]*\).*|\1|p'
 }
 # A znode that cannot be read is not found.
