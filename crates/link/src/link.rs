@@ -11,7 +11,7 @@ use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
     io,
-    rc::Rc,
+    rc::{Rc, Weak},
     task::{Context, Poll, Waker},
 };
 
@@ -21,9 +21,12 @@ pub const SEND_STALL_MS: u64 = 5000;
 /// The maximum reads from one link before it yields to the shard's other tasks.
 const READS_PER_POLL_MAX: usize = 4;
 
-/// The links that have frames to send, each listed once.
+/// The links that have frames to send.
 pub struct PendingLinks {
+    /// The links that the next flush writes to, each listed once.
     links: RefCell<Vec<Rc<Link>>>,
+    /// The links whose socket was full, each listed once.
+    blocked: RefCell<Vec<Weak<Link>>>,
     queue_bytes_max: usize,
 }
 
@@ -31,7 +34,7 @@ impl PendingLinks {
     /// Creates an empty list. Its links are closed when their send queue exceeds `queue_bytes_max`.
     #[must_use]
     pub fn new(queue_bytes_max: usize) -> Rc<Self> {
-        Rc::new(Self { links: RefCell::default(), queue_bytes_max })
+        Rc::new(Self { links: RefCell::default(), blocked: RefCell::default(), queue_bytes_max })
     }
 
     /// Sends the queued frames, with one write per link.
@@ -40,7 +43,17 @@ impl PendingLinks {
         for link in links.drain(..) {
             link.listed.set(false);
             link.send();
+            if link.blocked.get() && !link.watched.replace(true) {
+                link.moved.set(true);
+                self.blocked.borrow_mut().push(Rc::downgrade(&link));
+            }
         }
+    }
+
+    /// Closes the links whose peer has stopped reading. Call it a few times a second.
+    pub fn close_stalled(&self, now_ms: u64) {
+        let stays = |link: &Weak<Link>| link.upgrade().is_some_and(|link| link.check_stall(now_ms));
+        self.blocked.borrow_mut().retain(stays);
     }
 }
 
@@ -53,9 +66,11 @@ pub struct Link {
     listed: Cell<bool>,
     /// The socket's send buffer is full.
     blocked: Cell<bool>,
+    /// The link is in [`PendingLinks::blocked`].
+    watched: Cell<bool>,
     /// The socket has accepted queued bytes since the last stall check.
     moved: Cell<bool>,
-    /// The time of the last stall check that found progress or nothing blocked.
+    /// The time of the last stall check that found progress.
     moved_ms: Cell<u64>,
     /// Set, with the reason, once the link has ended.
     end: RefCell<Option<String>>,
@@ -72,7 +87,6 @@ impl Link {
         pool: BufPool,
         kinds: KindSet,
         outgoing: Rc<PendingLinks>,
-        now_ms: u64,
     ) -> Rc<Self> {
         Rc::new(Self {
             stream,
@@ -81,8 +95,9 @@ impl Link {
             outgoing,
             listed: Cell::new(false),
             blocked: Cell::new(false),
+            watched: Cell::new(false),
             moved: Cell::new(false),
-            moved_ms: Cell::new(now_ms),
+            moved_ms: Cell::new(0),
             end: RefCell::default(),
             finishing: RefCell::default(),
             task: RefCell::default(),
@@ -129,9 +144,11 @@ impl Link {
         self.decoder.borrow_mut().recycle(records);
     }
 
-    /// Closes the link if the peer has stopped reading. Call it a few times a second.
-    pub fn check_stall(&self, now_ms: u64) {
-        if !self.blocked.get() || self.moved.take() {
+    /// Closes the link if the peer has stopped reading. Returns whether it needs another check.
+    fn check_stall(&self, now_ms: u64) -> bool {
+        if !self.blocked.get() || self.is_over() {
+            self.watched.set(false);
+        } else if self.moved.take() {
             self.moved_ms.set(now_ms);
         } else if now_ms.saturating_sub(self.moved_ms.get()) > SEND_STALL_MS {
             let bytes = self.queue.borrow().bytes();
@@ -139,6 +156,7 @@ impl Link {
                 "the peer accepted no data for {SEND_STALL_MS} ms; {bytes} bytes are queued for it"
             ));
         }
+        self.watched.get()
     }
 
     fn is_over(&self) -> bool {
@@ -255,5 +273,34 @@ impl Link {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::UnixStream;
+
+    #[tokio::test]
+    async fn only_a_link_whose_socket_stays_full_is_closed() {
+        let outgoing = PendingLinks::new(usize::MAX);
+        let [(idle, _idle_peer), (full, _full_peer)] = [16, 512 << 10].map(|bytes| {
+            let (near, far) = UnixStream::pair().unwrap();
+            let stream = Stream::unix(near).unwrap();
+            let link = Link::new(stream, BufPool::new(0), KindSet::META, outgoing.clone());
+            (0..16).for_each(|_| link.push(&Frame::Meta(vec![0; bytes])));
+            (link, far)
+        });
+        for link in [&idle, &full] {
+            poll_fn(|cx| link.stream.poll_writable(cx)).await.unwrap();
+        }
+        outgoing.flush();
+        assert_eq!(outgoing.blocked.borrow().len(), 1);
+        // The timeout counts from the first check, however old the link is.
+        let first_ms = 10 * SEND_STALL_MS;
+        for (now_ms, is_over) in [(0, false), (SEND_STALL_MS, false), (SEND_STALL_MS + 1, true)] {
+            outgoing.close_stalled(first_ms + now_ms);
+            assert_eq!((idle.is_over(), full.is_over()), (false, is_over), "after {now_ms} ms");
+        }
     }
 }

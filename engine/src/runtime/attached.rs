@@ -75,15 +75,6 @@ impl VolumeRuntime {
         }
     }
 
-    /// Closes the streams whose peer has stopped reading.
-    pub(super) fn check(&self, now_ms: u64) {
-        for remote in &*self.remotes.borrow() {
-            if let Some(link) = &*remote.link.borrow() {
-                link.check_stall(now_ms);
-            }
-        }
-    }
-
     /// Records that the engine has stopped. Each stream closes once its queue has been sent.
     pub(super) fn stop(&self, reason: StopReason) {
         *self.stopped.borrow_mut() = Some(reason);

@@ -212,15 +212,11 @@ impl ShardState {
         let now_ms = self.clock.now_ms();
         let mut core = self.core.borrow_mut();
         let mut devices = self.devices.borrow_mut();
-        let all = core.tick(now_ms, &mut RuntimeIo { inner: self, devices: &mut devices });
+        core.tick(now_ms, &mut RuntimeIo { inner: self, devices: &mut devices });
         for (place, device) in devices.iter_mut() {
             device.log_if_full(core.disk_store(place).and_then(replica::DiskStore::lacks_space));
         }
-        self.inbound.check(now_ms);
-        let attached = self.attached.borrow();
-        let looked_at =
-            attached.values().filter(|attached| all || !attached.request_queue.is_idle());
-        looked_at.for_each(|attached| attached.check(now_ms));
+        self.outgoing.close_stalled(now_ms);
     }
 
     /// Runs one turn and sends its output.

@@ -64,12 +64,6 @@ impl ServerSockets {
         }
     }
 
-    pub(super) fn check(&self, now_ms: u64) {
-        self.conns.borrow().values().for_each(|conn| conn.link.check_stall(now_ms));
-        let pulls = self.pulls.borrow();
-        pulls.values().filter_map(|pull| pull.link.as_ref()).for_each(|l| l.check_stall(now_ms));
-    }
-
     pub(super) fn streams(&self) -> Vec<StreamStatus> {
         let conns = self.conns.borrow();
         let streams = conns.values().filter_map(|conn| {
@@ -146,7 +140,7 @@ impl ShardState {
             return Err((stream, refusal.to_string()));
         }
         let (pool, outgoing) = (self.pool.clone(), self.outgoing.clone());
-        let link = Link::new(stream, pool, kinds, outgoing, self.clock.now_ms());
+        let link = Link::new(stream, pool, kinds, outgoing);
         link.push(&Frame::Welcome(Welcome::Accepted { node: self.node }));
         let stream = is_stream.then_some((volume, replica));
         inbound
@@ -190,7 +184,7 @@ pub(super) async fn fetch(
         Err(error) => error.to_string(),
         Ok(stream) => {
             let (pool, outgoing) = (inner.pool.clone(), inner.outgoing.clone());
-            let link = Link::new(stream, pool, KindSet::ANSWER, outgoing, inner.clock.now_ms());
+            let link = Link::new(stream, pool, KindSet::ANSWER, outgoing);
             if let Some(pull) = inner.inbound.pulls.borrow_mut().get_mut(&pull) {
                 pull.link = Some(link.clone());
             }

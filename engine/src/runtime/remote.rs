@@ -73,7 +73,7 @@ pub(super) async fn maintain_stream(
             Ok(stream) => {
                 let (pool, now_ms) = (inner.pool.clone(), inner.clock.now_ms());
                 let outgoing = inner.outgoing.clone();
-                let link = Link::new(stream, pool, KindSet::FROM_REPLICA, outgoing, now_ms);
+                let link = Link::new(stream, pool, KindSet::FROM_REPLICA, outgoing);
                 *remote.link.borrow_mut() = Some(link.clone());
                 inner.core.borrow_mut().member_up(attached_volume, member, now_ms);
                 let take = |frame| {

@@ -121,10 +121,11 @@ impl ShardCore {
         attached_volume: AttachedVolumeNo,
         replicas: &ReplicaList,
     ) -> Vec<(MemberId, MemberSpec)> {
-        let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) else {
+        let Some(changed) = self.attached_volumes.get_mut(attached_volume) else {
             return Vec::new();
         };
-        let joined = attached_volume.follow(replicas, self.node);
+        let joined = changed.follow(replicas, self.node);
+        self.attached_volumes.search_again(attached_volume);
         self.find_copies();
         joined
     }

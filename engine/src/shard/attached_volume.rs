@@ -20,7 +20,7 @@ use holdfast_wire::{
     Credits, FromReplica, Refusal,
     catchup::{self, CatchUpSource},
 };
-use std::{collections::BTreeSet, rc::Rc};
+use std::{cell::Cell, collections::BTreeSet, rc::Rc};
 
 /// The route to a replica.
 pub(super) enum Route {
@@ -52,6 +52,8 @@ pub(super) struct AttachedVolume {
     pub(super) target: ReplicaTarget,
     /// The replica set last proposed to the metadata group.
     pub(super) proposed: MemberSet,
+    /// The volume was idle at the last check, and its engine has not run since.
+    pub(super) is_idle: Cell<bool>,
 }
 
 /// The settings and resources that all engines of a shard share.
@@ -127,6 +129,7 @@ impl AttachedVolume {
             generation,
             target: aim,
             proposed: MemberSet::EMPTY,
+            is_idle: Cell::new(false),
         })
     }
 
@@ -179,8 +182,8 @@ impl AttachedVolume {
     }
 
     /// Connects local members whose replica has appeared on a disk, and disconnects those whose disk was
-    /// removed. Leases within a process never expire.
-    pub(super) fn find_copies(&mut self, places: &DiskTable) {
+    /// removed. Leases within a process never expire. Returns whether all local members are connected.
+    pub(super) fn find_copies(&mut self, places: &DiskTable) -> bool {
         for (member, AttachedVolumeMember { spec, route: way }) in
             (0..).map(MemberId).zip(&mut self.members)
         {
@@ -194,6 +197,7 @@ impl AttachedVolume {
                 self.request_queue.queue_event(EngineEvent::MemberUp { member });
             }
         }
+        !self.members.iter().any(|member| matches!(member.route, Route::Here(None)))
     }
 
     /// Tells the engine the exact credits of its local members: everything that was sequenced for their
@@ -258,16 +262,14 @@ impl AttachedVolume {
 
     /// Returns whether requests may be waiting for a lease from `node`.
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
-        !self.request_queue.is_idle()
-            && self.remotes().any(|(_, spec)| spec.node == node)
-            && self.engine.in_flight() > 0
+        self.remotes().any(|(_, spec)| spec.node == node) && self.engine.in_flight() > 0
     }
 
     /// Schedules the volume if it may have time-driven work, and otherwise marks it idle.
     pub(super) fn schedule_if_due(&self) {
         match self.request_queue.has_unreported_close() || !self.engine.is_idle() {
             true => self.request_queue.schedule(),
-            false => self.request_queue.set_idle(),
+            false => self.is_idle.set(true),
         }
     }
 

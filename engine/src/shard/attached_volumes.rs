@@ -1,7 +1,10 @@
 //! The table of a shard's attached volumes.
 
-use super::{AttachedVolumeNo, ShardObserver, attached_volume::AttachedVolume};
+use super::{
+    AttachedVolumeNo, ShardObserver, attached_volume::AttachedVolume, disk_table::DiskTable,
+};
 use holdfast_types::{Epoch, IdMap, VolumeId};
+use std::collections::BTreeSet;
 
 /// The maximum number of volumes attached to one shard.
 pub const ATTACHED_VOLUMES_MAX: usize = 4096;
@@ -15,6 +18,10 @@ pub(super) struct AttachedVolumes {
     by_no: IdMap<AttachedVolumeNo, Box<AttachedVolume>>,
     by_id: IdMap<VolumeId, AttachedVolumeNo>,
     last: u16,
+    /// The volumes that are not idle. Frequent events visit only these.
+    active: Vec<AttachedVolumeNo>,
+    /// The volumes that may have a local member whose replica has not been found on a disk.
+    searching: BTreeSet<AttachedVolumeNo>,
 }
 
 impl AttachedVolumes {
@@ -36,6 +43,8 @@ impl AttachedVolumes {
         let no = attached_volume.request_queue.attached_volume();
         self.by_id.insert(attached_volume.request_queue.volume(), no);
         self.by_no.insert(no, Box::new(attached_volume));
+        self.active.push(no);
+        self.searching.insert(no);
     }
 
     pub(super) fn remove(&mut self, no: AttachedVolumeNo) -> Option<Box<AttachedVolume>> {
@@ -64,8 +73,39 @@ impl AttachedVolumes {
         self.by_no.values().map(Box::as_ref)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut AttachedVolume> {
-        self.by_no.values_mut().map(Box::as_mut)
+    /// The volumes that are not idle. An idle engine waits for neither credits nor leases, and
+    /// receives the current ones when it next runs.
+    pub(super) fn active(&self) -> impl Iterator<Item = &AttachedVolume> {
+        self.active.iter().filter_map(|no| self.get(*no))
+    }
+
+    /// Returns a volume whose engine is about to run, and counts it as active.
+    pub(super) fn activate(&mut self, no: AttachedVolumeNo) -> Option<&mut AttachedVolume> {
+        let attached_volume = self.by_no.get_mut(&no)?;
+        if attached_volume.is_idle.take() {
+            self.active.push(no);
+        }
+        Some(attached_volume)
+    }
+
+    /// Drops the idle and the removed volumes from [`Self::active`].
+    pub(super) fn prune_active(&mut self) {
+        self.active.retain(|no| self.by_no.get(no).is_some_and(|it| !it.is_idle.get()));
+    }
+
+    /// Includes a volume in the next [`Self::find_copies`], because its members have changed.
+    pub(super) fn search_again(&mut self, no: AttachedVolumeNo) {
+        self.searching.insert(no);
+    }
+
+    /// Includes all volumes in the next [`Self::find_copies`], because a disk was removed.
+    pub(super) fn search_all_again(&mut self) {
+        self.searching.extend(self.by_no.keys());
+    }
+
+    /// Connects volumes to local replicas that have become available.
+    pub(super) fn find_copies(&mut self, disks: &DiskTable) {
+        self.searching.retain(|no| self.by_no.get_mut(no).is_some_and(|it| !it.find_copies(disks)));
     }
 
     /// See [`AttachedVolume::fence_off`].

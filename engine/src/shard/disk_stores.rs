@@ -67,8 +67,9 @@ impl AttachedVolumes {
             | From::Digest { tag, .. }
             | From::Snapshot { tag, .. } => outlet.call_completed(tag, event),
             From::CreditsGrew => self
-                .at(place)
-                .for_each(|(attached_volume, _)| attached_volume.request_queue.schedule()),
+                .active()
+                .filter(|attached_volume| attached_volume.member_at(place).is_some())
+                .for_each(|attached_volume| attached_volume.request_queue.schedule()),
             From::DiskFailed(error) => {
                 outlet.disk_failed(place, &error);
                 for (attached_volume, member) in self.at(place) {

@@ -33,9 +33,7 @@ impl ShardCore {
         for (volume, promised) in self.leases.granted(now_ms, from, grant) {
             self.attached_volumes.fence_off(volume, promised, witness);
         }
-        for attached_volume in
-            self.attached_volumes.iter().filter(|attached_volume| attached_volume.waits_for(from))
-        {
+        for attached_volume in self.attached_volumes.active().filter(|it| it.waits_for(from)) {
             attached_volume.request_queue.schedule();
         }
     }

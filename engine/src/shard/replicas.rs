@@ -26,6 +26,7 @@ impl ShardCore {
         for report in disk_store.volumes() {
             self.keep_promises(disk, report.volume, now_ms);
         }
+        self.attached_volumes.search_all_again();
         self.find_copies();
         self.touch();
         Some((place, disk_store))
@@ -280,8 +281,6 @@ impl ShardCore {
 
     /// Connects attached volumes to local replicas that have become available.
     pub(super) fn find_copies(&mut self) {
-        self.attached_volumes
-            .iter_mut()
-            .for_each(|attached_volume| attached_volume.find_copies(&self.disks));
+        self.attached_volumes.find_copies(&self.disks);
     }
 }

@@ -47,8 +47,6 @@ pub struct RequestQueue {
     run_queue: Rc<RunQueue>,
     /// The kind of work for which the volume is on the run queue.
     scheduled: Cell<PendingWork>,
-    /// The volume was idle at the last check, and its engine has not run since.
-    is_idle: Cell<bool>,
 }
 
 impl RequestQueue {
@@ -73,7 +71,6 @@ impl RequestQueue {
             inbox: RefCell::default(),
             run_queue,
             scheduled: Cell::default(),
-            is_idle: Cell::new(false),
         }
     }
 
@@ -105,16 +102,6 @@ impl RequestQueue {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.inbox.borrow().len()
-    }
-
-    /// Returns whether the volume was idle at the last check and its engine has not run since.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.is_idle.get()
-    }
-
-    pub(super) fn set_idle(&self) {
-        self.is_idle.set(true);
     }
 
     /// Records the committed size in blocks.
@@ -154,8 +141,6 @@ impl RequestQueue {
 
     /// Marks the volume as taken off the run queue, and returns the kind of work it was queued for.
     pub(super) fn mark_unscheduled(&self) -> PendingWork {
-        // Cleared here and not when the volume is queued, because a tick may come in between.
-        self.is_idle.set(false);
         self.scheduled.take()
     }
 

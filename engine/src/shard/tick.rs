@@ -1,6 +1,6 @@
 //! The shard's periodic work, which runs a few times a second.
 
-use super::{ShardCore, ShardIo};
+use super::{ShardCore, ShardIo, attached_volume::AttachedVolume};
 
 /// The number of ticks between checks of idle volumes.
 const TICKS_PER_SWEEP: u32 = 10;
@@ -8,8 +8,7 @@ const TICKS_PER_SWEEP: u32 = 10;
 impl ShardCore {
     /// Ticks every disk store, schedules the volumes that may have time-driven work, and closes the
     /// streams whose node is silent or whose fence has timed out. Call it a few times a second.
-    /// Returns whether idle volumes were checked too.
-    pub fn tick(&mut self, now_ms: u64, outlet: &mut impl ShardIo) -> bool {
+    pub fn tick(&mut self, now_ms: u64, outlet: &mut impl ShardIo) {
         self.server.tick(now_ms);
         for (place, disk_store) in self.disks.iter_mut() {
             disk_store.set_free_space(outlet.free_space(place));
@@ -20,30 +19,29 @@ impl ShardCore {
         // though, their streams to it must close together with the others.
         let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.has_silent_node(now_ms);
         self.ticks = self.ticks.wrapping_add(1);
-        for attached_volume in self.attached_volumes.iter() {
-            if !swept && attached_volume.request_queue.is_idle() {
-                continue;
-            }
-            for (member, node, stream) in attached_volume.streams() {
-                let why = match self.is_silent(node, stream.opened_ms(), now_ms) {
-                    true => Some(format!(
-                        "the replica's node has not responded for {} ms",
-                        self.silent_ms()
-                    )),
-                    false => stream.defect(now_ms),
-                };
-                if let Some(why) = why {
-                    outlet.close_member_stream(
-                        attached_volume.request_queue.attached_volume(),
-                        member,
-                        why,
-                    );
-                }
-            }
-            attached_volume.schedule_if_due();
+        let check = |attached_volume| self.check_volume(attached_volume, now_ms, outlet);
+        match swept {
+            true => self.attached_volumes.iter().for_each(check),
+            false => self.attached_volumes.active().for_each(check),
         }
+        self.attached_volumes.prune_active();
         self.touch();
-        swept
+    }
+
+    fn check_volume(&self, volume: &AttachedVolume, now_ms: u64, outlet: &mut impl ShardIo) {
+        for (member, node, stream) in volume.streams() {
+            let why = match self.is_silent(node, stream.opened_ms(), now_ms) {
+                true => Some(format!(
+                    "the replica's node has not responded for {} ms",
+                    self.silent_ms()
+                )),
+                false => stream.defect(now_ms),
+            };
+            if let Some(why) = why {
+                outlet.close_member_stream(volume.request_queue.attached_volume(), member, why);
+            }
+        }
+        volume.schedule_if_due();
     }
 
     /// Returns whether any node from which this one renews leases is silent.

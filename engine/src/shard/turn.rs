@@ -154,7 +154,7 @@ impl ShardCore {
         outlet: &mut impl ShardIo,
     ) -> PendingWork {
         let Self { attached_volumes, disks: places, server, leases, buffers, .. } = self;
-        let Some(attached_volume) = attached_volumes.get_mut(attached_volume) else {
+        let Some(attached_volume) = attached_volumes.activate(attached_volume) else {
             return PendingWork::Nothing;
         };
         let is_short = attached_volume.request_queue.mark_unscheduled() == PendingWork::Reads

@@ -46,6 +46,8 @@ pub(super) struct ReplicaTable {
     with_snapshot_ops: BTreeSet<VolIx>,
     /// The snapshots whose deletion has just left the log.
     deleted_snapshots: Vec<(VolumeId, SnapshotId)>,
+    /// The replicas that may have a hold, each listed once.
+    pub(super) held: Vec<VolIx>,
 }
 
 impl ReplicaTable {
@@ -59,6 +61,7 @@ impl ReplicaTable {
             acks_due: Vec::new(),
             with_snapshot_ops: BTreeSet::new(),
             deleted_snapshots: Vec::new(),
+            held: Vec::new(),
         }
     }
 

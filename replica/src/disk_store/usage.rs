@@ -3,7 +3,6 @@
 use super::DiskStore;
 use crate::store::SlotStore;
 use holdfast_types::{ReplicaId, SLOT_BYTES, VolumeId};
-use std::cell::LazyCell;
 
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,9 +61,9 @@ impl DiskStore {
     /// Divides the data slots among replicas in proportion to their map leaves.
     fn shares(&self, leaves: impl Iterator<Item = (ReplicaId, u64)>) -> Vec<(ReplicaId, u64)> {
         let store = &self.storage.store;
-        let all = LazyCell::new(|| store.map_leaves().map(|(_, it)| u128::from(it)).sum::<u128>());
+        let all = u128::from(store.map_leaves_total());
         let (data, _) = store.taken_slots();
-        let share = |leaves: u64| (u128::from(data) * u128::from(leaves) / (*all).max(1)) as u64;
+        let share = |leaves: u64| (u128::from(data) * u128::from(leaves) / all.max(1)) as u64;
         leaves.map(|(replica, leaves)| (replica, bytes(share(leaves)))).collect()
     }
 }

@@ -8,8 +8,12 @@
 //! Credits are sent after a promise, after a catch-up, with an acknowledgement if the engine's
 //! balance is outdated, and when the disk store reports more space. An engine that is out of
 //! credits sends nothing that would be acknowledged, so low balances are also reviewed on a timer.
+//!
+//! Only *watched* streams get unsolicited updates: those that have written recently or whose balance
+//! is too low for a record. Any other engine can send its next record, and reserves the slots that
+//! it lacks. A disk with thousands of idle streams therefore does no work for them.
 
-use super::{AcceptedConn, ConnId, ReplicaServer};
+use super::{AcceptedConn, ConnId, ReplicaServer, stream::FencePhase};
 use crate::disk_store::DiskStore;
 use holdfast_types::{DISCARD_SLOTS_MAX, DiskId, SLOT_BLOCKS};
 use holdfast_wire::{Credits, FromReplica};
@@ -34,11 +38,19 @@ pub(super) struct StreamCredits {
     said_ms: Option<u64>,
     /// The accounting window in which the stream last wrote.
     wrote: Option<u64>,
+    /// Whether the stream is in [`DiskCredits::watched`].
+    is_watched: bool,
 }
 
 impl Default for StreamCredits {
     fn default() -> Self {
-        Self { told: Credits::NONE, left: Credits::NONE, said_ms: None, wrote: None }
+        Self {
+            told: Credits::NONE,
+            left: Credits::NONE,
+            said_ms: None,
+            wrote: None,
+            is_watched: false,
+        }
     }
 }
 
@@ -53,11 +65,20 @@ pub(super) struct DiskCredits {
     span: u64,
     writers: u64,
     writers_before: u64,
+    /// The watched streams, and some that no longer need to be.
+    watched: Vec<ConnId>,
 }
 
 impl DiskCredits {
     pub(super) fn slots(&self) -> u64 {
         self.slots
+    }
+
+    /// Call this whenever a stream's balance changes.
+    fn watch(&mut self, conn: ConnId, line: &mut StreamCredits) {
+        if !std::mem::replace(&mut line.is_watched, true) {
+            self.watched.push(conn);
+        }
     }
 
     /// Starts a new accounting window if the current one has ended, and returns its number.
@@ -76,6 +97,7 @@ impl ReplicaServer {
     pub(super) fn spend(&mut self, conn: ConnId, cost: Credits, now_ms: u64) {
         let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
+        lending.watch(conn, &mut stream.line);
         let StreamCredits { left, wrote, .. } = &mut stream.line;
         let slots = cost.slots.min(left.slots);
         left.slots -= slots;
@@ -83,6 +105,26 @@ impl ReplicaServer {
         lending.slots -= slots;
         let span = lending.turn(now_ms);
         lending.writers += u64::from(wrote.replace(span) != Some(span));
+    }
+
+    /// Lists the disk's watched streams that hold a promise. The caller must return the list to
+    /// `self.listed` for reuse.
+    pub(super) fn watched_on(&mut self, disk: DiskId, now_ms: u64) -> Vec<ConnId> {
+        let mut listed = std::mem::take(&mut self.listed);
+        listed.clear();
+        let Some(lending) = self.disks.get_mut(&disk) else { return listed };
+        lending.watched.retain(|conn| {
+            let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(conn) else { return false };
+            let is_writing = stream.line.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
+            stream.line.is_watched = is_writing || stream.line.is_short();
+            let is_owner = self.owners.get(&(disk, stream.volume)) == Some(conn);
+            if stream.line.is_watched && is_owner && stream.is(FencePhase::Promised) {
+                listed.push(*conn);
+            }
+            stream.line.is_watched
+        });
+        listed.sort_unstable();
+        listed
     }
 
     /// Reclaims the unused credits of a closed stream.
@@ -135,6 +177,7 @@ impl ReplicaServer {
         }
         lending.slots = lending.slots - line.left.slots + slots;
         lending.streams = streams;
+        lending.watch(conn, line);
         (line.told, line.left, line.said_ms) = (now, now, Some(now_ms));
         let as_of = stream.received;
         self.send(conn, FromReplica::Credits { as_of, slots, wal_bytes });

@@ -186,7 +186,7 @@ impl ReplicaServer {
 
     /// Offers new credits to streams and catch-ups after space has become available.
     pub(super) fn credits_grew(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
-        let conns = self.promised_on(disk_store, |_| true);
+        let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if let Some(stream) = self.stream(*conn) {
                 stream.line.hurry();
@@ -200,32 +200,14 @@ impl ReplicaServer {
     /// Updates the streams that are low on credits, since other writers may have released space.
     /// Call this for each disk along with [`Self::tick`].
     pub fn review(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
-        let conns = self.promised_on(disk_store, |stream| stream.line.is_short());
+        let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
-            self.say_more(*conn, disk_store, now_ms);
+            if self.stream(*conn).is_some_and(|stream| stream.line.is_short()) {
+                self.say_more(*conn, disk_store, now_ms);
+            }
         }
         self.listed = conns;
         self.offer_pulls(disk_store, now_ms);
-    }
-
-    /// Lists this disk's streams that hold a promise and match `fits`. The caller must return the
-    /// list to `self.listed` for reuse.
-    fn promised_on(
-        &mut self,
-        disk_store: &DiskStore,
-        fits: impl Fn(&InboundStream) -> bool,
-    ) -> Vec<ConnId> {
-        let mut conns = std::mem::take(&mut self.listed);
-        conns.clear();
-        let disk = disk_store.disk_id();
-        let of_disk = self.owners.iter().filter(|((on, _), _)| *on == disk);
-        let fits = |conn: &ConnId| match self.conns.get(conn) {
-            Some(AcceptedConn::Stream(stream)) => stream.is(FencePhase::Promised) && fits(stream),
-            _ => false,
-        };
-        conns.extend(of_disk.map(|(_, conn)| *conn).filter(fits));
-        conns.sort_unstable();
-        conns
     }
 
     /// Rejects and closes all streams, and fails all catch-ups, of a failed disk.

@@ -12,7 +12,7 @@ use super::{
 };
 use holdfast_io::DiskError;
 use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{cell::OnceCell, collections::BTreeSet, ops::RangeInclusive};
 
 /// The maximum number of maps on a disk. It is more than twice a cluster's limit on snapshots.
 pub(super) const MAPS_MAX: usize = 1 << 18;
@@ -136,6 +136,8 @@ pub(super) struct Volumes {
     pub(super) dirty: SortedSet<u32>,
     /// The stored form.
     pub(super) catalogue: PageTree,
+    /// A cache for `SlotStore::map_leaves_total`, cleared by any mutable access to a map.
+    pub(super) map_leaves_total: OnceCell<u64>,
 }
 
 impl Volumes {
@@ -148,6 +150,7 @@ impl Volumes {
             frozen: BTreeSet::new(),
             dirty: SortedSet::default(),
             catalogue: PageTree::new(TreeKind::Catalogue, [0; 16]),
+            map_leaves_total: OnceCell::new(),
         }
     }
 
@@ -163,6 +166,7 @@ impl Volumes {
     }
 
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut StoredReplica> {
+        self.map_leaves_total.take();
         self.entries.get_mut(index as usize)?.as_mut()
     }
 
@@ -262,6 +266,7 @@ impl Volumes {
             self.entries.push(None);
         }
         self.unused.remove(&index);
+        self.map_leaves_total.take();
         self.entries[index as usize] = Some(map);
         self.register(index);
         true
@@ -340,6 +345,7 @@ impl Volumes {
     /// Forgets a map whose removal is durable.
     pub(super) fn forget(&mut self, index: u32) {
         self.unlink(index);
+        self.map_leaves_total.take();
         if let Some(map) = self.entries[index as usize].take() {
             self.frozen.remove(&(map.state.volume, map.state.applied, index));
         }

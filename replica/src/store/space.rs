@@ -226,6 +226,11 @@ impl SlotStore {
         stay.map(|(_, replica)| replica.map_leaves())
     }
 
+    /// The sum of [`Self::map_leaves`].
+    pub(crate) fn map_leaves_total(&self) -> u64 {
+        *self.volumes.map_leaves_total.get_or_init(|| self.map_leaves().map(|(_, it)| it).sum())
+    }
+
     /// The entry of [`Self::map_leaves`] for one volume.
     pub(crate) fn map_leaves_of(
         &self,

@@ -60,3 +60,24 @@ fn the_promise_of_the_copy_that_stays_outlives_the_other_copy() {
     let grant = rig.core.grant(2, node(1), &LeaseRenewal { seq: 1, confirmed: Vec::new() });
     assert_eq!(grant.fenced, [(SHARED, epoch)], "an older engine there gets no lease");
 }
+
+#[test]
+fn an_engine_finds_a_local_replica_that_is_created_after_it_joined() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut rig = Rig::new();
+    let disk = add_disk(&mut rig, dir.path());
+    let replica = ReplicaId::from_u128(9);
+    let mut members: Vec<_> = rig.core.remotes(rig.attached_volume).map(|(_, it)| it).collect();
+    members.push(MemberSpec { replica, node: ME, disk, voter: false, leaving: false });
+    let replicas = ReplicaList { generation: Generation::new(2), members, wanted: 7, least: 1 };
+    rig.core.set_replicas(rig.attached_volume, &replicas);
+    let found = |rig: &Rig| rig.core.attached_volumes.of(VOLUME).unwrap().member_at(DiskIndex(0));
+    assert_eq!(found(&rig), None);
+    let history = HistoryId::from_u128(2);
+    let new = NewVolume { volume: VOLUME, replica, history, blocks: 64, encrypted: false };
+    let tag = rig.core.create_replica(disk, &new).unwrap();
+    wait(&mut rig, tag);
+    assert_eq!(found(&rig), Some(MemberId(3)));
+    rig.core.remove_disk(disk, 2);
+    assert_eq!(found(&rig), None);
+}

@@ -18,6 +18,9 @@ impl ReplicaTable {
         let held = volume.log.held().unwrap_or(volume.log.settled());
         volume.log.step(LogTransition::Hold(Some(held)));
         volume.held_until_ms = Some(until_ms.min(now_ms.saturating_add(HOLD_MS_MAX)));
+        if !self.held.contains(&at) {
+            self.held.push(at);
+        }
         Ok(held)
     }
 
@@ -31,11 +34,15 @@ impl ReplicaTable {
 
     /// Ends holds whose time has passed.
     pub(crate) fn end_old_holds(&mut self, now_ms: u64) {
-        for volume in self.iter_mut() {
+        let mut held = std::mem::take(&mut self.held);
+        held.retain(|at| {
+            let Some(volume) = self.get_mut(*at) else { return false };
             if volume.held_until_ms.is_some_and(|until| until <= now_ms) {
                 volume.end_hold();
             }
-        }
+            volume.held_until_ms.is_some()
+        });
+        self.held = held;
     }
 
     /// Ends all holds, and returns whether there were any.

@@ -70,7 +70,8 @@ impl CreditCalculator<'_> {
     pub(crate) fn holds_in_the_way(&self) -> Vec<VolumeId> {
         // A small limit never gives more than its half.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
-        let in_the_way = self.replicas.numbered().filter(|(at, volume)| {
+        let held = self.replicas.held.iter().filter_map(|at| Some((*at, self.replicas.get(*at)?)));
+        let in_the_way = held.filter(|(at, volume)| {
             volume.log.held().is_some_and(|held| held < volume.log.settled())
                 && self.credits_of_volume(*at).wal_bytes < least
         });

@@ -165,3 +165,24 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
     let heard = said(&mut rig);
     assert!(heard.iter().all(|(conn, ..)| *conn != 1), "it knows: {heard:?}");
 }
+
+#[test]
+fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
+    let mut rig = Rig::sized(2048, 16);
+    let other = VolumeId::from_u128(2);
+    rig.create(other);
+    let mut idle = rig.attach(1, 5, A);
+    rig.server.open_stream(ConnId(2), other, replica(other), B, &rig.disk_store).unwrap();
+    rig.send(2, ToReplica::Fence(Fence { volume: other, ..fence(5, B) }, StreamSession(1)));
+    let mut busy = Engine { conn: 2, epoch: 5, session: 1, last: 0, last_epoch: 0 };
+    let _ = said(&mut rig);
+    rig.now_ms += CREDITS_EVERY_MS;
+    // The other volume halves the idle one's share, which would be worth an update.
+    rig.send(2, ToReplica::Append(Append { volume: other, ..busy.append(vec![write(0, 1, 1)]) }));
+    rig.server.event(crate::Event::CreditsGrew, &mut rig.disk_store, rig.now_ms);
+    let heard = said(&mut rig);
+    assert!(heard.iter().all(|(conn, ..)| *conn != 1), "{heard:?}");
+    idle.send(&mut rig, vec![write(0, 1, 1)]);
+    let heard = said(&mut rig);
+    assert!(heard.iter().any(|(conn, ..)| *conn == 1), "{heard:?}");
+}
