@@ -9,7 +9,7 @@ use holdfast_io::crashsafe;
 
 use std::{
     collections::VecDeque,
-    io,
+    io::{self, Write as _},
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 pub(crate) const FILE: &str = "events";
 /// Events that are kept: days' worth, unless things are very wrong.
 const RETAINED_MAX: usize = 4096;
+/// New events are appended to the file until it has this many lines, and then it is rewritten.
+const FILE_LINES_MAX: usize = 2 * RETAINED_MAX;
 /// Events of one node that one answer holds.
 const RESPONSE_EVENTS_MAX: usize = 1000;
 /// What happens together is written together.
@@ -31,6 +33,15 @@ pub(crate) struct EventLog {
     file: Arc<PathBuf>,
     entries: Arc<Mutex<VecDeque<LocalEvent>>>,
     unsaved: Arc<Notify>,
+    /// `None` until this process has written the whole file, whose last line may be torn.
+    saved: Arc<Mutex<Option<SavedEvents>>>,
+}
+
+/// What the file holds.
+#[derive(Clone, Copy)]
+struct SavedEvents {
+    lines: usize,
+    last_number: u64,
 }
 
 impl EventLog {
@@ -41,9 +52,11 @@ impl EventLog {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        let held = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let mut held: VecDeque<_> =
+            text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        held.drain(..held.len().saturating_sub(RETAINED_MAX));
         let (held, unsaved) = (Arc::new(Mutex::new(held)), Arc::default());
-        Ok(Self { file: Arc::new(file), entries: held, unsaved })
+        Ok(Self { file: Arc::new(file), entries: held, unsaved, saved: Arc::default() })
     }
 
     fn entries(&self) -> MutexGuard<'_, VecDeque<LocalEvent>> {
@@ -73,12 +86,35 @@ impl EventLog {
 
     /// Writes the events to their file. This call blocks on disk I/O.
     pub(crate) fn save(&self) -> io::Result<()> {
-        let mut text = Vec::new();
-        for event in &*self.entries() {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(before) = saved.take() {
+            let (text, new) = self.encode_after(before.last_number)?;
+            let append = || {
+                let mut file = std::fs::OpenOptions::new().append(true).open(&*self.file)?;
+                file.write_all(&text)?;
+                file.sync_data()
+            };
+            let lines = before.lines + new.lines;
+            if lines <= FILE_LINES_MAX && append().is_ok() {
+                *saved = Some(SavedEvents { lines, ..new });
+                return Ok(());
+            }
+        }
+        let (text, all) = self.encode_after(0)?;
+        crashsafe::atomic_write(&self.file, &text)?;
+        *saved = Some(all);
+        Ok(())
+    }
+
+    /// Encodes the events that follow the one with this number, one on each line.
+    fn encode_after(&self, number: u64) -> io::Result<(Vec<u8>, SavedEvents)> {
+        let (held, mut text) = (self.entries(), Vec::new());
+        let lines = held.iter().rev().take_while(|event| event.number > number).count();
+        for event in held.range(held.len() - lines..) {
             serde_json::to_writer(&mut text, event)?;
             text.push(b'\n');
         }
-        crashsafe::atomic_write(&self.file, &text)
+        Ok((text, SavedEvents { lines, last_number: held.back().map_or(0, |last| last.number) }))
     }
 
     /// Saves what happens until it is dropped.
@@ -122,5 +158,22 @@ mod tests {
             RETAINED_MAX - 1,
             "but for the torn line"
         );
+    }
+
+    #[test]
+    fn new_events_are_appended_until_the_file_is_too_long_or_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        let events = EventLog::load(file.clone()).unwrap();
+        let lines_after = |more: usize| {
+            (0..more).for_each(|_| events.record("x"));
+            events.save().unwrap();
+            assert_eq!(*EventLog::load(file.clone()).unwrap().entries(), *events.entries());
+            std::fs::read_to_string(&file).unwrap().lines().count()
+        };
+        let lines = [RETAINED_MAX, 0, 1, RETAINED_MAX].map(lines_after);
+        assert_eq!(lines, [0, 0, 1, 0].map(|appended| RETAINED_MAX + appended));
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(lines_after(1), RETAINED_MAX);
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     storage::space::{SpaceReport, blame_snapshots},
 };
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Fullness, ProposeError, ReplicaMember, Volume,
+    Catalogue, Command, FeatureLevel, Fullness, ProposeError, Volume,
     repair_controller::{ObservedState, RepairPolicy, is_settled, needs_plan, plan},
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
@@ -43,6 +43,18 @@ pub(crate) fn rules(config: &Config) -> RepairPolicy {
     }
 }
 
+/// The replicas on working disks that are being deleted, or rebuilt for one of `volumes`. The end of
+/// either can unblock a move of any other volume.
+fn in_progress(
+    catalogue: &Catalogue,
+    sight: &ObservedState,
+    volumes: &[&Volume],
+) -> BTreeSet<ReplicaId> {
+    let learners = volumes.iter().flat_map(|volume| &volume.set.learners);
+    let all = learners.chain(catalogue.dropped().map(|dropped| &dropped.copy));
+    all.filter(|copy| sight.disks.contains_key(&copy.disk)).map(|copy| copy.replica).collect()
+}
+
 /// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
 /// have been unreachable.
 pub(crate) struct RepairController {
@@ -60,6 +72,8 @@ pub(crate) struct RepairController {
     unsettled: BTreeSet<VolumeId>,
     /// The disks that worked at the last full pass.
     working_disks: BTreeSet<DiskId>,
+    /// The replicas that were being rebuilt or deleted at the last full pass.
+    in_progress: BTreeSet<ReplicaId>,
 }
 
 impl RepairController {
@@ -76,6 +90,7 @@ impl RepairController {
             changes: ChangeTracker::default(),
             unsettled: BTreeSet::new(),
             working_disks: BTreeSet::new(),
+            in_progress: BTreeSet::new(),
             key_holders,
         }
     }
@@ -129,19 +144,13 @@ impl RepairController {
         };
         self.working_disks = sight.disks.keys().copied().collect();
         self.note_unsettled(&catalogue, &sight, &volumes);
-        // The end of a rebuild or a deletion can unblock a move of any other volume.
-        let works = |copy: &ReplicaMember| sight.disks.contains_key(&copy.disk);
-        let is_busy = volumes.iter().flat_map(|volume| &volume.set.learners).any(works)
-            || catalogue.dropped().any(|dropped| works(&dropped.copy));
+        self.in_progress = in_progress(&catalogue, &sight, &volumes);
         let commands = self.plan(&catalogue, sight).await;
-        if is_busy || !commands.is_empty() {
-            self.changes.invalidate();
-        } else {
-            self.changes.resynced(volumes.len(), now);
-        }
         if commands.is_empty() {
+            self.changes.resynced(volumes.len(), now);
             return false;
         }
+        self.changes.invalidate();
         let mut changed = false;
         for command in commands {
             let mut what = self.describe(&catalogue, &command);
@@ -188,8 +197,8 @@ impl RepairController {
         blame_snapshots(spaces.iter().find(|it| it.disk == disk)?.used_bytes, *held.get(&disk)?)
     }
 
-    /// Whether a full pass can be skipped: the same nodes and disks work, and no changed or unsettled
-    /// volume needs a command.
+    /// Whether a full pass can be skipped: the same nodes and disks work, the same rebuilds and
+    /// deletions are in progress, and no changed or unsettled volume needs a command.
     async fn is_quiet(&mut self, catalogue: &Catalogue, mut ids: BTreeSet<VolumeId>) -> bool {
         ids.extend(&self.unsettled);
         if ids.len() > SCOPE_VOLUMES_MAX {
@@ -208,6 +217,7 @@ impl RepairController {
         self.note_unsettled(catalogue, &sight, &volumes);
         self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
             && self.working_disks.iter().eq(sight.disks.keys())
+            && self.in_progress == in_progress(catalogue, &sight, &volumes)
             && !needs_plan(catalogue, &sight, self.rules, &volumes)
     }
 

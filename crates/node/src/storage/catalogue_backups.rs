@@ -65,8 +65,8 @@ fn daily_backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     days.sort_by_cached_key(|path| {
-        let copy = json_of(path).unwrap_or_default();
-        (copy["lineage"].as_u64(), copy["log_index"].as_u64(), path.clone())
+        let copy = header_of(path).unwrap_or_default();
+        (copy.lineage, copy.log_index, path.clone())
     });
     Ok(days)
 }
@@ -90,14 +90,22 @@ fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Resul
     Ok(daily.is_some())
 }
 
-fn json_of(copy: &Path) -> Option<serde_json::Value> {
+/// The fields that date a copy. Parsing only these avoids allocating for each volume.
+#[derive(Default, serde::Deserialize)]
+struct BackupHeader {
+    written: Option<String>,
+    lineage: Option<u64>,
+    log_index: Option<u64>,
+}
+
+fn header_of(copy: &Path) -> Option<BackupHeader> {
     serde_json::from_slice(&std::fs::read(copy).ok()?).ok()
 }
 
 /// The day on which a copy was written, such as 2026-12-22.
 fn day_of(copy: &Path) -> Option<String> {
-    let copy = json_of(copy)?;
-    let day = copy["written"].as_str()?.get(..10)?;
+    let written = header_of(copy)?.written?;
+    let day = written.get(..10)?;
     day.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-').then(|| day.to_owned())
 }
 
@@ -193,7 +201,7 @@ mod tests {
         (10..=24).for_each(|day| assert!(write(&format!("2026-12-{day}"), true)));
         assert!(!dir.path().join("2031-01-01.json").exists(), "it was the oldest");
         assert!(!write("2026-12-15", false) && !write("2026-12-24", true));
-        assert_eq!(json_of(&dir.path().join("2026-12-15.json")).unwrap()["log_index"], 7);
+        assert_eq!(header_of(&dir.path().join("2026-12-15.json")).unwrap().log_index, Some(7));
     }
 
     #[test]
