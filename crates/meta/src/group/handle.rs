@@ -158,7 +158,8 @@ impl GroupInner {
                 }
             }
             GroupRequest::Snapshot { vote, id, offset, data, done, .. } => {
-                let piece = self.receiving.lock().await.receive_chunk(&id, offset, &data, done);
+                let piece =
+                    self.receiving.lock().await.receive_chunk(&id, offset, &data, done).await;
                 // What the snapshot itself says counts: a restart knows nothing else.
                 let (bytes, last_log_id, last_membership) = match piece {
                     ChunkOutcome::Kept => return GroupResponse::Received { vote },

@@ -9,7 +9,7 @@ use super::receive::SnapshotReceiver;
 use super::startup::{StartupState, stopped};
 use super::timing;
 use super::{MetaConfig, MetaError, MetaStatus, Transport, Tuning};
-use crate::raft::{LogId, Metrics, Raft, RaftId, ReplicatedState};
+use crate::raft::{LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::SNAPSHOT_BYTES_MAX};
 use crate::store::{MetaStore, key};
 use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
@@ -327,7 +327,9 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
         heartbeat_interval: config.heartbeat_ms,
         election_timeout_min,
         election_timeout_max,
-        install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
+        // This is only an upper bound. `RaftPeer` applies the timeout for the actual size.
+        install_snapshot_timeout: timing::snapshot_chunk_timeout(SNAPSHOT_BYTES_MAX as u64)
+            .as_millis() as u64,
         max_payload_entries: APPEND_ENTRIES,
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
         replication_lag_threshold: tuning.snapshot_logs.saturating_mul(2),
@@ -342,5 +344,3 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
 const APPEND_ENTRIES: u64 = 256;
 /// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
-/// How long a piece of a snapshot may take to be received, the last one to be installed too.
-const SNAPSHOT_TIMEOUT_MS: u64 = 20_000;

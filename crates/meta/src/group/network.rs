@@ -6,7 +6,7 @@ use super::message::{
 };
 use super::peer_history::{PeerHistory, ReportedRaftState};
 use super::silence::{LeaderContact, RecentResponders};
-use super::{Incarnation, MetaConfig, Transport};
+use super::{Incarnation, MetaConfig, Transport, timing};
 use crate::raft::{RaftId, Types};
 use holdfast_types::{ClusterId, NodeId};
 use openraft::error::{
@@ -191,10 +191,10 @@ impl RaftPeer {
     async fn ask<E: std::error::Error>(
         &self,
         request: GroupRequest,
-        option: &RPCOption,
+        within: Duration,
     ) -> Result<GroupResponse, RpcError<E>> {
         let to = Some(self.target.0);
-        match self.shared.ask(to, &self.address, request, option.hard_ttl()).await {
+        match self.shared.ask(to, &self.address, request, within).await {
             Ok(answer) => {
                 self.shared.responders.note(self.target.0);
                 Ok(answer)
@@ -222,7 +222,7 @@ impl RaftNetwork<Types> for RaftPeer {
             entries: rpc.entries.into_iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
         };
-        match self.ask(request, &option).await? {
+        match self.ask(request, option.hard_ttl()).await? {
             GroupResponse::Appended(form) => Ok(match form {
                 AppendResultRepr::Success => {
                     self.shared
@@ -249,10 +249,11 @@ impl RaftNetwork<Types> for RaftPeer {
     async fn install_snapshot(
         &mut self,
         rpc: InstallSnapshotRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<InstallSnapshotResponse<RaftId>, RpcError<RaftError<RaftId, InstallSnapshotError>>>
     {
         let place = SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset: rpc.offset };
+        let install_bytes = if rpc.done { rpc.offset + rpc.data.len() as u64 } else { 0 };
         let request = GroupRequest::Snapshot {
             vote: rpc.vote.into(),
             last: rpc.meta.last_log_id.map(Into::into),
@@ -262,7 +263,7 @@ impl RaftNetwork<Types> for RaftPeer {
             data: rpc.data,
             done: rpc.done,
         };
-        match self.ask(request, &option).await? {
+        match self.ask(request, timing::snapshot_chunk_timeout(install_bytes)).await? {
             GroupResponse::Received { vote } => Ok(InstallSnapshotResponse { vote: vote.into() }),
             GroupResponse::Misplaced => {
                 let expect = SnapshotSegmentId { id: place.id.clone(), offset: 0 };
@@ -281,7 +282,7 @@ impl RaftNetwork<Types> for RaftPeer {
     ) -> Result<VoteResponse<RaftId>, RpcError<RaftError<RaftId>>> {
         let last = rpc.last_log_id.map(Into::into);
         let request = GroupRequest::Vote { vote: rpc.vote.into(), last };
-        match self.ask(request, &option).await? {
+        match self.ask(request, option.hard_ttl()).await? {
             GroupResponse::Voted { vote, granted, last } => {
                 let said =
                     ReportedRaftState { last: last.map(Into::into), vote: Some(vote.into()) };

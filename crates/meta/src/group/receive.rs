@@ -25,7 +25,7 @@ pub(crate) enum ChunkOutcome {
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn receive_chunk(
+    pub(crate) async fn receive_chunk(
         &mut self,
         id: &str,
         offset: u64,
@@ -50,10 +50,12 @@ impl SnapshotReceiver {
             return ChunkOutcome::Kept;
         }
         let bytes = std::mem::take(self).bytes;
-        match snapshot::decode(&bytes) {
+        // Decoding a large snapshot takes seconds, for which the control plane must not stall.
+        let checked = tokio::task::spawn_blocking(move || match snapshot::decode(&bytes) {
             Ok(state) => ChunkOutcome::Complete(bytes, state.last, state.membership),
             Err(error) => ChunkOutcome::Bad(error.to_string()),
-        }
+        });
+        checked.await.unwrap_or_else(|error| ChunkOutcome::Bad(error.to_string()))
     }
 }
 
@@ -62,24 +64,30 @@ mod tests {
     use super::*;
     use crate::raft::ReplicatedState;
 
-    #[test]
-    fn pieces_make_a_snapshot_in_their_order_only() {
+    #[tokio::test]
+    async fn pieces_make_a_snapshot_in_their_order_only() {
         let bytes = snapshot::encode(&ReplicatedState::default());
         let whole = || ChunkOutcome::Complete(bytes.clone(), None, StoredMembership::default());
         let mut receiving = SnapshotReceiver::default();
-        assert_eq!(receiving.receive_chunk("a", 0, &bytes[..9], false), ChunkOutcome::Kept);
-        assert_eq!(receiving.receive_chunk("b", 9, &bytes[9..], true), ChunkOutcome::Misplaced);
-        assert_eq!(receiving.receive_chunk("a", 8, &bytes[8..], true), ChunkOutcome::Misplaced);
-        assert_eq!(receiving.receive_chunk("a", 9, &bytes[9..], true), whole());
+        assert_eq!(receiving.receive_chunk("a", 0, &bytes[..9], false).await, ChunkOutcome::Kept);
         assert_eq!(
-            receiving.receive_chunk("a", 9, &bytes[9..], true),
+            receiving.receive_chunk("b", 9, &bytes[9..], true).await,
+            ChunkOutcome::Misplaced
+        );
+        assert_eq!(
+            receiving.receive_chunk("a", 8, &bytes[8..], true).await,
+            ChunkOutcome::Misplaced
+        );
+        assert_eq!(receiving.receive_chunk("a", 9, &bytes[9..], true).await, whole());
+        assert_eq!(
+            receiving.receive_chunk("a", 9, &bytes[9..], true).await,
             ChunkOutcome::Misplaced,
             "again"
         );
-        assert_eq!(receiving.receive_chunk("b", 0, &bytes[..9], false), ChunkOutcome::Kept);
-        assert_eq!(receiving.receive_chunk("c", 0, &bytes, true), whole(), "anew");
+        assert_eq!(receiving.receive_chunk("b", 0, &bytes[..9], false).await, ChunkOutcome::Kept);
+        assert_eq!(receiving.receive_chunk("c", 0, &bytes, true).await, whole(), "anew");
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
-        assert!(matches!(receiving.receive_chunk("d", 0, &bad, true), ChunkOutcome::Bad(_)));
+        assert!(matches!(receiving.receive_chunk("d", 0, &bad, true).await, ChunkOutcome::Bad(_)));
     }
 }

@@ -123,7 +123,7 @@ impl NetworkContext {
             let GroupResponse::Part { id: named, data, done } = answer else {
                 return Err(format!("{at}: {answer:?}"));
             };
-            match receiving.receive_chunk(&named, offset, &data, done) {
+            match receiving.receive_chunk(&named, offset, &data, done).await {
                 ChunkOutcome::Kept if !data.is_empty() => {}
                 ChunkOutcome::Complete(bytes, last, _)
                     if last.is_some_and(|last| last.index >= index) =>

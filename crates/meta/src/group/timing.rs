@@ -1,4 +1,19 @@
-//! When voters elect.
+//! The timeouts of elections and of snapshot transfers.
+
+use std::time::Duration;
+
+/// The time for a member to receive one chunk of a snapshot.
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time for a member to validate, decode and store 1 MiB of a snapshot. An unoptimised build on
+/// a busy core needs about 2 s.
+const SNAPSHOT_INSTALL_PER_MIB: Duration = Duration::from_secs(10);
+
+/// The timeout for a snapshot chunk whose receiver then installs `install_bytes`. That is the size
+/// of the whole snapshot for the last chunk, and zero for the others.
+pub(super) fn snapshot_chunk_timeout(install_bytes: u64) -> Duration {
+    let mib = u32::try_from(install_bytes >> 20).unwrap_or(u32::MAX);
+    SNAPSHOT_CHUNK_TIMEOUT + SNAPSHOT_INSTALL_PER_MIB * mib
+}
 
 /// openraft's least and greatest election timeout, so that a voter that hears nothing of its leader elects another
 /// one after a time within `election_ms`.

@@ -7,7 +7,7 @@
 mod released;
 mod tagged;
 
-use super::state::ReplicatedState;
+use super::{LogId, StoredMembership, state::ReplicatedState};
 use crate::FeatureLevel;
 use released::FIRST_VERSION;
 
@@ -81,6 +81,26 @@ pub(crate) fn encode(state: &ReplicatedState) -> Vec<u8> {
 
 /// The state in `snapshot`.
 pub(crate) fn decode(snapshot: &[u8]) -> Result<ReplicatedState, DecodeError> {
+    match checked_body(snapshot)? {
+        (VERSION, body) => tagged::decode(body),
+        (version, body) => released::decode(version, body),
+    }
+}
+
+/// The last log entry that a snapshot includes, and the membership at that entry.
+pub(crate) type Position = (Option<LogId>, StoredMembership);
+
+/// The position of `snapshot`. For the tagged format, this is much faster
+/// than [`decode`], because it does not decode the catalogue.
+pub(crate) fn position(snapshot: &[u8]) -> Result<Position, DecodeError> {
+    match checked_body(snapshot)? {
+        (VERSION, body) => tagged::position(&mut crate::record::Records::parse(body)?),
+        (version, body) => released::decode(version, body).map(|it| (it.last, it.membership)),
+    }
+}
+
+/// Validates the header and the checksum, and returns the version and the body.
+fn checked_body(snapshot: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
     let Some((header, body)) = snapshot.split_at_checked(HEADER_BYTES) else {
         return Err(DecodeError::Foreign);
     };
@@ -103,10 +123,7 @@ pub(crate) fn decode(snapshot: &[u8]) -> Result<ReplicatedState, DecodeError> {
     if crc32fast::hash(body) != word(16) {
         return Err(DecodeError::Damaged("its checksum does not match".to_owned()));
     }
-    match version {
-        VERSION => tagged::decode(body),
-        _ => released::decode(version, body),
-    }
+    Ok((version, body))
 }
 
 #[cfg(test)]

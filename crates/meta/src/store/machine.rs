@@ -82,12 +82,9 @@ impl StateMachine {
     }
 }
 
-fn as_snapshot(id: String, bytes: Vec<u8>, state: &ReplicatedState) -> Snapshot<Types> {
-    let meta = SnapshotMeta {
-        last_log_id: state.last,
-        last_membership: state.membership.clone(),
-        snapshot_id: id,
-    };
+fn as_snapshot(id: String, bytes: Vec<u8>, position: snapshot::Position) -> Snapshot<Types> {
+    let (last_log_id, last_membership) = position;
+    let meta = SnapshotMeta { last_log_id, last_membership, snapshot_id: id };
     Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
 }
 
@@ -106,7 +103,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             // Never that of another snapshot, so that no receiver mixes the pieces of two.
             let id = uuid::Uuid::new_v4().to_string();
             snapshots.keep(&id, &bytes, state.last)?;
-            Ok(as_snapshot(id, bytes, &state))
+            Ok(as_snapshot(id, bytes, (state.last, state.membership)))
         });
         built.await.map_err(|error| StorageIOError::write_snapshot(None, &error).into())
     }
@@ -155,7 +152,12 @@ impl RaftStateMachine<Types> for StateMachine {
         received: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let bytes = received.into_inner();
-        let state = snapshot::decode(&bytes)
+        let decoding = self.store.run(move |store| {
+            let state = snapshot::decode(&bytes).map_err(|error| store.error(error.to_string()))?;
+            Ok((bytes, state))
+        });
+        let (bytes, state) = decoding
+            .await
             .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
         let (snapshots, id, at) = (self.snapshots.clone(), meta.snapshot_id.clone(), state.last);
         let saved = self.store.run(move |_| snapshots.install(&id, &bytes, at)).await;
@@ -169,6 +171,6 @@ impl RaftStateMachine<Types> for StateMachine {
         let snapshots = self.snapshots.clone();
         let held = self.store.run(move |_| snapshots.current()).await;
         let held = held.map_err(|error| StorageIOError::read_snapshot(None, &error))?;
-        Ok(held.map(|StoredSnapshot { id, bytes, state }| as_snapshot(id, bytes, &state)))
+        Ok(held.map(|StoredSnapshot { id, bytes, decoded }| as_snapshot(id, bytes, decoded)))
     }
 }

@@ -16,12 +16,12 @@ use tokio::sync::watch;
 pub(crate) type SnapshotCoverage = Result<Option<LogId>, StoreError>;
 
 /// A snapshot as it is stored.
-pub(super) struct StoredSnapshot {
+pub(super) struct StoredSnapshot<T> {
     /// Its name.
     pub(super) id: String,
     pub(super) bytes: Vec<u8>,
-    /// What is in it.
-    pub(super) state: ReplicatedState,
+    /// What the caller had decoded from the bytes.
+    pub(super) decoded: T,
 }
 
 /// The store's snapshot. Clones are the same one.
@@ -36,7 +36,8 @@ pub(super) struct SnapshotStore {
 impl SnapshotStore {
     /// The store's snapshots, and the state in the present one.
     pub(super) fn load(store: MetaStore) -> Result<(Self, ReplicatedState), StoreError> {
-        let state = read(&store)?.map_or_else(ReplicatedState::default, |stored| stored.state);
+        let state =
+            read(&store, snapshot::decode)?.map(|stored| stored.decoded).unwrap_or_default();
         let reach = Arc::new(watch::Sender::new(Ok(state.last)));
         Ok((Self { store, writing: Arc::default(), coverage: reach }, state))
     }
@@ -46,8 +47,9 @@ impl SnapshotStore {
         self.coverage.subscribe()
     }
 
-    pub(super) fn current(&self) -> Result<Option<StoredSnapshot>, StoreError> {
-        read(&self.store)
+    /// The stored snapshot, with its last log entry and its membership.
+    pub(super) fn current(&self) -> Result<Option<StoredSnapshot<snapshot::Position>>, StoreError> {
+        read(&self.store, snapshot::position)
     }
 
     /// Keeps a snapshot that was built here, unless a newer one was installed meanwhile. Durable on
@@ -109,7 +111,10 @@ impl SnapshotStore {
 }
 
 /// Name and bytes are read as of one moment.
-fn read(store: &MetaStore) -> Result<Option<StoredSnapshot>, StoreError> {
+fn read<T>(
+    store: &MetaStore,
+    decode: fn(&[u8]) -> Result<T, snapshot::DecodeError>,
+) -> Result<Option<StoredSnapshot<T>>, StoreError> {
     let raw = store.read(|txn| {
         let one = txn.open_table(SINGLETONS)?;
         let get = |key| one.get(key).map(|held| held.map(|held| held.value().to_vec()));
@@ -119,6 +124,6 @@ fn read(store: &MetaStore) -> Result<Option<StoredSnapshot>, StoreError> {
     let damaged = |cause| store.error(format!("{}: {cause}", key::SNAPSHOT));
     let id: String = value::decode(&id).map_err(damaged)?;
     let bytes: Vec<u8> = value::decode(&bytes).map_err(damaged)?;
-    let state = snapshot::decode(&bytes).map_err(|error| damaged(error.to_string()))?;
-    Ok(Some(StoredSnapshot { id, bytes, state }))
+    let decoded = decode(&bytes).map_err(|error| damaged(error.to_string()))?;
+    Ok(Some(StoredSnapshot { id, bytes, decoded }))
 }

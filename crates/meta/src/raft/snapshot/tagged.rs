@@ -1,6 +1,6 @@
 //! The body of snapshot version 12: a sequence of [records](crate::record).
 
-use super::DecodeError;
+use super::{DecodeError, Position};
 use crate::catalogue::Cluster;
 use crate::raft::ReplicatedState;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
@@ -38,6 +38,11 @@ fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator
     all.for_each(|one| record::write(out, tag, |out| one.write(out)));
 }
 
+pub(super) fn position(records: &mut Records<'_>) -> Result<Position, DecodeError> {
+    let last = records.optional::<Option<LogIdRepr>>(LAST_LOG_ID)?.map(Into::into);
+    Ok((last, record::value::<StoredMembershipRepr>(records.one(MEMBERSHIP)?)?.into()))
+}
+
 pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     let mut records = Records::parse(body)?;
     let mut catalogue = Catalogue {
@@ -63,9 +68,10 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     for payload in records.all(SNAPSHOT) {
         catalogue.snapshots.put(Snapshot::read(payload)?);
     }
+    let (last, membership) = position(&mut records)?;
     let state = ReplicatedState {
-        last: records.optional::<Option<LogIdRepr>>(LAST_LOG_ID)?.map(Into::into),
-        membership: record::value::<StoredMembershipRepr>(records.one(MEMBERSHIP)?)?.into(),
+        last,
+        membership,
         catalogue: Arc::new(catalogue),
         answers: records.optional(ANSWERS)?,
     };
