@@ -17,12 +17,15 @@ const OPERATION_RATIO_BELOW: f64 = 1.5;
 const IDLE_RATIO_BELOW: f64 = 2.0;
 /// The volumes that are created, attached and read for one measurement.
 const SAMPLES: u32 = 50;
+/// How often the samples are created and deleted. With many volumes, periodic work comes in rare
+/// bursts, which would distort a single round.
+const ROUNDS: u32 = 5;
 /// Each operation, and how often it runs for each volume. CPU time is counted in ticks of 10 ms, so
 /// the cheap one needs more runs.
 const OPERATIONS: [(&str, u32); 3] = [("create", 1), ("attach", 1), ("get", 10)];
 
 /// The CPU time of all nodes together for one operation, in milliseconds.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct OperationCost {
     total_ms: f64,
     /// Without the time that the nodes would have used at idle meanwhile.
@@ -45,8 +48,8 @@ pub(super) fn measure(
     idle::make(&cluster, 0, few)?;
     let beside_few = operation_costs(&cluster, few, sizes.idle)?;
     say(format!("operations beside {many} volumes"));
-    idle::make(&cluster, few + SAMPLES, many)?;
-    let beside_many = operation_costs(&cluster, many.max(few + SAMPLES), sizes.idle)?;
+    idle::make(&cluster, few, many)?;
+    let beside_many = operation_costs(&cluster, many, sizes.idle)?;
     drop(cluster);
     for (((name, _), small), large) in OPERATIONS.into_iter().zip(beside_few).zip(beside_many) {
         for (volumes, cost) in [(few, small), (many, large)] {
@@ -75,24 +78,38 @@ pub(super) fn measure(
 }
 
 /// Runs each of [`OPERATIONS`] on new volumes, whose numbers start at `first`.
-fn operation_costs(cluster: &Cluster, first: u32, idle: Duration) -> Result<Vec<OperationCost>> {
+fn operation_costs(cluster: &Cluster, first: u32, idle: Duration) -> Result<[OperationCost; 3]> {
     let idle_cores = idle_cores(cluster, idle)?;
-    let cost = |(operation, runs): (&str, u32)| {
-        let (before, began) = (cpu(cluster)?, Instant::now());
-        for volume in (0..runs).flat_map(|_| first..first + SAMPLES) {
-            let (name, at) = (idle::name(volume), volume as usize % cluster.len());
-            let args: &[&str] = match operation {
-                "create" => &["volume", "create", &name, "--size", VOLUME_SIZE],
-                "attach" => &["volume", "attach", &name, "--node", cluster.name(at)],
-                _ => &["volume", "show", &name],
-            };
-            cluster.cli(at, args)?;
+    let mut costs = [OperationCost::default(); 3];
+    for _ in 0..ROUNDS {
+        for ((operation, runs), cost) in OPERATIONS.into_iter().zip(&mut costs) {
+            let (before, began) = (cpu(cluster)?, Instant::now());
+            (0..runs).try_for_each(|_| run_on_samples(cluster, first, operation))?;
+            let each_ms =
+                |time: Duration| time.as_secs_f64() * 1e3 / f64::from(ROUNDS * runs * SAMPLES);
+            let total_ms = each_ms(cpu(cluster)? - before);
+            cost.total_ms += total_ms;
+            cost.net_ms += total_ms - each_ms(began.elapsed()) * idle_cores;
         }
-        let each_ms = |time: Duration| time.as_secs_f64() * 1e3 / f64::from(runs * SAMPLES);
-        let total_ms = each_ms(cpu(cluster)? - before);
-        Ok(OperationCost { total_ms, net_ms: total_ms - each_ms(began.elapsed()) * idle_cores })
-    };
-    OPERATIONS.into_iter().map(cost).collect()
+        run_on_samples(cluster, first, "detach")?;
+        run_on_samples(cluster, first, "delete")?;
+        thread::sleep(REST);
+    }
+    Ok(costs)
+}
+
+fn run_on_samples(cluster: &Cluster, first: u32, operation: &str) -> Result<()> {
+    for volume in first..first + SAMPLES {
+        let (name, at) = (idle::name(volume), volume as usize % cluster.len());
+        let args: &[&str] = match operation {
+            "create" => &["volume", "create", &name, "--size", VOLUME_SIZE],
+            "attach" => &["volume", "attach", &name, "--node", cluster.name(at)],
+            "get" => &["volume", "show", &name],
+            other => &["volume", other, &name],
+        };
+        cluster.cli(at, args)?;
+    }
+    Ok(())
 }
 
 /// The cores that all nodes together use while nobody sends a request.
