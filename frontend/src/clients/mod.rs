@@ -5,6 +5,7 @@
 mod connections;
 mod inbox;
 mod memory;
+mod socket;
 
 pub use connections::{CloseReason, Connections, SILENCE_MAX};
 pub(crate) use connections::{ConnectionRegistration, Directive};
@@ -12,3 +13,4 @@ pub use inbox::ReadBuffers;
 pub(crate) use inbox::{PartialPayload, ReceiveBuffer};
 pub use memory::{CONNECTION_BYTES, MemoryPool, OWN_BYTES, STALLED_MAX};
 pub(crate) use memory::{MemoryBudget, MemorySource};
+pub(crate) use socket::ClientSocket;

@@ -8,13 +8,15 @@ use super::{
     session::{IscsiSession, PING_EVERY, SessionEnd},
     target_context::TargetContext,
 };
-use crate::{clients::Directive, scsi::Initiator};
+use crate::{
+    clients::{ClientSocket, Directive},
+    scsi::Initiator,
+};
 use holdfast_io::{
     BufPool,
     net::{Hangup, Stream},
 };
 use std::{
-    io,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll},
@@ -42,20 +44,16 @@ pub async fn serve(
     let mut looks = interval_at(tokio::time::Instant::now() + PING_EVERY, PING_EVERY);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut connection =
-        IscsiConnection { stream, session, looks, goes: None, readable: true, writable: true };
+        IscsiConnection { socket: ClientSocket::new(stream), session, looks, goes: None };
     std::future::poll_fn(|cx| connection.poll(cx)).await
 }
 
 struct IscsiConnection {
-    stream: Rc<Stream>,
+    socket: ClientSocket,
     session: IscsiSession,
     looks: Interval,
     /// Until then the initiator may log out.
     goes: Option<Pin<Box<Sleep>>>,
-    /// Reading may yield something.
-    readable: bool,
-    /// The socket may take something.
-    writable: bool,
 }
 
 impl IscsiConnection {
@@ -104,7 +102,7 @@ impl IscsiConnection {
                 return Err(end);
             }
             // An answer that needed no device is sent in the next round.
-            moved |= self.writable && self.session.has_output();
+            moved |= self.socket.writable && self.session.has_output();
             if !moved && self.wait(cx)? {
                 return Ok(true);
             }
@@ -133,10 +131,7 @@ impl IscsiConnection {
         if self.goes.as_mut().is_some_and(|goes| goes.as_mut().poll(cx).is_ready()) {
             idle = false;
         }
-        if session.has_output() && !self.writable && ready(self.stream.poll_writable(cx))? {
-            self.writable = true;
-            idle = false;
-        }
+        idle &= !(session.has_output() && self.socket.poll_unblocked(cx).map_err(lost)?);
         if session.leaving().is_some() {
             return Ok(idle);
         }
@@ -144,44 +139,22 @@ impl IscsiConnection {
             idle &= session.poll_memory(cx).is_pending();
         }
         if !session.is_full() {
-            if !self.readable && ready(self.stream.poll_readable(cx))? {
-                self.readable = true;
-            }
-            return Ok(idle && !self.readable);
+            return Ok(!self.socket.poll_readable(cx).map_err(lost)? && idle);
         }
-        // Nothing is read, but whether the initiator is still there must be known.
-        // The first round may find only unread requests; forgotten, they are no
-        // news any more, and the second waits for some. That they are there, this remembers.
-        self.readable = true;
-        for _ in 0..2 {
-            self.stream.forget_readable();
-            if !ready(self.stream.poll_readable(cx))? {
-                break;
-            }
-            if self.stream.hangup() != Hangup::No {
-                return Err(SessionEnd::Lost);
-            }
+        match self.socket.poll_hangup(cx).map_err(lost)? {
+            Hangup::No => Ok(idle),
+            Hangup::Half | Hangup::Full => Err(SessionEnd::Lost),
         }
-        Ok(idle)
     }
 
     /// Sends what is queued; whether anything was sent.
     fn send(&mut self) -> Result<bool, SessionEnd> {
         let mut moved = false;
-        while self.writable && self.session.has_output() {
+        while self.socket.writable && self.session.has_output() {
             let (pieces, total) = self.session.gather();
-            let outcome = self.stream.write_vectored(&pieces);
+            let outcome = self.socket.write(&pieces, total);
             drop(pieces);
-            let sent = match outcome {
-                Ok(sent) => sent,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                Err(_) => return Err(self.session.leaving().unwrap_or(SessionEnd::Lost)),
-            };
-            if sent < total {
-                self.stream.forget_writable();
-                self.writable = false;
-            }
+            let sent = outcome.map_err(|_| self.session.leaving().unwrap_or(SessionEnd::Lost))?;
             self.session.sent(sent);
             moved |= sent > 0;
         }
@@ -192,40 +165,16 @@ impl IscsiConnection {
     /// whether there were any.
     fn receive(&mut self) -> Result<bool, SessionEnd> {
         let moved = self.session.take_requests(Instant::now())?;
-        if self.session.is_full() || self.session.leaving().is_some() || !self.readable {
+        if self.session.is_full() || self.session.leaving().is_some() || !self.socket.readable {
             return Ok(moved);
         }
-        let mut room = self.session.read_buffers();
-        let wanted: usize = room.iter().map(|target| target.len()).sum();
-        let outcome = loop {
-            match self.stream.read_vectored(&mut room) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                outcome => break outcome,
-            }
-        };
-        drop(room);
-        let received = match outcome {
-            // Without a logout: what is not sequenced is sent again in the next session.
-            Ok(0) => return Err(SessionEnd::Lost),
-            Ok(received) => received,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(_) => return Err(SessionEnd::Lost),
-        };
-        if received < wanted {
-            // The socket is empty.
-            self.stream.forget_readable();
-            self.readable = false;
-        }
-        self.session.received(received);
+        let received = self.socket.read(&mut self.session.read_buffers()).map_err(lost)?;
+        // After a close without a logout, the initiator resends its requests in the next session.
+        self.session.received(received.ok_or(SessionEnd::Lost)?);
         Ok(self.session.take_requests(Instant::now())? || moved)
     }
 }
 
-/// Readiness as a truth value; an error means that the socket is of no more use.
-fn ready(poll: Poll<io::Result<()>>) -> Result<bool, SessionEnd> {
-    match poll {
-        Poll::Ready(Ok(())) => Ok(true),
-        Poll::Ready(Err(_)) => Err(SessionEnd::Lost),
-        Poll::Pending => Ok(false),
-    }
+fn lost(_: std::io::Error) -> SessionEnd {
+    SessionEnd::Lost
 }

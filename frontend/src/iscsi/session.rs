@@ -14,7 +14,7 @@ use super::{
     LoginIdentity, NegotiatedSession, Parameters, Target, TargetContext,
     encoder::PduEncoder,
     parser::{DataDestination, PduParser, ReceivedPdu},
-    pdu::{PduHeader, SerialNumber, request},
+    pdu::{PduHeader, request},
     sessions::SessionRegistration,
     tasks::IscsiTasks,
     text_exchange::TextExchange,
@@ -495,11 +495,5 @@ impl IscsiSession {
         }
         self.window.take();
         self.execute(&header, &data, now)
-    }
-
-    /// The number of the next request that is expected.
-    #[must_use]
-    pub fn expects(&self) -> SerialNumber {
-        self.window.advertised().0
     }
 }

@@ -9,7 +9,7 @@
 //! This module does only socket I/O. The protocol logic is in [`Transmission`].
 
 use super::{ConnectionEnd, Negotiated, Transmission};
-use crate::clients::Connections;
+use crate::clients::{ClientSocket, Connections};
 use holdfast_block::BlockDevice;
 use holdfast_io::{
     BufPool,
@@ -17,7 +17,6 @@ use holdfast_io::{
 };
 use std::{
     future::poll_fn,
-    io,
     rc::Rc,
     task::{Context, Poll},
     time::Instant,
@@ -41,7 +40,7 @@ pub async fn serve(
 ) -> ConnectionEnd {
     let stream = Rc::new(stream);
     let transmission = Transmission::new(&negotiated, device, connections, stream.clone(), pool);
-    let mut connection = NbdConnection { stream, transmission, readable: true, writable: true };
+    let mut connection = NbdConnection { socket: ClientSocket::new(stream), transmission };
     poll_fn(|cx| connection.poll(cx)).await
 }
 
@@ -62,7 +61,7 @@ pub async fn serve_until<T>(
 ) -> Result<(T, Vec<u8>), ConnectionEnd> {
     let (stream, connections) = (Rc::new(stream), Connections::new());
     let transmission = Transmission::new(&negotiated, device, &connections, stream.clone(), pool);
-    let mut connection = NbdConnection { stream, transmission, readable: true, writable: true };
+    let mut connection = NbdConnection { socket: ClientSocket::new(stream), transmission };
     // The leftover may fill the whole receive buffer, so it is parsed before the first read.
     connection.transmission.take_requests(Instant::now())?;
     let cause = tokio::select! {
@@ -82,12 +81,8 @@ pub async fn serve_until<T>(
 }
 
 struct NbdConnection {
-    stream: Rc<Stream>,
+    socket: ClientSocket,
     transmission: Transmission,
-    /// The socket may have data to read.
-    readable: bool,
-    /// The socket may have space in its send buffer.
-    writable: bool,
 }
 
 impl NbdConnection {
@@ -122,7 +117,7 @@ impl NbdConnection {
                 return Err(end);
             }
             // A reply that did not involve the device is sent in the next iteration.
-            moved |= self.writable && self.transmission.has_output();
+            moved |= self.socket.writable && self.transmission.has_output();
             if !moved && self.wait(cx)? {
                 return Ok(true);
             }
@@ -135,37 +130,22 @@ impl NbdConnection {
         let transmission = &self.transmission;
         transmission.prepare_to_sleep();
         let mut idle = transmission.session().poll_ready(cx).is_pending();
-        if transmission.has_output() && !self.writable && ready(self.stream.poll_writable(cx))? {
-            self.writable = true;
-            idle = false;
-        }
+        idle &= !(transmission.has_output() && self.socket.poll_unblocked(cx).map_err(lost)?);
         if transmission.leaving().is_some() {
             return Ok(idle);
         }
         if !transmission.is_full() {
-            if !self.readable && ready(self.stream.poll_readable(cx))? {
-                self.readable = true;
-            }
-            return Ok(idle && !self.readable);
+            return Ok(!self.socket.poll_readable(cx).map_err(lost)? && idle);
         }
         idle &= transmission.poll_memory(cx).is_pending();
-        // Backpressure stops reads, but a hang-up must still be detected. The first iteration may
-        // see readiness that is due only to unread requests. Clearing it lets the second iteration
-        // wait for a new event. `self.readable` remembers that the unread requests are there.
-        self.readable = true;
-        for _ in 0..2 {
-            if transmission.membership().writer().has_hung_up() {
-                break;
-            }
-            self.stream.forget_readable();
-            if !ready(self.stream.poll_readable(cx))? {
-                break;
-            }
-            match self.stream.hangup() {
-                Hangup::No => {}
-                Hangup::Half => transmission.hang_up(),
-                Hangup::Full => return Err(ConnectionEnd::Lost),
-            }
+        if transmission.membership().writer().has_hung_up() {
+            self.socket.readable = true;
+            return Ok(idle);
+        }
+        match self.socket.poll_hangup(cx).map_err(lost)? {
+            Hangup::No => {}
+            Hangup::Half => transmission.hang_up(),
+            Hangup::Full => return Err(ConnectionEnd::Lost),
         }
         Ok(idle)
     }
@@ -173,25 +153,16 @@ impl NbdConnection {
     /// Sends queued replies. Returns whether any bytes were sent.
     fn send(&mut self) -> Result<bool, ConnectionEnd> {
         let mut moved = false;
-        while self.writable && self.transmission.has_output() {
+        while self.socket.writable && self.transmission.has_output() {
             let (pieces, total) = self.transmission.gather();
-            let outcome = self.stream.write_vectored(&pieces);
+            let outcome = self.socket.write(&pieces, total);
             drop(pieces);
-            let sent = match outcome {
-                Ok(sent) => sent,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                Err(_) => match self.transmission.leaving() {
-                    // After `NBD_CMD_DISC` the requests still execute, but the replies may be
-                    // dropped.
-                    Some(ConnectionEnd::Disconnected) => total,
-                    _ => return Err(ConnectionEnd::Lost),
-                },
+            let sent = match (outcome, self.transmission.leaving()) {
+                (Ok(sent), _) => sent,
+                // After `NBD_CMD_DISC` the requests still execute, but the replies may be dropped.
+                (Err(_), Some(ConnectionEnd::Disconnected)) => total,
+                (Err(_), _) => return Err(ConnectionEnd::Lost),
             };
-            if sent < total {
-                self.stream.forget_writable();
-                self.writable = false;
-            }
             self.transmission.sent(sent);
             moved |= sent > 0;
         }
@@ -205,36 +176,21 @@ impl NbdConnection {
         if self.transmission.is_full() {
             moved = self.transmission.take_requests(Instant::now())?;
         }
-        if self.transmission.is_full() || self.transmission.leaving().is_some() || !self.readable {
+        if self.transmission.is_full()
+            || self.transmission.leaving().is_some()
+            || !self.socket.readable
+        {
             return Ok(moved);
         }
-        let mut room = self.transmission.read_buffers();
-        let wanted: usize = room.iter().map(|target| target.len()).sum();
-        let outcome = loop {
-            match self.stream.read_vectored(&mut room) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                outcome => break outcome,
-            }
-        };
-        drop(room);
-        let received = match outcome {
-            Ok(0) => return self.end_of_stream().map(|()| true),
-            Ok(received) => received,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-            Err(_) => return Err(ConnectionEnd::Lost),
-        };
-        if received < wanted {
-            // A short read means that the socket is drained.
-            self.stream.forget_readable();
-            self.readable = false;
-        }
+        let received = self.socket.read(&mut self.transmission.read_buffers()).map_err(lost)?;
+        let Some(received) = received else { return self.end_of_stream().map(|()| true) };
         self.transmission.received(received);
         Ok(self.transmission.take_requests(Instant::now())? || moved)
     }
 
     /// Handles end of file. After a half-close, the requests already received are still answered.
     fn end_of_stream(&mut self) -> Result<(), ConnectionEnd> {
-        if self.stream.hangup() == Hangup::Full {
+        if self.socket.stream.hangup() == Hangup::Full {
             return Err(ConnectionEnd::Lost);
         }
         self.transmission.hang_up();
@@ -243,11 +199,6 @@ impl NbdConnection {
     }
 }
 
-/// Converts a readiness poll to a boolean. An I/O error ends the connection.
-fn ready(poll: Poll<io::Result<()>>) -> Result<bool, ConnectionEnd> {
-    match poll {
-        Poll::Ready(Ok(())) => Ok(true),
-        Poll::Ready(Err(_)) => Err(ConnectionEnd::Lost),
-        Poll::Pending => Ok(false),
-    }
+fn lost(_: std::io::Error) -> ConnectionEnd {
+    ConnectionEnd::Lost
 }

@@ -7,7 +7,7 @@
 //! 1. `complete` queues the replies of completed requests.
 //! 2. `gather` returns the bytes to send, and `sent` reports how many were sent.
 //! 3. `take_requests` submits buffered requests that were waiting for admission.
-//! 4. `room` returns buffers to read into, and `received` reports how many bytes arrived.
+//! 4. `read_buffers` returns buffers to read into, and `received` reports how many bytes arrived.
 //! 5. `take_requests` submits the new requests.
 //!
 //! Requests reach the device in arrival order, and replies reach the client in completion order.
@@ -15,21 +15,23 @@
 //! ([`Transmission::is_full`]), so the backpressure affects only this client.
 
 mod directive;
+mod end;
+mod replies;
+
+pub use end::ConnectionEnd;
 
 use super::{
     Negotiated,
-    failure::{explain, refusal},
     inflight::{InFlight, InFlightEntry, Tag},
     proto::Errno,
     reply::{Echo, Encoder},
     request::{Command, RequestValidator, RequestVerdict},
 };
 use crate::clients::{
-    CloseReason, ConnectionRegistration, Connections, PartialPayload, ReadBuffers, ReceiveBuffer,
+    ConnectionRegistration, Connections, PartialPayload, ReadBuffers, ReceiveBuffer,
 };
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as RequestContext, Op, Payload, PeerProbe, Reply,
-    Request, Segments, Session,
+    BlockDevice, Context as RequestContext, Op, Payload, PeerProbe, Request, Segments, Session,
 };
 use holdfast_io::{
     Buf, BufPool,
@@ -42,51 +44,6 @@ use std::{
     task::{Context, Poll},
     time::Instant,
 };
-
-/// The reason why a connection ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConnectionEnd {
-    /// The client sent `NBD_CMD_DISC`. Every earlier request was executed.
-    #[error("the client disconnected")]
-    Disconnected,
-    /// The client half-closed the connection without `NBD_CMD_DISC`. Every request that it had sent
-    /// in full was executed.
-    #[error("the client closed the connection")]
-    Closed,
-    /// The connection broke. Requests that had no LSN yet were dropped.
-    #[error("the connection was lost")]
-    Lost,
-    /// The client's host stopped responding. Requests that had no LSN yet were dropped.
-    #[error("{}", CloseReason::Vanished)]
-    Vanished,
-    /// The client held memory that other connections were waiting for, and neither read its replies
-    /// nor sent the rest of a request.
-    #[error("{}", CloseReason::Stalled)]
-    Stalled,
-    /// The session was closed, either by the volume or to fence it before another connection's
-    /// write.
-    #[error("{}", CloseReason::ByVolume)]
-    SessionClosed,
-    /// [`Connections::stop`] was called. The requests that had been accepted were executed.
-    #[error("the server is stopping")]
-    Stopped,
-    /// The device refused the identity of the connection, or is no longer the one that admitted it.
-    #[error("the client has to identify itself on a new connection")]
-    Unidentified,
-    /// The client committed a protocol violation for which NBD has no error reply.
-    #[error("protocol violation by the client: {0}")]
-    Violation(&'static str),
-}
-
-impl From<CloseReason> for ConnectionEnd {
-    fn from(closed: CloseReason) -> Self {
-        match closed {
-            CloseReason::Vanished => Self::Vanished,
-            CloseReason::Stalled => Self::Stalled,
-            CloseReason::ByVolume => Self::SessionClosed,
-        }
-    }
-}
 
 /// A request whose payload has not arrived in full.
 #[derive(Debug)]
@@ -251,7 +208,7 @@ impl Transmission {
         self.inbox.read_buffers(self.partial.filling())
     }
 
-    /// Records that `bytes` bytes were read into the buffers that `room` last returned.
+    /// Records that `bytes` bytes were read into the buffers that `read_buffers` last returned.
     pub fn received(&mut self, bytes: usize) {
         self.in_flight.memory_budget().moved(bytes);
         self.inbox.received(bytes, self.partial.filling());
@@ -473,98 +430,5 @@ impl Transmission {
         let context = RequestContext { arrived: now, io_timeout: None };
         self.asked += 1;
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
-    }
-
-    /// Queues the reply to a completed request.
-    fn answer(&mut self, completion: Completion) {
-        let Ok(tag) = Tag::try_from(completion.tag) else {
-            unreachable!("the device made up the tag {}", completion.tag);
-        };
-        self.asked -= 1;
-        let InFlightEntry { echo, command } = self.in_flight.get(tag);
-        match (completion.result, command) {
-            (Ok(Reply::Data(data)), Command::Read { len, unfragmented }) => {
-                self.reply_data(tag, echo, &data, len, unfragmented);
-            }
-            (Ok(Reply::Status(extents)), Command::Status { len, one }) => {
-                let mut scratch = std::mem::take(&mut self.scratch);
-                let bytes = self.encoder.status(echo, &extents, len, one, &mut scratch);
-                self.reply(tag, bytes);
-                self.scratch = scratch;
-            }
-            (
-                Ok(Reply::Done),
-                Command::Write { .. }
-                | Command::CompareAndWrite { .. }
-                | Command::Flush
-                | Command::Identify(_)
-                | Command::Trim { .. }
-                | Command::WriteZeroes { .. },
-            ) => {
-                let bytes = self.encoder.done(echo);
-                self.reply(tag, &bytes);
-            }
-            (Err(BlockError::Miscompare { at }), _) => {
-                let bytes = self.encoder.error_at(echo, Errno::IlSeq, echo.offset + u64::from(at));
-                self.reply(tag, &bytes);
-            }
-            (Err(error), _) => {
-                let (errno, message) = explain(error);
-                let bytes = self.encoder.error(echo, errno, message);
-                self.reply(tag, &bytes);
-                if matches!(command, Command::Identify(_)) && !self.by_node {
-                    self.leave(ConnectionEnd::Unidentified);
-                }
-            }
-            (Ok(_), _) => unreachable!("the device answered another request than {command:?}"),
-        }
-    }
-
-    fn reply_data(&mut self, tag: Tag, echo: Echo, data: &Segments, len: u32, unfragmented: bool) {
-        let total: usize = data.iter().map(|piece| piece.len()).sum();
-        assert_eq!(total, len as usize, "the device returned another length");
-        let whole = unfragmented
-            || !self.encoder.has_chunks()
-            || !data.iter().any(|piece| self.is_hole(piece));
-        if whole {
-            self.outbox.push(&self.encoder.data(echo, len));
-            data.iter().for_each(|piece| self.outbox.push_shared(piece.clone()));
-            return self.outbox.push_mark(tag);
-        }
-        // Send one chunk for each run of data or zeroes. All data is already in memory, so no error
-        // can follow and the last chunk ends the reply.
-        let mut at = echo.offset;
-        let mut rest = &data[..];
-        while let Some(first) = rest.first() {
-            let hole = self.is_hole(first);
-            let count = rest.iter().take_while(|piece| self.is_hole(piece) == hole).count();
-            let (run, behind) = rest.split_at(count);
-            let len: usize = run.iter().map(|piece| piece.len()).sum();
-            let last = behind.is_empty();
-            if hole {
-                self.outbox.push(&self.encoder.hole_chunk(echo, at, len as u32, last));
-            } else {
-                self.outbox.push(&self.encoder.data_chunk(echo, at, len as u32, last));
-                run.iter().for_each(|piece| self.outbox.push_shared(piece.clone()));
-            }
-            at += len as u64;
-            rest = behind;
-        }
-        self.outbox.push_mark(tag);
-    }
-
-    fn is_hole(&self, piece: &Buf) -> bool {
-        self.zeroes.contains(&(piece.as_ptr() as usize))
-    }
-
-    fn refuse(&mut self, tag: Tag, error: Errno) {
-        let echo = self.in_flight.get(tag).echo;
-        let bytes = self.encoder.error(echo, error, refusal(error));
-        self.reply(tag, &bytes);
-    }
-
-    fn reply(&mut self, tag: Tag, bytes: &[u8]) {
-        self.outbox.push(bytes);
-        self.outbox.push_mark(tag);
     }
 }

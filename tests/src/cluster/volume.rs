@@ -1,6 +1,6 @@
 //! The cluster's volume [`VOLUME`]: where it is served, and how its replicas are.
 
-use super::{COME_UP_MAX, Cluster, NBD_PORT, VOLUME};
+use super::{COME_UP_MAX, Cluster, VOLUME};
 use crate::nbd::Endpoint;
 use crate::verify::client::Target;
 use crate::{Error, Result};
@@ -89,13 +89,6 @@ impl Cluster {
     pub fn target(&self, index: usize) -> Target {
         let socket = self.nodes[index].dir.join("nbd.sock");
         Target { endpoints: vec![Endpoint::Unix(socket)], name: VOLUME.to_owned() }
-    }
-
-    /// The same over TCP; not from outside of a namespace.
-    #[must_use]
-    pub fn tcp_target(&self, index: usize) -> Target {
-        let at = (self.nodes[index].address(), NBD_PORT).into();
-        Target { endpoints: vec![Endpoint::Tcp(at)], name: VOLUME.to_owned() }
     }
 
     /// `holdfast replica verify`: exit code and report.

@@ -18,8 +18,6 @@ pub const FLAG_FIXED_NEWSTYLE: u16 = 1;
 /// Handshake flag: no zero padding after EXPORT_NAME.
 pub const FLAG_NO_ZEROES: u16 = 2;
 
-/// Option: abort.
-pub const OPT_ABORT: u32 = 2;
 /// Option: go.
 pub const OPT_GO: u32 = 7;
 /// Option: structured replies.

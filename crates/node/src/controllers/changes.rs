@@ -61,14 +61,14 @@ impl ChangeTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::reconcile::tests::{VOLUME, alone};
+    use crate::controllers::reconcile::tests::{VOLUME, one_volume};
     use holdfast_meta::Command;
     use holdfast_types::ClusterId;
 
     #[test]
     fn a_pass_is_full_only_at_first_when_due_or_after_a_change_beyond_volumes() {
         let (mut tracker, mut catalogue, now) =
-            (ChangeTracker::default(), Arc::new(alone()), Instant::now());
+            (ChangeTracker::default(), Arc::new(one_volume()), Instant::now());
         assert_eq!(tracker.next(&catalogue, now), Pass::Full);
         assert_eq!(tracker.next(&catalogue, now), Pass::Full, "the first did not finish");
         let due = tracker.resynced(5000, now);

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
-use holdfast_types::{Epoch, HistoryId, NodeId};
+use holdfast_types::{HistoryId, NodeId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
@@ -11,8 +11,8 @@ pub(super) fn copy(n: u128) -> Copy {
     Copy { replica, node, disk: DiskId::from_u128(0x200 + n), ready: true }
 }
 
-/// A volume on three nodes, served by the first in epoch 1, with itself as the only member.
-pub(crate) fn alone() -> Catalogue {
+/// A catalogue with one volume on three nodes.
+pub(crate) fn one_volume() -> Catalogue {
     let mut catalogue = Catalogue::default();
     let mut apply = |command| catalogue.apply(&command).unwrap();
     for n in 1..=3 {
@@ -43,34 +43,13 @@ pub(crate) fn alone() -> Catalogue {
         replicas: 3,
         min_replicas: 1,
     });
-    apply(Command::Attach { volume: VOLUME, node: copy(1).node, read_only: false });
-    apply(Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::ZERO });
-    for members in [vec![1, 2], vec![1]] {
-        let command = change(&catalogue, &members);
-        catalogue.apply(&command).unwrap();
-    }
     catalogue
-}
-
-fn volume(catalogue: &Catalogue) -> Volume {
-    catalogue.volume(VOLUME).unwrap().clone()
-}
-
-/// As the engine proposes it now.
-fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
-    let now = volume(catalogue);
-    Command::ChangeSet {
-        volume: VOLUME,
-        epoch: now.epoch,
-        generation: now.set.generation,
-        members: members.iter().map(|n| copy(*n).replica).collect(),
-    }
 }
 
 /// What it has promised is not known: no lease is granted before that is told.
 #[test]
 fn a_replica_that_is_on_no_open_disk_at_the_start_is_away() {
-    let catalogue = alone();
+    let catalogue = one_volume();
     let away = |node, held: &[u128]| {
         let held = held.iter().map(|n| copy(*n).replica).collect();
         crate::storage::disks::volumes_with_missing_replicas(&catalogue, node, &held)
