@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{cluster::name_of, context::NodeContext, peer::NodeReport};
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_engine::shard::ATTACHED_VOLUMES_MAX;
+use holdfast_engine::{runtime::INBOUND_MAX, shard::ATTACHED_VOLUMES_MAX};
 use holdfast_meta::{Catalogue, CommandOutcome, Volume, VolumeChange};
 use holdfast_types::NodeId;
 use std::time::Duration;
@@ -42,11 +42,41 @@ fn check_engine_limit(
     if catalogue.engine_count(node) < ATTACHED_VOLUMES_MAX
         || catalogue.engine_node(volume) == Some(node)
     {
-        return Ok(());
+        return check_stream_limit(catalogue, volume, node, INBOUND_MAX);
     }
     let message =
         format!("the node has reached its limit of {ATTACHED_VOLUMES_MAX} attached volumes");
     let remedy = "attach the volume to another node, or detach another volume first";
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoPlace))
+}
+
+/// Refuses to attach a detached volume to `node` if one of its replicas is on another node that
+/// already receives `limit` replication streams. An attached volume may always move.
+fn check_stream_limit(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    node: NodeId,
+    limit: usize,
+) -> Result<(), ErrorBody> {
+    let is_full = |host: &NodeId| {
+        let disks = catalogue.disks().filter(|disk| disk.node == *host);
+        let replicas: usize = disks.map(|disk| catalogue.disk_totals(disk.id).volumes).sum();
+        let streams = |other: &&Volume| {
+            catalogue.engine_node(other).is_some_and(|engine| engine != *host)
+                && other.set.all().any(|copy| copy.node == *host)
+        };
+        // The totals spare all but the largest nodes a visit to each of their volumes.
+        replicas > limit && catalogue.volumes_on(*host).filter(streams).count() >= limit
+    };
+    let mut hosts = volume.set.all().map(|copy| copy.node).filter(|host| *host != node);
+    let full = catalogue.engine_node(volume).is_none().then(|| hosts.find(is_full)).flatten();
+    let Some(full) = full.and_then(|full| catalogue.node(full)) else { return Ok(()) };
+    let message = format!(
+        "node {} has a replica of the volume, and has reached its limit of {limit} replicas whose \
+         engine is on another node",
+        full.name
+    );
+    let remedy = "attach the volume to that node, or detach another volume first";
     Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoPlace))
 }
 
@@ -235,5 +265,40 @@ pub(super) async fn detach(
                 name_of(member, node)
             )));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controllers::reconcile::tests::{VOLUME, copy, one_volume};
+    use holdfast_meta::{Command, ReplicaMember};
+    use holdfast_types::{HistoryId, ReplicaId, VolumeId};
+
+    #[test]
+    fn an_attach_is_refused_if_a_node_could_not_accept_its_stream() {
+        let (mut catalogue, other) = (one_volume(), VolumeId::from_u128(2));
+        let create = Command::CreateVolume {
+            volume: other,
+            name: "other".parse().unwrap(),
+            size_bytes: 1 << 30,
+            logical_block_bytes: 512,
+            history: HistoryId::from_u128(9),
+            members: vec![ReplicaMember { replica: ReplicaId::from_u128(1), ..copy(2) }],
+            replicas: 1,
+            min_replicas: 1,
+        };
+        catalogue.apply(&create).unwrap();
+        let check = |catalogue: &Catalogue, volume, node, limit| {
+            check_stream_limit(catalogue, catalogue.volume(volume).unwrap(), copy(node).node, limit)
+        };
+        assert!(check(&catalogue, VOLUME, 1, 1).is_ok(), "a detached volume has no stream");
+        let attach = Command::Attach { volume: other, node: copy(1).node, read_only: false };
+        catalogue.apply(&attach).unwrap();
+        let refused = check(&catalogue, VOLUME, 1, 1).unwrap_err();
+        assert!(refused.message.starts_with("node n2 has a replica"), "{refused}");
+        assert!(check(&catalogue, VOLUME, 1, 2).is_ok());
+        assert!(check(&catalogue, VOLUME, 2, 1).is_ok(), "a local replica needs no stream");
+        assert!(check(&catalogue, other, 3, 1).is_ok(), "an attached volume may move");
     }
 }

@@ -203,4 +203,4 @@ impl Reconciler {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

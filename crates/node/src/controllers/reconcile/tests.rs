@@ -6,7 +6,7 @@ use holdfast_types::{HistoryId, NodeId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
-pub(super) fn copy(n: u128) -> Copy {
+pub(crate) fn copy(n: u128) -> Copy {
     let (replica, node) = (ReplicaId::from_u128(0x300 + n), NodeId::from_u128(0x100 + n));
     Copy { replica, node, disk: DiskId::from_u128(0x200 + n), ready: true }
 }
