@@ -36,7 +36,19 @@ spec:
       containers:
         - name: redis
           image: docker.io/library/redis:8.2.9-bookworm
-          command: [redis-server]
+          # After a power cut, ext4 can show zero bytes in place of an append that was not flushed, and Redis refuses
+          # such a log. Each complete command ends with a newline, so this removes no acknowledged write.
+          command:
+            - sh
+            - -ec
+            - |
+              for log in /data/appendonlydir/*.incr.aof; do
+                test -e "$log" || continue
+                zeros=$(tail -c 64K "$log" | od -An -v -tu1 -w1 | tac | sed '/[1-9]/Q' | wc -l)
+                truncate --size "-$zeros" "$log"
+              done
+              exec redis-server "$@"
+            - sh
           args:
             - --dir
             - /data
