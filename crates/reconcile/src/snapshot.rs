@@ -60,18 +60,18 @@ pub fn check_commands(
 ) -> Vec<Command> {
     let held: BTreeSet<_> = holds.iter().map(|report| report.id).collect();
     let ready = catalogue.snapshots_of(volume).filter(|it| it.lsn().is_some());
-    let lost = ready.map(|it| it.id).filter(|id| !held.contains(id)).collect();
+    let mut lost: Vec<_> = ready.map(|it| it.id).filter(|id| !held.contains(id)).collect();
     let unknown = holds.iter().filter(|report| catalogue.snapshot(report.id).is_none());
     let found: Vec<_> = unknown.map(found).collect();
-    let checked = |found: &[FoundSnapshot], lost, complete| {
-        let found = found.to_vec();
+    let count = found.len().div_ceil(BATCH_SNAPSHOTS).max(1);
+    let mut batches = found.chunks(BATCH_SNAPSHOTS);
+    let command = |number| {
+        let found = batches.next().unwrap_or_default().to_vec();
+        // The lost snapshots go first, so that found ones can have their names.
+        let (lost, complete) = (std::mem::take(&mut lost), number == count);
         Command::Snapshot(SnapshotChange::Checked { volume, epoch, found, lost, complete })
     };
-    // The lost snapshots go first, so that found ones can have their names.
-    let mut commands = vec![checked(&[], lost, false)];
-    commands.extend(found.chunks(BATCH_SNAPSHOTS).map(|batch| checked(batch, Vec::new(), false)));
-    commands.push(checked(&[], Vec::new(), true));
-    commands
+    (1..=count).map(command).collect()
 }
 
 fn found(report: &SnapshotReport) -> FoundSnapshot {

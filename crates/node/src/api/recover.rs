@@ -92,7 +92,8 @@ pub(super) async fn recover(
                 tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {said}");
                 let begun = wait_for_new_history(member, &volume, &kept.at, history).await;
                 let mut notice = said;
-                if snapshots::check_after_recovery(member, volume.id, &kept.at).await {
+                snapshots::check_after_recovery(member, volume.id, &kept.at).await;
+                if catalogue.snapshots_of(volume.id).next().is_some() {
                     notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
                 }
                 if !begun {

@@ -21,8 +21,14 @@ use holdfast_api::{
         SnapshotFilter, SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
     },
 };
-use holdfast_meta::{Catalogue, ReplicaMember, Snapshot, SnapshotChange, Volume, VolumeName};
+use holdfast_meta::{
+    Catalogue, FeatureLevel, ReplicaMember, Snapshot, SnapshotChange, Volume, VolumeName,
+};
 use holdfast_types::VolumeId;
+use std::{sync::Arc, time::Duration};
+
+/// How long `volume recover` waits for the check of the snapshots, which continues afterwards.
+const CHECK_MAX: Duration = Duration::from_secs(10);
 
 #[deny(clippy::missing_trait_methods)]
 impl SnapshotApi for ApiService {
@@ -118,7 +124,7 @@ impl SnapshotApi for ApiService {
 }
 
 /// The catalogue for a read: the current one, or the local one if the metadata group does not answer.
-async fn latest(member: &NodeContext) -> std::sync::Arc<Catalogue> {
+async fn latest(member: &NodeContext) -> Arc<Catalogue> {
     let _ = member.meta.read_barrier(crate::cluster::REPORT_MAX).await;
     member.catalogue()
 }
@@ -165,21 +171,26 @@ fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
     }
 }
 
-/// Makes sure that an engine compares the catalogue's snapshots with those of the replica that a
-/// volume was recovered from. Returns whether the catalogue has any.
+/// Has an engine compare the catalogue's snapshots with those of the replica that a volume was
+/// recovered from, and waits for that.
 pub(super) async fn check_after_recovery(
     member: &NodeContext,
     volume: VolumeId,
     kept: &ReplicaMember,
-) -> bool {
-    if member.catalogue().snapshots_of(volume).next().is_some() {
-        // The recovery has requested the check.
-        return true;
+) {
+    // The recovery itself requests the check if the catalogue lists snapshots.
+    let catalogue = member.catalogue();
+    if catalogue.snapshots_of(volume).next().is_none()
+        && catalogue.feature_level() >= FeatureLevel::V4
+    {
+        // The replica may have missed the deletion of its snapshots, which then return.
+        let held = member.replica_snapshots(kept.node, volume, kept.replica).await;
+        if held.is_ok_and(|held| !held.is_empty()) {
+            let _ = propose(member, SnapshotChange::RequestCheck(volume)).await;
+        }
     }
-    // The replica may have missed the deletion of its snapshots, which then return.
-    let held = member.replica_snapshots(kept.node, volume, kept.replica).await;
-    if held.is_ok_and(|held| !held.is_empty()) {
-        let _ = propose(member, SnapshotChange::RequestCheck(volume)).await;
-    }
-    false
+    let mut catalogues = member.meta.catalogue();
+    let checked =
+        catalogues.wait_for(|now| now.volume(volume).is_none_or(|it| !it.snapshots_unchecked));
+    let _ = tokio::time::timeout(CHECK_MAX, checked).await;
 }

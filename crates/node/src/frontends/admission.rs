@@ -173,9 +173,10 @@ impl Admission {
         catalogue: &Catalogue,
         volume: Option<VolumeId>,
     ) -> Result<bool, TrustError> {
-        let exported = volume.and_then(|id| catalogue.volume(id)?.exported());
-        let volume = exported.map(|origin| origin.volume).or(volume);
-        self.certificate.get().map_or(Ok(false), |it| it.only_reads(catalogue.grants(), volume))
+        let Some(certificate) = self.certificate.get() else { return Ok(false) };
+        let source = volume.and_then(|id| catalogue.volume(id)?.exported()).map(|it| it.volume);
+        let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume);
+        only_reads(volume).or_else(|_| only_reads(source))
     }
 
     async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {

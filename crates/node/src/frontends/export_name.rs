@@ -63,6 +63,18 @@ mod tests {
 
     const VOLUME: VolumeId = VolumeId::from_u128(1);
 
+    #[test]
+    fn a_number_names_an_attachment_and_other_text_a_snapshot() {
+        let parse = |text| {
+            let asked = ExportSelector::parse(text)?;
+            Some((asked.name.to_string(), asked.attachment.map(AttachmentNo::get)))
+        };
+        assert_eq!(parse("db@7"), Some(("db".to_owned(), Some(7))));
+        assert_eq!(parse("db@7a"), Some(("db@7a".to_owned(), None)));
+        assert_eq!(parse("db@monday@7"), Some(("db@monday".to_owned(), Some(7))));
+        assert_eq!([parse("db@7@7"), parse("db@a@b"), parse("@a")], [None, None, None]);
+    }
+
     fn catalogue() -> Catalogue {
         let (node, disk) = (NodeId::from_u128(1), DiskId::from_u128(2));
         let text = |text: &str| text.to_owned();

@@ -65,8 +65,8 @@ impl Reconciler {
         !matches!(result, Err(ProposeError::Unavailable(_) | ProposeError::Unknown))
     }
 
-    /// Requests a check if a replica has snapshots of which a recovered catalogue knows none. The
-    /// recovery itself requests it for the other volumes. Returns as [`Self::restore_lineage`] does.
+    /// Requests a check if a replica has snapshots that a recovered catalogue does not know. Returns
+    /// whether the metadata group answered, or was not needed.
     pub(super) async fn search_for_snapshots(
         &mut self,
         catalogue: &Catalogue,
@@ -79,12 +79,13 @@ impl Reconciler {
         {
             return true;
         }
-        if !volume.snapshots_unchecked && catalogue.snapshots_of(volume.id).next().is_none() {
+        if !volume.snapshots_unchecked {
             let Ok(held) = self.cluster.shard.snapshots(member.disk, volume.id).await else {
                 return true;
             };
             let request = Command::Snapshot(SnapshotChange::RequestCheck(volume.id));
-            if !held.is_empty() && !self.propose(request).await {
+            let has_unknown = held.iter().any(|it| catalogue.snapshot(it.id).is_none());
+            if has_unknown && !self.propose(request).await {
                 return false;
             }
         }
