@@ -11,12 +11,16 @@ use super::{
 };
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
-use holdfast_wire::{Ack, Append, Credits, Record};
+use holdfast_wire::{Ack, Append, Credits, Record, RecordOp};
 use std::time::Duration;
 
 /// The maximum payload of an append with more than one record. It bounds the frame that a remote
 /// member must receive in one piece.
 pub const APPEND_BYTES_MAX: usize = 8 << 20;
+
+/// The payload that a snapshot record counts as. This limits the labels in an append to 256 KiB,
+/// because they travel in the frame's body, which has a lower limit than its payload.
+const SNAPSHOT_RECORD_WEIGHT: usize = APPEND_BYTES_MAX / 256;
 
 /// The time after the last append at which a member is sent a separate commit notice, checked at
 /// the next turn. The delay only postpones applying, because each read carries its own commit LSN.
@@ -162,7 +166,10 @@ impl LogSender<'_> {
         let mut records = self.out.list();
         let mut bytes = 0;
         for (record, spent) in self.log.window().from(member.next) {
-            bytes += payload_bytes(record);
+            bytes += match record.op {
+                RecordOp::Snapshot(_) => SNAPSHOT_RECORD_WEIGHT,
+                _ => payload_bytes(record),
+            };
             let counts = member.has_limit && Credits::of(&record.op).wal_bytes > 0;
             let full = counts && spent.wal_bytes > member.limit.wal_bytes;
             if full || (bytes > APPEND_BYTES_MAX && !records.is_empty()) {

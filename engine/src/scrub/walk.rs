@@ -4,10 +4,12 @@
 //! for until each replica knows so. What a replica holds at that LSN is now the same everywhere, and stays
 //! readable: below in its store, above in its log. It is read from the devices a few thousand slots at a time
 //! and compared. A replica that cannot be asked to the end is named in the result.
+//!
+//! A snapshot never changes, so a walk over one needs neither holds nor an engine.
 
 use super::compare::{Comparison, ReplicaDigests};
 use holdfast_replica::SlotDigest;
-use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo};
+use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo, SnapshotId};
 use std::ops::Range;
 
 /// How long a hold lasts when it is not renewed: if whoever compares dies, replicas go on soon.
@@ -19,7 +21,16 @@ const SETTLE_MAX_MS: u64 = 15_000;
 /// Between two looks at it.
 const LOOK_AGAIN_MS: u64 = 50;
 /// Unreadable slots of one replica after which it is not asked any more. A scrub never gets there.
-const CORRUPT_MAX: u64 = super::PART_SLOTS;
+const CORRUPT_MAX: u64 = DIGEST_SLOTS;
+
+/// The slots of a snapshot that are newer than an LSN.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotSlots {
+    /// The snapshot.
+    pub id: SnapshotId,
+    /// The LSN of its parent, or zero for all its slots.
+    pub above: Lsn,
+}
 
 /// What a replica is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +44,15 @@ pub enum WalkRequest {
         /// From this slot on.
         from: SlotNo,
         /// Of so many slots.
+        count: u64,
+    },
+    /// Requests the checksums of a snapshot.
+    SnapshotDigest {
+        /// The snapshot, and which of its slots to read.
+        of: SnapshotSlots,
+        /// The first slot.
+        from: SlotNo,
+        /// The number of slots.
         count: u64,
     },
 }
@@ -59,6 +79,8 @@ pub enum WalkResponse {
     Digest(Vec<SlotDigest>),
     /// To [`WalkRequest::Digest`]: this block does not match its checksum.
     Corrupt(u64),
+    /// To [`WalkRequest::SnapshotDigest`]: the replica does not have the snapshot.
+    NoSnapshot,
     /// Why there is no answer.
     Failed(String),
 }
@@ -89,6 +111,8 @@ pub struct WalkResult {
     pub errors: Vec<Option<String>>,
     /// One of those answers, and lacks what only an engine can bring it.
     pub behind: bool,
+    /// No replica has the snapshot any more.
+    pub deleted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +126,7 @@ struct WalkReplica {
     /// Slots to ask for at once. Bad blocks lie together, and each spoils a whole answer.
     stride: u64,
     corrupt: u64,
+    lacks_snapshot: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +134,13 @@ enum WalkStage {
     New,
     Holding,
     Settling { at: Lsn, since_ms: u64, paused: bool },
-    Reading { at: Lsn },
+    Reading(WalkSource),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum WalkSource {
+    Head { at: Lsn },
+    Snapshot(SnapshotSlots),
 }
 
 /// One pass that compares a range of slots across replicas at a fixed LSN.
@@ -133,6 +164,21 @@ impl Walk {
             stage: WalkStage::New,
             walked: WalkResult { found: Comparison::of(replicas), ..WalkResult::default() },
         }
+    }
+
+    /// A walk over these slots of a snapshot.
+    #[must_use]
+    pub fn of_snapshot(replicas: usize, snapshot: SnapshotSlots, slots: Range<u64>) -> Self {
+        Self {
+            stage: WalkStage::Reading(WalkSource::Snapshot(snapshot)),
+            ..Self::new(replicas, slots)
+        }
+    }
+
+    /// Returns whether the walk takes holds, which its driver must renew and release.
+    #[must_use]
+    pub fn holds(&self) -> bool {
+        !matches!(self.stage, WalkStage::Reading(WalkSource::Snapshot(_)))
     }
 
     /// What comes next, once the step before is carried out.
@@ -159,10 +205,10 @@ impl Walk {
                     self.replicas[index].error = self.replicas[index].lacks(at);
                     self.walked.behind = true;
                 }
-                self.stage = WalkStage::Reading { at };
+                self.stage = WalkStage::Reading(WalkSource::Head { at });
                 self.step(now_ms)
             }
-            WalkStage::Reading { at } => self.read(at),
+            WalkStage::Reading(source) => self.read(source),
         }
     }
 
@@ -180,13 +226,18 @@ impl Walk {
     /// What the replica of that number has answered. One that fails is compared no longer.
     pub fn answered(&mut self, index: usize, answer: WalkResponse) {
         let replica = &mut self.replicas[index];
-        match (answer, matches!(self.stage, WalkStage::Reading { .. })) {
+        match (answer, matches!(self.stage, WalkStage::Reading(_))) {
             (WalkResponse::Held(standing), false) => replica.position = Some(standing),
             (WalkResponse::Digest(sums), true) => {
                 replica.chunk.sums.extend(sums.into_iter().map(|sum| (sum.slot, sum)));
                 replica.stride = DIGEST_SLOTS.min(2 * replica.stride);
             }
             (WalkResponse::Corrupt(block), true) => replica.read_around(block),
+            (WalkResponse::NoSnapshot, true) => {
+                replica.error = Some("it lacks one of the volume's snapshots".to_owned());
+                replica.lacks_snapshot = true;
+                self.walked.behind = true;
+            }
             (WalkResponse::Failed(why), _) => replica.error = Some(why),
             _ => replica.error = Some("its node sent an unexpected reply".to_owned()),
         }
@@ -205,9 +256,9 @@ impl Walk {
         compared.filter_map(|(index, replica)| Some((index, what(replica)?))).collect()
     }
 
-    fn read(&mut self, at: Lsn) -> WalkStep {
+    fn read(&mut self, source: WalkSource) -> WalkStep {
         loop {
-            let questions = self.ask(|replica| replica.next_digest(at));
+            let questions = self.ask(|replica| replica.next_digest(source));
             if !questions.is_empty() {
                 return WalkStep::Ask(questions);
             }
@@ -228,6 +279,7 @@ impl Walk {
     }
 
     fn end(&mut self) -> WalkStep {
+        self.walked.deleted = self.replicas.iter().all(|replica| replica.lacks_snapshot);
         let errors = self.replicas.drain(..).map(|replica| replica.error).collect();
         WalkStep::Done(WalkResult { errors, ..std::mem::take(&mut self.walked) })
     }
@@ -245,13 +297,17 @@ impl WalkReplica {
         })
     }
 
-    fn next_digest(&mut self, at: Lsn) -> Option<WalkRequest> {
+    fn next_digest(&mut self, source: WalkSource) -> Option<WalkRequest> {
         self.left.retain(|slots| !slots.is_empty());
         let slots = self.left.last_mut()?;
         let count = self.stride.min(slots.end - slots.start);
         self.asked = slots.start..slots.start + count;
         slots.start += count;
-        Some(WalkRequest::Digest { at, from: SlotNo::new(self.asked.start), count })
+        let from = SlotNo::new(self.asked.start);
+        Some(match source {
+            WalkSource::Head { at } => WalkRequest::Digest { at, from, count },
+            WalkSource::Snapshot(of) => WalkRequest::SnapshotDigest { of, from, count },
+        })
     }
 
     fn read_around(&mut self, block: u64) {

@@ -6,11 +6,12 @@
 
 pub(crate) mod compare;
 mod detached;
+mod snapshots;
 
 use crate::{ScrubConfig, clock::now_s, cluster::Cluster, peer::ScrubRecord};
 use compare::compare_part;
 pub(crate) use detached::scrubbing_node;
-use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals};
+use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals, SnapshotSlots};
 use holdfast_io::crashsafe;
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{BlockNo, VolumeId};
@@ -18,6 +19,7 @@ use holdfast_types::{BlockNo, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     io,
+    ops::Range,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -209,9 +211,13 @@ async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, confi
     // However long one replica stays away, the others are read again in time.
     let unfinished = lock(&scrubs.unfinished).remove(&id).filter(|(_, at)| at.elapsed() < every);
     let is_new = unfinished.is_none();
-    let (mut scrub, began) = unfinished.unwrap_or_else(|| {
-        (Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s), Instant::now())
-    });
+    let (mut scrub, began) = match unfinished {
+        Some(unfinished) => unfinished,
+        None => {
+            let scrub = Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s);
+            (scrub.with_snapshots(snapshots::list(cluster, volume).await), Instant::now())
+        }
+    };
     let ended = drive(cluster, scrubs, id, &mut scrub).await;
     let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } = scrub.totals();
     if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
@@ -271,18 +277,14 @@ async fn drive(
             return Err(Interruption::Moved);
         }
         match scrub.step() {
-            ScrubStep::Compare(slots) => {
-                let began = Instant::now();
-                let walked = compare_part(cluster, volume, slots).await;
-                let different = walked.found.intact_differences();
-                if different > 0 {
-                    tracing::error!(
-                        volume = %volume.name, different, first = ?walked.found.listed.first(),
-                        "replicas differ in blocks that match their checksums; this is a bug, \
-                         please report it with the output of `holdfast replica verify`"
-                    );
+            ScrubStep::Compare(slots) => compare_step(cluster, volume, scrub, None, slots).await,
+            ScrubStep::CompareSnapshot(snapshot, slots) => {
+                compare_step(cluster, volume, scrub, Some(snapshot), slots).await;
+            }
+            ScrubStep::RepairSnapshot(snapshot, bad) => {
+                for block in bad {
+                    snapshots::repair_block(cluster, volume, snapshot, block).await;
                 }
-                scrub.compared(&walked, began.elapsed().as_millis() as u64);
             }
             ScrubStep::Repair(bad) => {
                 if !repair_blocks(cluster, volume, bad).await {
@@ -294,6 +296,26 @@ async fn drive(
             ScrubStep::Done => return Ok(()),
         }
     }
+}
+
+async fn compare_step(
+    cluster: &Cluster,
+    volume: &Volume,
+    scrub: &mut Scrub,
+    snapshot: Option<SnapshotSlots>,
+    slots: Range<u64>,
+) {
+    let began = Instant::now();
+    let walked = compare_part(cluster, volume, snapshot, slots).await;
+    let different = walked.found.intact_differences();
+    if different > 0 {
+        tracing::error!(
+            volume = %volume.name, ?snapshot, different, first = ?walked.found.listed.first(),
+            "replicas differ in blocks that match their checksums; this is a bug, please report it \
+             with the output of `holdfast replica verify`"
+        );
+    }
+    scrub.compared(&walked, began.elapsed().as_millis() as u64);
 }
 
 /// Has blocks written anew; whether an engine has taken that on.

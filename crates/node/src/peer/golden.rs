@@ -4,13 +4,18 @@ use super::query::{decode_response, encode_query, encode_response};
 use super::*;
 use crate::storage::space::SpaceReport;
 use bytes::Buf;
+use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_meta::LabelReport;
-use holdfast_types::{DiskId, Epoch, Generation, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{
+    BlockNo, DiskId, Epoch, Generation, HistoryId, Lsn, ReplicaId, SlotNo, SnapshotId, VolumeId,
+};
+use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 
 const VOLUME: VolumeId = VolumeId::from_u128(0x11);
 const REPLICA: ReplicaId = ReplicaId::from_u128(0x22);
 const DISK: DiskId = DiskId::from_u128(0x33);
 const HISTORY: HistoryId = HistoryId::from_u128(0x44);
+const SNAPSHOT: SnapshotId = SnapshotId::from_u128(0x66);
 
 fn queries() -> Vec<PeerQuery> {
     let (volume, replica) = (VOLUME, REPLICA);
@@ -35,6 +40,60 @@ fn queries() -> Vec<PeerQuery> {
         PeerQuery::Clock,
         PeerQuery::RemoveDisk { disk: DISK },
     ]
+}
+
+fn snapshot_queries() -> Vec<SnapshotQuery> {
+    let (id, replica, from, block) = (SNAPSHOT, REPLICA, SlotNo::new(2), BlockNo::new(3));
+    let actions = [
+        SnapshotAction::Create { id, label: vec![1], paused: true },
+        SnapshotAction::Delete { id },
+        SnapshotAction::Revert { id, serial: 1 },
+        SnapshotAction::Pause { id, for_ms: 1 },
+        SnapshotAction::Resume { id },
+    ];
+    let requests = [
+        SnapshotRequest::Changes { base: None, target: id, from },
+        SnapshotRequest::Usage { snapshot: id },
+        SnapshotRequest::ReadBlock { snapshot: id, block },
+        SnapshotRequest::RepairBlock { snapshot: id, block, data: vec![1] },
+    ];
+    let mut queries = vec![
+        SnapshotQuery::List { replica },
+        SnapshotQuery::HasRoom { replica },
+        SnapshotQuery::Digest { replica, snapshot: id, above: Lsn::new(1), from, count: 3 },
+    ];
+    queries.extend(actions.map(|action| SnapshotQuery::Action { epoch: Epoch::new(2), action }));
+    queries.extend(requests.map(|request| SnapshotQuery::Request { replica, request }));
+    queries
+}
+
+fn snapshot_responses() -> Vec<SnapshotResponse> {
+    use SnapshotError::{
+        Busy, Ended, InUse, LabelTooLong, NoEngine, NotPaused, OtherEpoch, Stopped, Superseded,
+    };
+    let (id, history, lsn, slot) = (SNAPSHOT, HISTORY, Lsn::new(1), SlotNo::new(1));
+    let report =
+        SnapshotReport { id, lsn, history, blocks: 2, label: vec![3], parent: None, applied: true };
+    let other_epoch = OtherEpoch(Epoch::new(1));
+    let errors =
+        [NoEngine, other_epoch, Stopped, Ended, NotPaused, InUse, Superseded, Busy, LabelTooLong];
+    let replies = [
+        SnapshotReply::Changes { runs: vec![(slot, 2)], next: Some(slot) },
+        SnapshotReply::Usage(1),
+        SnapshotReply::Block(vec![1]),
+        SnapshotReply::Repaired,
+    ];
+    let mut responses = vec![
+        SnapshotResponse::Action(Ok(SnapshotPoint { history, lsn, blocks: 2 })),
+        SnapshotResponse::List(vec![report]),
+        SnapshotResponse::HasRoom(true),
+        SnapshotResponse::Digest(Vec::new()),
+        SnapshotResponse::NoSnapshot,
+        SnapshotResponse::Corrupt(1),
+    ];
+    responses.extend(errors.map(|error| SnapshotResponse::Action(Err(error))));
+    responses.extend(replies.map(SnapshotResponse::Reply));
+    responses
 }
 
 fn replica_report() -> ReplicaReport {
@@ -176,12 +235,15 @@ fn responses() -> Vec<PeerResponse> {
 #[test]
 fn the_bytes_of_queries_and_responses_are_pinned() {
     let mut text = String::new();
-    for query in queries() {
+    let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME, query };
+    for query in queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots)) {
         let mut request = encode_query(&query);
         let bytes = request.copy_to_bytes(request.remaining());
         text += &format!("query level {} {}\n", query.minimum_level(), hex::encode(bytes));
     }
-    for response in responses() {
+    for response in
+        responses().into_iter().chain(snapshot_responses().into_iter().map(PeerResponse::Snapshot))
+    {
         let bytes = encode_response(&response);
         if !matches!(response, PeerResponse::Failed(_)) {
             assert_eq!(decode_response(&bytes), Ok(response));

@@ -16,5 +16,6 @@ mod repair;
 mod rig;
 mod serve;
 mod sets;
+mod snapshots;
 mod space;
 mod world;

@@ -11,7 +11,9 @@ use holdfast_replica::{ReadError, ReadSegments};
 use holdfast_types::{
     BLOCK_BYTES, Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, VolumeId, block_crc,
 };
-use holdfast_wire::{Ack, Credits, Promise, Record, RecordOp, Refusal, StreamSession};
+use holdfast_wire::{
+    Ack, Credits, Promise, Record, RecordOp, Refusal, StreamSession, snapshot::SnapshotOp,
+};
 use std::time::{Duration, Instant};
 
 pub(super) const PLENTY: Credits = Credits { slots: 1 << 30, wal_bytes: 1 << 40 };
@@ -358,6 +360,12 @@ impl Rig {
                 self.replies.push((tag, result));
                 line
             }
+            EngineCommand::SnapshotDone { tag, result } => match result {
+                Ok(point) => {
+                    format!("snapshot call {} at {} of {}", tag.0, point.lsn, point.blocks)
+                }
+                Err(error) => format!("snapshot call {} {error:?}", tag.0),
+            },
             EngineCommand::Serving => "serving".into(),
             EngineCommand::Stopped { reason } => format!("stopped: {reason}"),
         }
@@ -400,6 +408,9 @@ fn show_record(record: &Record) -> String {
         RecordOp::Discard { range } => format!("{lsn} discard {}+{}", range.start, range.count),
         RecordOp::EpochStart => format!("{lsn} epoch start"),
         RecordOp::Resize { blocks } => format!("{lsn} resize {blocks}"),
+        RecordOp::Snapshot(SnapshotOp::Create { .. }) => format!("{lsn} create"),
+        RecordOp::Snapshot(SnapshotOp::Delete { .. }) => format!("{lsn} delete"),
+        RecordOp::Snapshot(SnapshotOp::Revert { .. }) => format!("{lsn} revert"),
     }
 }
 

@@ -255,6 +255,7 @@ impl World {
                 }
                 EngineCommand::Repairing { .. } | EngineCommand::Forged { .. } => continue,
                 EngineCommand::Dropped { member } => panic!("nobody dropped {member}"),
+                EngineCommand::SnapshotDone { .. } => panic!("nobody asked for a snapshot"),
                 EngineCommand::Resized { blocks } => panic!("nobody asked for {blocks} blocks"),
             };
             if self.sides[at].up[to] {

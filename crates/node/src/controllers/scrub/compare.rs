@@ -3,10 +3,12 @@
 
 use crate::{
     cluster::{Cluster, name_of},
-    peer::{PeerQuery, PeerResponse, ReplicaReport, SlotChecksums},
+    peer::{
+        PeerQuery, PeerResponse, ReplicaReport, SlotChecksums, SnapshotQuery, SnapshotResponse,
+    },
 };
 use holdfast_engine::scrub::{
-    self, HOLD_MS, ReplicaPosition, Walk, WalkRequest, WalkResult, WalkStep,
+    self, HOLD_MS, ReplicaPosition, SnapshotSlots, Walk, WalkRequest, WalkResult, WalkStep,
 };
 use holdfast_meta::Volume;
 use holdfast_replica::SlotDigest;
@@ -15,7 +17,7 @@ use std::{
     ops::Range,
     time::{Duration, Instant},
 };
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 /// How often a hold is renewed.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(8);
@@ -48,15 +50,29 @@ impl ComparedReplica {
             WalkRequest::Digest { at, from, count } => {
                 (PeerQuery::Digest { volume, replica, at, from, count }, READ_MAX)
             }
+            WalkRequest::SnapshotDigest {
+                of: SnapshotSlots { id: snapshot, above },
+                from,
+                count,
+            } => {
+                let query = SnapshotQuery::Digest { replica, snapshot, above, from, count };
+                (PeerQuery::Snapshot { volume, query }, READ_MAX)
+            }
         };
         match self.cluster.query(self.node, ask, within).await {
             Ok(PeerResponse::Held(ReplicaReport { blocks, last, commit, fetched, .. })) => {
                 scrub::WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
             }
-            Ok(PeerResponse::Digest(sums)) => {
-                scrub::WalkResponse::Digest(sums.iter().map(digest).collect())
+            Ok(
+                PeerResponse::Digest(sums) | PeerResponse::Snapshot(SnapshotResponse::Digest(sums)),
+            ) => scrub::WalkResponse::Digest(sums.iter().map(digest).collect()),
+            Ok(
+                PeerResponse::Corrupt(block)
+                | PeerResponse::Snapshot(SnapshotResponse::Corrupt(block)),
+            ) => scrub::WalkResponse::Corrupt(block),
+            Ok(PeerResponse::Snapshot(SnapshotResponse::NoSnapshot)) => {
+                scrub::WalkResponse::NoSnapshot
             }
-            Ok(PeerResponse::Corrupt(block)) => scrub::WalkResponse::Corrupt(block),
             Ok(_) => scrub::WalkResponse::Failed("its node sent an unexpected response".to_owned()),
             Err(why) => scrub::WalkResponse::Failed(why.to_string()),
         }
@@ -86,15 +102,20 @@ fn digest(sum: &SlotChecksums) -> SlotDigest {
     SlotDigest { slot: sum.slot, mask: sum.mask, crcs }
 }
 
-/// Compares these slots of the replicas that count. Errors name their nodes.
+/// Compares these slots of the head or a snapshot on the voters. Errors name their nodes.
 pub(crate) async fn compare_part(
     cluster: &Cluster,
     volume: &Volume,
+    snapshot: Option<SnapshotSlots>,
     slots: Range<u64>,
 ) -> WalkResult {
     let mut copies = copies(cluster, volume);
     copies.retain(|copy| copy.voter);
-    let mut walked = compare(cluster, volume, &copies, slots).await;
+    let walk = match snapshot {
+        Some(snapshot) => Walk::of_snapshot(copies.len(), snapshot, slots),
+        None => Walk::new(copies.len(), slots),
+    };
+    let mut walked = drive(cluster, volume, &copies, walk).await;
     for (copy, error) in copies.iter().zip(&mut walked.errors) {
         if let Some(why) = error {
             *why = format!("the replica on {} cannot be read: {why}", name_of(cluster, copy.node));
@@ -109,14 +130,23 @@ pub(crate) async fn compare(
     copies: &[ComparedReplica],
     slots: Range<u64>,
 ) -> WalkResult {
-    let mut walk = Walk::new(copies.len(), slots);
+    drive(cluster, volume, copies, Walk::new(copies.len(), slots)).await
+}
+
+async fn drive(
+    cluster: &Cluster,
+    volume: &Volume,
+    copies: &[ComparedReplica],
+    mut walk: Walk,
+) -> WalkResult {
+    let held = if walk.holds() { copies } else { &[] };
     let began = Instant::now();
     let now_ms = || began.elapsed().as_millis() as u64;
     let mut renewing = JoinSet::new();
-    let renewals: Vec<_> = copies.iter().map(|copy| renewing.spawn(copy.clone().renew())).collect();
+    let renewals: Vec<_> = held.iter().map(|copy| renewing.spawn(copy.clone().renew())).collect();
     let walked = loop {
         let step = walk.step(now_ms());
-        walk.given_up().for_each(|index| renewals[index].abort());
+        walk.given_up().filter_map(|index| renewals.get(index)).for_each(AbortHandle::abort);
         match step {
             WalkStep::Ask(questions) => {
                 let mut asking = JoinSet::new();
@@ -134,7 +164,7 @@ pub(crate) async fn compare(
         }
     };
     drop(renewing);
-    let releasing: JoinSet<()> = copies.iter().cloned().map(ComparedReplica::release).collect();
+    let releasing: JoinSet<()> = held.iter().cloned().map(ComparedReplica::release).collect();
     releasing.join_all().await;
     walked
 }
