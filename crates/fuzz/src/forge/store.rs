@@ -9,6 +9,7 @@ const SUPERBLOCK_CRC_AT: usize = 12;
 const DATA_BASE_AT: usize = 56;
 const CATALOGUE_AT: usize = 104;
 const STATES_AT: usize = 128;
+const FROZEN_PAGES_AT: usize = 192;
 /// The log's start: position, mark, incarnation, chain.
 pub const WAL_START_AT: usize = 160;
 const PAGE_CRC_AT: usize = 40;
@@ -57,7 +58,9 @@ fn walk(image: &mut Image, files: Files, copy: u64, seal: bool) -> Vec<u64> {
     let mut superblock = image.block(files.superblock, copy);
     let base = number::<8>(&superblock, DATA_BASE_AT) / BLOCK as u64;
     let mut walk = Walk { image, data: files.data, base, met: Vec::new(), seal };
-    for (at, leaf) in [(CATALOGUE_AT, Leaf::Volume), (STATES_AT, Leaf::Plain)] {
+    for (at, leaf) in
+        [(CATALOGUE_AT, Leaf::Volume), (STATES_AT, Leaf::Plain), (FROZEN_PAGES_AT, Leaf::Plain)]
+    {
         let height = number::<4>(&superblock, at + CHILD_BYTES) as u32;
         walk.child(&mut superblock, at, height, leaf);
     }

@@ -12,7 +12,7 @@ use crate::{
     forge::{log, store},
     rig::Rig,
 };
-use base::{BaseImage, COMMITTED, EPOCH, VOLUMES};
+use base::{BaseImage, EPOCH, VOLUMES};
 use holdfast_replica::{DiskStoreError, ReadError, StoreError, inspect};
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
 
@@ -52,11 +52,13 @@ mod damage {
 
 /// The checksums are put right afterwards.
 const FORGE: u8 = 1;
+/// With or without `FORGE`, this first byte selects the disk with snapshots.
+const SNAPSHOTS: u8 = 0x5a;
 
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
-    let forge = input.u8() & FORGE != 0;
-    let base = base::base();
+    let mode = input.u8();
+    let (forge, base) = (mode & FORGE != 0, base::base(mode & !FORGE == SNAPSHOTS));
     let mut image = base.image.clone();
     for _ in 0..DAMAGE_MAX {
         if input.is_empty() {
@@ -68,7 +70,7 @@ fn run(input: &[u8], labels: &mut Labels) {
         reseal(base, &mut image);
     }
     look(&image, labels);
-    open(image, forge, labels);
+    open(base, image, forge, labels);
 }
 
 fn damage_once(input: &mut Input<'_>, base: &BaseImage, image: &mut Image) {
@@ -159,7 +161,7 @@ fn look(image: &Image, labels: &mut Labels) {
     assert!(disk.image == *image, "looking changes nothing");
 }
 
-fn open(image: Image, forged: bool, labels: &mut Labels) {
+fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
     let (mut rig, report) = match Rig::open(MemDisk::new(image)) {
         Ok(opened) => opened,
         Err(DiskStoreError::Damaged(why)) => return damaged("open", &why, labels),
@@ -170,22 +172,28 @@ fn open(image: Image, forged: bool, labels: &mut Labels) {
     let suspect = if report.suspect { "suspect" } else { "sound" };
     labels.see(format_args!("opened: {suspect}"));
     for (volume, size) in VOLUMES {
-        read(&mut rig, volume, size, forged, labels);
+        read(base, &mut rig, volume, size, forged, labels);
     }
     if !forged {
         rig.drain();
         for (volume, size) in VOLUMES {
-            read(&mut rig, volume, size, forged, labels);
+            read(base, &mut rig, volume, size, forged, labels);
         }
     }
 }
 
 /// Reads a volume in pieces, as of what was committed.
-fn read(rig: &mut Rig, volume: VolumeId, size: u64, forged: bool, labels: &mut Labels) {
-    let base = base::base();
+fn read(
+    base: &BaseImage,
+    rig: &mut Rig,
+    volume: VolumeId,
+    size: u64,
+    forged: bool,
+    labels: &mut Labels,
+) {
     for start in (0..size).step_by(READ_BLOCKS as usize) {
         let range = BlockRange::new(BlockNo::new(start), READ_BLOCKS.min(size - start));
-        let Some(result) = rig.read(volume, EPOCH, COMMITTED, range) else {
+        let Some(result) = rig.read(volume, EPOCH, base.committed, range) else {
             assert!(forged, "a read that is never answered");
             continue;
         };

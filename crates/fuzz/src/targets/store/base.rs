@@ -1,22 +1,22 @@
 //! The disk that is damaged, made once: two volumes with every kind of record below the
-//! checkpoint and above it.
+//! checkpoint and above it. A second disk has the same content, and also snapshots and reverts.
 
-use super::{FORGE, damage};
+use super::{FORGE, SNAPSHOTS, damage};
 use crate::{
     disk::{BLOCK, Image},
     forge::{log, store},
     rig::{Rig, write},
     target::uncounted,
 };
-use holdfast_types::{BlockNo, BlockRange, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, SnapshotId, VolumeId};
 use holdfast_wal::{Ring, RingConfig, StreamId};
-use holdfast_wire::RecordOp;
+use holdfast_wire::{RecordOp, snapshot::SnapshotOp};
 use std::{collections::BTreeMap, sync::OnceLock};
 
 /// The epoch in force.
 pub(super) const EPOCH: u64 = 1;
-/// Both logs are committed up to here.
-pub(super) const COMMITTED: u64 = 12;
+/// Both logs are committed up to here, before any snapshot.
+const COMMITTED: u64 = 12;
 /// The volumes and their sizes in blocks; the second spans several map leaves.
 pub(super) const VOLUMES: [(VolumeId, u64); 2] =
     [(VolumeId::from_u128(0xa1), 128), (VolumeId::from_u128(0xa2), 1600)];
@@ -26,6 +26,8 @@ pub(super) struct BaseImage {
     pub(super) image: Image,
     pub(super) files: store::Files,
     pub(super) ring: Ring,
+    /// Both logs are committed up to here.
+    pub(super) committed: u64,
     /// Blocks of the data file with metadata that a superblock reaches.
     pub(super) pages: Vec<u64>,
     /// Blocks of the data file that are not zero.
@@ -44,12 +46,12 @@ impl BaseImage {
     }
 }
 
-pub(super) fn base() -> &'static BaseImage {
-    static BASE: OnceLock<BaseImage> = OnceLock::new();
-    BASE.get_or_init(|| uncounted(make))
+pub(super) fn base(snapshots: bool) -> &'static BaseImage {
+    static BASES: [OnceLock<BaseImage>; 2] = [const { OnceLock::new() }; 2];
+    BASES[usize::from(snapshots)].get_or_init(|| uncounted(|| make(snapshots)))
 }
 
-fn make() -> BaseImage {
+fn make(snapshots: bool) -> BaseImage {
     let mut rig = Rig::format();
     let mut fills = BTreeMap::new();
     for (number, (volume, size)) in (1u8..).zip(VOLUMES) {
@@ -103,14 +105,38 @@ fn make() -> BaseImage {
         rig.append(volume, COMMITTED, Vec::new());
     }
     rig.settle();
-    describe(rig.disk.image, fills)
+    let committed = if snapshots { add_snapshots(&mut rig) } else { COMMITTED };
+    describe(rig.disk.image, fills, committed)
+}
+
+/// Leaves each volume with its content, with three snapshots and a revert in the store, and with
+/// an uncommitted deletion and revert in the log. Returns the commit LSN.
+fn add_snapshots(rig: &mut Rig) -> u64 {
+    let id = |volume: VolumeId, nth: u128| {
+        SnapshotId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ nth << 32)
+    };
+    let create = |id| RecordOp::Snapshot(SnapshotOp::Create { id, label: [1, 2, 3].into() });
+    let revert = |id| RecordOp::Snapshot(SnapshotOp::Revert { id });
+    for (volume, _) in VOLUMES {
+        let (first, second) = (id(volume, 1), id(volume, 2));
+        let ops = vec![create(first), write(3, 0xee, 2), create(second), revert(first)];
+        rig.append(volume, COMMITTED, ops);
+        rig.append(volume, COMMITTED + 4, Vec::new());
+    }
+    assert!(rig.drain(), "all is committed");
+    for (volume, _) in VOLUMES {
+        let delete = RecordOp::Snapshot(SnapshotOp::Delete { id: id(volume, 2) });
+        rig.append(volume, COMMITTED + 4, vec![create(id(volume, 3))]);
+        rig.append(volume, COMMITTED + 5, vec![delete, revert(id(volume, 1))]);
+    }
+    COMMITTED + 5
 }
 
 fn range(start: u64, count: u64) -> BlockRange {
     BlockRange::new(BlockNo::new(start), count)
 }
 
-fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> BaseImage {
+fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>, committed: u64) -> BaseImage {
     let file = |name| image.file(name).unwrap_or_else(|| panic!("{name} is a file of a disk"));
     let files = store::Files { superblock: file("superblock"), data: file("data") };
     let wal = file("wal");
@@ -133,7 +159,7 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> BaseImage
     let before = image.clone();
     let (position, chain) = (u64::from_le_bytes(position), u32::from_le_bytes(chain));
     let frames = log::rechain(&mut image, &ring, position, chain);
-    assert!(image == before && frames.len() > 4, "the chain is found: {frames:?}");
+    assert!(image == before && frames.len() > 1, "the chain is found: {frames:?}");
     store::reseal(&mut image, files, 0);
     store::reseal(&mut image, files, 1);
     assert!(image == before, "the pages are found");
@@ -146,6 +172,7 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> BaseImage
         image,
         files,
         ring,
+        committed,
         frames,
         fills,
     }
@@ -153,9 +180,15 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>) -> BaseImage
 
 /// Each field of each kind of page and frame, damaged and forged.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds = vec![vec![0], vec![FORGE]];
+    let mut seeds = seeds_for(0, base(false));
+    seeds.extend(seeds_for(SNAPSHOTS, base(true)));
+    seeds
+}
+
+fn seeds_for(mode: u8, base: &BaseImage) -> Vec<Vec<u8>> {
+    let mut seeds = vec![vec![mode], vec![mode | FORGE]];
     let mut add = |forge: u8, front: &[u8], from: u16, bytes: &[u8]| {
-        let mut seed = vec![forge];
+        let mut seed = vec![mode | forge];
         seed.extend_from_slice(front);
         seed.extend(from.to_le_bytes());
         seed.push(bytes.len() as u8);
@@ -163,22 +196,28 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         seeds.push(seed);
     };
     let superblock = [0u16, 8, 12, 16, 32, 40, 48, 56, 64, 80, 84, 88, 96, 104, 112, 120, 124, 128];
-    for field in superblock.into_iter().chain([136, 148, 152, 160, 168, 176, 184]) {
+    for field in
+        superblock.into_iter().chain([136, 148, 152, 160, 168, 176, 184, 192, 200, 212, 216])
+    {
         for copies in [0, 1] {
             add(FORGE, &[damage::SUPERBLOCK, copies], field, &[0xff; 4]);
         }
         add(0, &[damage::SUPERBLOCK, 0], field, &[7, 7]);
     }
-    let pages = base().pages.len() as u8;
+    let pages = base.pages.len() as u8;
     let fields = [0u16, 4, 6, 8, 16, 32, 48, 56, 64, 80, 88, 96, 104, 112, 116, 120, 128, 136, 140];
     for page in 0..pages {
-        for field in fields {
+        // These are the fields of a frozen map, and the lineage.
+        let of_snapshots = [144, 160, 168, 176, 184, 2672, 2688, 2696];
+        for field in
+            fields.into_iter().chain(of_snapshots.into_iter().filter(|_| mode == SNAPSHOTS))
+        {
             add(FORGE, &[damage::PAGE, page], field, &[0xff, 0xff, 1]);
         }
         add(0, &[damage::PAGE, page], 200, &[1]);
         add(FORGE, &[damage::PAGE_MOVED, page, (page + 1) % pages], 0, &[]);
     }
-    let frames = base().frames.len() as u8;
+    let frames = base.frames.len() as u8;
     for frame in 0..frames {
         for field in
             [48u16, 56, 72, 76, 80, 128, 130, 132, 134].into_iter().chain((136..300).step_by(8))
@@ -187,10 +226,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         }
         add(0, &[damage::FRAME, frame], 48, &[1]);
     }
-    for block in 0..base().data.len().min(60) as u8 {
+    for block in 0..base.data.len().min(60) as u8 {
         add(0, &[damage::DATA, block], 77, &[1]);
     }
-    for block in 0..base().log.len().min(30) as u8 {
+    for block in 0..base.log.len().min(30) as u8 {
         add(0, &[damage::LOG, block], (BLOCK - 1) as u16, &[0xaa]);
     }
     seeds

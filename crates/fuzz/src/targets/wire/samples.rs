@@ -4,7 +4,7 @@ use crate::forge::frames::{HEADER_BYTES, fill_crc};
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{
     AttachmentNo, BLOCK_BYTES, BlockNo, BlockRange, ClusterId, Epoch, EpochSpan, Generation,
-    HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
+    HistoryId, Lsn, NodeId, ReplicaId, SlotNo, SnapshotId, VolumeId,
 };
 use holdfast_wire::{
     Ack, Append, BlockAuth, Fence, Frame, FromReplica, Kind, Promise, ReadFailure, Record,
@@ -14,7 +14,10 @@ use holdfast_wire::{
         SourceState,
     },
     peer::{Hello, HelloPurpose, LeaseGrant, LeaseRenewal, PROTOCOL_VERSION, Welcome},
+    snapshot::{FrozenMap, SnapshotOp, SourceMap, SourceMaps},
 };
+
+const SNAPSHOT: SnapshotId = SnapshotId::from_u128(6);
 
 /// Each frame by itself, all that one side takes in a row, damaged ones, and raw bytes.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
@@ -167,6 +170,14 @@ fn to_replica() -> Vec<ToReplica> {
             write(10, 1 << 40, &[7; 5]),
             record(11, RecordOp::Resize { blocks: 1 << 30 }),
         ]),
+        append(vec![
+            record(
+                7,
+                RecordOp::Snapshot(SnapshotOp::Create { id: SNAPSHOT, label: [1, 2].into() }),
+            ),
+            record(8, RecordOp::Snapshot(SnapshotOp::Revert { id: SNAPSHOT })),
+            record(9, RecordOp::Snapshot(SnapshotOp::Delete { id: SNAPSHOT })),
+        ]),
         ToReplica::Commit(at),
         ToReplica::Read { tag, epoch, at, range },
         ToReplica::Status { tag, epoch, at, range },
@@ -213,6 +224,7 @@ fn from_replica() -> Vec<FromReplica> {
         Refusal::Suspect,
         Refusal::DiskFailed,
         Refusal::Full,
+        Refusal::NoSnapshot,
         Refusal::Behind { wanted: at },
     ];
     let data = blocks(&[9, 10, 11]);
@@ -254,17 +266,36 @@ fn catch_up() -> Vec<Frame> {
         data: (!fills.is_empty()).then(|| blocks(fills)).into_iter().collect(),
     };
     let slots = vec![slot(1, 0, &[]), slot(2, 0x8001, &[1, 2]), slot(9, 0xffff, &[3; 16])];
-    vec![
-        Frame::Question(CatchUpRequest::Open { above: at, settle: Lsn::new(100) }),
-        Frame::Question(CatchUpRequest::Slots { from: SlotNo::new(3), above: at }),
-        Frame::Question(CatchUpRequest::Records { from: at }),
+    let map_slots =
+        |map| Frame::Question(CatchUpRequest::MapSlots { map, from: SlotNo::new(3), above: at });
+    let opened = |maps: SourceMaps| {
         Frame::Answer(CatchUpResponse::Opened(SourceState {
             applied: at,
             applied_epoch: epoch,
             epochs: spans(),
             blocks: 1 << 20,
             commit: Lsn::new(100),
-        })),
+            maps: maps.into(),
+        }))
+    };
+    let frozen = FrozenMap {
+        id: SNAPSHOT,
+        volume: VolumeId::from_u128(1),
+        history: HistoryId::from_u128(2),
+        lsn: Lsn::new(50),
+        since: Lsn::ZERO,
+        blocks: 1 << 20,
+        parent: None,
+        label: Some(vec![1, 2]),
+    };
+    vec![
+        Frame::Question(CatchUpRequest::Open { above: at, settle: Lsn::new(100) }),
+        Frame::Question(CatchUpRequest::Slots { from: SlotNo::new(3), above: at }),
+        Frame::Question(CatchUpRequest::Records { from: at }),
+        map_slots(SourceMap::Frozen(SNAPSHOT)),
+        map_slots(SourceMap::Head { since: at }),
+        opened(SourceMaps::default()),
+        opened(SourceMaps { since: at, parent: Some(0), frozen: vec![frozen] }),
         Frame::Answer(CatchUpResponse::Slots { slots, next: Some(SlotNo::new(10)), applied: at }),
         Frame::Answer(CatchUpResponse::Slots { slots: Vec::new(), next: None, applied: at }),
         Frame::Answer(CatchUpResponse::Records {
