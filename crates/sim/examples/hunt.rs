@@ -4,7 +4,7 @@
 //!
 //! - nothing: every hunt of the table, and the seeds that each needed;
 //! - `--table`: the table of `docs/mutants.md`;
-//! - `MUTANT SCENARIO [SEEDS]`: what of these seeds shows the mutant, and how.
+//! - `MUTANT SCENARIO [SEEDS [FIRST]]`: what of these seeds shows the mutant, and how.
 
 #[cfg(feature = "mutants")]
 fn main() -> Result<(), String> {
@@ -21,7 +21,10 @@ fn main() -> Result<(), String> {
         Some(name) => {
             let scenario = args.get(1).ok_or("in which scenario?")?.parse()?;
             let seeds = args.get(2).map_or(Ok(100), |seeds| seeds.parse());
-            survey(name, scenario, seeds.map_err(|_| "how many seeds?")?)?;
+            let seeds: u64 = seeds.map_err(|_| "how many seeds?")?;
+            let first = args.get(3).map_or(Ok(0), |first| first.parse());
+            let first: u64 = first.map_err(|_| "which is the first seed?")?;
+            survey(name, scenario, first..first + seeds)?;
         }
     }
     Ok(())
@@ -29,18 +32,22 @@ fn main() -> Result<(), String> {
 
 /// Runs seeds with a mutant, and tells what it showed as: how often, and first where.
 #[cfg(feature = "mutants")]
-fn survey(name: &str, scenario: holdfast_sim::runs::Scenario, seeds: u64) -> Result<(), String> {
+fn survey(
+    name: &str,
+    scenario: holdfast_sim::runs::Scenario,
+    seeds: std::ops::Range<u64>,
+) -> Result<(), String> {
     use holdfast_sim::mutants::run_mutated;
     use holdfast_types::mutant::Mutant;
     let of_name = |mutant: &&Mutant| format!("{mutant:?}") == name;
     let mutant = Mutant::ALL.iter().find(of_name).ok_or_else(|| format!("no mutant {name}"))?;
     let mut shown = std::collections::BTreeMap::new();
-    for seed in 0..seeds {
+    for seed in seeds.clone() {
         if let Some((how, what)) = run_mutated(*mutant, scenario, seed) {
             shown.entry(how).or_insert((0, seed, what)).0 += 1;
         }
     }
-    println!("{name} in {seeds} seeds of {scenario}:");
+    println!("{name} in seeds {seeds:?} of {scenario}:");
     for (how, (times, first, what)) in shown {
         println!("  {times} times, first in seed {first}: {how}: {what}");
     }

@@ -250,6 +250,52 @@ counts! {
     disks_compared,
     /// Replicas compared with all that was committed.
     digests,
+    /// Snapshots whose creation was committed.
+    snapshots,
+    /// Those of encrypted volumes.
+    snapshots_encrypted,
+    /// Those that ended a pause, as in a group.
+    snapshots_paused,
+    /// Snapshots whose deletion was committed.
+    snapshots_deleted,
+    /// Those that were deleted while a replica had no room for a snapshot.
+    snapshots_deleted_when_full,
+    /// Those that the volume was last reverted to.
+    revert_targets_deleted,
+    /// Those that a clone was made from.
+    origins_deleted,
+    /// Creates and reverts that were refused for lack of space.
+    snapshots_refused,
+    /// Snapshots that were lost or came back because data was declared lost.
+    snapshots_changed_by_loss,
+    /// Snapshot records that were committed while a replica of the volume was catching up.
+    snapshot_records_in_catch_up,
+    /// Committed reverts.
+    reverts,
+    /// Those whose target was no ancestor of the head.
+    reverts_forward,
+    /// Catch-up requests for the slots of a frozen map.
+    frozen_maps_fetched,
+    /// Catch-up requests for slots by a replica that had missed a revert.
+    pulls_past_revert,
+    /// Writable clones that were put into service.
+    clones,
+    /// Those whose origin was a snapshot of a clone.
+    clones_of_clones,
+    /// Replicas of clones that were added on other disks.
+    clone_replicas_added,
+    /// Replicas of read-only clones that were compared with their origin.
+    exports_compared,
+    /// Origins that a disk was allowed to merge.
+    origins_released,
+    /// Snapshots of one replica that were compared with the committed state.
+    snapshots_compared,
+    /// Lists of changed slots that were verified.
+    changes_compared,
+    /// Blocks of snapshots that a scrub repaired in place.
+    snapshot_blocks_repaired,
+    /// Disks whose slots and pages were checked for reachability after a crash.
+    reachability_checks,
     /// Client operations (writes, discards, reads) whose result was verified.
     operations,
 }

@@ -173,6 +173,28 @@ const CLUSTER: &[(&str, u64)] = &[
     ("digests", 4_500),
     ("operations", 1_600_000),
     ("simulated_ms", 8_000_000),
+    // Snapshots and clones.
+    ("snapshots", 5_000),
+    ("snapshots_encrypted", 1_100),
+    ("snapshots_paused", 400),
+    ("snapshots_deleted", 3_500),
+    ("snapshots_deleted_when_full", 100),
+    ("snapshots_changed_by_loss", 5),
+    ("snapshot_records_in_catch_up", 900),
+    ("reverts", 650),
+    ("reverts_forward", 130),
+    ("revert_targets_deleted", 300),
+    ("frozen_maps_fetched", 5_000),
+    ("pulls_past_revert", 1_000),
+    ("clones", 130),
+    ("clones_of_clones", 15),
+    ("clone_replicas_added", 50),
+    ("origins_deleted", 80),
+    ("origins_released", 20),
+    ("exports_compared", 1_000),
+    ("snapshots_compared", 25_000),
+    ("changes_compared", 5_000),
+    ("reachability_checks", 3_000),
 ];
 
 const FULL_DISKS: &[(&str, u64)] = &[

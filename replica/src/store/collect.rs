@@ -145,12 +145,7 @@ impl SlotStore {
         let is_busy = |child: &u32| {
             has_begun(*child) || self.volumes.get(*child).is_some_and(|it| it.removing)
         };
-        let is_kept = match frozen.retention {
-            Retention::Listed => true,
-            Retention::Origin => !frozen.children.is_empty(),
-            Retention::Hidden => frozen.children.len() > 1,
-        };
-        !is_kept
+        !frozen.is_kept()
             && frozen.pinned_until_ms <= self.now_ms
             && !self.collector.stuck.contains(&index)
             && !frozen.children.iter().any(is_busy)

@@ -105,6 +105,15 @@ pub(super) struct Frozen {
 }
 
 impl Frozen {
+    /// Whether its retention and its children keep it from being collected.
+    pub(super) fn is_kept(&self) -> bool {
+        match self.retention {
+            Retention::Listed => true,
+            Retention::Origin => !self.children.is_empty(),
+            Retention::Hidden => self.children.len() > 1,
+        }
+    }
+
     pub(super) fn new(id: SnapshotId, generation: u64, pages: u64, retention: Retention) -> Self {
         Self {
             id,

@@ -108,6 +108,8 @@ pub struct FsckReport {
     pub volumes: Vec<VolumeSummary>,
     /// The number of frozen maps: snapshots, origins of clones, and deleted ones that are not freed.
     pub frozen_maps: u64,
+    /// The number of those that the collector has yet to merge or free.
+    pub mergeable_maps: u64,
     /// Blocks compared with their checksum.
     pub blocks_checked: u64,
     /// The faults found. The list is empty if the store is consistent.
@@ -136,6 +138,8 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
     check.leaks();
     check.external();
     let frozen_maps = check.image.volumes.frozen_count();
+    let frozen = check.image.volumes.iter().filter_map(|(_, map)| map.frozen.as_ref());
+    let mergeable_maps = frozen.filter(|frozen| !frozen.is_kept()).count() as u64;
     let CheckpointImage { superblock, slots, pages, faults, .. } = check.image;
     Ok(FsckReport {
         disk: superblock.disk,
@@ -153,6 +157,7 @@ pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport
         pages_free: pages.free(),
         volumes,
         frozen_maps,
+        mergeable_maps,
         blocks_checked: check.blocks_checked,
         faults,
     })

@@ -123,6 +123,8 @@ impl fmt::Display for Location {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     locations: BTreeMap<Location, BlockHistory>,
+    /// Reads that began earlier may have seen the content before a revert, and are ignored.
+    since: LogicalTime,
 }
 
 /// Why no order of one block's history exists.
@@ -226,6 +228,27 @@ impl History {
         }
     }
 
+    /// Replaces the content, as a revert or a clone does. This uses the moments `at` to `at + 2`, and
+    /// `zeroing` must be an unused id. It forgets the reads so far, so check them first.
+    pub fn replace(
+        &mut self,
+        at: LogicalTime,
+        zeroing: WriteId,
+        content: impl Iterator<Item = (Location, WriteId)>,
+    ) {
+        self.give_up(at);
+        self.since = at + 2;
+        let step = BlockOp { client: u64::MAX, begun: at + 1, ended: Some(at + 2) };
+        for (location, id) in content {
+            let zeroes = id == WriteId::ZEROES;
+            if !zeroes || self.locations.contains_key(&location) {
+                let write = Write { step, decided: None, behind: None, zeroes, given_up: true };
+                let writes = &mut self.locations.entry(location).or_default().writes;
+                writes.insert(if zeroes { zeroing } else { id }, write);
+            }
+        }
+    }
+
     /// A write that was never handed over, or refused without effect.
     pub fn write_undone(&mut self, at: impl Into<Location>, id: WriteId) {
         if let Some(place) = self.locations.get_mut(&at.into()) {
@@ -235,7 +258,9 @@ impl History {
 
     /// A read of `at` found `id`.
     pub fn read(&mut self, at: impl Into<Location>, id: WriteId, step: BlockOp) {
-        self.locations.entry(at.into()).or_default().reads.push((id, step));
+        if step.begun >= self.since {
+            self.locations.entry(at.into()).or_default().reads.push((id, step));
+        }
     }
 
     /// Steps of all blocks.

@@ -235,3 +235,25 @@ fn what_is_given_up_may_be_there_or_not_and_does_not_flicker() {
         assert!(value == 3 || seen.check().is_err(), "{value}, then another one");
     }
 }
+
+#[test]
+fn after_a_revert_only_the_restored_content_can_be_read() {
+    let (restored, undone, block) = (WriteId(1), WriteId(2), Location::from(BlockNo::new(0)));
+    for (content, seen, is_allowed) in [
+        (restored, restored, true),
+        (restored, undone, false),
+        (restored, WriteId::ZEROES, false),
+        (WriteId::ZEROES, WriteId::ZEROES, true),
+        (WriteId::ZEROES, restored, false),
+    ] {
+        let mut history = History::default();
+        for (id, at) in [(restored, 1), (undone, 3)] {
+            history.write_begins(block, id, 0, at);
+            history.write_ended(block, id, at + 1);
+        }
+        history.replace(10, WriteId(3), [(block, content)].into_iter());
+        history.read(block, undone, BlockOp { client: 1, begun: 9, ended: Some(13) });
+        history.read(block, seen, BlockOp { client: 0, begun: 14, ended: Some(15) });
+        assert_eq!(history.check().is_ok(), is_allowed, "{content:?} {seen:?}");
+    }
+}

@@ -5,6 +5,8 @@ pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
 pub mod i12_only_ciphertext;
 pub mod i13_last_copy_is_kept;
+pub mod i14_snapshots_are_exact;
+pub mod i15_space_is_freed_once;
 pub mod i1_one_writer;
 pub mod i2_log_matching;
 pub mod i3_commit_is_forever;
@@ -47,6 +49,10 @@ pub enum Invariant {
     I12OnlyCiphertext,
     /// The last intact copy of committed data is never deleted.
     I13LastCopyIsKept,
+    /// A snapshot equals the committed state at its LSN on every replica.
+    I14SnapshotsAreExact,
+    /// Every slot and page is freed exactly once, when no map names it.
+    I15SpaceIsFreedOnce,
     /// Once nothing goes wrong any more, every volume is served and whole.
     Liveness,
 }
@@ -67,6 +73,8 @@ impl fmt::Display for Invariant {
             Self::I11MovesKeepCopies => "I11 Moves keep copies",
             Self::I12OnlyCiphertext => "I12 Only ciphertext",
             Self::I13LastCopyIsKept => "I13 Last copy is kept",
+            Self::I14SnapshotsAreExact => "I14 Snapshots are exact",
+            Self::I15SpaceIsFreedOnce => "I15 Space is freed once",
             Self::Liveness => "Liveness",
         })
     }

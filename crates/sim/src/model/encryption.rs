@@ -24,9 +24,21 @@ impl EncryptionModel {
     /// Of a volume that nothing was written to.
     #[must_use]
     pub fn new(volume: VolumeId, mut rng: SimRng) -> Self {
-        let key = VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8));
+        let key = VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(volume);
         let cipher = Cipher::new(key.clone(), volume, Salt([0; 12]));
         Self { key, cipher, salts: rng, auth_by_version: BTreeMap::new(), blocks: BTreeMap::new() }
+    }
+
+    /// Returns the model of a clone, which has the same key and inherits the blocks.
+    #[must_use]
+    pub fn for_clone(&self, clone: VolumeId, salts: SimRng) -> Self {
+        Self {
+            key: self.key.clone(),
+            cipher: Cipher::new(self.key.clone(), clone, Salt([0; 12])),
+            salts,
+            auth_by_version: self.auth_by_version.clone(),
+            blocks: self.blocks.clone(),
+        }
     }
 
     /// What the next engine is given.

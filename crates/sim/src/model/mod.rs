@@ -3,11 +3,13 @@
 
 mod content;
 mod encryption;
+mod image;
 mod reference_log;
 mod volume;
 
 pub use content::{BLOCK_SECTORS, SECTOR_BYTES, WriteId};
 pub use encryption::EncryptionModel;
+pub use image::{Image, ModelSnapshot, SnapshotChange};
 pub use reference_log::{RecordEffect, RecordId, ReferenceLog};
 pub use volume::{Existence, LogEntry, SentOp, VolumeModel};
 

@@ -5,10 +5,17 @@
 //! first of them behind a record of an earlier epoch. So a record, named by its
 //! LSN and epoch, determines all before it.
 
-use super::{WriteId, content::SECTOR_BYTES};
-use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, EpochSpan, Lsn, block_crc};
-use holdfast_wire::{Append, Record, RecordOp};
-use std::collections::BTreeMap;
+use super::{
+    Image, ModelSnapshot, SnapshotChange, WriteId, content::SECTOR_BYTES, image::SectorWrites,
+};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, BlockRange, Epoch, EpochSpan, Lsn, SnapshotId, block_crc,
+};
+use holdfast_wire::{
+    Append, Record, RecordOp,
+    snapshot::{CLONE_EPOCH, SnapshotOp},
+};
+use std::{collections::BTreeMap, rc::Rc};
 
 /// What a record does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +28,8 @@ pub enum RecordEffect {
     EpochStart,
     /// The volume has this many blocks.
     Resize(u64),
+    /// Creates or deletes a snapshot, or reverts to one.
+    Snapshot(SnapshotOp),
 }
 
 impl RecordEffect {
@@ -37,6 +46,7 @@ impl RecordEffect {
             RecordOp::Discard { range } => Self::Discard(*range),
             RecordOp::EpochStart => Self::EpochStart,
             RecordOp::Resize { blocks } => Self::Resize(*blocks),
+            RecordOp::Snapshot(op) => Self::Snapshot(op.clone()),
         }
     }
 }
@@ -69,16 +79,59 @@ impl EpochRecords {
     }
 }
 
+/// The result of all committed records.
+#[derive(Clone, Debug, Default)]
+struct CommittedState {
+    head: Image,
+    /// Every snapshot that was created, including the deleted ones.
+    snapshots: BTreeMap<SnapshotId, ModelSnapshot>,
+    /// The snapshot that was last created or reverted to.
+    parent: Option<SnapshotId>,
+    /// The LSN and the target of the last revert.
+    reverted: Option<(Lsn, SnapshotId)>,
+}
+
+impl CommittedState {
+    fn apply(&mut self, lsn: Lsn, op: &SnapshotOp) -> Option<SnapshotChange> {
+        match *op {
+            SnapshotOp::Create { id, ref label } => {
+                let (image, parent) = (Rc::new(self.head.clone()), self.parent.replace(id));
+                let new = ModelSnapshot { lsn, image, label: label.clone(), parent, deleted: None };
+                Some(match self.snapshots.insert(id, new) {
+                    None => SnapshotChange::Created,
+                    Some(_) => SnapshotChange::Illegal(format!("{id} is created again at {lsn}")),
+                })
+            }
+            SnapshotOp::Delete { id } => {
+                self.snapshots.get_mut(&id).filter(|it| it.deleted.is_none())?.deleted = Some(lsn);
+                let was_revert_target = self.reverted.is_some_and(|(_, target)| target == id);
+                Some(SnapshotChange::Deleted { id, was_revert_target })
+            }
+            SnapshotOp::Revert { id } => {
+                let Some(target) = self.snapshots.get(&id).filter(|it| it.deleted.is_none()) else {
+                    return Some(SnapshotChange::Illegal(format!("{lsn} reverts to missing {id}")));
+                };
+                let parent_of = |id: &SnapshotId| self.snapshots.get(id)?.parent;
+                let is_forward = !std::iter::successors(self.parent, parent_of).any(|it| it == id);
+                self.head = Image::clone(&target.image).resized(self.head.blocks.len() as u64);
+                (self.parent, self.reverted) = (Some(id), Some((lsn, id)));
+                Some(SnapshotChange::Reverted { is_forward })
+            }
+        }
+    }
+}
+
 /// The reference history of a volume: every record that any engine created, and which are
 /// committed.
 #[derive(Clone, Debug)]
 pub struct ReferenceLog {
     epochs: BTreeMap<Epoch, EpochRecords>,
     committed: RecordId,
-    /// Checksums of what is stored; `None`: nothing.
-    blocks: Vec<Option<u32>>,
-    /// How many there were at first.
-    first_blocks: usize,
+    state: CommittedState,
+    /// The content before the first record.
+    first: Image,
+    /// The writes in the blocks of each record.
+    writes_in: BTreeMap<(Epoch, Lsn), Vec<SectorWrites>>,
     /// The last record of each write, by the engine that made it: a relay sends what has no answer to the next one, too.
     records_of: BTreeMap<(WriteId, Epoch), Lsn>,
 }
@@ -87,11 +140,27 @@ impl ReferenceLog {
     /// A volume that was just created, of so many blocks.
     #[must_use]
     pub fn new(blocks: u64) -> Self {
+        Self::starting_with(Image::default().resized(blocks))
+    }
+
+    /// A clone, whose log starts at its origin's LSN.
+    #[must_use]
+    pub fn of_clone(origin: &ModelSnapshot, blocks: u64) -> Self {
+        let mut log = Self::starting_with(Image::clone(&origin.image).resized(blocks));
+        let records = vec![RecordEffect::EpochStart; origin.lsn.get() as usize];
+        let inherited = EpochRecords { first: Lsn::new(1), behind: Epoch::ZERO, records };
+        log.epochs.insert(CLONE_EPOCH, inherited);
+        log.committed = RecordId { lsn: origin.lsn, epoch: CLONE_EPOCH };
+        log
+    }
+
+    fn starting_with(first: Image) -> Self {
         Self {
             epochs: BTreeMap::new(),
             committed: RecordId::default(),
-            blocks: vec![None; blocks as usize],
-            first_blocks: blocks as usize,
+            state: CommittedState { head: first.clone(), ..CommittedState::default() },
+            first,
+            writes_in: BTreeMap::new(),
             records_of: BTreeMap::new(),
         }
     }
@@ -147,6 +216,8 @@ impl ReferenceLog {
     /// was there, so the others were recorded before. Whoever has the key says it of encrypted ones.
     pub fn note_writes(&mut self, block: &[u8], at: RecordId) {
         let first = WriteId::named_in(block).0;
+        let sectors = std::array::from_fn(|nth| WriteId::named_in(&block[nth * SECTOR_BYTES..]).0);
+        self.writes_in.entry((at.epoch, at.lsn)).or_default().push(sectors);
         let ids = || block.chunks(SECTOR_BYTES).map(|sector| WriteId::named_in(sector).0);
         match ids().all(|id| id == first) {
             true => {
@@ -223,31 +294,51 @@ impl ReferenceLog {
         self.committed
     }
 
-    /// The log that ends at `end` is committed; it holds all that was.
-    pub fn commit(&mut self, end: RecordId) {
+    /// Commits the log that ends at `end`, which must hold all committed records. Returns the
+    /// effects of the snapshot records among the new ones.
+    pub fn commit(&mut self, end: RecordId) -> Vec<SnapshotChange> {
         assert!(self.holds(end, self.committed), "the caller checks");
+        let mut changes = Vec::new();
         for lsn in self.committed.lsn.get() + 1..=end.lsn.get() {
             let lsn = Lsn::new(lsn);
             let Some(epoch) = self.epoch_at(end, lsn) else { break };
-            let made = self.epochs.get(&epoch).and_then(|reign| reign.get(lsn));
-            match made {
+            let head = &mut self.state.head;
+            match self.epochs.get(&epoch).and_then(|reign| reign.get(lsn)) {
                 Some(RecordEffect::Write(start, crcs)) => {
-                    let blocks = &mut self.blocks[start.get() as usize..];
-                    for (block, crc) in blocks.iter_mut().zip(crcs) {
-                        *block = Some(*crc);
-                    }
+                    let writes = self.writes_in.get(&(epoch, lsn)).into_iter().flatten();
+                    let blocks = start.get() as usize..;
+                    blocks.clone().zip(crcs).for_each(|(at, crc)| head.blocks[at] = Some(*crc));
+                    blocks.zip(writes).for_each(|(at, sectors)| head.writes[at] = *sectors);
                 }
                 Some(RecordEffect::Discard(range)) => {
                     let range = range.start.get() as usize..range.end().get() as usize;
-                    self.blocks[range].fill(None);
+                    head.blocks[range.clone()].fill(None);
+                    head.writes[range].fill(SectorWrites::default());
                 }
-                Some(RecordEffect::Resize(blocks)) => {
-                    self.blocks.resize(*blocks as usize, None);
-                }
+                Some(RecordEffect::Resize(blocks)) => *head = std::mem::take(head).resized(*blocks),
+                Some(RecordEffect::Snapshot(op)) => changes.extend(self.state.apply(lsn, op)),
                 Some(RecordEffect::EpochStart) | None => {}
             }
         }
         self.committed = end;
+        changes
+    }
+
+    /// Returns whether the engine of `epoch` has changed a block between two LSNs, both excluded.
+    #[must_use]
+    pub fn has_written_between(&self, epoch: Epoch, after: Lsn, before: Lsn) -> bool {
+        let mut lsns = (after.get() + 1..before.get()).map(Lsn::new);
+        lsns.any(|lsn| {
+            let record = self.epochs.get(&epoch).and_then(|records| records.get(lsn));
+            matches!(
+                record,
+                Some(
+                    RecordEffect::Write(..)
+                        | RecordEffect::Discard(_)
+                        | RecordEffect::Snapshot(SnapshotOp::Revert { .. })
+                )
+            )
+        })
     }
 
     /// The last committed record that the log ending at `end` holds.
@@ -264,14 +355,37 @@ impl ReferenceLog {
     pub fn give_up_beyond(&mut self, end: RecordId) {
         let stays = self.committed_in(end);
         self.committed = RecordId::default();
-        self.blocks = vec![None; self.first_blocks];
+        self.state = CommittedState { head: self.first.clone(), ..CommittedState::default() };
         self.commit(stays);
     }
 
     /// Checksums of what every block holds, as of all that is committed; `None`: nothing.
     #[must_use]
     pub fn blocks(&self) -> &[Option<u32>] {
-        &self.blocks
+        &self.state.head.blocks
+    }
+
+    /// Returns the committed content.
+    #[must_use]
+    pub fn head(&self) -> &Image {
+        &self.state.head
+    }
+
+    /// Returns a snapshot whose creation is committed, even if it was deleted since.
+    #[must_use]
+    pub fn snapshot(&self, id: SnapshotId) -> Option<&ModelSnapshot> {
+        self.state.snapshots.get(&id)
+    }
+
+    /// Returns the snapshots whose creation is committed and whose deletion is not.
+    pub fn live_snapshots(&self) -> impl Iterator<Item = (SnapshotId, &ModelSnapshot)> {
+        self.state.snapshots.iter().filter(|(_, it)| it.deleted.is_none()).map(|(id, it)| (*id, it))
+    }
+
+    /// Returns the LSN of the last committed revert, or zero.
+    #[must_use]
+    pub fn reverted_at(&self) -> Lsn {
+        self.state.reverted.map_or(Lsn::ZERO, |(lsn, _)| lsn)
     }
 
     /// The last record of a write, if the engine of `epoch` has sent one.
@@ -288,102 +402,4 @@ impl ReferenceLog {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use holdfast_types::{Generation, HistoryId, VolumeId};
-    use holdfast_wire::StreamSession;
-
-    fn append(epoch: u64, prev: (u64, u64), records: &[(u64, u64)]) -> Append {
-        let record = |(lsn, epoch): &(u64, u64)| Record {
-            lsn: Lsn::new(*lsn),
-            epoch: Epoch::new(*epoch),
-            op: RecordOp::Resize { blocks: 100 * epoch + lsn },
-        };
-        Append {
-            volume: VolumeId::from_u128(1),
-            history: HistoryId::from_u128(2),
-            epoch: Epoch::new(epoch),
-            generation: Generation::new(1),
-            session: StreamSession(1),
-            prev_epoch: Epoch::new(prev.1),
-            prev_lsn: Lsn::new(prev.0),
-            records: records.iter().map(record).collect(),
-            commit_lsn: Lsn::ZERO,
-        }
-    }
-
-    fn point(lsn: u64, epoch: u64) -> RecordId {
-        RecordId { lsn: Lsn::new(lsn), epoch: Epoch::new(epoch) }
-    }
-
-    #[test]
-    fn a_record_determines_all_before_it() {
-        let mut reference_log = ReferenceLog::new(10);
-        reference_log.sent(&append(1, (0, 0), &[(1, 1), (2, 1), (3, 1)])).unwrap();
-        reference_log.sent(&append(3, (2, 1), &[(3, 3), (4, 3)])).unwrap();
-        reference_log.sent(&append(3, (1, 1), &[(2, 1), (3, 3)])).unwrap();
-        assert_eq!(reference_log.epoch_at(point(4, 3), Lsn::new(2)), Some(Epoch::new(1)));
-        assert!(
-            reference_log.holds(point(4, 3), point(2, 1))
-                && !reference_log.holds(point(4, 3), point(3, 1))
-        );
-        assert!(!reference_log.holds(point(2, 1), point(3, 1)), "beyond its end");
-        let spans: Vec<_> = reference_log
-            .spans(point(4, 3))
-            .iter()
-            .map(|s| (s.epoch.get(), s.first.get()))
-            .collect();
-        assert_eq!(spans, [(1, 1), (3, 3)]);
-        reference_log.commit(point(3, 3));
-        assert_eq!(reference_log.blocks().len(), 303);
-    }
-
-    #[test]
-    fn a_part_of_a_block_that_is_sent_again_has_a_record_with_each_engine() {
-        let (old, new) = (WriteId(7), WriteId(8));
-        let (mut block, mut part) = ([0; BLOCK_BYTES], [0; BLOCK_BYTES]);
-        old.fill(BlockNo::new(0), &mut block);
-        new.fill(BlockNo::new(0), &mut part);
-        block[..SECTOR_BYTES].copy_from_slice(&part[..SECTOR_BYTES]);
-        let mut reference_log = ReferenceLog::new(10);
-        // The first engine's is never committed, and it goes on without knowing of the second.
-        for at in [point(5, 2), point(6, 3), point(6, 2)] {
-            reference_log.note_writes(&block, at);
-        }
-        let record = |epoch| reference_log.record_of(new, Epoch::new(epoch));
-        assert_eq!([record(2), record(3), record(4)], [Some(point(5, 2)), Some(point(6, 3)), None]);
-        assert!(reference_log.was_sent_before(new, Epoch::new(3)));
-        assert!(!reference_log.was_sent_before(new, Epoch::new(2)));
-    }
-
-    #[test]
-    fn what_is_given_up_is_what_one_log_does_not_share() {
-        let mut reference_log = ReferenceLog::new(10);
-        reference_log.sent(&append(1, (0, 0), &[(1, 1), (2, 1), (3, 1)])).unwrap();
-        reference_log.sent(&append(2, (2, 1), &[(3, 2), (4, 2)])).unwrap();
-        reference_log.commit(point(4, 2));
-        assert_eq!(reference_log.blocks().len(), 204);
-        // It has a record 3, but another one.
-        reference_log.give_up_beyond(point(3, 1));
-        assert_eq!(reference_log.committed(), point(2, 1));
-        assert_eq!(reference_log.blocks().len(), 102);
-        reference_log.sent(&append(5, (3, 1), &[(4, 5)])).unwrap();
-        reference_log.commit(point(4, 5));
-        reference_log.give_up_beyond(point(4, 5));
-        assert_eq!(reference_log.committed(), point(4, 5), "nothing is lost");
-    }
-
-    #[test]
-    fn a_record_never_changes_its_place_or_content() {
-        let mut reference_log = ReferenceLog::new(10);
-        reference_log.sent(&append(1, (0, 0), &[(1, 1), (2, 1)])).unwrap();
-        reference_log.sent(&append(2, (2, 1), &[(3, 2)])).unwrap();
-        assert!(reference_log.sent(&append(3, (1, 1), &[(2, 2)])).is_err(), "epoch 2 began at 3");
-        assert!(
-            reference_log.sent(&append(3, (2, 2), &[(3, 2)])).is_err(),
-            "behind another record"
-        );
-        assert!(reference_log.sent(&append(3, (3, 2), &[(4, 1)])).is_err(), "epochs only grow");
-        assert!(reference_log.sent(&append(3, (3, 2), &[(5, 3)])).is_err(), "a gap");
-    }
-}
+mod tests;

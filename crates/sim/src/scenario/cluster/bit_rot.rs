@@ -2,7 +2,7 @@
 //! gets *one* scrub. Nothing else can find them, and the last look at the replicas excuses none.
 
 use super::{
-    World,
+    VolumeFacts, World,
     machine::Machine,
     params::{MS, SECOND},
 };
@@ -37,7 +37,7 @@ impl World {
             return Ok(());
         }
         self.apply_all()?;
-        volumes.clone().for_each(|index| self.rot(index));
+        self.rot();
         let node = self.scrubs.rng.within(0..self.machines.len() as u64) as usize;
         self.scrubs.deaf = Some((node, self.now_ns() + self.scrubs.rng.within(DEAF_NS)));
         self.scrub_once(volumes.collect())?;
@@ -65,15 +65,18 @@ impl World {
             .ok_or_else(|| liveness::overdue("a replica applies nothing after a scrub"))
     }
 
-    /// Flips a bit in stretches of blocks, on any replicas; each block stays good on one.
-    fn rot(&mut self, index: usize) {
-        let (volume, rng) = (&self.volumes[index], &mut self.scrubs.rng);
-        let crcs = volume.reference_log.blocks();
-        let mut good = vec![volume.replicas.len(); crcs.len()];
-        for (node, at) in volume.replicas.keys() {
+    /// Flips a bit in stretches of blocks, in heads and in snapshots. Clones share blocks, so each
+    /// block number stays intact on one replica of every volume.
+    fn rot(&mut self) {
+        let rng = &mut self.scrubs.rng;
+        let copies = self.volumes.iter().map(|volume| volume.replicas.len()).min().unwrap_or(0);
+        let blocks = self.volumes.iter().map(|it| it.reference_log.blocks().len()).max();
+        let mut good = vec![copies; blocks.unwrap_or(0)];
+        let sites: BTreeSet<_> = self.volumes.iter().flat_map(|it| it.replicas.keys()).collect();
+        for site @ (node, at) in sites {
             let mut bad = BTreeSet::new();
             for _ in 0..rng.within(STRETCHES) {
-                let first = rng.within(0..crcs.len() as u64);
+                let first = rng.within(0..good.len() as u64);
                 bad.extend(first as usize..(first + rng.within(STRETCH_BLOCKS)) as usize);
             }
             bad.retain(|block| good.get(*block).is_some_and(|copies| *copies > 1));
@@ -82,10 +85,17 @@ impl World {
             for page in 0..disk.file_bytes("data") / BLOCK_BYTES as u64 {
                 let Some(bytes) = disk.content("data", page) else { continue };
                 let crc = block_crc(&bytes);
-                let encrypted = volume.secrets.as_ref().and_then(|secrets| secrets.named_by(crc));
-                let (block, digest) = encrypted.unwrap_or((WriteId::named_in(&bytes).1, crc));
-                let block = block.get() as usize;
-                if bad.contains(&block) && crcs[block] == Some(digest) {
+                let is_bad = |volume: &VolumeFacts| {
+                    let encrypted =
+                        volume.secrets.as_ref().and_then(|secrets| secrets.named_by(crc));
+                    let (block, digest) = encrypted.unwrap_or((WriteId::named_in(&bytes).1, crc));
+                    let (block, log) = (block.get() as usize, &volume.reference_log);
+                    let mut images =
+                        log.live_snapshots().map(|(_, it)| &*it.image).chain([log.head()]);
+                    bad.contains(&block)
+                        && images.any(|it| it.blocks.get(block) == Some(&Some(digest)))
+                };
+                if self.volumes.iter().filter(|it| it.replicas.contains_key(site)).any(is_bad) {
                     disk.flip_bit("data", page, rng.within(0..8 * BLOCK_BYTES as u64) as usize);
                     self.counters.blocks_rotted += 1;
                 }

@@ -253,7 +253,8 @@ impl World {
         i3_commit_is_forever::check_commit(volume.id, &volume.reference_log, end)?;
         volume.ruling = volume.ruling.max(epoch);
         if commit > volume.reference_log.committed().lsn {
-            volume.reference_log.commit(end);
+            let changes = volume.reference_log.commit(end);
+            self.watch_snapshot_records(index, changes)?;
         }
         Ok(())
     }
@@ -459,6 +460,7 @@ impl World {
             let volume = &self.volumes[index];
             i2_log_matching::check_log(node, &volume.reference_log, &report)?;
             i7_applied_is_committed::check_report(node, &volume.reference_log, &report)?;
+            self.watch_listed_snapshots(index, (node, at), &report, disk_store)?;
             let Some(held) = volume.held.get(&(node, at)) else { continue };
             i8_persist_before_promise::check_kept(node, held.promised, report.promised)?;
         }

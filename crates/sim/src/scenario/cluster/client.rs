@@ -266,6 +266,17 @@ impl World {
         }
     }
 
+    /// Makes the `nth` client from the end the only user of a new volume.
+    pub(super) fn move_client(&mut self, nth: usize, volume: usize) {
+        let Some(index) = self.clients.len().checked_sub(nth) else { return };
+        if let Some(conn) = self.clients[index].conn() {
+            self.client_leaves(index, conn);
+        }
+        let client = &mut self.clients[index];
+        (client.volume, client.node, client.writes) = (volume, self.volumes[volume].home, true);
+        client.lost.clear();
+    }
+
     /// The connection is gone; what was written is unknown for ever.
     fn client_lost(&mut self, index: usize) {
         let stays = self.stays(index);

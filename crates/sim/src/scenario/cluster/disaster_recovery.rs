@@ -9,7 +9,7 @@ use super::{
     params::{MS, SECOND},
     placement,
 };
-use crate::rng::SimRng;
+use crate::{model::ReferenceLog, rng::SimRng};
 use holdfast_meta::{
     Catalogue, Command, DiskSpec, Incarnation, LabelReport, NodeSpec, ReplicaLabel, Volume,
 };
@@ -161,7 +161,11 @@ impl World {
         let Some(index) = self.volume_of(held.volume) else { return };
         let moment = self.next_moment();
         let facts = &mut self.volumes[index];
+        let live = |log: &ReferenceLog| log.live_snapshots().map(|(id, _)| id).collect();
+        let before: BTreeSet<_> = live(&facts.reference_log);
         facts.reference_log.give_up_beyond(end_of(held, held.last_lsn));
+        let changed = before.symmetric_difference(&live(&facts.reference_log)).count();
+        self.counters.snapshots_changed_by_loss += changed as u64;
         facts.clients.give_up(moment);
     }
 

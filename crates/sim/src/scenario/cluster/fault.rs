@@ -63,6 +63,8 @@ pub(super) enum Fault {
     MoveEngine,
     /// A node begins to relay a volume, or ends it.
     Relay,
+    /// The operator does something with snapshots or clones.
+    Snapshot,
 }
 
 /// What people do when too much is lost. Not among what is drawn again and again: a few times at most in a run.

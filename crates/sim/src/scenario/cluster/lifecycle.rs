@@ -1,8 +1,7 @@
 //! Machines and what happens to them: starts, pauses, kills, power cuts.
 
 use super::{
-    DiskCapacity, SimEvent, World,
-    checker::ReplicaPromises,
+    DiskCapacity, SimEvent, VolumeFacts, World,
     client::LOOSE_BLOCKS_FROM,
     disk_faults::OPEN_AGAIN_NS,
     drive::Drive,
@@ -13,7 +12,6 @@ use super::{
 use crate::{
     clock::SimClock,
     disk::{Faults, SimDisk},
-    history::History,
     invariants::{Violation, i5_nothing_acknowledged_is_lost},
     metadata::{MetadataRequestId, SimMetadata},
     model::{ReferenceLog, SECTOR_BYTES},
@@ -28,7 +26,7 @@ use holdfast_engine::shard::{ShardConfig, ShardCore};
 use holdfast_io::BufPool;
 use holdfast_meta::{Command, ReplicaMember};
 use holdfast_replica::{DiskStore, RecoveryReport, inspect::read_log};
-use holdfast_types::{BLOCK_BYTES, ClusterId, Epoch, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, ClusterId, HistoryId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
 /// Other ends learn of a dead process within this time, of a dead machine within that.
@@ -109,6 +107,7 @@ impl World {
             pool,
             repair: super::repair::RepairState::default(),
             scrubs: super::scrub::Scrubs::new(seed),
+            operator: super::snapshots::SnapshotOperator::new(seed),
             backups: super::disaster_recovery::Backups::default(),
             trace,
             storming: true,
@@ -196,22 +195,11 @@ impl World {
         let node = self.machines[home].id;
         let attached = self.command(&Command::Attach { volume: id, node, read_only: false });
         assert!(created && attached, "the first volumes are accepted");
-        self.volumes.push(super::VolumeFacts {
-            id,
-            reference_log: ReferenceLog::new(blocks),
-            secrets: self.shape.encrypted.map(|seed| {
-                crate::model::EncryptionModel::new(id, SimRng::nth(seed, "secrets", index))
-            }),
-            granted: BTreeMap::new(),
-            ruling: Epoch::ZERO,
-            clients: History::default(),
-            acked: 0,
-            blocks,
-            held: replicas.keys().map(|site| (*site, ReplicaPromises::default())).collect(),
-            replicas,
-            engines: BTreeMap::new(),
-            home,
+        let secrets = self.shape.encrypted.map(|seed| {
+            crate::model::EncryptionModel::new(id, SimRng::nth(seed, "secrets", index))
         });
+        let facts = VolumeFacts::new(id, ReferenceLog::new(blocks), replicas, home);
+        self.volumes.push(VolumeFacts { secrets, ..facts });
     }
 
     /// A process starts on a machine that is down.
@@ -318,6 +306,7 @@ impl World {
             // Its creation was in what was damaged. It is never made again under its name.
             self.machines[node].drives[at].harmed = true;
         }
+        self.check_reachability_after_crash((node, at))?;
         self.watch_opened(node, at, disk_store)
     }
 

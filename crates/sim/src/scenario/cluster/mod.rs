@@ -17,10 +17,12 @@
 //! `care` builds replicas anew, `places` gives it reasons to move them; `resort` has what people decide when too much is lost; `storm`, `weather` and `harm` (disks) are how it does, `operate` carries that out,
 //! `scrub` reads and compares replicas, `rot` gives it something to find; `coded` puts messages into
 //! bytes and back, `sealed` takes those through TLS; `watch` holds everything against the invariants, `calm` is the end.
+//! `snapshots` and `clones` are what an operator does with those, and `snapshot_checks` verifies it.
 
 mod bit_rot;
 mod checker;
 mod client;
+mod clones;
 mod codec;
 mod disaster_recovery;
 mod disk_faults;
@@ -50,6 +52,8 @@ mod repair;
 mod retire;
 mod scrub;
 mod shard_io;
+mod snapshot_checks;
+mod snapshots;
 mod tls;
 mod trace_format;
 mod turn;
@@ -115,6 +119,8 @@ enum SimEvent {
     Look,
     /// The scrubs of a volume take a step.
     Scrub(usize),
+    /// The operator continues a snapshot operation.
+    Snapshot(snapshots::FollowUp),
     /// A node whose disk has failed is restarted.
     Restart { node: usize, life: u64, seed: u64 },
 }
@@ -150,7 +156,37 @@ struct VolumeFacts {
     engines: BTreeMap<(usize, holdfast_types::Epoch), WatchedEngine>,
     /// Where it was attached last.
     home: usize,
+    /// The snapshot that it was cloned from.
+    origin: Option<holdfast_types::SnapshotId>,
 }
+
+impl VolumeFacts {
+    fn new(
+        id: VolumeId,
+        reference_log: ReferenceLog,
+        replicas: BTreeMap<drive::ReplicaLocation, ReplicaId>,
+        home: usize,
+    ) -> Self {
+        Self {
+            id,
+            secrets: None,
+            granted: BTreeMap::new(),
+            ruling: reference_log.committed().epoch,
+            clients: History::default(),
+            acked: 0,
+            blocks: reference_log.blocks().len() as u64,
+            held: replicas.keys().map(|site| (*site, ReplicaPromises::default())).collect(),
+            reference_log,
+            replicas,
+            engines: BTreeMap::new(),
+            home,
+            origin: None,
+        }
+    }
+}
+
+/// Identifies a call to a shard: its node, the life of its process, and the shard's tag.
+type CallId = (usize, u64, holdfast_replica::Tag);
 
 /// A cluster and everything around it.
 pub struct World {
@@ -173,6 +209,7 @@ pub struct World {
     garbled: Option<Violation>,
     repair: repair::RepairState,
     scrubs: scrub::Scrubs,
+    operator: snapshots::SnapshotOperator,
     backups: disaster_recovery::Backups,
     trace: Trace,
     storming: bool,
@@ -221,6 +258,7 @@ pub fn run_seed(
 /// The same while scrubs go on, and with blocks that rot in the end.
 pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     run(World::new(seed, DiskCapacity::Drawn, trim, trace), |world| {
+        world.scrubs.enabled = true;
         (0..world.volumes.len()).try_for_each(|index| world.scrub(index))?;
         world.live()?;
         world.rot_and_scrub()

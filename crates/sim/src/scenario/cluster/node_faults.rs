@@ -97,6 +97,10 @@ impl World {
                     (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
                 self.command(&Command::Relay { volume, node, relays: rng.percent(RELAYS_PERCENT) });
             }
+            Fault::Snapshot => {
+                let volume = self.any_volume(rng);
+                self.operate_snapshots(volume, rng);
+            }
             Fault::Damage => self.damage(rng),
             Fault::LongPause => {
                 let for_ns = rng.within(LONG_PAUSE_NS);

@@ -20,6 +20,9 @@ const RELAYS_PERCENT: u32 = 25;
 const IDENTIFIED_PERCENT: u32 = 50;
 /// Of so many seeds, one has encrypted volumes.
 const ENCRYPTED_EVERY: u64 = 4;
+/// The size of a disk's data area, without and with snapshots. At quiescence it holds everything.
+const DATA_BYTES: u64 = 16 * MIB;
+const SNAPSHOT_DATA_BYTES: u64 = 96 * MIB;
 /// A millisecond in simulated time.
 pub(super) const MS: u64 = 1_000_000;
 /// A second in simulated time.
@@ -64,15 +67,44 @@ pub(super) struct ClusterParams {
     pub(super) identified: bool,
     /// All volumes are encrypted, with keys and salts from this seed.
     pub(super) encrypted: Option<u64>,
+    /// How the operator uses snapshots and clones, if at all.
+    pub(super) snapshots: Option<SnapshotParams>,
     pub(super) disk: DiskOptions,
     pub(super) format: FormatOptions,
     pub(super) disk_store: DiskStoreOptions,
 }
 
+/// How an operator uses snapshots.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SnapshotParams {
+    /// The longest time between two operations.
+    pub(super) every_ns: u64,
+    /// The number of snapshots that a volume keeps.
+    pub(super) kept: usize,
+    /// The weight of reverts among a hundred other operations.
+    pub(super) reverts: u64,
+    /// The number of writable clones in a run, at most.
+    pub(super) clones: usize,
+}
+
+impl SnapshotParams {
+    /// Four seeds in a row, one of them encrypted, use snapshots, and the next four do not.
+    fn of(seed: u64) -> Option<Self> {
+        let mut rng = SimRng::of(seed, "snapshot parameters");
+        (seed / ENCRYPTED_EVERY % 2 == 1).then(|| Self {
+            every_ns: (100 * MS) << rng.within(0..4),
+            kept: rng.within(2..7) as usize,
+            reverts: [0, 5, 15, 40][rng.within(0..4) as usize],
+            clones: rng.within(0..3) as usize,
+        })
+    }
+}
+
 impl ClusterParams {
     /// What `seed` draws, made smaller.
     pub(super) fn of(seed: u64, room: DiskCapacity, trim: &Trim) -> Self {
-        let mut shape = Self::draw(&mut SimRng::of(seed, "cluster"), room);
+        let mut shape =
+            Self::draw(&mut SimRng::of(seed, "cluster"), room, SnapshotParams::of(seed));
         // Volumes are small: so that catch-ups take more than one answer, and several sources.
         let slots = 1 << SimRng::of(seed, "answers").within(0..7);
         shape.disk_store.slots_bytes_max = slots * SLOT_BYTES;
@@ -85,7 +117,7 @@ impl ClusterParams {
         shape.trimmed(trim)
     }
 
-    fn draw(rng: &mut SimRng, room: DiskCapacity) -> Self {
+    fn draw(rng: &mut SimRng, room: DiskCapacity, snapshots: Option<SnapshotParams>) -> Self {
         let nodes = match rng.within(0..10) {
             0..7 => 3,
             7..9 => 4,
@@ -93,7 +125,7 @@ impl ClusterParams {
         };
         let segments = rng.within(4..6) as u32;
         let ring = MIB * u64::from(segments);
-        let data = 16 * MIB;
+        let data = if snapshots.is_some() { SNAPSHOT_DATA_BYTES } else { DATA_BYTES };
         let tight_percent = match room {
             DiskCapacity::Drawn => 12,
             DiskCapacity::Little => 100,
@@ -141,6 +173,7 @@ impl ClusterParams {
             relays: false,
             identified: false,
             encrypted: None,
+            snapshots,
         };
         // A volume for each, or both on one; what is tight is so for both volumes together.
         if shape.volumes > 1 && shape.tight_slots.is_none() && rng.percent(TWO_DISKS_PERCENT) {

@@ -67,6 +67,17 @@ fn routes(seed: u64, shape: &ClusterParams) -> Vec<(u64, Fault, u64)> {
     }
 }
 
+/// The operator's snapshot operations, from a stream of their own.
+fn snapshots(seed: u64, shape: &ClusterParams) -> Vec<(u64, Fault, u64)> {
+    let Some(params) = shape.snapshots else { return Vec::new() };
+    let (mut rng, mut at_ns) = (SimRng::of(seed, "snapshots"), 0);
+    let next = || {
+        at_ns += rng.within(MS..params.every_ns);
+        (at_ns < shape.drawn_fault_phase_ns).then(|| (at_ns, Fault::Snapshot, rng.bits()))
+    };
+    std::iter::from_fn(next).collect()
+}
+
 /// The blows of `seed`, those left out that `trim` leaves out.
 pub(super) fn draw(seed: u64, shape: &ClusterParams, trim: &Trim) -> Vec<PlannedFault> {
     let mut rng = SimRng::of(seed, "plan");
@@ -87,6 +98,7 @@ pub(super) fn draw(seed: u64, shape: &ClusterParams, trim: &Trim) -> Vec<Planned
     }
     blows.extend(resorts(seed, shape));
     blows.extend(routes(seed, shape));
+    blows.extend(snapshots(seed, shape));
     let planned = blows.into_iter().enumerate();
     planned
         .map(|(number, (at_ns, blow, seed))| PlannedFault { number, at_ns, fault: blow, seed })

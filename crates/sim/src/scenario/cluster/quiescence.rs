@@ -20,7 +20,7 @@ use holdfast_engine::core::StateName;
 use holdfast_io::Disk;
 use holdfast_meta::Command;
 use holdfast_replica::{DiskStore, Event, FsckOptions, ReadError, SlotDigest, Tag, fsck};
-use holdfast_types::{Generation, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_types::{Generation, SlotNo};
 use holdfast_wire::{Append, Fence, StreamSession};
 use std::collections::BTreeSet;
 
@@ -140,6 +140,7 @@ impl World {
             SimEvent::Forget(desert) => self.forget(desert),
             SimEvent::Damage { lagging, seed } => self.damage_now(lagging, seed),
             SimEvent::Scrub(index) => self.scrub(index)?,
+            SimEvent::Snapshot(follow_up) => self.follow_up(follow_up),
             SimEvent::Look => self.run_repair_controllers(),
             SimEvent::EndOutage(mend) => self.end_outage(mend),
             SimEvent::Return => self.metadata_returns(),
@@ -385,13 +386,15 @@ impl World {
         self.check_digests((node, at), "drained", disk_store, disk)?;
         // Space may be on its way back meanwhile.
         pump(disk_store, disk, "a drained disk store", at_rest)?;
+        self.counters.checked += 1;
+        if self.shape.snapshots.is_some() {
+            return self.check_space_at_end(node, disk_store, disk);
+        }
         let options = FsckOptions { deep: true, ..FsckOptions::default() };
         match fsck(disk, &options) {
-            Ok(report) => i7_applied_is_committed::check_store(&report.faults)?,
-            Err(error) => i7_applied_is_committed::check_store(&[error])?,
+            Ok(report) => i7_applied_is_committed::check_store(&report.faults),
+            Err(error) => i7_applied_is_committed::check_store(&[error]),
         }
-        self.counters.checked += 1;
-        Ok(())
     }
 
     /// A replica that has just been opened does not know what is committed. An engine tells
@@ -445,20 +448,23 @@ impl World {
             if !volume.replicas.contains_key(&(node, at)) {
                 continue;
             }
-            let expected = digest_of(volume.reference_log.blocks());
+            let head = volume.reference_log.head();
+            let (expected, slots) = (head.digests(), head.slots());
             let committed = volume.reference_log.committed().lsn;
             let excused = self.is_excused((node, at)) || self.is_beyond_help(index);
             let level = disk_store.volume_report(volume.id).map(|report| report.last_lsn);
             if excused && level != Some(committed) {
                 continue;
             }
-            let found = digest(disk_store, disk, volume.id, committed, expected.1)?;
+            let found = digest(disk_store, disk, |disk_store, tag| {
+                disk_store.digest(tag, volume.id, committed, SlotNo::new(0), slots);
+            })?;
             let what = format!("{} on node {node}, {how}, at LSN {committed}", volume.id);
             match found {
                 Ok(found) if excused => {
-                    i9_no_silent_corruption::check_digest(&what, &expected.0, &found)?;
+                    i9_no_silent_corruption::check_digest(&what, &expected, &found)?;
                 }
-                Ok(found) => i7_applied_is_committed::check_digest(&what, &expected.0, &found)?,
+                Ok(found) => i7_applied_is_committed::check_digest(&what, &expected, &found)?,
                 Err(_) if excused => self.counters.damage_answered += 1,
                 Err(error @ ReadError::Corrupt { .. }) if self.counters.blocks_rotted > 0 => {
                     return Err(liveness::overdue(&format!("{what}, after a scrub: {error}")));
@@ -466,6 +472,7 @@ impl World {
                 Err(error) => return Err(i7_applied_is_committed::not_comparable(&what, &error)),
             }
             self.counters.digests += 1;
+            self.check_stored_snapshots(index, (&what, excused), disk_store, disk)?;
         }
         Ok(())
     }
@@ -476,34 +483,14 @@ fn blank() -> SimDisk {
     SimDisk::new(0, options, crate::trace::Trace::default())
 }
 
-/// What a replica is to hold, and how many slots that is of.
-fn digest_of(blocks: &[Option<u32>]) -> (Vec<SlotDigest>, u64) {
-    let mut digests = Vec::new();
-    for (slot, blocks) in blocks.chunks(SLOT_BLOCKS).enumerate() {
-        let mut digest =
-            SlotDigest { slot: SlotNo::new(slot as u64), mask: 0, crcs: [0; SLOT_BLOCKS] };
-        for (index, crc) in blocks.iter().enumerate() {
-            let Some(crc) = crc else { continue };
-            digest.mask |= 1 << index;
-            digest.crcs[index] = *crc;
-        }
-        if digest.mask != 0 {
-            digests.push(digest);
-        }
-    }
-    (digests, blocks.len().div_ceil(SLOT_BLOCKS) as u64)
-}
-
-/// Asks a disk store what it holds, outside of simulated time.
-fn digest(
+/// Has a disk store answer the digest request that `ask` makes, outside of simulated time.
+pub(super) fn digest(
     disk_store: &mut DiskStore,
     disk: &mut SimDisk,
-    volume: VolumeId,
-    at: Lsn,
-    slots: u64,
+    ask: impl FnOnce(&mut DiskStore, Tag),
 ) -> Result<Result<Vec<SlotDigest>, ReadError>, Violation> {
     let tag = Tag(u64::MAX >> 1);
-    disk_store.digest(tag, volume, at, SlotNo::new(0), slots);
+    ask(disk_store, tag);
     let mut found = None;
     pump(disk_store, disk, "a digest", |_, _, events| {
         for event in events.drain(..) {

@@ -216,6 +216,8 @@ impl World {
                     return;
                 };
                 self.counters.replicas_added += 1;
+                self.counters.clone_replicas_added +=
+                    u64::from(self.volumes[index].origin.is_some());
                 self.counters.moves_within_nodes +=
                     u64::from(matches!(command, Command::MoveWithinNode { .. }));
                 let volume = &mut self.volumes[index];

@@ -1,8 +1,10 @@
 //! Scrubs, one after the other for each volume, on the node where it is attached. The shipping [`Scrub`] and
 //! [`Walk`] decide; this carries their questions to the shards, one at a time, as far as the network lets it.
 
+mod snapshot_repair;
+
 use super::{
-    SimEvent, World,
+    CallId, SimEvent, World,
     machine::MachineState,
     params::{MS, SECOND},
 };
@@ -20,6 +22,8 @@ use holdfast_engine::{
 use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_replica::{ReadError, SlotDigest, Tag};
 use holdfast_types::VolumeId;
+use holdfast_wire::Refusal;
+use snapshot_repair::BlockRepair;
 use std::{collections::BTreeMap, ops::Range};
 
 /// From one step or question to the next.
@@ -35,6 +39,8 @@ const BYTES_PER_S: u64 = 4 << 20;
 /// The scrubs of a cluster.
 pub(super) struct Scrubs {
     pub(super) rng: SimRng,
+    /// Whether the scenario scrubs its volumes.
+    pub(super) enabled: bool,
     /// By volume.
     runs: BTreeMap<usize, ScrubRun>,
     /// The volumes that get one more; none: all, again and again.
@@ -49,6 +55,7 @@ struct ScrubRun {
     life: u64,
     scrub: Scrub,
     walking: Option<ActiveWalk>,
+    repairs: Vec<BlockRepair>,
 }
 
 struct ActiveWalk {
@@ -63,13 +70,19 @@ struct ActiveWalk {
 struct PendingDigest {
     member: usize,
     /// The node, its life, and what it calls the question.
-    from: (usize, u64, Tag),
+    from: CallId,
     until_ns: u64,
 }
 
 impl Scrubs {
     pub(super) fn new(seed: u64) -> Self {
-        Self { rng: SimRng::of(seed, "scrubs"), runs: BTreeMap::new(), wanted: None, deaf: None }
+        Self {
+            rng: SimRng::of(seed, "scrubs"),
+            enabled: false,
+            runs: BTreeMap::new(),
+            wanted: None,
+            deaf: None,
+        }
     }
 
     /// None runs, and none is to come.
@@ -101,14 +114,24 @@ impl World {
         };
         let mut run = run.unwrap_or_else(|| {
             let part_slots = self.scrubs.rng.within(PART_SLOTS);
-            let scrub = Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S);
-            ScrubRun { node, life: machine.life, scrub, walking: None }
+            let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+            let disks = processes.flat_map(|process| process.core.disk_stores());
+            let voters = disks.filter(|(_, disk_store)| {
+                volume.set.members.iter().any(|member| member.disk == disk_store.disk_id())
+            });
+            let snapshots = voters.flat_map(|(_, disk_store)| disk_store.snapshots(volume.id));
+            let scrub =
+                Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S).with_snapshots(snapshots);
+            ScrubRun { node, life: machine.life, scrub, walking: None, repairs: Vec::new() }
         });
         let wanted = self.scrubs.wanted.as_ref().is_none_or(|wanted| wanted.contains(&index));
         let pause_ns = if machine.state != MachineState::Up {
             Some(REST_NS)
         } else if run.walking.is_some() {
             Some(self.walk_on(&mut run, &volume)?)
+        } else if !run.repairs.is_empty() {
+            self.continue_repairs(&mut run, &volume);
+            Some(0)
         } else if wanted && node == home {
             self.decide(index, &mut run, &volume)
         } else {
@@ -122,18 +145,20 @@ impl World {
     fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: &Volume) -> Option<u64> {
         let (node, step) = (run.node, run.scrub.step());
         self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
+        let (members, began_ms) = (&volume.set.members, self.time_at(node).boot_ms);
+        let mut begin = |walk| {
+            let (members, questions) = (members.clone(), Vec::new());
+            run.walking = Some(ActiveWalk { walk, members, began_ms, questions, awaited: None });
+            Some(0)
+        };
         match step {
-            ScrubStep::Compare(slots) => {
-                let members = volume.set.members.clone();
-                let (walk, began_ms) =
-                    (Walk::new(members.len(), slots), self.time_at(node).boot_ms);
-                run.walking = Some(ActiveWalk {
-                    walk,
-                    members,
-                    began_ms,
-                    questions: Vec::new(),
-                    awaited: None,
-                });
+            ScrubStep::Compare(slots) => begin(Walk::new(members.len(), slots)),
+            ScrubStep::CompareSnapshot(of, slots) => {
+                begin(Walk::of_snapshot(members.len(), of, slots))
+            }
+            ScrubStep::RepairSnapshot(snapshot, blocks) => {
+                let repair = |block| self.begin_repair(node, volume, snapshot, block);
+                run.repairs = blocks.into_iter().map(repair).collect();
                 Some(0)
             }
             ScrubStep::Repair(blocks) => {
@@ -186,7 +211,7 @@ impl World {
             }
             WalkStep::Pause(ms) => return Ok(ms * MS),
             WalkStep::Done(walked) => {
-                for member in &walking.members {
+                for member in walking.members.iter().filter(|_| walking.walk.holds()) {
                     if let Some(core) =
                         self.node_of(member.node).and_then(|to| self.reach(node, to))
                     {
@@ -236,20 +261,22 @@ impl World {
         let held = process.and_then(|process| process.replica(volume, copy.replica));
         let (disk, held) = held.ok_or("not there")?;
         let core = self.reach(node, to).ok_or("away")?;
-        match question {
+        let tag = match question {
             WalkRequest::Hold => {
                 core.hold(disk, volume, now_ms + HOLD_MS).map_err(|error| error.to_string())?;
                 let (last, commit, fetched) = (held.last_lsn, held.commit_lsn, held.fetched_lsn);
                 let standing = ReplicaPosition { blocks: held.blocks, last, commit, fetched };
                 walking.walk.answered(member, WalkResponse::Held(standing));
+                return Ok(());
             }
-            WalkRequest::Digest { at, from, count } => {
-                let tag = core.digest(disk, volume, at, from, count);
-                let from = (to, life, tag.map_err(|error| error.to_string())?);
-                let until_ns = self.now_ns() + READ_MAX_NS;
-                walking.awaited = Some(PendingDigest { member, from, until_ns });
+            WalkRequest::Digest { at, from, count } => core.digest(disk, volume, at, from, count),
+            WalkRequest::SnapshotDigest { of, from, count } => {
+                core.digest_snapshot(disk, volume, (of.id, of.above), from, count)
             }
-        }
+        };
+        let from = (to, life, tag.map_err(|error| error.to_string())?);
+        let until_ns = self.now_ns() + READ_MAX_NS;
+        walking.awaited = Some(PendingDigest { member, from, until_ns });
         Ok(())
     }
 
@@ -266,6 +293,7 @@ impl World {
                 let answer = match read {
                     Ok(slots) => WalkResponse::Digest(slots),
                     Err(ReadError::Corrupt { block }) => WalkResponse::Corrupt(block),
+                    Err(ReadError::Refused(Refusal::NoSnapshot)) => WalkResponse::NoSnapshot,
                     Err(error) => WalkResponse::Failed(error.to_string()),
                 };
                 return walking.walk.answered(awaited.member, answer);

@@ -2,7 +2,7 @@
 //! as the runtime's streams send what gathered; and it holds what it sees against the invariants.
 
 use super::{
-    World,
+    CallId, World,
     machine::{InboundConn, PowerCutTrigger, Process},
     packet::Packet,
     params::MS,
@@ -16,7 +16,10 @@ use crate::{
     scenario::observe::Observer,
 };
 use holdfast_engine::{
-    core::{EngineCommand, EngineCore, EngineEvent as ToEngine, MemberId, StopReason},
+    core::{
+        EngineCommand, EngineCore, EngineEvent as ToEngine, MemberId, SnapshotError, SnapshotPoint,
+        StopReason,
+    },
     shard::{AttachedVolumeNo, DiskIndex, MemberSpec, ShardCore, ShardIo, ShardObserver},
 };
 use holdfast_io::{Disk, DiskError, IoQueue, Op};
@@ -47,6 +50,7 @@ enum DeferredIo {
     Dropped(AttachedVolumeNo, MemberId),
     Stopped(AttachedVolumeNo, StopReason),
     Called(Tag, Event),
+    SnapshotDone(Tag, Result<SnapshotPoint, SnapshotError>),
 }
 
 /// The simulator's implementation of the shard's I/O trait, which also checks invariants.
@@ -82,6 +86,11 @@ impl World {
         Ok(done)
     }
 
+    /// Identifies a call to the process that is running on `node`.
+    pub(super) fn call_id(&self, node: usize, tag: Tag) -> CallId {
+        (node, self.machines[node].life, tag)
+    }
+
     fn fulfil(&mut self, node: usize, process: &mut Process, wish: DeferredIo) {
         match wish {
             DeferredIo::SendToMember(attached_volume, member, message) => {
@@ -112,6 +121,7 @@ impl World {
             }
             DeferredIo::Ask(pull, question) => {
                 if let Some(conn) = Self::conn_of(process, pull) {
+                    self.disturb_catch_up(process, conn, &question);
                     self.send(EndId { conn, dialled: true }, Packet::Question(question));
                 }
             }
@@ -129,6 +139,15 @@ impl World {
             }
             DeferredIo::Stopped(attached_volume, reason) => {
                 process.stopped.push((attached_volume, reason))
+            }
+            DeferredIo::SnapshotDone(tag, result) => {
+                self.snapshot_done(self.call_id(node, tag), process, result);
+            }
+            DeferredIo::Called(tag, event) if self.operator.awaits(self.call_id(node, tag)) => {
+                self.replica_answered(self.call_id(node, tag), event);
+            }
+            DeferredIo::Called(tag, Event::Snapshot { result, .. }) => {
+                self.repair_answered(self.call_id(node, tag), result);
             }
             DeferredIo::Called(tag, Event::VolumeChanged { result, .. }) => {
                 self.created(node, process, tag, &result);
@@ -304,14 +323,11 @@ impl ShardIo for SimShardIo<'_> {
         self.wishes.push(DeferredIo::Called(tag, answer));
     }
 
-    /// Seen as the disk store said it.
-    fn snapshot_done(
-        &mut self,
-        _: Tag,
-        _: Result<holdfast_engine::core::SnapshotPoint, holdfast_engine::core::SnapshotError>,
-    ) {
+    fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>) {
+        self.wishes.push(DeferredIo::SnapshotDone(tag, result));
     }
 
+    /// Seen as the disk store said it.
     fn disk_failed(&mut self, _place: DiskIndex, _error: &DiskError) {}
 
     fn read_failed(&mut self, _place: DiskIndex, _volume: VolumeId, _error: &ReadError) {}

@@ -29,6 +29,7 @@ fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
             of(9, *member, result.as_ref().map_or(u64::MAX, |lsn| lsn.get()))
         }
         EngineEvent::Detach { .. } => [10, 0],
+        EngineEvent::Snapshot { tag, .. } => [30, tag.0],
         EngineEvent::Resize { blocks } => [11, *blocks],
         EngineEvent::Request { session, request } => [12 | session.0 << 8, request.tag],
         EngineEvent::ReadDone { member, tag, result } => {
@@ -104,6 +105,9 @@ fn command_words(command: &EngineCommand) -> [u64; 2] {
         EngineCommand::Reply { session, tag, result } => {
             [(13 + u64::from(result.is_ok())) | session.0 << 8, *tag]
         }
+        EngineCommand::SnapshotDone { tag, result } => {
+            [19 | tag.0 << 8, result.map_or(0, |point| point.lsn.get())]
+        }
         EngineCommand::Serving => [15, 0],
         EngineCommand::Stopped { .. } => [16, 0],
     }
@@ -174,6 +178,8 @@ impl World {
             From::FillDone { tag, .. } => tag.0 << 8 | 13,
             From::SettledAll { tag, .. } => tag.0 << 8 | 14,
             From::Digest { tag, .. } => tag.0 << 8 | 15,
+            From::Snapshot { tag, .. } => tag.0 << 8 | 18,
+            From::PassBegun { tag, .. } => tag.0 << 8 | 19,
             From::CreditsGrew => 16,
             From::DiskFailed(_) => 17,
         };

@@ -132,6 +132,7 @@ impl World {
         self.dial_engines(node, process);
         self.reconcile(node, process);
         self.ask_again(node, process);
+        self.clean_up_clones(node, process);
         process
             .core
             .disk_stores()

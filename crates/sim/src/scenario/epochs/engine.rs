@@ -244,6 +244,7 @@ impl World {
                 return Ok(());
             }
             EngineCommand::Resized { .. }
+            | EngineCommand::SnapshotDone { .. }
             | EngineCommand::Dropped { .. }
             | EngineCommand::Repairing { .. } => {
                 return Ok(());

@@ -53,6 +53,8 @@ impl World {
             | Event::Filled { tag, .. }
             | Event::FillDone { tag, .. }
             | Event::SettledAll { tag, .. }
+            | Event::PassBegun { tag, .. }
+            | Event::Snapshot { tag, .. }
             | Event::Digest { tag, .. } => [29, tag.0],
         };
         self.trace.note(&words, || match event {
@@ -75,6 +77,8 @@ impl World {
             | Event::Filled { .. }
             | Event::FillDone { .. }
             | Event::SettledAll { .. }
+            | Event::PassBegun { .. }
+            | Event::Snapshot { .. }
             | Event::Digest { .. } => unreachable!("no peer is asked for anything here"),
             Event::DiskFailed(_) => {
                 self.counters.disks_failed += 1;
