@@ -9,10 +9,12 @@ use crate::{
 };
 use holdfast_api::{
     GrantKind,
-    types::{CreateClient, CreateToken, GrantStatus, Reason, Role},
+    types::{CreateClient, CreateToken, GrantStatus, NewClient, Reason, Role},
 };
 use holdfast_io::crashsafe;
-use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, process::ExitCode, slice};
+use std::{
+    fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path, process::ExitCode, slice,
+};
 
 fn lasts_s(expires: Option<DurationArg>) -> Option<u64> {
     expires.map(|DurationArg(ms)| if ms == u64::MAX { 0 } else { ms.div_ceil(1000) })
@@ -52,16 +54,7 @@ pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> 
             let client = api.client().await?;
             let new =
                 client.create_client(&CreateClient { name, volumes, read_only, lasts_s }).await?;
-            let files = [
-                ("ca-cert.pem", &new.authority),
-                ("client-cert.pem", &new.certificate),
-                ("client-key.pem", &new.key.0),
-            ];
-            let write = |(name, text): (&str, &String)| {
-                crashsafe::atomic_write(&out.join(name), text.as_bytes())
-            };
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(&out);
-            if let Err(error) = made.and_then(|()| files.into_iter().try_for_each(write)) {
+            if let Err(error) = write_certificates(&out, &new) {
                 // Nobody has its key; so the name is free for the next try.
                 let _ = client.revoke(GrantKind::Client, &new.grant.name).await;
                 return Err(format!("cannot write to {}: {error}", out.display()).into());
@@ -71,6 +64,19 @@ pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> 
         ClientCommand::Other(command) => other(GrantKind::Client, command).await?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Writes a client's files under the names that QEMU and libnbd expect.
+pub(super) fn write_certificates(dir: &Path, client: &NewClient) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let files = [
+        ("ca-cert.pem", &client.authority),
+        ("client-cert.pem", &client.certificate),
+        ("client-key.pem", &client.key.0),
+    ];
+    files
+        .into_iter()
+        .try_for_each(|(name, text)| crashsafe::atomic_write(&dir.join(name), text.as_bytes()))
 }
 
 async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {

@@ -4,7 +4,9 @@
 //! by then is removed.
 
 use super::{
-    device, show,
+    device,
+    grants::write_certificates,
+    show,
     volume::{VolumeOptions, changed},
 };
 use crate::{
@@ -17,9 +19,10 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{
-    client::{Client, ClientError},
+    client::{ApiEndpoint, Client, ClientError},
     types::{
-        AttachVolume, Changed, CreateSnapshot, Expect, Reason, SnapshotDetail, Status, VolumeStatus,
+        AttachVolume, Changed, CreateClient, CreateSnapshot, Expect, Reason, SnapshotDetail,
+        Status, VolumeStatus,
     },
 };
 use holdfast_device::{DeviceSpec, Source};
@@ -34,6 +37,9 @@ use std::{
 /// How long a node may take to notice that a finished copy has disconnected.
 const DISCONNECT_POLLS: u32 = 40;
 const DISCONNECT_POLL: Duration = Duration::from_millis(50);
+
+/// A temporary certificate outlasts any copy, and expires if the command is killed.
+const CERTIFICATE_LIFETIME_S: u64 = 7 * 86_400;
 
 /// `holdfast volume import`
 #[derive(Debug, Args)]
@@ -51,8 +57,6 @@ pub(crate) struct ImportArgs {
     size: Option<VolumeSize>,
     #[command(flatten)]
     options: VolumeOptions,
-    #[command(flatten)]
-    certificates: CertificatesArg,
     #[command(flatten)]
     output: OutputArg,
     #[command(flatten)]
@@ -73,34 +77,66 @@ pub(crate) struct ExportArgs {
     /// Replace an existing file, or write over a block device.
     #[arg(long)]
     overwrite: bool,
-    #[command(flatten)]
-    certificates: CertificatesArg,
+    /// The directory written by `holdfast client create`, for a node of a secure cluster on another
+    /// machine [default: a temporary certificate, which needs an admin token]
+    #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
+    certificates: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArg,
     #[command(flatten)]
     api: ApiArgs,
 }
 
-#[derive(Debug, Args)]
-struct CertificatesArg {
-    /// The directory written by `holdfast client create`. Needed for a node of a secure cluster on
-    /// another machine.
-    #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
-    certificates: Option<PathBuf>,
+/// Runs `copy` with the NBD export of an attached volume on the node that reported `status`.
+///
+/// A secure cluster admits a remote client only with a certificate, which cannot predate its volume.
+/// Without `certificates`, one is therefore issued for this copy and then revoked.
+async fn with_export(
+    client: &Client,
+    status: &Status,
+    volume: &VolumeStatus,
+    certificates: Option<&Path>,
+    copy: impl AsyncFnOnce(&Source) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut source =
+        DeviceSpec::of(client.target(), status, volume, device::number(volume))?.source;
+    source.certificates = certificates.map(absolute).transpose().map_err(|it| it.to_string())?;
+    let is_remote = matches!(client.target(), ApiEndpoint::Tcp(_));
+    if certificates.is_some() || !is_remote || !status.security.secure {
+        return copy(&source).await;
+    }
+    let (name, snapshot) = volume.name.split_once('@').unwrap_or((&volume.name, ""));
+    let create = CreateClient {
+        name: temporary_name("copy"),
+        volumes: vec![name.to_owned()],
+        read_only: !snapshot.is_empty(),
+        lasts_s: Some(CERTIFICATE_LIFETIME_S),
+    };
+    let dir = tempfile::tempdir().map_err(|it| format!("cannot store a certificate: {it}"))?;
+    let issued = match client.create_client(&create).await {
+        Ok(issued) => issued,
+        // The node may admit this machine without a certificate.
+        Err(error) => {
+            let remedy = "use an admin token, or run the command on a node";
+            let explain = |failure| {
+                format!("{failure}; no client certificate could be issued ({error}); {remedy}")
+            };
+            return Ok(copy(&source).await.map_err(explain)?);
+        }
+    };
+    source.certificates = Some(dir.path().to_owned());
+    let copied = match write_certificates(dir.path(), &issued) {
+        Ok(()) => copy(&source).await,
+        Err(error) => Err(format!("cannot store a certificate: {error}").into()),
+    };
+    if let Err(error) = client.revoke_client(&create.name).await {
+        remark(&format!("cannot revoke the temporary client {}: {error}", create.name));
+    }
+    copied
 }
 
-impl CertificatesArg {
-    /// Returns the NBD export of an attached volume on the node that reported `status`.
-    fn source(
-        &self,
-        client: &Client,
-        status: &Status,
-        volume: &VolumeStatus,
-    ) -> Result<Source, Failure> {
-        let spec = DeviceSpec::of(client.target(), status, volume, device::number(volume))?;
-        let certificates = self.certificates.as_ref().map(absolute).transpose();
-        Ok(Source { certificates: certificates.map_err(|error| error.to_string())?, ..spec.source })
-    }
+fn temporary_name(purpose: &str) -> String {
+    format!("{purpose}-{}-{}", holdfast_device::now(), std::process::id())
 }
 
 fn failed(action: &str, path: &Path, cause: impl ToString) -> Failure {
@@ -140,8 +176,10 @@ pub(super) async fn import(args: &ImportArgs) -> Result<(), Failure> {
         (client.expecting(Expect { if_free: true, ..own.clone() }), client.expecting(own));
     let imported: Result<Changed, Failure> = async {
         let volume = free.attach_volume(name, &AttachVolume::default()).await?.volume;
-        let target = args.certificates.source(&client, &status, &volume)?;
-        interrupts.run(async { image.copy_to(&target).await.map_err(cannot) }).await?;
+        let copy = async |target: &Source| {
+            interrupts.run(async { image.copy_to(target).await.map_err(cannot) }).await
+        };
+        with_export(&client, &status, &volume, None, copy).await?;
         Ok(own.detach_volume(name).await?)
     }
     .await;
@@ -175,10 +213,8 @@ pub(super) async fn export(args: &ExportArgs) -> Result<(), Failure> {
             export_snapshot(&client, name.as_str(), &image, args, &mut interrupts).await?
         }
         DataSource::Volume(volume) => {
-            let create = CreateSnapshot {
-                name: format!("export-{}-{}", holdfast_device::now(), std::process::id()),
-                ..CreateSnapshot::default()
-            };
+            let create =
+                CreateSnapshot { name: temporary_name("export"), ..CreateSnapshot::default() };
             let name = client.create_snapshot(volume.as_str(), &create).await?.full_name();
             let exported = export_snapshot(&client, &name, &image, args, &mut interrupts).await;
             if let Err(error) = client.delete_snapshot(&name).await {
@@ -216,11 +252,13 @@ async fn export_snapshot(
     let copied = async {
         let attach = AttachVolume { node: None, read_only: true };
         let volume = client.attach_snapshot(name, &attach).await?.volume;
-        let source = args.certificates.source(client, &status, &volume)?;
-        let copy = image.copy_from(&source, snapshot.size_bytes);
-        interrupts
-            .run(async { copy.await.map_err(|it| failed("export to", &args.image, it)) })
-            .await
+        let copy = async |source: &Source| {
+            let copy = image.copy_from(source, snapshot.size_bytes);
+            interrupts
+                .run(async { copy.await.map_err(|it| failed("export to", &args.image, it)) })
+                .await
+        };
+        with_export(client, &status, &volume, args.certificates.as_deref(), copy).await
     }
     .await;
     let released = match snapshot.attached {
