@@ -23,6 +23,15 @@ fn mount<'a>(cluster: &'a Cluster, name: &str, fs: &str) -> (Device<'a>, PathBuf
     (Device::attach(cluster, 0, name, &args).unwrap_or_else(|error| panic!("{error}")), dir)
 }
 
+/// Repeats a command that unmounts `dir`. A mount namespace that another process has created
+/// meanwhile keeps a copy of the mount, and so the device busy, until the directory is removed.
+fn detach(dir: &Path, command: impl Fn() -> bool) {
+    until("a detached device", || {
+        let is_detached = command();
+        (fs::remove_dir(dir).is_ok() || !dir.exists()) && is_detached
+    });
+}
+
 fn capacity(dir: &Path) -> u64 {
     let stat = rustix::fs::statvfs(dir).unwrap();
     stat.f_blocks * stat.f_frsize
@@ -39,7 +48,7 @@ fn clones_and_snapshots_mount_beside_their_origin() {
     on_nodes(|cluster| {
         for kind in ["ext4", "xfs", "btrfs"] {
             let name = volume(cluster, kind, "320MiB");
-            let (origin, dir) = mount(cluster, &name, kind);
+            let (_origin, dir) = mount(cluster, &name, kind);
             // Only the freeze flushes this file.
             fs::write(dir.join("cached"), "frozen").unwrap();
             run(cluster, &format!("snapshot create {name} clean --freeze"));
@@ -51,7 +60,7 @@ fn clones_and_snapshots_mount_beside_their_origin() {
 
             let copy = format!("copy-{name}");
             run(cluster, &format!("volume clone {name}@unclean {copy} --size 640MiB"));
-            let (clone, clone_dir) = mount(cluster, &copy, kind);
+            let (_clone, clone_dir) = mount(cluster, &copy, kind);
             assert_eq!(
                 fs::read_to_string(clone_dir.join("synced")).unwrap(),
                 "journalled",
@@ -71,13 +80,13 @@ fn clones_and_snapshots_mount_beside_their_origin() {
                     "{snapshot}"
                 );
                 assert!(fs::write(view.join("new"), "").is_err());
-                run(cluster, &format!("snapshot detach {snapshot}"));
-                assert!(!view.join("cached").exists());
+                detach(&view, || cluster.cli(0, &["snapshot", "detach", &snapshot]).is_ok());
                 run(cluster, &format!("snapshot delete {snapshot}"));
             }
             assert_eq!(fs::read_to_string(dir.join("cached")).unwrap(), "later");
-            clone.detach().unwrap();
-            origin.detach().unwrap();
+            for (name, dir) in [(&copy, &clone_dir), (&name, &dir)] {
+                detach(dir, || cluster.here(&["device", "detach", name]).is_ok());
+            }
         }
     });
 }
@@ -122,7 +131,7 @@ fn a_frozen_file_system_is_thawed_however_the_command_ends() {
         let late = format!("@s{} ", Signal::STOP.as_raw());
         assert!(!run(cluster, &format!("snapshot list {slow}")).contains(&late));
         drop(thaw);
-        device.detach().unwrap();
+        detach(&dir, || cluster.here(&["device", "detach", &name]).is_ok());
     });
 }
 

@@ -18,7 +18,7 @@ fn life_cycle(setup: Setup) {
     }
 
     rig.run("volume clone demo@s1 copy --size 12MiB");
-    rig.refuses("volume clone demo@s1 small --size 4MiB", "smaller");
+    rig.refuses("volume clone demo@s1 small --size 4MiB", "at least the");
     rig.run("volume clone demo twin");
     rig.run("volume attach copy --node node2");
     rig.run("volume attach twin --node node3");

@@ -116,14 +116,22 @@ fn an_import_reads_only_its_image_and_leaves_nothing_behind_when_it_fails() {
 #[test]
 fn a_secure_cluster_is_reached_with_a_token_and_a_certificate() {
     let rig = Rig::start(Setup { secure: true, ..nodes(1) });
-    fs::write(rig.root().join("token"), rig.run("token create ops --role operator")).unwrap();
-    rig.run("client create mover --volume new --out a,b");
-    let api = rig.at(0, API_PORT);
-    let remote = format!("--api http://{api} --token-file token --certificates a,b");
+    for role in ["admin", "operator"] {
+        let token = rig.run(&format!("token create {role} --role {role}"));
+        fs::write(rig.root().join(role), token).unwrap();
+    }
+    let remote = format!("--api http://{} --token-file", rig.at(0, API_PORT));
     let data = pattern(1, MIB);
     fs::write(rig.root().join("in"), &data).unwrap();
-    rig.run(&format!("volume import new in --encrypted {remote}"));
-    rig.run(&format!("volume export new out {remote}"));
-    assert_same("the image", &fs::read(rig.root().join("out")).unwrap(), &data);
+    rig.run(&format!("volume import new in --encrypted {remote} admin"));
+    rig.run(&format!("volume export new first {remote} admin"));
+    assert!(rig.run("audit --last 200").contains("copy-") && rig.names("client list").is_empty());
+
+    rig.run("client create reader --volume new --read-only --out a,b");
+    let remote = format!("{remote} operator --certificates a,b");
+    rig.run(&format!("volume export new second {remote}"));
+    for image in ["first", "second"] {
+        assert_same(image, &fs::read(rig.root().join(image)).unwrap(), &data);
+    }
     rig.refuses(&format!("volume export demo denied {remote}"), "not for this volume");
 }

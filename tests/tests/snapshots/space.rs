@@ -4,7 +4,7 @@ use crate::rig::{MIB, Rig, WAIT, nodes};
 use holdfast_testkit::nbd::{Client, ENOSPC};
 use holdfast_tests::cluster::VOLUME;
 use holdfast_tests::small_disk::SmallDisk;
-use std::os::unix::fs::MetadataExt as _;
+use serde_json::Value;
 
 const VOLUME_MIB: usize = 32;
 const DISK_BYTES: u64 = 224 << 20;
@@ -46,19 +46,17 @@ fn on_a_full_disk_writes_fail_reads_continue_and_deletion_returns_the_space() {
     rig.until("disk list", |disks| disks[0]["space_warning"].is_string());
     assert!(rig.run("status").contains("snapshot"));
 
-    let used =
-        || std::fs::metadata(disk.disk().join("data")).unwrap().blocks() as usize * 512 / MIB;
-    let (full, newest) = (used(), fill - 1);
+    let free_mib = |disks: &Value| disks[0]["free_bytes"].as_u64().unwrap() as usize / MIB;
+    let (free_when_full, newest) = (free_mib(&rig.show("disk list")), fill - 1);
     for old in 1..newest {
         rig.run(&format!("snapshot delete demo@s{old}"));
     }
     WAIT.until("room for writes", || overwrite(&mut client, 99) == VOLUME_MIB);
     rig.check_snapshot(0, &format!("demo@s{newest}"), &vec![newest; VOLUME_MIB * MIB]);
     rig.run(&format!("snapshot delete demo@s{newest}"));
-    WAIT.until_or(
-        || used() + VOLUME_MIB <= full,
-        || format!("{} of {full} MiB are still used", used()),
-    );
+    // Only the volume is left. A few slots may have become map pages.
+    let returned_mib = usize::from(newest - 1) * VOLUME_MIB + written - 2;
+    rig.until("disk list", |disks| free_mib(disks) >= free_when_full + returned_mib);
     rig.check(0, VOLUME, &vec![99; VOLUME_MIB * MIB]);
     rig.stop(0).unwrap();
     rig.run(&format!("replica inspect --deep --disk {}", disk.disk().display()));
