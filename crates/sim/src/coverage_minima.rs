@@ -213,6 +213,12 @@ const FULL_DISKS: &[(&str, u64)] = &[
     ("segment_reuses", 23_000),
     ("disks_compared", 8_300),
     ("operations", 2_000_000),
+    ("snapshots", 3_000),
+    ("snapshots_refused", 2_000),
+    ("snapshots_deleted_when_full", 1_200),
+    ("reverts", 700),
+    ("frozen_maps_fetched", 2_500),
+    ("snapshots_compared", 15_000),
 ];
 
 const SCRUBS: &[(&str, u64)] = &[
@@ -221,6 +227,7 @@ const SCRUBS: &[(&str, u64)] = &[
     ("blocks_scrubbed", 1_500_000),
     ("blocks_rotted", 12_000),
     ("blocks_mended", 10_000),
+    ("snapshot_blocks_repaired", 5_000),
 ];
 
 const FORGERY: &[(&str, u64)] = &[
