@@ -151,7 +151,10 @@ impl Subject {
             },
         );
         let mut fetched = 0;
-        while opened.applied > above {
+        if opened.applied <= above {
+            return Some(fetched);
+        }
+        loop {
             let pass = (!opened.maps.is_empty()).then(|| {
                 sink.call(
                     |store, tag| store.begin_pass(tag, volume, opened.clone()),
@@ -180,10 +183,9 @@ impl Subject {
             between(self, source, sink).then_some(())?;
             sink.call(|store, tag| store.fill_done(tag, volume, opened.clone()), filled).unwrap();
             if !matches!(pass, Some(FillPass { map: SourceMap::Frozen(_), .. })) {
-                break;
+                return Some(fetched);
             }
         }
-        Some(fetched)
     }
 
     /// Compares the head and every snapshot of an up-to-date replica with the model.

@@ -115,7 +115,12 @@ fn specify(
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }
     let replicas = create.replicas.unwrap_or(source.replicas);
-    let min_replicas = create.min_replicas.unwrap_or(source.min_replicas.min(replicas));
+    let mut min_replicas = create.min_replicas.unwrap_or(source.min_replicas.min(replicas));
+    // Writes would wait for a minimum that the cluster is too small to meet.
+    if create.allow_degraded && min_replicas <= replicas {
+        let nodes = u8::try_from(member.catalogue().nodes().count()).unwrap_or(u8::MAX);
+        min_replicas = min_replicas.min(nodes);
+    }
     if !(1..=holdfast_meta::MEMBERS_MAX).contains(&usize::from(replicas)) {
         return invalid(format!("a volume must have 1 to {} replicas", holdfast_meta::MEMBERS_MAX));
     }
