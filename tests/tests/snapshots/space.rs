@@ -54,10 +54,13 @@ fn on_a_full_disk_writes_fail_reads_continue_and_deletion_returns_the_space() {
     WAIT.until("room for writes", || overwrite(&mut client, 99) == VOLUME_MIB);
     rig.check_snapshot(0, &format!("demo@s{newest}"), &vec![newest; VOLUME_MIB * MIB]);
     rig.run(&format!("snapshot delete demo@s{newest}"));
-    // Only the volume is left. A few slots may have become map pages.
-    let returned_mib = usize::from(newest - 1) * VOLUME_MIB + written - 2;
-    rig.until("disk list", |disks| free_mib(disks) >= free_when_full + returned_mib);
+    // The engine's space credits do not count as free, so only the offline check below is exact.
+    let returned_mib = usize::from(newest - 2) * VOLUME_MIB;
+    rig.until("disk list", |disks| {
+        disks[0]["snapshot_bytes"].is_null() && free_mib(disks) >= free_when_full + returned_mib
+    });
     rig.check(0, VOLUME, &vec![99; VOLUME_MIB * MIB]);
     rig.stop(0).unwrap();
-    rig.run(&format!("replica inspect --deep --disk {}", disk.disk().display()));
+    let found = rig.show(&format!("replica inspect --deep --disk {}", disk.disk().display()));
+    assert!(found["data_slots"] == VOLUME_MIB * 16 && found["frozen_maps"] == 0, "{found:#}");
 }
