@@ -59,9 +59,6 @@ pub use volume::REPLICA_LABEL_BYTES_MAX;
 pub use volume::VOLUMES_MAX as REPLICAS_PER_DISK_MAX;
 pub(crate) use volume::VolumeState;
 
-/// A replica's state and snapshots in a checkpoint.
-type StoredReplica = (VolumeState, Vec<SnapshotReport>);
-
 use self::{
     cache::{LeafCache, LeafKey},
     checkpoint::{Checkpoint, SpareLists},
@@ -88,6 +85,9 @@ use holdfast_types::{DiskId, SLOT_BYTES, VolumeId};
 use holdfast_wal::{RecoveryStart, Ring};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::collections::HashMap;
+
+/// A replica's state and snapshots in a checkpoint.
+type Checkpointed = (VolumeState, Vec<SnapshotReport>);
 
 /// Top byte of every token that the store uses.
 pub(crate) const TOKEN_OWNER: u8 = 0x53;
@@ -261,7 +261,7 @@ impl SlotStore {
 
     /// Returns a stopped disk's id and its replicas as of the last checkpoint, except those being
     /// removed. The disk is not modified.
-    pub(crate) fn stored(disk: &mut dyn Disk) -> Result<(DiskId, Vec<StoredReplica>), StoreError> {
+    pub(crate) fn stored(disk: &mut dyn Disk) -> Result<(DiskId, Vec<Checkpointed>), StoreError> {
         let image = CheckpointImage::load(disk, &BufPool::new(0), OpenMode::ReadOnly)?;
         let volumes = image.volumes.iter().filter(|(_, volume)| volume.is_replica());
         let stored = |state: &VolumeState| {
