@@ -255,14 +255,14 @@ impl Applier<'_> {
         nth: u32,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
-        if nth == COPY_READ {
-            self.shared_slot_read(number, result);
-            return Ok(());
-        }
         let read = match result? {
             OpResult::Read(buf) => buf.freeze(),
             other => unreachable!("a read ended as {other:?}"),
         };
+        if nth == COPY_READ {
+            self.shared_slot_read(number, &read);
+            return Ok(());
+        }
         let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
@@ -289,21 +289,12 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes the blocks to copy from a shared slot. If they cannot be read, zeroes stand in for
-    /// them. Those fail the old checksums, so that they are repaired from another replica.
-    fn shared_slot_read(&mut self, number: usize, result: Result<OpResult, DiskError>) {
+    /// Takes the blocks to copy from a shared slot.
+    fn shared_slot_read(&mut self, number: usize, read: &Buf) {
         let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
         let Some((kept, _)) = task.copied else { unreachable!("it was read to be copied") };
-        let read = match result {
-            Ok(OpResult::Read(buf)) => buf.freeze(),
-            Ok(other) => unreachable!("a read ended as {other:?}"),
-            Err(error) => {
-                tracing::warn!("cannot copy a slot that a snapshot shares: {error}");
-                Buf::zeroes(holdfast_types::SLOT_BYTES)
-            }
-        };
         for i in bits(kept) {
             let at = (i - kept.trailing_zeros() as usize) * BLOCK_BYTES;
             task.data[i] = Some(read.slice(at..at + BLOCK_BYTES));

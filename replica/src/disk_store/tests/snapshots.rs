@@ -1,12 +1,15 @@
 //! What snapshots cost, what they report, and how they behave on a full or damaged disk.
 
 use super::{
-    super::{Event, ReadError},
+    super::{
+        Event, ReadError,
+        token::{IoPurpose, is_for},
+    },
     pair::small_options,
     rig::{MIB, Rig, range},
     snapshot_rig::Subject,
 };
-use holdfast_io::{BufPool, Disk, Op};
+use holdfast_io::{BufPool, Completion, Disk, DiskError, DiskErrorKind, IoQueue, Op};
 use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
 use holdfast_wire::{
     Refusal,
@@ -214,4 +217,36 @@ fn a_head_overwrites_an_inherited_slot_only_once_the_deletion_is_durable() {
     assert!(!is_writable(&mut rig), "a crash would make the slot shared again");
     rig.drain();
     assert!(is_writable(&mut rig));
+}
+
+#[test]
+fn a_transient_error_while_copying_a_shared_slot_loses_no_data() {
+    let mut rig = rig(1);
+    let mut subject = filled(&mut rig, 1);
+    subject.snapshot(&mut rig);
+    rig.drain();
+    // Reopening ends the drain, so the write stays in the log for now.
+    rig.crash();
+    subject.writer.commit_all(&mut rig);
+    subject.write(&mut rig, 3, 1);
+    rig.disk_store.drain();
+    let (mut queue, mut done) = (IoQueue::new(), Vec::new());
+    let token = (0..1000).find_map(|_| {
+        rig.disk.poll(&mut done);
+        done.drain(..).for_each(|completion| rig.disk_store.complete(completion));
+        rig.disk_store.flush(&mut queue);
+        let (copy, others): (Vec<_>, Vec<_>) =
+            queue.drain().partition(|(token, _)| is_for(IoPurpose::ApplyRead, *token));
+        others.into_iter().for_each(|(token, op)| queue.push(token, op));
+        rig.disk.submit(&mut queue);
+        copy.first().map(|(token, _)| *token)
+    });
+    let (file, message) = ("data".to_owned(), "injected".to_owned());
+    let error = DiskError { op: "read", file, offset: 0, len: 0, kind: DiskErrorKind::Io, message };
+    let (token, result) = (token.unwrap(), Err(error));
+    rig.disk_store.complete(Completion { token, result, unwritten: None });
+    rig.settle();
+    rig.crash();
+    subject.writer.commit_all(&mut rig);
+    subject.check(&mut rig);
 }
