@@ -32,11 +32,13 @@ impl Check {
     /// It is not so, or that is not known.
     pub async fn ask(self, client: &Client) -> Result<(), Error> {
         client.ready().await?;
-        let mut obstacle = self.obstacle(&client.status().await?);
-        if self == Self::Empty && obstacle.is_none() {
-            obstacle = remaining_snapshots(client).await?;
+        // Snapshots come first, because the status shows their deleted volume only by its id.
+        if self == Self::Empty
+            && let Some(why) = remaining_snapshots(client).await?
+        {
+            return Err(Error::Other(why));
         }
-        obstacle.map_or(Ok(()), |why| Err(Error::Other(why)))
+        self.obstacle(&client.status().await?).map_or(Ok(()), |why| Err(Error::Other(why)))
     }
 
     fn obstacle(self, status: &Status) -> Option<String> {
