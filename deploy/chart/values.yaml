@@ -79,8 +79,19 @@ storageClasses:
       local: "true"
       csi.storage.k8s.io/fstype: ext4
 
+# auto: on if the cluster has the CRDs when Helm runs. true and false override that. See docs/kubernetes.md.
+snapshots:
+  enabled: auto
+  groups: auto
+  # A VolumeSnapshotClass and a VolumeGroupSnapshotClass of each name. A default applies to Holdfast's volumes only.
+  classes:
+    holdfast:
+      default: true
+      deletionPolicy: Delete
+
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
   attacher: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
   resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0

@@ -76,3 +76,20 @@ securityContext:
 {{- define "holdfast.tokens" -}}
 {{ .Values.tokenSecret | default "holdfast-managed-tokens" | quote }}
 {{- end }}
+
+{{/* Not empty if a switch is true, or is auto and the cluster has the API. Takes the root, the switch and the API. */}}
+{{- define "holdfast.switchedOn" -}}
+{{- $switch := toString (index . 1) }}
+{{- if or (eq $switch "true") (and (eq $switch "auto") ((first .).Capabilities.APIVersions.Has (last .))) }}true{{ end }}
+{{- end }}
+
+{{/* `helm upgrade --reuse-values` of an earlier chart has no `snapshots`. */}}
+{{- define "holdfast.snapshots" -}}
+{{ include "holdfast.switchedOn" (list . (.Values.snapshots).enabled "snapshot.storage.k8s.io/v1") }}
+{{- end }}
+
+{{- define "holdfast.groupSnapshots" -}}
+{{- if include "holdfast.snapshots" . }}
+{{- include "holdfast.switchedOn" (list . .Values.snapshots.groups "groupsnapshot.storage.k8s.io/v1") }}
+{{- end }}
+{{- end }}

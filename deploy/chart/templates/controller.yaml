@@ -57,7 +57,11 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
             - {name: tokens, mountPath: /tokens, readOnly: true}
-        {{- range $name := list "provisioner" "attacher" "resizer" }}
+        {{- $sidecars := list "provisioner" "attacher" "resizer" }}
+        {{- if include "holdfast.snapshots" . }}
+        {{- $sidecars = append $sidecars "snapshotter" }}
+        {{- end }}
+        {{- range $name := $sidecars }}
         - name: {{ $name }}
           image: {{ index $.Values.sidecars $name | quote }}
           {{- include "holdfast.confined" (list $ 0) | nindent 10 }}
@@ -82,6 +86,11 @@ spec:
             - --capacity-poll-interval=15s
             {{- else if eq $name "resizer" }}
             - --handle-volume-inuse-error=false
+            {{- else if eq $name "snapshotter" }}
+            - --extra-create-metadata
+            {{- if not (include "holdfast.groupSnapshots" $) }}
+            - --feature-gates=CSIVolumeGroupSnapshot=false
+            {{- end }}
             {{- end }}
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -1,4 +1,4 @@
-# `helm uninstall` fails while there are volumes, or no node says that there are none; `--no-hooks` overrules it.
+# `helm uninstall` fails while there are volumes or snapshots, or no node says that there are none; `--no-hooks` overrules it.
 apiVersion: batch/v1
 kind: Job
 metadata:

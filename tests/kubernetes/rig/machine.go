@@ -22,8 +22,10 @@ type Machine struct {
 	Name, IP, Dir string
 	// Processes are those that were started last, by name.
 	Processes map[string]*Process
-	// Controller and Node are the services of its driver.
+	// These are the services of its driver.
 	Controller csi.ControllerClient
+	Groups     csi.GroupControllerClient
+	Metadata   csi.SnapshotMetadataClient
 	Node       csi.NodeClient
 
 	cluster *Cluster

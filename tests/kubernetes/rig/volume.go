@@ -60,6 +60,7 @@ func (m *Machine) dial() {
 	m.driver, err = Dial(m.Socket())
 	Must(m.cluster.t, err)
 	m.Controller, m.Node = csi.NewControllerClient(m.driver), csi.NewNodeClient(m.driver)
+	m.Groups, m.Metadata = csi.NewGroupControllerClient(m.driver), csi.NewSnapshotMetadataClient(m.driver)
 }
 
 // Create makes a volume, by a machine that is on.

@@ -1,0 +1,22 @@
+{{- $kinds := dict }}
+{{- if include "holdfast.snapshots" . }}
+{{- $_ := set $kinds "snapshot" "VolumeSnapshotClass" }}
+{{- end }}
+{{- if include "holdfast.groupSnapshots" . }}
+{{- $_ := set $kinds "groupsnapshot" "VolumeGroupSnapshotClass" }}
+{{- end }}
+{{- range $group, $kind := $kinds }}
+{{- range $name, $class := $.Values.snapshots.classes }}
+{{- if kindIs "map" $class }}
+---
+apiVersion: {{ $group }}.storage.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  name: {{ quote $name }}
+  annotations:
+    {{ $group }}.storage.kubernetes.io/is-default-class: {{ $class.default | default false | quote }}
+driver: csi.holdfast.internal
+deletionPolicy: {{ $class.deletionPolicy | default "Delete" }}
+{{- end }}
+{{- end }}
+{{- end }}
