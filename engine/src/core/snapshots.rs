@@ -275,8 +275,10 @@ impl SnapshotSequencer<'_> {
         // The repairs that a revert waits for must be sequenced. Later calls wait behind it.
         let reverts = |(_, it): &(_, SnapshotAction)| matches!(it, SnapshotAction::Revert { .. });
         let cuts = !snapshots.pauses.is_empty() || snapshots.waiting.iter().any(creates);
+        // Only a repeated revert can wait beside a confirmed pause, and it must not end that pause.
+        let is_paused = snapshots.pauses.iter().any(|pause| pause.confirmed);
         self.requests.barrier = Barrier {
-            holds_writes: cuts && !snapshots.waiting.iter().any(reverts),
+            holds_writes: is_paused || cuts && !snapshots.waiting.iter().any(reverts),
             holds_requests: snapshots.is_reverting(self.log.commit()),
         };
     }

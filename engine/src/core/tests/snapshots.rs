@@ -110,6 +110,20 @@ fn a_pause_holds_writes_but_not_reads_until_its_create() {
 }
 
 #[test]
+fn a_repeated_revert_does_not_end_a_pause() {
+    let mut rig = Rig::serving(1);
+    rig.call(1, revert(1));
+    rig.turn();
+    rig.ack(0, 12);
+    rig.call(2, PAUSE);
+    rig.turn();
+    rig.write(1, 0, 4096, 1);
+    rig.turn();
+    rig.call(3, revert(1));
+    assert_eq!(rig.turn(), [done(3, 12)]);
+}
+
+#[test]
 fn a_pause_that_has_ended_cannot_be_renewed_or_used() {
     for expires in [true, false] {
         let mut rig = Rig::serving(1);
