@@ -16,15 +16,18 @@ use super::{
     page::PageRef,
     removal::{DEFERRED_MAX, LEAVES_PER_TURN, SHARED_LEAVES_PER_LEAF},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The pause before the collector returns to a map after an I/O error, which may be transient.
+const RETRY_MS: u64 = 30_000;
 
 /// The collector's state. It works on one map at a time.
 #[derive(Default)]
 pub(super) struct Collector {
     /// The frozen maps that are neither listed nor finished.
     unlisted: BTreeSet<u32>,
-    /// The maps with an unreadable page, which stay until the disk is opened again.
-    stuck: BTreeSet<u32>,
+    /// The maps with an unreadable page, and when to try each of them again.
+    stuck: BTreeMap<u32, u64>,
     current: Option<u32>,
     /// Whether a map may have become collectable.
     is_due: bool,
@@ -109,7 +112,11 @@ impl SlotStore {
                         ?why,
                         "cannot free a deleted snapshot, because its map is unreadable"
                     );
-                    self.collector.stuck.insert(index);
+                    let retry_ms = match why {
+                        Unreadable::Disk(_) => self.now_ms + RETRY_MS,
+                        Unreadable::Damaged => u64::MAX,
+                    };
+                    self.collector.stuck.insert(index, retry_ms);
                     self.collector.current = None;
                     self.collector.look_again();
                 }
@@ -147,7 +154,7 @@ impl SlotStore {
         };
         !frozen.is_kept()
             && frozen.pinned_until_ms <= self.now_ms
-            && !self.collector.stuck.contains(&index)
+            && self.collector.stuck.get(&index).is_none_or(|retry_ms| *retry_ms <= self.now_ms)
             && !frozen.children.iter().any(is_busy)
             && !self.volumes.parent(index).is_some_and(has_begun)
     }
@@ -224,6 +231,7 @@ impl SlotStore {
             self.collector.heirs.push(child);
         }
         self.collector.unlisted.remove(&index);
+        self.collector.stuck.remove(&index);
         self.collector.finished.insert(index);
         self.collector.current = None;
         self.collector.look_again();
