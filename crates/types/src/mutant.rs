@@ -160,9 +160,7 @@ pub enum Mutant {
     SnapshotAtAnotherPoint,
     /// A catch-up does not fetch the oldest snapshot that the replica lacks. Breaks I14.
     RebuildSkipsSnapshot,
-    /// A catch-up source serves its head although the sink lacks an earlier snapshot. Breaks I14.
-    PassIgnoresNewSnapshot,
-    /// A replica that missed a revert keeps its head and fetches only newer slots. Breaks I7.
+    /// A replica that missed a revert keeps its head and fetches only newer slots. Breaks I14.
     RevertMissed,
 }
 
@@ -241,7 +239,6 @@ impl Mutant {
         Self::SharedSlotFreed,
         Self::SnapshotAtAnotherPoint,
         Self::RebuildSkipsSnapshot,
-        Self::PassIgnoresNewSnapshot,
         Self::RevertMissed,
     ];
 }

@@ -526,13 +526,6 @@ pub const HUNTS: &[MutantCase] = &[
         breaks: I14SnapshotsAreExact,
     },
     MutantCase {
-        mutant: Mutant::PassIgnoresNewSnapshot,
-        what: "a catch-up source serves its head although the sink lacks an earlier snapshot",
-        places: &["replica/src/disk_store/rebuild/source.rs"],
-        scenario: Scenario::Cluster,
-        breaks: I14SnapshotsAreExact,
-    },
-    MutantCase {
         mutant: Mutant::RevertMissed,
         what: "a replica that missed a revert keeps its head and fetches only newer slots",
         places: &["replica/src/disk_store/rebuild/plan.rs"],

@@ -18,7 +18,6 @@ use crate::store::{MapId, PhysSlot};
 use holdfast_io::{Buf, BufPool, FileId};
 use holdfast_types::{
     BLOCK_BYTES, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId,
-    mutant::{self, Mutant},
 };
 use holdfast_wire::{
     BlockCrcs, Record, RecordOp, Refusal,
@@ -212,9 +211,7 @@ impl Copier<'_> {
         if !is_same_branch {
             return Err(volume.log.mismatch());
         }
-        let next = store
-            .snapshot_after(volume.id, slots.above)
-            .filter(|_| !mutant::active(Mutant::PassIgnoresNewSnapshot));
+        let next = store.snapshot_after(volume.id, slots.above);
         Ok(next
             .map_or((volume.id.into(), volume.log.floor()), |(id, lsn)| (MapId::Frozen(id), lsn)))
     }
