@@ -41,7 +41,7 @@ fn a_catalogue_at_its_size_limit_refuses_growth_but_still_fails_over() {
     let more = create("more", 2, vec![member(4)]);
     assert!(catalogue.clone().apply(&more).is_ok(), "a node of level 2 accepts it too");
     catalogue.apply(&Command::RaiseFeatureLevel { level: FeatureLevel::V3 }).unwrap();
-    let full = Rejected::Full("128 MiB of nodes, disks and volumes".to_owned());
+    let full = Rejected::Full("128 MiB of nodes, disks, volumes and snapshots".to_owned());
     assert_eq!(catalogue.apply(&more), Err(full));
     for command in [attach(1), grant(1, 0), Command::PutDisk(disk(1))] {
         catalogue.apply(&command).unwrap();
