@@ -92,8 +92,8 @@ pub fn plan(
 /// Whether [`plan`] may have a command for one of `volumes` or for a disk. `sight` needs to cover
 /// only those volumes.
 ///
-/// Rebuilds and moves of other volumes can only delay a command, so ignoring them may give a false
-/// alarm but misses nothing.
+/// Ignoring the rebuilds and moves of other volumes may give a false alarm. It misses only a move
+/// that another move in the same plan makes possible, and that other move raises the alarm.
 #[must_use]
 pub fn needs_plan(
     catalogue: &Catalogue,

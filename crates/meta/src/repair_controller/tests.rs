@@ -76,7 +76,11 @@ impl RepairFixture {
         let volume = VolumeId::from_u128(number);
         let request =
             PlacementRequest { replicas, size_bytes: 1 << 30, rules: &PlacementRules::default() };
-        let members = placement::choose(&self.catalogue, request, None, &|_| true).unwrap();
+        let mut members = placement::choose(&self.catalogue, request, None, &|_| true).unwrap();
+        // Ids break ties between moves, so random ones would make a seed's run differ each time.
+        for (nth, member) in (0..).zip(&mut members) {
+            member.replica = ReplicaId::from_u128(number << 64 | nth);
+        }
         let created = self.apply(&Command::CreateVolume {
             volume,
             name: VolumeName::try_from(format!("v{number}")).unwrap(),
@@ -309,8 +313,15 @@ impl RepairFixture {
             ReplicaId::from_u128(ids)
         });
         self.ids = ids;
-        // The check that lets the controller skip a plan misses no volume.
-        for command in &commands {
+        // The check that lets the controller skip a plan misses no volume. A move changes the space
+        // that later ones count on, so those may depend on it; the check finds the first.
+        let is_move = |it: &Command| {
+            matches!(it, Command::MoveReplica { .. } | Command::MoveWithinNode { .. })
+        };
+        for (nth, command) in commands.iter().enumerate() {
+            if is_move(command) && commands[..nth].iter().any(is_move) {
+                continue;
+            }
             if let Command::AddReplica { volume, .. }
             | Command::DropReplica { volume, .. }
             | Command::MoveReplica { volume, .. }
