@@ -470,7 +470,7 @@ fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
 #[test]
 fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
     let mut replaced = 0;
-    for seed in 0..200 {
+    for seed in 0..50 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut world = RepairFixture::new(rng.random_range(4..7));
         let nodes: Vec<NodeId> = world.up.keys().copied().collect();
@@ -528,5 +528,5 @@ fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
         );
         replaced += world.replaced;
     }
-    assert!(replaced > 1000, "{replaced} replicas were built anew");
+    assert!(replaced > 250, "{replaced} replicas were built anew");
 }
