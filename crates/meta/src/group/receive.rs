@@ -85,7 +85,7 @@ mod tests {
             "again"
         );
         assert_eq!(receiving.receive_chunk("b", 0, &bytes[..9], false).await, ChunkOutcome::Kept);
-        assert_eq!(receiving.receive_chunk("c", 0, &bytes, true).await, whole(), "anew");
+        assert_eq!(receiving.receive_chunk("c", 0, &bytes, true).await, whole(), "again");
         let mut bad = bytes.clone();
         *bad.last_mut().unwrap() ^= 1;
         assert!(matches!(receiving.receive_chunk("d", 0, &bad, true).await, ChunkOutcome::Bad(_)));

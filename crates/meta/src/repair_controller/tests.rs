@@ -528,5 +528,5 @@ fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
         );
         replaced += world.replaced;
     }
-    assert!(replaced > 250, "{replaced} replicas were built anew");
+    assert!(replaced > 250, "{replaced} replicas were rebuilt");
 }
