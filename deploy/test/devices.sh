@@ -21,12 +21,14 @@ END
 
 in_devices_pod() { system exec "$(pod_of devices "$home")" -c devices -- "$@"; }
 
+# read_device VOLUME: copies its device's record. It fails if `kubectl exec` has lost the output, which can happen.
+read_device() { in_devices_pod cat "/run/holdfast/device/$1.json" >"$scratch/device" && [ -s "$scratch/device" ]; }
+
 # kill_helper CLAIM: prints the kind of its device.
 kill_helper() {
-    local record
-    record=$(in_devices_pod cat "/run/holdfast/device/$(field "pvc/$1" .spec.volumeName).json")
-    in_devices_pod sh -c "kill -KILL $(sed -n 's/^  "helper": \([0-9]*\),/\1/p' <<<"$record")"
-    sed -n 's/^  "kind": "\(.*\)",/\1/p' <<<"$record"
+    eventually read_device "$(field "pvc/$1" .spec.volumeName)"
+    in_devices_pod sh -c "kill -KILL $(sed -n 's/^  "helper": \([0-9]*\),/\1/p' "$scratch/device")"
+    sed -n 's/^  "kind": "\(.*\)",/\1/p' "$scratch/device"
 }
 
 # The examples are bystanders on the same node. A kernel NBD device survives its helper, so its pod must stay.
@@ -53,7 +55,7 @@ lose_devices() {
         fi
     done
     verify lost-files-0
-    [ "$(inside lost-block-0 'head -c 4 /disk')" = kept ] || fail "the raw block volume has lost its data"
+    inside lost-block-0 'head -c 4 /disk | grep -x kept' || fail "the raw block volume has lost its data"
     remove {statefulset,pvc}/lost-{files,block}
 }
 

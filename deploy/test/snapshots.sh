@@ -40,6 +40,7 @@ step_snapshots() {
 
     k delete --wait=false volumesnapshot/postgresql volumegroupsnapshot/all
     eventually has_no_snapshots
+    eventually is_gone volumesnapshots,volumegroupsnapshots
     for name in restored clone; do
         # A new pod mounts the volume again, so it cannot read from the page cache.
         remove "pod/postgresql-$name-0"
@@ -84,7 +85,8 @@ mark() {
 # check_copy SERVER MARK EVENT: the server has every write of before-MARK, and none that began after after-MARK.
 check_copy() {
     local acknowledged found later
-    eventually inside postgresql-client "SERVER=$1 bash /clients/client list >/tmp/copy"
+    # The Service can still lead to a replaced pod, whose address does not even refuse a connection.
+    eventually inside postgresql-client "PGCONNECT_TIMEOUT=10 SERVER=$1 bash /clients/client list >/tmp/copy"
     inside postgresql-client "cd /tmp; last=\$(tail -1 after-$2); later=0
         while read -r id; do ((id <= last)) || ((++later)); done <copy
         echo \$(wc -l <before-$2) \$(grep -cxFf copy before-$2) \$later >result"
@@ -111,6 +113,7 @@ snapshot_group() {
     claim second ReadWriteOnce
     two_volume_pod ordered first second \
         'while echo >>/first/log && sync /first/log && echo >>/second/log && sync /second/log; do echo >>/tmp/acknowledged; done'
+    eventually inside ordered 'test -s /tmp/acknowledged'
     k label pvc first second data-postgresql-0 group=all
     mark before-group
     inside ordered 'wc -l </tmp/acknowledged >/tmp/result'
