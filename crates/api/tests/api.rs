@@ -146,6 +146,45 @@ async fn raw_as(
     (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
+/// The letters are the roles that are admitted: join, user (of the volume `mine`), viewer, operator
+/// and admin.
+#[tokio::test]
+async fn only_operators_delete_revert_and_clone_and_a_user_snapshots_only_its_volume() {
+    let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
+    for (method, path, admitted) in [
+        ("POST", "/v1/volumes/mine/snapshots", "-u-oa"),
+        ("POST", "/v1/volumes/other/snapshots", "---oa"),
+        ("GET", "/v1/volumes/mine/snapshots", "-uvoa"),
+        ("GET", "/v1/volumes/other/snapshots", "--voa"),
+        ("GET", "/v1/snapshots", "--voa"),
+        ("GET", "/v1/snapshots/mine@a", "--voa"),
+        ("GET", "/v1/snapshots/mine@a/diff", "--voa"),
+        ("DELETE", "/v1/snapshots/mine@a", "---oa"),
+        ("POST", "/v1/snapshots/mine@a/revert", "---oa"),
+        ("POST", "/v1/snapshots/mine@a/attach", "---oa"),
+        ("POST", "/v1/snapshots/mine@a/detach", "---oa"),
+        ("POST", "/v1/volumes/mine@a/attach", "---oa"),
+        // This route also creates clones.
+        ("POST", "/v1/volumes", "---oa"),
+        ("POST", "/v1/snapshot-groups", "---oa"),
+        ("GET", "/v1/snapshot-groups", "--voa"),
+        ("GET", "/v1/snapshot-groups/mine", "--voa"),
+        ("DELETE", "/v1/snapshot-groups/mine", "---oa"),
+        ("GET", "/v1/schedules", "--voa"),
+        ("POST", "/v1/volumes/mine/schedules", "---oa"),
+        ("DELETE", "/v1/volumes/mine/schedules/mine", "---oa"),
+    ] {
+        let mut found = String::new();
+        for role in ["join", "user", "viewer", "operator", "admin"] {
+            let (status, text) = raw_as(role, &served.address, method, path, "").await;
+            assert_ne!(status, 401, "{role}: {text}");
+            found += if status == 403 { "-" } else { &role[..1] };
+        }
+        assert_eq!(found, admitted, "{method} {path}");
+    }
+    served.stop().await;
+}
+
 #[tokio::test]
 async fn the_document_and_the_server_agree() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;

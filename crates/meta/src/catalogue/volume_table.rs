@@ -39,6 +39,8 @@ pub(super) enum IndexKey {
     Pins(SnapshotId),
     /// The volume is the export of a snapshot, and is not attached.
     IdleExport,
+    /// The volume is retained and checked, and no revert of it is pending or has succeeded.
+    Unreverted,
 }
 
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
@@ -47,6 +49,9 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
         let is_idle_export = volume.name.is_export() && volume.attached.is_none();
         keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
+    }
+    if volume.retained && !volume.snapshots_unchecked {
+        keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
     for copy in volume.set.all() {
         keys.insert(IndexKey::Replica(copy.replica));

@@ -89,19 +89,21 @@ pub fn plan(
     plan_for(catalogue, sight, rules, &catalogue.volumes().collect::<Vec<_>>(), new_id)
 }
 
-/// Whether [`plan`] may have a command for one of `volumes` or for a disk. `sight` needs to cover
-/// only those volumes.
+/// The commands that start or end maintenance engines of `volumes`, which depend on no other volume.
+/// Returns `None` if [`plan`] may have any other command for one of them or for a disk. `sight` needs
+/// to cover only those volumes.
 ///
 /// Ignoring the rebuilds and moves of other volumes may give a false alarm. It misses only a move
 /// that another move in the same plan makes possible, and that other move raises the alarm.
 #[must_use]
-pub fn needs_plan(
+pub fn plan_maintenance(
     catalogue: &Catalogue,
     sight: &ObservedState,
     rules: RepairPolicy,
     volumes: &[&Volume],
-) -> bool {
-    !plan_for(catalogue, sight, rules, volumes, || ReplicaId::from_u128(0)).is_empty()
+) -> Option<Vec<Command>> {
+    let commands = plan_for(catalogue, sight, rules, volumes, || ReplicaId::from_u128(0));
+    commands.iter().all(|it| matches!(it, Command::MaintenanceAttach { .. })).then_some(commands)
 }
 
 /// Whether a volume has all its replicas in sync where they may stay, and no change is under way.

@@ -331,7 +331,8 @@ impl RepairFixture {
             | Command::MaintenanceAttach { volume, .. } = command
             {
                 let volume = catalogue.volume(*volume).unwrap();
-                assert!(needs_plan(&catalogue, &sight, RULES, &[volume]), "{command:?}");
+                let alone = plan_maintenance(&catalogue, &sight, RULES, &[volume]);
+                assert!(alone.is_none_or(|it| it == std::slice::from_ref(command)), "{command:?}");
             }
         }
         for command in commands {

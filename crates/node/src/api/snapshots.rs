@@ -1,10 +1,12 @@
 //! The API's operations on snapshots, groups, schedules and clones (ADR 0053).
 
 pub(super) mod clones;
+mod diff;
 pub(super) mod exports;
 mod groups;
 mod lifecycle;
 mod listing;
+mod members;
 mod schedules;
 pub(super) mod status;
 
@@ -22,7 +24,8 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{
-    Catalogue, FeatureLevel, ReplicaMember, Snapshot, SnapshotChange, Volume, VolumeName,
+    Catalogue, FeatureLevel, Rejected, ReplicaMember, Snapshot, SnapshotChange, SnapshotRejection,
+    Volume, VolumeName,
 };
 use holdfast_types::VolumeId;
 use std::{sync::Arc, time::Duration};
@@ -68,8 +71,8 @@ impl SnapshotApi for ApiService {
         })
     }
 
-    fn diff_snapshot(&self, snapshot: String, diff: DiffQuery) -> ServiceFuture<'_, SnapshotDiff> {
-        Box::pin(async move { listing::diff(&self.member, &snapshot, diff).await })
+    fn diff_snapshot(&self, snapshot: String, query: DiffQuery) -> ServiceFuture<'_, SnapshotDiff> {
+        Box::pin(async move { diff::page(&self.member, &snapshot, query).await })
     }
 
     fn attach_snapshot(
@@ -79,14 +82,14 @@ impl SnapshotApi for ApiService {
         attach: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let name = status::full_name(&current(&self.member, &snapshot).await?.0);
+            let (name, expect) = exports::resolve(&self.member, &snapshot, expect).await?;
             self.attach_volume(name, expect, attach).await
         })
     }
 
     fn detach_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
-            let name = status::full_name(&current(&self.member, &snapshot).await?.0);
+            let (name, expect) = exports::resolve(&self.member, &snapshot, expect).await?;
             self.detach_volume(name, expect).await.map(drop)
         })
     }
@@ -156,6 +159,10 @@ async fn propose(member: &NodeContext, change: SnapshotChange) -> Result<(), Err
     snapshots::propose(member, change).await.map_err(|error| errors::refused(member, error))
 }
 
+fn rejected(member: &NodeContext, rejection: SnapshotRejection) -> ErrorBody {
+    errors::refused(member, Rejected::Snapshot(rejection).into())
+}
+
 fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
     let message = error.to_string();
     match error {
@@ -184,7 +191,7 @@ pub(super) async fn check_after_recovery(
         && catalogue.feature_level() >= FeatureLevel::V4
     {
         // The replica may have missed the deletion of its snapshots, which then return.
-        let held = member.replica_snapshots(kept.node, volume, kept.replica).await;
+        let held = member.replica_snapshots(volume, kept).await;
         if held.is_ok_and(|held| !held.is_empty()) {
             let _ = propose(member, SnapshotChange::RequestCheck(volume)).await;
         }

@@ -3,8 +3,8 @@
 use super::Cluster;
 use crate::peer::{PeerQuery, PeerResponse, QueryError, SnapshotQuery, SnapshotResponse};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
-use holdfast_meta::Volume;
-use holdfast_types::{Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_meta::{ReplicaMember, Volume};
+use holdfast_types::{Backoff, Epoch, NodeId, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use std::time::Duration;
 use tokio::{
@@ -18,8 +18,9 @@ const LOOKUP_MAX: Duration = super::REPORT_MAX;
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// How long a data file is given to grow before a snapshot is refused for lack of space.
 const GROWTH_MAX: Duration = Duration::from_secs(2);
-/// The interval at which a growing data file is checked.
-const GROWTH_POLL: Duration = Duration::from_millis(20);
+/// The first and the longest pause between checks for room. A busy WAL can lack room for a moment.
+const ROOM_RETRY_FIRST: Duration = Duration::from_millis(1);
+const ROOM_RETRY_MAX: Duration = Duration::from_millis(50);
 
 /// Why a snapshot operation on a node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,9 +80,8 @@ impl Cluster {
     /// Lists the snapshots of one replica by LSN.
     pub(crate) async fn replica_snapshots(
         &self,
-        node: NodeId,
         volume: VolumeId,
-        replica: ReplicaId,
+        &ReplicaMember { node, replica, .. }: &ReplicaMember,
     ) -> Result<Vec<SnapshotReport>, SnapshotCallError> {
         let query = SnapshotQuery::List { replica };
         match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
@@ -93,9 +93,8 @@ impl Cluster {
     /// Sends a request to one replica.
     pub(crate) async fn snapshot_request(
         &self,
-        node: NodeId,
         volume: VolumeId,
-        replica: ReplicaId,
+        &ReplicaMember { node, replica, .. }: &ReplicaMember,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
         let query = SnapshotQuery::Request { replica, request };
@@ -115,12 +114,12 @@ impl Cluster {
         let mut members = Vec::new();
         for member in volume.set.members.iter() {
             let order = (member.node != self.me.id, self.silent_ms(member.node).await);
-            members.push((order, member.node, member.replica));
+            members.push((order, member));
         }
-        members.sort_unstable();
+        members.sort_by_key(|(order, _)| *order);
         let mut result = Err(SnapshotCallError::NoSnapshot);
-        for (_, node, replica) in members {
-            result = self.snapshot_request(node, volume.id, replica, request.clone()).await;
+        for (_, member) in members {
+            result = self.snapshot_request(volume.id, member, request.clone()).await;
             if result.is_ok() {
                 break;
             }
@@ -134,9 +133,7 @@ impl Cluster {
         &self,
         volume: &Volume,
     ) -> Result<bool, SnapshotCallError> {
-        let ask = |member: &holdfast_meta::ReplicaMember| {
-            self.clone().replica_has_room(member.node, volume.id, member.replica)
-        };
+        let ask = |member: &ReplicaMember| self.clone().replica_has_room(volume.id, *member);
         let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
         let quorum = asked.len() / 2 + 1;
         let (mut with_room, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
@@ -157,16 +154,16 @@ impl Cluster {
 
     async fn replica_has_room(
         self,
-        node: NodeId,
         volume: VolumeId,
-        replica: ReplicaId,
+        ReplicaMember { node, replica, .. }: ReplicaMember,
     ) -> Result<bool, SnapshotCallError> {
         let deadline = Instant::now() + GROWTH_MAX;
+        let mut backoff = Backoff::new(ROOM_RETRY_FIRST, ROOM_RETRY_MAX);
         loop {
             let query = SnapshotQuery::HasRoom { replica };
             match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
                 SnapshotResponse::HasRoom(false) if Instant::now() < deadline => {
-                    sleep(GROWTH_POLL).await;
+                    sleep(backoff.next_delay()).await;
                 }
                 SnapshotResponse::HasRoom(has_room) => return Ok(has_room),
                 _ => return Err(QueryError::Unexpected.into()),

@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, ProposeError, Volume,
-    repair_controller::{ObservedState, RepairPolicy, is_settled, needs_plan, plan},
+    repair_controller::{ObservedState, RepairPolicy, is_settled, plan, plan_maintenance},
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
@@ -129,9 +129,9 @@ impl RepairController {
         }
         let now = Instant::now();
         if let Pass::Changed(changed) = self.changes.next(&catalogue, now)
-            && self.is_quiet(&catalogue, changed).await
+            && let Some(commands) = self.plan_changed(&catalogue, changed).await
         {
-            return false;
+            return self.propose_all(&catalogue, commands, &[]).await;
         }
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
         self.cluster.work.add(Work::Resync, volumes.len());
@@ -151,10 +151,20 @@ impl RepairController {
             return false;
         }
         self.changes.invalidate();
+        self.propose_all(&catalogue, commands, &spaces).await
+    }
+
+    /// Returns whether any command took effect.
+    async fn propose_all(
+        &mut self,
+        catalogue: &Catalogue,
+        commands: Vec<Command>,
+        spaces: &[SpaceReport],
+    ) -> bool {
         let mut changed = false;
         for command in commands {
-            let mut what = self.describe(&catalogue, &command);
-            if let Some(cause) = self.cause_of_fullness(&catalogue, &command, &spaces).await {
+            let mut what = self.describe(catalogue, &command);
+            if let Some(cause) = self.cause_of_fullness(catalogue, &command, spaces).await {
                 what = format!("{what}; {cause}");
             }
             match self.cluster.propose(command).await {
@@ -197,12 +207,17 @@ impl RepairController {
         blame_snapshots(spaces.iter().find(|it| it.disk == disk)?.used_bytes, *held.get(&disk)?)
     }
 
-    /// Whether a full pass can be skipped: the same nodes and disks work, the same rebuilds and
-    /// deletions are in progress, and no changed or unsettled volume needs a command.
-    async fn is_quiet(&mut self, catalogue: &Catalogue, mut ids: BTreeSet<VolumeId>) -> bool {
+    /// Returns the commands for the changed and unsettled volumes, if a full pass can be skipped: the
+    /// same nodes and disks work, the same rebuilds and deletions are in progress, and the commands
+    /// only start or end maintenance engines.
+    async fn plan_changed(
+        &mut self,
+        catalogue: &Catalogue,
+        mut ids: BTreeSet<VolumeId>,
+    ) -> Option<Vec<Command>> {
         ids.extend(&self.unsettled);
         if ids.len() > SCOPE_VOLUMES_MAX {
-            return false;
+            return None;
         }
         self.cluster.work.add(Work::Repair, ids.len());
         let volumes: Vec<&Volume> = ids.iter().filter_map(|id| catalogue.volume(*id)).collect();
@@ -215,10 +230,10 @@ impl RepairController {
             ..self.observed_state(catalogue, &volumes, &reports, &spaces)
         };
         self.note_unsettled(catalogue, &sight, &volumes);
-        self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
+        let is_same = self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
             && self.working_disks.iter().eq(sight.disks.keys())
-            && self.in_progress == in_progress(catalogue, &sight, &volumes)
-            && !needs_plan(catalogue, &sight, self.rules, &volumes)
+            && self.in_progress == in_progress(catalogue, &sight, &volumes);
+        plan_maintenance(catalogue, &sight, self.rules, &volumes).filter(|_| is_same)
     }
 
     /// `volumes` must include all that were unsettled before.

@@ -3,6 +3,7 @@
 pub(crate) mod create;
 pub(crate) mod intents;
 pub(crate) mod leader;
+mod leftovers;
 
 use crate::cluster::Cluster;
 use holdfast_meta::{Command, ProposeError, SnapshotChange, Volume};

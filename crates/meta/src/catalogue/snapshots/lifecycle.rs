@@ -1,10 +1,10 @@
-//! Creating, deleting and reverting to snapshots, and volumes that stay for their snapshots.
+//! Creating, deleting and reverting to snapshots.
 
 use super::{
     GROUP_VOLUMES_MAX, SNAPSHOTS_MAX, SNAPSHOTS_PER_VOLUME_MAX, SnapshotPart, SnapshotRejection,
 };
 use crate::{
-    Attachment, Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotLabel, SnapshotStage, Volume,
+    Attachment, Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotStage, Volume, VolumeName,
 };
 use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
@@ -54,23 +54,25 @@ impl Catalogue {
         volume.check_writable()?;
         self.require_confirmed(volume.id)?;
         let full_name = label.name.as_ref().map(|name| volume.name.at(name));
-        let rejection =
-            if let Some(taken) = full_name.filter(|it| self.snapshot_by_name(it).is_some()) {
-                SnapshotRejection::NameTaken(taken.into())
-            } else if volume.revert.is_some() || volume.snapshots_unchecked {
-                SnapshotRejection::Busy(volume.name.clone())
-            } else if self.snapshots_of(volume.id).count() >= SNAPSHOTS_PER_VOLUME_MAX {
-                SnapshotRejection::Limit(format!(
-                    "volume {} has reached the limit of {SNAPSHOTS_PER_VOLUME_MAX} snapshots",
-                    volume.name
-                ))
-            } else if self.snapshot_count() >= SNAPSHOTS_MAX {
-                SnapshotRejection::Limit(format!(
-                    "the cluster has reached the limit of {SNAPSHOTS_MAX} snapshots"
-                ))
-            } else {
-                return Ok(());
-            };
+        // The export of a snapshot that a recovery has lost would be served in place of the new one.
+        let is_taken =
+            |it: &VolumeName| self.snapshot_by_name(it).is_some() || self.by_name(it).is_some();
+        let rejection = if let Some(taken) = full_name.filter(is_taken) {
+            SnapshotRejection::NameTaken(taken.into())
+        } else if volume.revert.is_some() || volume.snapshots_unchecked {
+            SnapshotRejection::Busy(volume.name.clone())
+        } else if self.snapshots_of(volume.id).count() >= SNAPSHOTS_PER_VOLUME_MAX {
+            SnapshotRejection::Limit(format!(
+                "volume {} has reached the limit of {SNAPSHOTS_PER_VOLUME_MAX} snapshots",
+                volume.name
+            ))
+        } else if self.snapshot_count() >= SNAPSHOTS_MAX {
+            SnapshotRejection::Limit(format!(
+                "the cluster has reached the limit of {SNAPSHOTS_MAX} snapshots"
+            ))
+        } else {
+            return Ok(());
+        };
         Err(rejection.into())
     }
 
@@ -210,37 +212,5 @@ impl Catalogue {
             self.volumes.put(held);
         }
         Ok(())
-    }
-
-    /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its replicas.
-    pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
-        let outcome = self.update(id, |volume| {
-            if !std::mem::replace(&mut volume.retained, true) {
-                volume.replace_attachment(None);
-                volume.schedules.clear();
-                volume.reverted_to = None;
-            }
-        })?;
-        self.settle_retained(id);
-        Ok(outcome)
-    }
-
-    /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
-    /// newest snapshot, so that it holds no space of its own.
-    pub(super) fn settle_retained(&mut self, id: VolumeId) {
-        let Some(mut volume) = self.volume(id).filter(|it| it.retained).cloned() else { return };
-        if volume.snapshots_unchecked {
-            return;
-        }
-        let is_needed =
-            |it: &Snapshot| it.stage != SnapshotStage::Deleting || self.is_pinned(it.id);
-        if !self.snapshots_of(id).any(is_needed) {
-            self.purge_volume(volume);
-            return;
-        }
-        let ready = self.snapshots_of(id).filter_map(|it| Some((it.lsn()?, it.id)));
-        let newest = ready.max().map(|(_, id)| id).filter(|_| !self.is_creating_snapshot(id));
-        volume.revert = newest.filter(|_| newest != volume.reverted_to);
-        self.volumes.put(volume);
     }
 }

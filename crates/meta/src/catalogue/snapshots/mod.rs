@@ -6,6 +6,7 @@ mod change;
 mod clones;
 mod lifecycle;
 mod recovery;
+mod retained;
 mod schedules;
 mod table;
 
@@ -99,6 +100,13 @@ impl Catalogue {
                 || volume.snapshots_unchecked
                 || self.is_creating_snapshot(volume.id)
                 || self.deletable_snapshots(volume.id).next().is_some())
+    }
+
+    /// Whether a snapshot is bound to an epoch of the volume that has not been granted yet.
+    #[must_use]
+    pub fn awaits_next_engine(&self, volume: &Volume) -> bool {
+        let next = SnapshotStage::Creating(volume.epoch.next());
+        self.snapshots.find(Key::Creating(volume.id)).any(|it| it.stage == next)
     }
 
     fn is_creating_snapshot(&self, volume: VolumeId) -> bool {

@@ -1,6 +1,7 @@
 //! Snapshots and groups: intents, names, limits, reverts and retained volumes.
 
 mod clones;
+mod maintenance;
 mod recovery;
 mod schedules;
 
@@ -207,6 +208,40 @@ fn a_deleted_volume_stays_for_its_snapshots_and_goes_with_the_last() {
     assert_eq!(demo(&catalogue).revert, Some(id(1)));
     apply(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
     assert_eq!((demo(&catalogue).phase, catalogue.snapshot_count()), (LifecyclePhase::Deleting, 0));
+}
+
+#[test]
+fn the_revert_of_a_deleted_volume_can_be_repeated_after_it_found_no_room() {
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    let delete = Command::DeleteVolume { volume: VOLUME };
+    for succeeded in [false, true] {
+        catalogue.apply(&delete).unwrap();
+        assert_eq!(demo(&catalogue).revert, Some(id(1)));
+        assert_eq!(catalogue.unreverted_volumes().count(), 0);
+        apply(&mut catalogue, end_revert(0, 1, succeeded));
+        assert_eq!(catalogue.unreverted_volumes().count(), usize::from(!succeeded));
+    }
+    assert_eq!(listed(&catalogue), ["demo@a"]);
+}
+
+#[test]
+fn an_intent_after_the_end_of_maintenance_awaits_a_new_engine_on_the_same_node() {
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    catalogue.apply(&grant(1, 0)).unwrap();
+    apply(&mut catalogue, begin(2, named("b"), &[1]));
+    assert!(!catalogue.awaits_next_engine(demo(&catalogue)));
+    apply(&mut catalogue, SnapshotChange::Finish(vec![(id(2), Lsn::new(2))]));
+
+    let before = demo(&catalogue).clone();
+    let end = Command::MaintenanceAttach { volume: VOLUME, epoch: Epoch::new(1), node: None };
+    catalogue.apply(&end).unwrap();
+    apply(&mut catalogue, begin(3, named("c"), &[1]));
+    assert_eq!(*demo(&catalogue), before, "the volume's record does not show the change");
+    assert!(catalogue.awaits_next_engine(demo(&catalogue)));
+    catalogue.apply(&grant(1, 1)).unwrap();
+    assert!(!catalogue.awaits_next_engine(demo(&catalogue)));
 }
 
 #[test]

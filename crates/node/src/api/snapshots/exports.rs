@@ -1,7 +1,7 @@
 //! The read-only clone that serves a snapshot as `VOLUME@SNAPSHOT`. It exists only while it is
 //! attached, and the operations on volumes do the rest.
 
-use super::{clones, find};
+use super::{clones, current, find, status};
 use crate::{api::errors, context::NodeContext};
 use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
 use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName};
@@ -14,6 +14,17 @@ fn unexported(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
 
 fn is_expected(snapshot: &Snapshot, expect: &Expect) -> bool {
     expect.if_id.as_ref().is_none_or(|id| *id == snapshot.id.to_string())
+}
+
+/// The name of a snapshot's export, and conditions that rule out a later snapshot of that name.
+pub(super) async fn resolve(
+    member: &NodeContext,
+    text: &str,
+    mut expect: Expect,
+) -> Result<(String, Expect), ErrorBody> {
+    let (snapshot, _) = current(member, text).await?;
+    expect.if_id.get_or_insert_with(|| snapshot.id.to_string());
+    Ok((status::full_name(&snapshot), expect))
 }
 
 /// A detached volume on the source's replicas, which describes a snapshot that has no export.

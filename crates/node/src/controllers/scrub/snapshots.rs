@@ -10,7 +10,7 @@ pub(super) async fn list(cluster: &Cluster, volume: &Volume) -> Vec<SnapshotRepo
     let mut reports = Vec::new();
     if cluster.catalogue().feature_level() >= FeatureLevel::V4 {
         for member in volume.set.members.iter() {
-            let listed = cluster.replica_snapshots(member.node, volume.id, member.replica).await;
+            let listed = cluster.replica_snapshots(volume.id, member).await;
             reports.extend(listed.unwrap_or_default());
         }
     }
@@ -30,7 +30,7 @@ pub(super) async fn repair_block(
             continue;
         }
         let read = SnapshotRequest::ReadBlock { snapshot, block };
-        match cluster.snapshot_request(member.node, volume.id, member.replica, read).await {
+        match cluster.snapshot_request(volume.id, member, read).await {
             Ok(SnapshotReply::Block(data)) => intact = Some(data),
             Err(SnapshotCallError::Corrupt(_)) => corrupt.push(member),
             Ok(_) | Err(_) => {}
@@ -39,7 +39,7 @@ pub(super) async fn repair_block(
     let Some(data) = intact else { return };
     for member in corrupt {
         let repair = SnapshotRequest::RepairBlock { snapshot, block, data: data.clone() };
-        let result = cluster.snapshot_request(member.node, volume.id, member.replica, repair).await;
+        let result = cluster.snapshot_request(volume.id, member, repair).await;
         tracing::warn!(
             volume = %volume.name, %snapshot, block = block.get(),
             node = %name_of(cluster, member.node), error = ?result.err(),

@@ -60,9 +60,19 @@ pub(crate) async fn create(
     volumes: &[VolumeId],
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, CreateError> {
+    create_with_room(cluster, volumes, label, false).await
+}
+
+/// Like [`create`]. `has_room` means that [`check_room`] has just succeeded for every volume.
+pub(crate) async fn create_with_room(
+    cluster: &Cluster,
+    volumes: &[VolumeId],
+    label: &SnapshotLabel,
+    has_room: bool,
+) -> Result<Vec<SnapshotId>, CreateError> {
     let mut attempts = 1;
     loop {
-        match attempt(cluster, volumes, label).await {
+        match attempt(cluster, volumes, label, has_room && attempts == 1).await {
             // A concurrent request may have stored the same intent.
             Err(
                 CreateError::Interrupted(_)
@@ -79,6 +89,7 @@ async fn attempt(
     cluster: &Cluster,
     ids: &[VolumeId],
     label: &SnapshotLabel,
+    has_room: bool,
 ) -> Result<Vec<SnapshotId>, CreateError> {
     let catalogue = cluster.catalogue();
     let volume = |id: &VolumeId| catalogue.volume(*id).cloned().ok_or(Rejected::NoVolume(*id));
@@ -90,7 +101,9 @@ async fn attempt(
     } else if existing.iter().all(|it| it.lsn().is_some()) {
         return Ok(snapshots);
     }
-    each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
+    if !has_room {
+        each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
+    }
     if snapshots.is_empty() {
         snapshots = begin(cluster, &volumes, label).await?;
     }
@@ -228,8 +241,7 @@ impl Part {
         async move {
             let mut catalogues = part.cluster.meta.catalogue();
             let void = async {
-                let _ =
-                    catalogues.wait_for(|it| is_void(it, part.snapshot.volume, part.epoch)).await;
+                let _ = catalogues.wait_for(|it| is_void(it, part.snapshot.id, part.epoch)).await;
             };
             let name = part.snapshot.volume_name.clone();
             tokio::select! {
@@ -276,9 +288,10 @@ impl Part {
     }
 }
 
-/// Whether the engine of `epoch` has been replaced or detached, so that it cannot log an intent.
-pub(super) fn is_void(catalogue: &Catalogue, volume: VolumeId, epoch: Epoch) -> bool {
-    catalogue
-        .volume(volume)
-        .is_none_or(|it| it.epoch > epoch || catalogue.engine_node(it).is_none())
+/// Whether a snapshot must not be logged any more: it was deleted, or the engine of `epoch` has been
+/// replaced or detached. No later command would delete a record whose snapshot is forgotten.
+pub(super) fn is_void(catalogue: &Catalogue, id: SnapshotId, epoch: Epoch) -> bool {
+    let snapshot = catalogue.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
+    let volume = snapshot.and_then(|it| catalogue.volume(it.volume));
+    volume.is_none_or(|it| it.epoch > epoch || catalogue.engine_node(it).is_none())
 }

@@ -3,9 +3,9 @@
 use super::propose;
 use crate::cluster::{Cluster, SnapshotCallError};
 use holdfast_engine::runtime::{ShardGone, SnapshotAction, SnapshotError};
-use holdfast_meta::{Catalogue, Command, ProposeError, SnapshotChange, Volume};
+use holdfast_meta::{Catalogue, Command, ProposeError, ReplicaMember, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
-use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
+use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::time::Duration;
 use tokio::{sync::watch, time::sleep};
@@ -31,7 +31,8 @@ enum StepError {
     NoCurrentReplica,
 }
 
-/// Works for the engine of `epoch` until it is dropped. `touched` signals a change of the volume.
+/// Works for the engine of `epoch`, and returns only if that engine has to be replaced. `touched`
+/// signals a change of the volume.
 pub(crate) async fn follow(
     cluster: &Cluster,
     volume: VolumeId,
@@ -39,15 +40,21 @@ pub(crate) async fn follow(
     access: AttachMode,
     mut touched: watch::Receiver<()>,
 ) {
-    let mut worker = Worker { cluster, epoch, reverts: 0 };
+    let mut worker = Worker { cluster, epoch, reverts: 0, unreported: None };
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         touched.mark_unchanged();
         let catalogue = cluster.catalogue();
+        // If maintenance ends and starts again at once, this node may never see it end.
+        let is_outdated = |it: &Volume| it.epoch == epoch && catalogue.awaits_next_engine(it);
+        if access == AttachMode::Maintenance && catalogue.volume(volume).is_some_and(is_outdated) {
+            return;
+        }
         let work = snapshot_work(&catalogue, volume, epoch, access);
         let Some((work, held)) = work.zip(catalogue.volume(volume)) else {
             // An idle task must not keep an old version of the catalogue alive.
             drop(catalogue);
+            worker.unreported = None;
             if touched.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -73,6 +80,9 @@ struct Worker<'a> {
     epoch: Epoch,
     /// The number of reverts that were sent to the engine.
     reverts: u64,
+    /// The target and the outcome of a revert whose report may or may not have been stored. Deciding
+    /// again could revert a volume after its user was told that nothing changed.
+    unreported: Option<(SnapshotId, bool)>,
 }
 
 impl Worker<'_> {
@@ -91,6 +101,25 @@ impl Worker<'_> {
         volume: &Volume,
         snapshot: SnapshotId,
     ) -> Result<(), StepError> {
+        let succeeded = match self.unreported.take() {
+            Some((target, succeeded)) if target == snapshot => succeeded,
+            _ => self.log_revert(catalogue, volume, snapshot).await?,
+        };
+        self.unreported = Some((snapshot, succeeded));
+        let (volume, epoch) = (volume.id, self.epoch);
+        let end = SnapshotChange::EndRevert { volume, epoch, snapshot, succeeded };
+        propose(self.cluster, end).await?;
+        self.unreported = None;
+        Ok(())
+    }
+
+    /// Returns whether the revert is committed. Otherwise the replicas have no room for it.
+    async fn log_revert(
+        &mut self,
+        catalogue: &Catalogue,
+        volume: &Volume,
+        snapshot: SnapshotId,
+    ) -> Result<bool, StepError> {
         let (cluster, epoch) = (self.cluster, self.epoch);
         let succeeded = cluster.quorum_has_room_for_snapshot(volume).await?;
         if succeeded {
@@ -108,8 +137,7 @@ impl Worker<'_> {
                 ),
             });
         }
-        let end = SnapshotChange::EndRevert { volume: volume.id, epoch, snapshot, succeeded };
-        Ok(propose(cluster, end).await?)
+        Ok(succeeded)
     }
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
@@ -147,15 +175,22 @@ impl Worker<'_> {
             status.volumes.iter().find(|it| (it.volume, it.epoch) == (volume.id, self.epoch));
         let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
         for member in &volume.set.members {
-            let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
-            if state.is_ok_and(|it| it.holds(volume.history, commit)) {
-                return Ok(self
-                    .cluster
-                    .replica_snapshots(member.node, volume.id, member.replica)
-                    .await?);
+            if !self.holds(volume, member, commit).await {
+                continue;
+            }
+            // A replica that is reset or refilled meanwhile lists too few, which would count as lost.
+            if let Ok(held) = self.cluster.replica_snapshots(volume.id, member).await
+                && self.holds(volume, member, commit).await
+            {
+                return Ok(held);
             }
         }
         Err(StepError::NoCurrentReplica)
+    }
+
+    async fn holds(&self, volume: &Volume, member: &ReplicaMember, commit: Lsn) -> bool {
+        let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
+        state.is_ok_and(|it| it.holds(volume.history, commit))
     }
 }
 

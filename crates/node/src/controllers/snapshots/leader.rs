@@ -1,31 +1,24 @@
-//! The leader's part: it runs the schedules, and removes what crashed requests have left behind.
+//! The leader's part: it runs the schedules, and looks for [`Leftovers`] once a second.
 
-use super::{
-    create::{create, is_void},
-    propose,
-};
+use super::{create::create, leftovers::Leftovers};
 use crate::{
     clock::{now, now_s},
     cluster::{Cluster, PROPOSE_MAX},
 };
 use chrono::{DateTime, Datelike as _, Timelike as _};
-use holdfast_meta::{
-    Catalogue, Command, SnapshotChange, SnapshotLabel, SnapshotName, SnapshotStage,
-};
-use holdfast_types::{SnapshotId, VolumeId};
+use holdfast_meta::{Catalogue, SnapshotLabel, SnapshotName};
+use holdfast_types::VolumeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
-use tokio::{task::JoinSet, time::Instant};
+use tokio::task::JoinSet;
 
 /// The scheduled snapshots that are created at the same time. Many are due at each full hour.
 const RUNNING_MAX: usize = 16;
 /// The pause after a scheduled snapshot has failed, unless its interval is shorter.
 const RETRY_S: u64 = 60;
-/// A provisional snapshot or an idle export is a leftover after this time. No request takes longer.
-const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
 
 /// Runs until it is dropped, and acts only while this node leads the metadata group.
 pub(crate) async fn run(cluster: Cluster) {
@@ -48,7 +41,7 @@ pub(crate) async fn run(cluster: Cluster) {
         catalogue.changed_volumes(&seen).for_each(|volume| leader.plan(volume));
         match ended {
             Some((volume, result)) => leader.ended(&cluster, volume, result),
-            None => leader.remove_leftovers(&cluster).await,
+            None => leader.leftovers.remove(&cluster, &catalogue).await,
         }
         leader.start_due(&cluster);
     }
@@ -64,9 +57,7 @@ struct Leader {
     tasks: JoinSet<(VolumeId, Result<(), String>)>,
     /// When to try again, for the volumes whose last scheduled snapshot has failed.
     failing: BTreeMap<VolumeId, u64>,
-    /// When each possible leftover was first seen.
-    provisional: BTreeMap<SnapshotId, Instant>,
-    idle_exports: BTreeMap<VolumeId, Instant>,
+    leftovers: Leftovers,
 }
 
 impl Leader {
@@ -124,44 +115,6 @@ impl Leader {
         }
         self.plan(id);
     }
-
-    async fn remove_leftovers(&mut self, cluster: &Cluster) {
-        let catalogue = &self.seen;
-        let mut abandoned =
-            overdue(&mut self.provisional, catalogue.provisional_snapshots().map(|it| it.id));
-        for snapshot in catalogue.provisional_snapshots() {
-            if matches!(snapshot.stage, SnapshotStage::Creating(epoch) if is_void(catalogue, snapshot.volume, epoch))
-            {
-                abandoned.insert(snapshot.id);
-            }
-        }
-        for id in abandoned {
-            // A group is abandoned as a whole.
-            let group = catalogue.snapshot(id).and_then(|it| it.label.group);
-            let parts =
-                group.map_or(vec![id], |group| catalogue.group(group).map(|it| it.id).collect());
-            let is_left = cluster.catalogue().snapshot(id).is_some_and(|it| it.is_provisional());
-            if is_left && propose(cluster, SnapshotChange::Abandon(parts)).await.is_err() {
-                return;
-            }
-        }
-        for volume in overdue(&mut self.idle_exports, catalogue.idle_exports().map(|it| it.id)) {
-            // The catalogue refuses this if the export has been attached meanwhile.
-            if cluster.propose(Command::DeleteVolume { volume }).await.is_err() {
-                return;
-            }
-        }
-    }
-}
-
-/// Remembers since when each of `present` has been there, and returns those that are leftovers.
-fn overdue<K: Ord + Copy>(
-    since: &mut BTreeMap<K, Instant>,
-    present: impl Iterator<Item = K>,
-) -> BTreeSet<K> {
-    *since =
-        present.map(|key| (key, since.get(&key).copied().unwrap_or_else(Instant::now))).collect();
-    since.iter().filter(|(_, at)| at.elapsed() >= LEFTOVER_AFTER).map(|(key, _)| *key).collect()
 }
 
 /// Creates one snapshot for each of a volume's schedules that is due. Missed ones are not made up.

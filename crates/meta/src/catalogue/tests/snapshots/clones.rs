@@ -5,7 +5,7 @@ use crate::{SecurityChange, VolumeName, VolumeSummary};
 
 pub(super) const CLONE: VolumeId = VolumeId::from_u128(7);
 
-fn new_clone(n: u128, name: &str, disk: u128) -> NewClone {
+pub(super) fn new_clone(n: u128, name: &str, disk: u128) -> NewClone {
     let members = vec![ReplicaMember { replica: replica(7), ready: false, ..member(disk) }];
     let volume = VolumeSummary {
         id: CLONE,
@@ -81,6 +81,19 @@ fn an_export_is_read_only_and_keeps_its_snapshot_while_it_is_attached() {
     catalogue.apply(&Command::Detach { volume: CLONE }).unwrap();
     apply(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
     assert_eq!(catalogue.volume(CLONE).unwrap().phase, LifecyclePhase::Deleting);
+}
+
+#[test]
+fn the_export_of_a_lost_snapshot_keeps_its_name_from_a_new_snapshot() {
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    apply(&mut catalogue, clone_of(1, "demo@a", 1));
+    apply(&mut catalogue, SnapshotChange::RequestCheck(VOLUME));
+    let (volume, epoch, found, lost) = (VOLUME, Epoch::ZERO, Vec::new(), vec![id(1)]);
+    apply(&mut catalogue, SnapshotChange::Checked { volume, epoch, found, lost, complete: true });
+    assert_eq!(refuse(&mut catalogue, begin(2, named("a"), &[1])), Why::NameTaken("demo@a".into()));
+    catalogue.apply(&Command::DeleteVolume { volume: CLONE }).unwrap();
+    take(&mut catalogue, 2, named("a"));
 }
 
 #[test]

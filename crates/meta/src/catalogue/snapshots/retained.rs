@@ -1,0 +1,50 @@
+//! Deleted volumes that stay for their snapshots.
+
+use crate::{
+    Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotStage, Volume, catalogue::IndexKey,
+};
+use holdfast_types::{SnapshotId, VolumeId};
+
+impl Catalogue {
+    /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its replicas.
+    pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+        let outcome = self.update(id, |volume| {
+            if !std::mem::replace(&mut volume.retained, true) {
+                volume.replace_attachment(None);
+                volume.schedules.clear();
+                volume.reverted_to = None;
+            }
+        })?;
+        self.settle_retained(id);
+        Ok(outcome)
+    }
+
+    /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
+    /// newest snapshot, so that it holds no space of its own.
+    pub(super) fn settle_retained(&mut self, id: VolumeId) {
+        let Some(mut volume) = self.volume(id).filter(|it| it.retained).cloned() else { return };
+        if volume.snapshots_unchecked {
+            return;
+        }
+        let is_needed =
+            |it: &Snapshot| it.stage != SnapshotStage::Deleting || self.is_pinned(it.id);
+        if !self.snapshots_of(id).any(is_needed) {
+            self.purge_volume(volume);
+            return;
+        }
+        volume.revert = self.newest_snapshot(id).filter(|it| Some(*it) != volume.reverted_to);
+        self.volumes.put(volume);
+    }
+
+    /// The retained volumes whose head still holds space, because their disks had no room for the
+    /// revert. Deleting such a volume again repeats the revert.
+    pub fn unreverted_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::Unreverted).filter(|it| self.newest_snapshot(it.id).is_some())
+    }
+
+    /// The ready snapshot with the highest LSN, unless a later one is being created.
+    fn newest_snapshot(&self, volume: VolumeId) -> Option<SnapshotId> {
+        let ready = self.snapshots_of(volume).filter_map(|it| Some((it.lsn()?, it.id)));
+        ready.max().map(|(_, id)| id).filter(|_| !self.is_creating_snapshot(volume))
+    }
+}

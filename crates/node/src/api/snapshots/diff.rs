@@ -1,0 +1,87 @@
+//! Asks a replica for the ranges that differ between two snapshots.
+
+use super::{find, latest};
+use crate::context::NodeContext;
+use holdfast_api::types::{ByteRange, DiffQuery, ErrorBody, ErrorCode, Reason, SnapshotDiff};
+use holdfast_types::{SLOT_BYTES, SlotNo};
+use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
+
+pub(super) async fn page(
+    member: &NodeContext,
+    text: &str,
+    query: DiffQuery,
+) -> Result<SnapshotDiff, ErrorBody> {
+    let catalogue = latest(member).await;
+    let (target, volume) = find(&catalogue, text)?;
+    let base = query.base.as_deref().map(|base| match base.contains('@') {
+        true => find(&catalogue, base),
+        false => find(&catalogue, base)
+            .or_else(|_| find(&catalogue, &format!("{}@{base}", target.volume_name))),
+    });
+    let base = base.transpose()?.map(|(base, _)| base);
+    if base.as_ref().is_some_and(|base| base.volume != target.volume) {
+        let message = "the two snapshots belong to different volumes";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, ""));
+    }
+    if base.iter().chain([&target]).any(|it| it.lsn().is_none()) {
+        let busy =
+            ErrorBody::new(ErrorCode::Conflict, "the snapshot is still being created", "try again");
+        return Err(busy.because(Reason::InProgress));
+    }
+    if query.offset >= target.size_bytes {
+        return Ok(ranges(target.size_bytes, &[], None, None));
+    }
+    let from = SlotNo::new(query.offset / SLOT_BYTES as u64);
+    let request =
+        SnapshotRequest::Changes { base: base.map(|base| base.id), target: target.id, from };
+    let cause = match member.snapshot_request_any(&volume, &request).await {
+        Ok(SnapshotReply::Changes { runs, next }) => {
+            return Ok(ranges(target.size_bytes, &runs, next, query.limit));
+        }
+        Ok(_) => "it sent an unexpected response".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let message = format!("no replica can compare the snapshots: {cause}");
+    Err(ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`"))
+}
+
+/// Converts a replica's page to at most `limit` byte ranges within the snapshot's size.
+fn ranges(
+    size_bytes: u64,
+    runs: &[(SlotNo, u64)],
+    next: Option<SlotNo>,
+    limit: Option<u32>,
+) -> SnapshotDiff {
+    let bytes = |slots: u64| slots.saturating_mul(SLOT_BYTES as u64);
+    let (page, rest) =
+        runs.split_at(limit.map_or(runs.len(), |limit| runs.len().min(limit.max(1) as usize)));
+    let range = |&(first, count): &(SlotNo, u64)| {
+        let offset = bytes(first.get());
+        let length = bytes(count).min(size_bytes.saturating_sub(offset));
+        (length > 0).then_some(ByteRange { offset, length })
+    };
+    let next = rest.first().map(|(first, _)| *first).or(next);
+    SnapshotDiff {
+        size_bytes,
+        granularity_bytes: SLOT_BYTES as u64,
+        ranges: page.iter().filter_map(range).collect(),
+        next_offset: next.map(|next| bytes(next.get())).filter(|offset| *offset < size_bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_of_changes_is_cut_at_the_limit_and_at_the_size() {
+        let slot = SLOT_BYTES as u64;
+        let runs = [(SlotNo::new(0), 1), (SlotNo::new(2), 2), (SlotNo::new(9), 1)];
+        let first = ranges(2 * slot + 4096, &runs, None, Some(1));
+        assert_eq!(first.ranges, [ByteRange { offset: 0, length: slot }]);
+        assert_eq!(first.next_offset, Some(2 * slot));
+        let last = ranges(2 * slot + 4096, &runs[1..], Some(SlotNo::new(10)), None);
+        assert_eq!(last.ranges, [ByteRange { offset: 2 * slot, length: 4096 }]);
+        assert_eq!(last.next_offset, None);
+    }
+}

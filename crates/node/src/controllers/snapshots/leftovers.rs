@@ -1,0 +1,164 @@
+//! Removes what crashed requests and failed steps have left in the catalogue.
+
+use super::create::is_void;
+use crate::cluster::Cluster;
+use holdfast_meta::{Catalogue, Command, ProposeError, SnapshotChange, SnapshotStage};
+use holdfast_types::{SnapshotId, VolumeId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+/// A provisional state is a leftover after this time. No request takes longer.
+const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
+
+/// When this leader first saw each possible leftover.
+#[derive(Default)]
+pub(super) struct Leftovers {
+    /// Provisional snapshots.
+    snapshots: BTreeMap<SnapshotId, Instant>,
+    /// Idle exports, and deleted volumes whose revert has failed.
+    volumes: BTreeMap<VolumeId, Instant>,
+}
+
+impl Leftovers {
+    pub(super) async fn remove(&mut self, cluster: &Cluster, catalogue: &Catalogue) {
+        for command in self.commands(catalogue, Instant::now()) {
+            // The catalogue rejects a command if its target is in use by now.
+            if !matches!(cluster.propose(command).await, Ok(_) | Err(ProposeError::Rejected(_))) {
+                return;
+            }
+        }
+    }
+
+    fn commands(&mut self, catalogue: &Catalogue, now: Instant) -> Vec<Command> {
+        let provisional = catalogue.provisional_snapshots().map(|it| it.id);
+        let old = overdue(&mut self.snapshots, provisional, now);
+        let mut abandoned = BTreeSet::new();
+        for snapshot in catalogue.provisional_snapshots() {
+            let (id, group) = (snapshot.id, snapshot.label.group);
+            if old.contains(&id)
+                || matches!(snapshot.stage, SnapshotStage::Creating(epoch) if is_void(catalogue, id, epoch))
+            {
+                // A group is abandoned as a whole.
+                let parts = group.map(|group| catalogue.group(group).map(|it| it.id).collect());
+                abandoned.insert(parts.unwrap_or_else(|| vec![id]));
+            }
+        }
+        let volumes = catalogue.idle_exports().chain(catalogue.unreverted_volumes());
+        let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now);
+        let abandon = |parts| Command::Snapshot(SnapshotChange::Abandon(parts));
+        let delete = |volume| Command::DeleteVolume { volume };
+        abandoned.into_iter().map(abandon).chain(volumes.into_iter().map(delete)).collect()
+    }
+}
+
+/// Remembers since when each of `present` has been there, and returns those that are leftovers.
+fn overdue<K: Ord + Copy>(
+    since: &mut BTreeMap<K, Instant>,
+    present: impl Iterator<Item = K>,
+    now: Instant,
+) -> BTreeSet<K> {
+    *since = present.map(|key| (key, since.get(&key).copied().unwrap_or(now))).collect();
+    since.iter().filter(|(_, at)| now - **at >= LEFTOVER_AFTER).map(|(key, _)| *key).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controllers::reconcile::tests::{VOLUME, copy, one_volume};
+    use holdfast_meta::{
+        NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart, VolumeName,
+    };
+    use holdfast_types::{Epoch, Lsn, ReplicaId};
+
+    const EXPORT: VolumeId = VolumeId::from_u128(2);
+
+    fn id(n: u128) -> SnapshotId {
+        SnapshotId::from_u128(n)
+    }
+
+    fn apply(catalogue: &mut Catalogue, change: SnapshotChange) {
+        catalogue.apply(&Command::Snapshot(change)).unwrap();
+    }
+
+    fn begin(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
+        let name = name.map(|name| name.parse().unwrap());
+        let label = SnapshotLabel { name, ..SnapshotLabel::default() };
+        let parts = vec![SnapshotPart { id: id(n), volume: VOLUME, engine: copy(1).node }];
+        apply(catalogue, SnapshotChange::Begin { label, parts });
+    }
+
+    fn take(catalogue: &mut Catalogue, n: u128, name: Option<&str>) {
+        begin(catalogue, n, name);
+        apply(catalogue, SnapshotChange::Finish(vec![(id(n), Lsn::new(n as u64))]));
+    }
+
+    fn abandon(n: u128) -> Command {
+        Command::Snapshot(SnapshotChange::Abandon(vec![id(n)]))
+    }
+
+    /// Returns the commands after 90 s, and checks that there are none a second earlier.
+    fn after_the_wait(catalogue: &Catalogue) -> Vec<Command> {
+        let (mut leftovers, start) = (Leftovers::default(), Instant::now());
+        let mut at = |seconds| leftovers.commands(catalogue, start + Duration::from_secs(seconds));
+        assert!(at(0).is_empty() && at(89).is_empty());
+        at(90)
+    }
+
+    #[test]
+    fn unfinished_and_hidden_snapshots_are_abandoned_and_named_ones_stay() {
+        let mut catalogue = one_volume();
+        take(&mut catalogue, 1, Some("kept"));
+        take(&mut catalogue, 2, None);
+        begin(&mut catalogue, 3, Some("unfinished"));
+        assert_eq!(after_the_wait(&catalogue), [abandon(2), abandon(3)]);
+    }
+
+    #[test]
+    fn an_intent_is_void_at_once_when_it_is_deleted_or_its_engine_is_replaced() {
+        let mut catalogue = one_volume();
+        begin(&mut catalogue, 1, Some("a"));
+        let mut deleted = catalogue.clone();
+        apply(&mut deleted, SnapshotChange::Delete(vec![id(1)]));
+        assert!(is_void(&deleted, id(1), Epoch::new(1)));
+        for (epoch, commands) in [(0, Vec::new()), (1, vec![abandon(1)])] {
+            let (node, expected) = (copy(1).node, Epoch::new(epoch));
+            catalogue.apply(&Command::GrantEpoch { volume: VOLUME, node, expected }).unwrap();
+            assert_eq!(Leftovers::default().commands(&catalogue, Instant::now()), commands);
+        }
+    }
+
+    #[test]
+    fn an_export_is_deleted_only_after_it_was_idle_for_the_whole_wait() {
+        let mut catalogue = one_volume();
+        take(&mut catalogue, 1, Some("a"));
+        let mut volume = catalogue.volume(VOLUME).unwrap().summary();
+        (volume.id, volume.name) = (EXPORT, VolumeName::parse_export("demo@a").unwrap());
+        volume.set.members = vec![ReplicaMember { replica: ReplicaId::from_u128(9), ..copy(1) }];
+        let new = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
+        apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
+        assert_eq!(after_the_wait(&catalogue), [Command::DeleteVolume { volume: EXPORT }]);
+
+        let mut attached = catalogue.clone();
+        let attach = Command::Attach { volume: EXPORT, node: copy(1).node, read_only: true };
+        attached.apply(&attach).unwrap();
+        let (mut leftovers, start) = (Leftovers::default(), Instant::now());
+        for (seconds, state) in [(0, &catalogue), (100, &attached), (200, &catalogue)] {
+            assert!(leftovers.commands(state, start + Duration::from_secs(seconds)).is_empty());
+        }
+    }
+
+    #[test]
+    fn the_failed_revert_of_a_deleted_volume_is_repeated() {
+        let mut catalogue = one_volume();
+        take(&mut catalogue, 1, Some("a"));
+        let delete = Command::DeleteVolume { volume: VOLUME };
+        catalogue.apply(&delete).unwrap();
+        assert!(after_the_wait(&catalogue).is_empty());
+        let (volume, epoch, snapshot) = (VOLUME, Epoch::ZERO, id(1));
+        let end = SnapshotChange::EndRevert { volume, epoch, snapshot, succeeded: false };
+        apply(&mut catalogue, end);
+        assert_eq!(after_the_wait(&catalogue), [delete]);
+    }
+}
