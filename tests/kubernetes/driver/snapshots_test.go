@@ -128,6 +128,18 @@ func TestACloneIsWritableOnASingleNode(t *testing.T) {
 	holds(t, device, "text")
 }
 
+func TestAnAttachedSnapshotIsNotAVolumeAndCannotBeDeleted(t *testing.T) {
+	t.Parallel()
+	c := rig.Start(t, 1)
+	m, v := c.Machines[0], c.Create("db", 64*mib, rig.Block(), nil)
+	id := snapshot(t, m, v, "monday").SnapshotId
+	rig.Must(t, m.Ask(nil, "snapshot", "attach", "db@monday"))
+	_, err := m.Controller.DeleteSnapshot(t.Context(), &csi.DeleteSnapshotRequest{SnapshotId: id})
+	refused(t, err, codes.FailedPrecondition, "detach")
+	listed, err := m.Controller.ListVolumes(t.Context(), &csi.ListVolumesRequest{})
+	rig.Must(t, rig.Unless(err == nil && len(listed.Entries) == 1, listed, err))
+}
+
 func TestASnapshotBlocksUninstalling(t *testing.T) {
 	t.Parallel()
 	c := rig.Start(t, 1)

@@ -1,4 +1,4 @@
-//! Labels, hooks and schedules.
+//! Labels, hooks, schedules, and commands that must fail cleanly.
 
 use crate::rig::{Rig, WAIT, nodes};
 use holdfast_tests::tools;
@@ -35,6 +35,14 @@ fn hooks_surround_the_snapshot_whatever_happens_to_it() {
     assert_eq!(slow.wait().unwrap().code(), Some(1));
     assert_eq!(hooks(), "demo@slow\nfailed\n");
 
+    // The hook's own child must end before the next hook starts.
+    let mut nested = create("nested", "(echo child >>hooks; sleep 1; echo end >>hooks); sleep 600");
+    let mut nested = nested.spawn().unwrap();
+    WAIT.until("the hook's child", || hooks().contains("child"));
+    kill_process(Pid::from_child(&nested), Signal::TERM).unwrap();
+    assert_eq!(nested.wait().unwrap().code(), Some(1));
+    assert_eq!(hooks(), "demo@nested\nchild\nend\nfailed\n");
+
     rig.refuses("snapshot create demo good", "already exists");
     rig.refuses("snapshot create demo cold --freeze", "not mounted");
     rig.refuses("snapshot create demo cold --freeze-dir node1", "not a mount point");
@@ -59,4 +67,28 @@ fn a_schedule_keeps_its_newest_snapshots_and_leaves_others_alone() {
     rig.run("snapshot schedule remove demo often");
     assert_eq!(rig.show("snapshot schedule set demo daily --keep 7")["interval_s"], 86_400);
     assert_eq!(rig.names("snapshot schedule list demo"), ["daily"]);
+}
+
+#[test]
+fn an_earlier_clone_is_not_passed_off_as_the_current_data() {
+    let rig = Rig::start(nodes(1));
+    rig.run("volume clone demo copy");
+    rig.refuses("volume clone demo copy", "already exists");
+}
+
+#[test]
+fn a_failed_mount_leaves_the_snapshot_as_it_was() {
+    let rig = Rig::start(nodes(1));
+    // Devices are named per machine, so no other test may use this name.
+    let snapshot = format!("demo@empty-{}", std::process::id());
+    rig.run(&format!("snapshot create {}", snapshot.replace('@', " ")));
+    let is_attached_after_failure = || {
+        assert_eq!(rig.try_run(&format!("snapshot attach {snapshot} --mount view")).code, 1);
+        let is_attached = !rig.show(&format!("snapshot show {snapshot}"))["attached"].is_null();
+        rig.run(&format!("snapshot detach {snapshot}"));
+        is_attached
+    };
+    assert!(!is_attached_after_failure());
+    rig.run(&format!("snapshot attach {snapshot}"));
+    assert!(is_attached_after_failure());
 }

@@ -1,6 +1,7 @@
 //! `holdfast snapshot …`
 
 mod create;
+mod hook;
 mod tables;
 
 use super::{device, show, unless_gone, volume::changed};
@@ -10,6 +11,7 @@ use crate::{
         SnapshotAttachArgs, SnapshotCommand, SnapshotRef,
     },
     failure::Failure,
+    print::remark,
 };
 use holdfast_api::{
     client::{Client, ClientError},
@@ -85,11 +87,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
         }
         SnapshotCommand::Attach(args) => attach(args).await?,
         SnapshotCommand::Detach { snapshot, api } => {
-            let (client, name) = (api.client().await?, snapshot.as_str());
-            if holdfast_device::find(name).is_some() {
-                holdfast_device::detach(name, false)?;
-            }
-            unless_gone(client.detach_snapshot(name).await, GONE)?;
+            detach(&api.client().await?, snapshot.as_str()).await?;
         }
         SnapshotCommand::Schedule(command) => schedule(command).await?,
     }
@@ -134,14 +132,13 @@ async fn diff(
 }
 
 async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
+    let (client, name) = (args.api.client().await?, args.snapshot.as_str());
     if !args.device && args.mount.is_none() {
         let attach = AttachVolume { node: args.node.clone(), read_only: true };
-        let client = args.api.client().await?;
-        return changed(
-            client.attach_snapshot(args.snapshot.as_str(), &attach).await?,
-            &args.output,
-        );
+        return changed(client.attach_snapshot(name, &attach).await?, &args.output);
     }
+    let is_first = holdfast_device::find(name).is_none()
+        && client.snapshot(name, SnapshotDetail::default()).await?.attached.is_none();
     let device = DeviceAttachArgs {
         name: DataSource::Snapshot(args.snapshot.clone()),
         mount: args.mount.clone(),
@@ -155,7 +152,22 @@ async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
         supervise: false,
         api: args.api.clone(),
     };
-    device::attach_and_show(&device, args.output.output).await
+    let attached = device::attach_and_show(&device, args.output.output).await;
+    // A forgotten export would keep the snapshot from being deleted, also by its schedule.
+    if attached.is_err()
+        && is_first
+        && let Err(error) = detach(&client, name).await
+    {
+        remark(&format!("snapshot {name} may still be attached: {error}"));
+    }
+    attached
+}
+
+async fn detach(client: &Client, name: &str) -> Result<(), Failure> {
+    if holdfast_device::find(name).is_some() {
+        holdfast_device::detach(name, false)?;
+    }
+    unless_gone(client.detach_snapshot(name).await, GONE).map(drop)
 }
 
 async fn schedule(command: &ScheduleCommand) -> Result<(), Failure> {

@@ -17,7 +17,7 @@ use crate::{
     print::{print_more, remark},
 };
 use clap::{Args, Subcommand, value_parser};
-use holdfast_api::client::ClientError;
+use holdfast_api::client::{Client, ClientError};
 use holdfast_api::types::{
     AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
     ResizeVolume, SetPlacement, SetReplicas, VolumeSource, ZoneRule,
@@ -334,6 +334,11 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Clone(args) => {
             args.size.iter().filter_map(VolumeSize::notice).for_each(|notice| remark(&notice));
+            let client = args.api.client().await?;
+            if matches!(args.source, DataSource::Volume(_)) {
+                // The API would return an earlier clone, which lacks the source's current data.
+                check_name_is_free(&client, args.name.as_str()).await?;
+            }
             let create = CreateVolume {
                 name: args.name.to_string(),
                 size_bytes: args.size.as_ref().map_or(0, |size| size.bytes),
@@ -344,7 +349,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 }),
                 ..CreateVolume::default()
             };
-            changed(args.api.client().await?.create_volume(&create).await?, &args.output)?;
+            changed(client.create_volume(&create).await?, &args.output)?;
         }
         VolumeCommand::Import(args) => transfer::import(args).await?,
         VolumeCommand::Export(args) => transfer::export(args).await?,
@@ -469,4 +474,17 @@ pub(super) fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failur
         remark(notice);
     }
     show(&changed.volume, output.output, |it| volume(it, false))
+}
+
+/// Fails if the volume exists. Creating a volume is idempotent, so it would succeed with old data.
+pub(super) async fn check_name_is_free(client: &Client, name: &str) -> Result<(), Failure> {
+    match client.volume(name).await {
+        Err(ClientError::Refused(error)) if error.reason == Reason::NoVolume => Ok(()),
+        Err(error) => Err(error.into()),
+        Ok(_) => Err(name_taken(name)),
+    }
+}
+
+pub(super) fn name_taken(name: &str) -> Failure {
+    format!("volume {name} already exists; delete it or choose another name").into()
 }

@@ -109,7 +109,9 @@ impl Page {
     /// The volumes on it, and the next one's token.
     fn cut(&self, volumes: Vec<VolumeStatus>) -> (Vec<VolumeStatus>, String) {
         let later = |volume: &VolumeStatus| {
+            // The export of a snapshot is listed as `VOLUME@NAME`, which no CSI call accepts.
             volume.phase == VolumePhase::Active
+                && VolumeHandle::parse(&volume.name).is_some()
                 && self.after.as_ref().is_none_or(|after| volume.name > *after)
         };
         let mut volumes: Vec<VolumeStatus> = volumes.into_iter().filter(later).collect();

@@ -1,7 +1,7 @@
 //! `holdfast snapshot create`: the hook before, the freeze, the snapshot, the thaw, and the hook
 //! after. Each step that has started is undone, whatever fails or interrupts the later ones.
 
-use super::tables;
+use super::{hook::hook, tables};
 use crate::{
     args::SnapshotCreateArgs, commands::show, failure::Failure, print::remark, stop::Interrupts,
 };
@@ -14,10 +14,8 @@ use holdfast_api::{
 };
 use holdfast_device::Frozen;
 use holdfast_io::mountinfo;
-use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
-use std::{collections::BTreeMap, io, path::PathBuf, slice};
-use tokio::process::Command;
+use std::{collections::BTreeMap, path::PathBuf, slice};
 
 /// The API's response, which `-o json` prints unchanged.
 #[derive(Serialize)]
@@ -41,11 +39,15 @@ pub(super) async fn run(args: &SnapshotCreateArgs) -> Result<(), Failure> {
     for volume in &args.volumes {
         // The API would return the old snapshot, which a user could mistake for the current data.
         let known = client.volume_snapshots(volume.as_str()).await?;
-        let mut ready = known.iter().filter(|it| it.state == SnapshotState::Ready);
-        if let Some(old) = ready.find(|it| it.name == args.name) {
-            let (name, created) = (old.full_name(), &old.created);
+        if let Some(old) = known.iter().find(|it| it.name == args.name) {
+            let name = old.full_name();
+            let since = match old.state {
+                SnapshotState::Ready => format!("from {}", old.created),
+                // It may hold the data from before the hook and the freeze.
+                SnapshotState::Creating => "and is still being created".to_owned(),
+            };
             return Err(format!(
-                "snapshot {name} already exists, from {created}; delete it or choose another name"
+                "snapshot {name} already exists, {since}; delete it or choose another name"
             )
             .into());
         }
@@ -150,38 +152,4 @@ fn mount_point(volume: &VolumeStatus) -> Result<PathBuf, String> {
             volume.name
         )
     })
-}
-
-/// Runs a hook. Its output goes to standard error, so that it does not mix with JSON.
-async fn hook(
-    flag: &str,
-    command: &str,
-    args: &SnapshotCreateArgs,
-    succeeded: Option<bool>,
-    interrupts: &mut Interrupts,
-) -> Result<(), Failure> {
-    let volumes: Vec<_> = args.volumes.iter().map(ToString::to_string).collect();
-    let result = succeeded.map(|succeeded| if succeeded { "created" } else { "failed" });
-    let mut shell = Command::new("sh");
-    shell.arg("-c").arg(command).stdout(io::stderr());
-    shell.env("HOLDFAST_SNAPSHOT_NAME", &args.name);
-    shell.env("HOLDFAST_SNAPSHOT_VOLUMES", volumes.join(" "));
-    shell.envs(result.map(|result| ("HOLDFAST_SNAPSHOT_RESULT", result)));
-    let cannot =
-        |error: io::Error| Failure::from(format!("the {flag} command cannot run: {error}"));
-    let mut child = shell.spawn().map_err(cannot)?;
-    let status = match succeeded {
-        // The hook after the snapshot undoes the one before it, so a signal must not cut it short.
-        Some(_) => child.wait().await.map_err(cannot),
-        None => interrupts.run(async { child.wait().await.map_err(cannot) }).await,
-    };
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-        // The hook was interrupted, and must end before the next one starts. It may have just ended.
-        let _ = kill_process(pid, Signal::TERM);
-        let _ = child.wait().await;
-    }
-    match status? {
-        status if status.success() => Ok(()),
-        status => Err(format!("the {flag} command failed ({status})").into()),
-    }
 }

@@ -1,0 +1,151 @@
+//! `holdfast volume export`
+
+use super::{failed, temporary_name, with_export};
+use crate::{
+    args::{ApiArgs, DataSource, OutputArg},
+    commands::show,
+    failure::Failure,
+    image::{self, Format, OutputImage},
+    print::remark,
+    size,
+    stop::Interrupts,
+};
+use clap::Args;
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{AttachVolume, CreateSnapshot, SnapshotDetail},
+};
+use holdfast_device::Source;
+use holdfast_types::text::printable;
+use serde::Serialize;
+use std::{path::PathBuf, time::Duration};
+
+/// How long a node may take to notice that a finished copy has disconnected.
+const DISCONNECT_POLLS: u32 = 40;
+const DISCONNECT_POLL: Duration = Duration::from_millis(50);
+
+/// `holdfast volume export`
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// A volume, or a snapshot as VOLUME@SNAPSHOT.
+    source: DataSource,
+    /// The image file to create, or a block device that is not mounted. The image of an encrypted
+    /// volume is not encrypted.
+    image: PathBuf,
+    /// The image's format [default: qcow2 for a name that ends in .qcow2, otherwise raw]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Replace an existing file, or write over a block device.
+    #[arg(long)]
+    overwrite: bool,
+    /// The directory written by `holdfast client create`, for a node of a secure cluster on another
+    /// machine [default: a temporary certificate, which needs an admin token]
+    #[arg(long, value_name = "DIR", env = "HOLDFAST_CERTIFICATES")]
+    certificates: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArg,
+    #[command(flatten)]
+    api: ApiArgs,
+}
+
+/// The result of an export.
+#[derive(Serialize)]
+struct Exported {
+    source: String,
+    image: String,
+    format: Format,
+    size_bytes: u64,
+}
+
+pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
+    let cannot = |error: std::io::Error| failed("export to", &args.image, error);
+    image::check_installed().await?;
+    let client = args.api.client().await?;
+    let mut interrupts = Interrupts::new()?;
+    let image = OutputImage::create(&args.image, args.format, args.overwrite).map_err(cannot)?;
+    let size_bytes = match &args.source {
+        DataSource::Snapshot(name) => {
+            export_snapshot(&client, name.as_str(), &image, args, &mut interrupts).await?
+        }
+        DataSource::Volume(volume) => {
+            let create =
+                CreateSnapshot { name: temporary_name("export"), ..CreateSnapshot::default() };
+            let name = format!("{volume}@{}", create.name);
+            client.create_snapshot(volume.as_str(), &create).await.map_err(
+                |error| match error {
+                    ClientError::NoAnswer { .. } => {
+                        format!("{error}; if the temporary snapshot {name} appears, delete it")
+                            .into()
+                    }
+                    error => Failure::from(error),
+                },
+            )?;
+            let exported = export_snapshot(&client, &name, &image, args, &mut interrupts).await;
+            if let Err(error) = client.delete_snapshot(&name).await {
+                remark(&format!("cannot delete the temporary snapshot {name}: {error}"));
+            }
+            exported?
+        }
+    };
+    let (source, format) = (args.source.to_string(), image.format);
+    image.finish().map_err(cannot)?;
+    let exported = Exported { source, image: args.image.display().to_string(), format, size_bytes };
+    show(&exported, args.output.output, |it| {
+        format!("exported {} ({}) to {}\n", it.source, size::show(size_bytes), printable(&it.image))
+    })
+}
+
+/// Copies a snapshot and returns its size. An export that others have attached or use stays.
+async fn export_snapshot(
+    client: &Client,
+    name: &str,
+    image: &OutputImage,
+    args: &ExportArgs,
+    interrupts: &mut Interrupts,
+) -> Result<u64, Failure> {
+    let (status, snapshot) =
+        (client.status().await?, client.snapshot(name, SnapshotDetail::default()).await?);
+    let is_served_here = match &snapshot.attached {
+        None => false,
+        Some(node) if *node == status.name => true,
+        Some(_) => {
+            let export = client.volume(name).await?.attached;
+            export.is_some_and(|it| it.readers.contains_key(&status.name))
+        }
+    };
+    let copied = async {
+        let attach = AttachVolume { node: None, read_only: true };
+        let volume = client.attach_snapshot(name, &attach).await?.volume;
+        let copy = async |source: &Source| {
+            let copy = image.copy_from(source, snapshot.size_bytes);
+            interrupts
+                .run(async { copy.await.map_err(|it| failed("export to", &args.image, it)) })
+                .await
+        };
+        with_export(client, &status, &volume, args.certificates.as_deref(), copy).await
+    }
+    .await;
+    let released = match snapshot.attached {
+        Some(_) if is_served_here => Ok(()),
+        Some(_) => client.release_volume(name, &status.name).await.map(drop),
+        None if has_other_clients(client, name).await => {
+            remark(&format!("snapshot {name} stays attached, because another client uses it"));
+            Ok(())
+        }
+        None => client.detach_snapshot(name).await,
+    };
+    if let Err(error) = released {
+        remark(&format!("cannot detach snapshot {name}: {error}"));
+    }
+    copied.map(|()| snapshot.size_bytes)
+}
+
+async fn has_other_clients(client: &Client, export: &str) -> bool {
+    for _ in 0..DISCONNECT_POLLS {
+        if !client.volume(export).await.is_ok_and(|volume| volume.sessions > 0) {
+            return false;
+        }
+        tokio::time::sleep(DISCONNECT_POLL).await;
+    }
+    true
+}
