@@ -88,10 +88,18 @@ snapshots:
     holdfast:
       default: true
       deletionPolicy: Delete
+  # Changed block tracking for backup applications. Needs the SnapshotMetadataService CRD: see docs/kubernetes.md.
+  metadata:
+    enabled: false
+    # Your Secret with the sidecar's tls.crt and tls.key, for the name holdfast-snapshot-metadata.NAMESPACE.svc.
+    tlsSecret: holdfast-snapshot-metadata
+    # The PEM certificate with which clients verify it. Required.
+    caCert: ""
 
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
   attacher: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
   resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
   snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
+  snapshotMetadata: registry.k8s.io/sig-storage/csi-snapshot-metadata:v1.0.0
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0

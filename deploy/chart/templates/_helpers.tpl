@@ -93,3 +93,9 @@ securityContext:
 {{- include "holdfast.switchedOn" (list . .Values.snapshots.groups "groupsnapshot.storage.k8s.io/v1") }}
 {{- end }}
 {{- end }}
+
+{{- define "holdfast.snapshotMetadata" -}}
+{{- if ((.Values.snapshots).metadata).enabled }}
+{{- include "holdfast.snapshots" . | required "snapshots.metadata needs VolumeSnapshots: see docs/kubernetes.md" }}
+{{- end }}
+{{- end }}

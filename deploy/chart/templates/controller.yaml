@@ -98,12 +98,28 @@ spec:
           volumeMounts:
             - {name: sockets, mountPath: /sockets}
         {{- end }}
+        {{- if include "holdfast.snapshotMetadata" . }}
+        - name: snapshot-metadata
+          image: {{ required "set sidecars.snapshotMetadata" .Values.sidecars.snapshotMetadata | quote }}
+          {{- include "holdfast.confined" (list . 0) | nindent 10 }}
+          args: [--csi-address=/sockets/csi.sock, --port=50051, --tls-cert=/tls/tls.crt, --tls-key=/tls/tls.key]
+          ports:
+            - {name: metadata, containerPort: 50051}
+          volumeMounts:
+            - {name: sockets, mountPath: /sockets}
+            - {name: tls, mountPath: /tls, readOnly: true}
+        {{- end }}
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: sockets, emptyDir: {}}
         # The viewer token lets the controller ask other nodes whether they still hear a lost one.
         - name: tokens
           secret: {secretName: {{ include "holdfast.tokens" . }}, optional: true, items: [{key: viewer, path: viewer}]}
+        {{- if include "holdfast.snapshotMetadata" . }}
+        # If the Secret is missing, only the sidecar fails, and attaching and failover continue.
+        - name: tls
+          secret: {secretName: {{ required "set snapshots.metadata.tlsSecret" .Values.snapshots.metadata.tlsSecret | quote }}, optional: true}
+        {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -54,6 +54,12 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents], verbs: [get, list, watch, update, patch]}
   - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
 {{- end }}
+{{- if include "holdfast.snapshotMetadata" . }}
+  # The sidecar authenticates each backup application, and checks that it may read the snapshot.
+  - {apiGroups: [cbt.storage.k8s.io], resources: [snapshotmetadataservices], verbs: [get, list, watch]}
+  - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+  - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+{{- end }}
 {{- if or $lost .Values.guard.enabled }}
   # Taints of lost nodes, and annotations for the cluster autoscaler.
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
