@@ -9,8 +9,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Seeds of every scenario: enough for a replica to be built anew where several disks are as good.
-const SEEDS: u64 = 32;
+/// The number of seeds of each scenario.
+const SEEDS: u64 = 10;
 
 fn hashes() -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-sim"));

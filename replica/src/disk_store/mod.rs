@@ -99,14 +99,15 @@ pub struct DiskStore {
 impl DiskStore {
     /// Formats an empty disk, and returns once the format is durable.
     pub fn format(disk: &mut dyn Disk, options: &FormatOptions) -> Result<DiskId, DiskStoreError> {
-        Self::format_over(disk, options, &WipeConsent::default())
+        Self::format_over(disk, DiskId::random(), options, &WipeConsent::default())
     }
 
     /// Formats an empty disk, or destroys the contents of a device that `leave` permits
-    /// overwriting. Returns once the format is durable. An interrupted format needs the same
-    /// permission again.
+    /// overwriting. The disk gets the new `id`. Returns once the format is durable. An interrupted
+    /// format needs the same permission again.
     pub fn format_over(
         disk: &mut dyn Disk,
+        id: DiskId,
         options: &FormatOptions,
         leave: &WipeConsent,
     ) -> Result<DiskId, DiskStoreError> {
@@ -118,6 +119,7 @@ impl DiskStore {
             )));
         }
         let options = StoreOptions {
+            id,
             segment_bytes: options.segment_bytes,
             segments: options.segments,
             capacity_bytes: options.capacity_bytes,

@@ -81,7 +81,7 @@ pub(super) fn format(
     }
     // 4, 5.
     let superblock = Superblock {
-        disk: DiskId::random(),
+        disk: options.id,
         generation: 1,
         device: disk.is_device(),
         wal_base: plan.wal_base,

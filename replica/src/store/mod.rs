@@ -98,6 +98,7 @@ const CACHE_LEAVES_MIN: usize = 32;
 /// The layout that a disk is formatted with.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreOptions {
+    pub(crate) id: DiskId,
     /// Bytes of a WAL segment.
     pub(crate) segment_bytes: u32,
     /// Segments in the WAL's ring.

@@ -22,7 +22,7 @@ pub(crate) fn format(
     let capacity_bytes = config.capacity_bytes;
     let options = FormatOptions { segment_bytes, segments, capacity_bytes };
     let leave = WipeConsent { device: attachment(&config.path), given: overwrite.to_vec() };
-    let id = DiskStore::format_over(disk, &options, &leave)?;
+    let id = DiskStore::format_over(disk, DiskId::random(), &options, &leave)?;
     let path = config.path.display();
     tracing::info!(disk = %id, %path, "disk formatted");
     // The system may still offer the partitions that were on it.

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 pub(super) const CACHE_BYTES: u64 = 64 * 4096;
 
 pub(super) fn options() -> StoreOptions {
-    StoreOptions { segment_bytes: 512 * 1024, segments: 4, capacity_bytes: None }
+    let id = holdfast_types::DiskId::random();
+    StoreOptions { id, segment_bytes: 512 * 1024, segments: 4, capacity_bytes: None }
 }
 
 pub(super) fn volume_state(id: u128) -> VolumeState {

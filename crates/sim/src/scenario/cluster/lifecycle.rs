@@ -23,10 +23,10 @@ use crate::{
     trace::Trace,
 };
 use holdfast_engine::shard::{ShardConfig, ShardCore};
-use holdfast_io::BufPool;
+use holdfast_io::{BufPool, signature::WipeConsent};
 use holdfast_meta::{Command, ReplicaMember};
 use holdfast_replica::{DiskStore, RecoveryReport, inspect::read_log};
-use holdfast_types::{BLOCK_BYTES, ClusterId, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
 /// Other ends learn of a dead process within this time, of a dead machine within that.
@@ -58,14 +58,17 @@ impl World {
     ) -> Result<Self, Violation> {
         let shape = ClusterParams::of(seed, room, trim);
         let plan = plan::draw(seed, &shape, trim);
-        let mut machines = Vec::new();
+        let (mut machines, mut ids) = (Vec::new(), SimRng::of(seed, "disk ids"));
         for node in 0..shape.nodes {
             let mut rng = SimRng::nth(seed, "machine", node);
             let mut drives = Vec::new();
             for _ in 0..shape.disks {
                 let mut disk = SimDisk::new(rng.bits(), shape.disk, trace.of_node(node));
                 disk.set_taken(shape.taken_bytes());
-                match DiskStore::format(&mut disk, &shape.format) {
+                // Shards order their work by disk id, so the id must follow from the seed.
+                let id = DiskId::from_u128(u128::from(ids.bits()) << 64 | 7);
+                match DiskStore::format_over(&mut disk, id, &shape.format, &WipeConsent::default())
+                {
                     Ok(id) => drives.push(Drive::new(id, disk)),
                     Err(error) => {
                         return Err(i5_nothing_acknowledged_is_lost::check_opens(&error));
