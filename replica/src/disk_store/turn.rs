@@ -327,7 +327,7 @@ impl DiskStore {
 
     /// Finishes a checkpoint after both superblocks have become durable.
     fn checkpoint_done(&mut self) {
-        self.apply_pass.checkpoint_done();
+        self.apply_pass.checkpoint_done(self.clock.now_ms());
         self.snapshot_handler().confirm_clones();
         if self.health.is_damaged() {
             for control in self.controls.take_checkpointed() {

@@ -32,6 +32,9 @@ const APPLY_AT_FRESH_DIVISOR: u64 = 8;
 /// Ring usage triggers a pass only if over a quarter of the ring is below the cut. Carried records
 /// take space again, and a pass that frees little is not worth its syncs.
 const RING_GAIN_DIVISOR: u64 = 4;
+/// While clients are active, snapshot work starts a pass only this long after the last checkpoint.
+/// Each pass applies the whole log, so a series of deletions must share a few passes.
+pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
 
 /// Maximum number of slots applied concurrently, which is deep enough for any device.
 pub(crate) const APPLY_IN_FLIGHT_MAX: usize = 64;
@@ -91,7 +94,7 @@ impl ApplyPacer<'_> {
             || self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit()
             || self.is_space_awaited() && (freeing || self.replicas.has_appliable())
             || self.is_apply_pass_awaited()
-            || self.has_snapshot_work()
+            || self.has_snapshot_work() && !self.yields_to_clients()
             || self.controls.replica_labels.are_due(self.clock.now_ms())
             || (self.apply_pass.is_draining() || self.clock.is_idle()) && self.has_work()
     }
@@ -178,6 +181,11 @@ impl ApplyPacer<'_> {
     /// Whether a pass would apply a snapshot record or free a deleted snapshot's space.
     fn has_snapshot_work(&self) -> bool {
         self.replicas.has_due_snapshot_ops() || self.storage.store.has_collected()
+    }
+
+    fn yields_to_clients(&self) -> bool {
+        self.clock.clients.are_there()
+            && self.clock.now_ms() < self.apply_pass.checkpointed_ms() + SNAPSHOT_PASS_PAUSE_MS
     }
 
     /// Whether any caller is waiting for space that a pass may free.

@@ -91,6 +91,7 @@ pub(crate) struct ApplyPass {
     /// Whether this pass ends by abandoning a damaged WAL.
     abandons_log: bool,
     draining: bool,
+    checkpointed_ms: u64,
     /// Whether anything has needed this pass to end, so that it must not pause for a light load.
     pub(crate) is_prompt: bool,
 }
@@ -112,6 +113,7 @@ impl ApplyPass {
 
             abandons_log: false,
             draining: false,
+            checkpointed_ms: 0,
             is_prompt: false,
         }
     }
@@ -206,10 +208,16 @@ impl ApplyPass {
         true
     }
 
+    /// Returns the time at which the last checkpoint became durable.
+    pub(crate) fn checkpointed_ms(&self) -> u64 {
+        self.checkpointed_ms
+    }
+
     /// Records that both superblocks are durable.
-    pub(crate) fn checkpoint_done(&mut self) {
+    pub(crate) fn checkpoint_done(&mut self, now_ms: u64) {
         assert_eq!(self.phase, ApplyPhase::Checkpoint, "a checkpoint nobody began");
         self.start = self.stores;
+        self.checkpointed_ms = now_ms;
         self.phase = ApplyPhase::Idle;
     }
 

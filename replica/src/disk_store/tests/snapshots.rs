@@ -3,6 +3,7 @@
 use super::{
     super::{
         Event, ReadError,
+        apply::pace::SNAPSHOT_PASS_PAUSE_MS,
         token::{IoPurpose, is_for},
     },
     pair::small_options,
@@ -217,6 +218,27 @@ fn a_head_overwrites_an_inherited_slot_only_once_the_deletion_is_durable() {
     assert!(!is_writable(&mut rig), "a crash would make the slot shared again");
     rig.drain();
     assert!(is_writable(&mut rig));
+}
+
+#[test]
+fn deletions_beside_a_client_share_their_apply_passes() {
+    let mut rig = rig(12);
+    let mut subject = filled(&mut rig, 1);
+    let snapshots: Vec<_> = (0..8).map(|_| subject.snapshot(&mut rig)).collect();
+    rig.drain();
+    let mut checkpoints = std::collections::BTreeSet::new();
+    let mut snapshots = snapshots.into_iter();
+    for tenth in 1..=25 {
+        subject.write(&mut rig, 0, 1);
+        rig.disk_store.tick(tenth * SNAPSHOT_PASS_PAUSE_MS / 10);
+        snapshots.next().into_iter().for_each(|id| subject.delete(&mut rig, id));
+        rig.settle();
+        checkpoints.insert(rig.disk_store.apply_pass.checkpointed_ms());
+    }
+    // One pass applies the deletions, and the next one stores the freed space.
+    assert_eq!(Vec::from_iter(checkpoints), [0, 1, 2].map(|n| n * SNAPSHOT_PASS_PAUSE_MS));
+    assert_eq!(rig.disk_store.storage.store.snapshot_slots(), 0);
+    subject.check(&mut rig);
 }
 
 #[test]
