@@ -63,6 +63,8 @@ pub(crate) struct ApplyBatch {
     deletions: usize,
     /// Whether choosing waits for the map of a snapshot to be loaded.
     waits: bool,
+    /// The number of slots in progress that are being copied from a shared slot.
+    pub(super) copies: usize,
     /// The replicas that could not perform a snapshot record, and must be rebuilt.
     pub(crate) lost: Vec<VolumeId>,
 }
@@ -70,7 +72,7 @@ pub(crate) struct ApplyBatch {
 impl ApplyBatch {
     pub(crate) fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
-        (self.given_out, self.charge, self.deletions) = (0, 0, 0);
+        (self.given_out, self.charge, self.deletions, self.copies) = (0, 0, 0, 0);
         self.leaves.clear();
         self.order.clear();
         self.targets.clear();

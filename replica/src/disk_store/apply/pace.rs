@@ -38,6 +38,9 @@ pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
 
 /// Maximum number of slots applied concurrently, which is deep enough for any device.
 pub(crate) const APPLY_IN_FLIGHT_MAX: usize = 64;
+/// Maximum number of shared slots copied concurrently. A copy moves up to 32 times the bytes of a
+/// small write, so more of them would only lengthen the queue in front of WAL writes.
+pub(crate) const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// Number of slots applied concurrently when there is no urgency. Each one delays the flush that
 /// completes a WAL write.
 const APPLY_IN_FLIGHT_BACKGROUND: usize = 4;

@@ -11,7 +11,7 @@
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
-    apply::pace::APPLY_IN_TURN_MAX,
+    apply::pace::{APPLY_IN_TURN_MAX, COPIES_IN_FLIGHT_MAX},
     health::ApplyFailure,
     output::OutputQueues,
     read::find::{BlockLocator, bits},
@@ -118,7 +118,10 @@ impl Applier<'_> {
     /// Starts applying further slots until `at_a_time` are in progress.
     pub(crate) fn apply_more(&mut self, at_a_time: usize) -> Result<(), DiskError> {
         let mut in_turn = APPLY_IN_TURN_MAX;
-        while self.tasks.len() < at_a_time && in_turn > 0 {
+        while self.tasks.len() < at_a_time
+            && self.batch.copies < COPIES_IN_FLIGHT_MAX
+            && in_turn > 0
+        {
             let Some((at, slot)) = self.batch.next_slot() else { break };
             in_turn -= 1;
             let target = self.batch.target(at);
@@ -228,6 +231,7 @@ impl Applier<'_> {
             return Ok(());
         }
         if let Some((kept, shared)) = task.copied {
+            self.batch.copies += 1;
             let (file, base) = self.storage.store.location(shared);
             let offset = base + u64::from(kept.trailing_zeros()) * BLOCK_BYTES as u64;
             let span = BlockMask::BITS - kept.leading_zeros() - kept.trailing_zeros();
@@ -355,6 +359,7 @@ impl Applier<'_> {
     /// Updates the map and the index together, once the slot's data has been written.
     fn slot_applied(&mut self, number: usize) {
         let Some(task) = self.tasks.try_remove(number) else { return };
+        self.batch.copies -= usize::from(task.copied.is_some());
         let (at, slot) = (task.volume, task.slot);
         let stamps =
             self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, task.target, slot));

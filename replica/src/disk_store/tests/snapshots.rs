@@ -3,7 +3,7 @@
 use super::{
     super::{
         Event, ReadError,
-        apply::pace::SNAPSHOT_PASS_PAUSE_MS,
+        apply::pace::{COPIES_IN_FLIGHT_MAX, SNAPSHOT_PASS_PAUSE_MS},
         token::{IoPurpose, is_for},
     },
     pair::small_options,
@@ -238,6 +238,24 @@ fn deletions_beside_a_client_share_their_apply_passes() {
     // One pass applies the deletions, and the next one stores the freed space.
     assert_eq!(Vec::from_iter(checkpoints), [0, 1, 2].map(|n| n * SNAPSHOT_PASS_PAUSE_MS));
     assert_eq!(rig.disk_store.storage.store.snapshot_slots(), 0);
+    subject.check(&mut rig);
+}
+
+#[test]
+fn an_urgent_pass_copies_only_a_few_shared_slots_at_a_time() {
+    let mut rig = rig(13);
+    let mut subject = Subject::create(&mut rig, 1);
+    (0..40).for_each(|slot| subject.write(&mut rig, slot * 16, 2));
+    subject.snapshot(&mut rig);
+    rig.drain();
+    (0..40).for_each(|slot| subject.write(&mut rig, slot * 16, 1));
+    rig.disk_store.drain();
+    let mut most = 0;
+    for _ in 0..1000 {
+        rig.turn();
+        most = most.max(rig.disk_store.apply_pass.tasks.len());
+    }
+    assert_eq!(most, COPIES_IN_FLIGHT_MAX);
     subject.check(&mut rig);
 }
 
