@@ -15,7 +15,7 @@ fn main() -> Result<(), String> {
     match args.first().map(String::as_str) {
         None => {
             let threads = std::thread::available_parallelism().map_or(1, usize::from);
-            print!("{}", mutants::report(&mutants::run_all(threads)));
+            print!("{}", mutants::report(&mutants::run_all(threads, &[])));
         }
         Some("--table") => print!("{}", mutants::table()),
         Some(name) => {

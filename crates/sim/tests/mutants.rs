@@ -9,12 +9,34 @@ use std::{fs, path::Path};
 
 /// Threads: as many as continuous integration has cores.
 const THREADS: usize = 2;
+/// The seeds that caught the slowest mutants: one less than the count that the example `hunt`
+/// prints. An outdated hint only costs time, because the search then starts from zero.
+const HINTS: &[(Mutant, u64)] = &[
+    (Mutant::SuspectLogCounted, 54),
+    (Mutant::ServesBeforeEpochStart, 26),
+    (Mutant::LeaseFromReceipt, 9),
+    (Mutant::LeaseRenewedAfterFence, 34),
+    (Mutant::UncommittedRead, 18),
+    (Mutant::LeaseForgottenAtRestart, 64),
+    (Mutant::OwedLeaseIgnored, 10),
+    (Mutant::LaggingRead, 8),
+    (Mutant::CatchUpOffByOne, 23),
+    (Mutant::MendedBlind, 56),
+    (Mutant::CountedBeforeWhole, 11),
+    (Mutant::IdentityOutlivesEngine, 33),
+    (Mutant::OvertakenPlanAccepted, 19),
+    (Mutant::OldHistoryLetIn, 33),
+    (Mutant::DeletesWithoutEvidence, 33),
+    (Mutant::MovesForNothing, 31),
+    (Mutant::StampsNotFetched, 9),
+    (Mutant::RevertMissed, 13),
+];
 
 #[test]
 fn every_mutant_is_caught_by_the_invariant_that_it_breaks() {
     // What mutants make the code under test say is of no interest.
     std::panic::set_hook(Box::new(|_| {}));
-    let outcomes = run_all(THREADS);
+    let outcomes = run_all(THREADS, HINTS);
     let _ = std::panic::take_hook();
     println!("{}", report(&outcomes));
     let caught = outcomes.iter().filter_map(|outcome| outcome.caught.as_ref());

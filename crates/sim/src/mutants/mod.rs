@@ -85,11 +85,11 @@ pub fn run_mutated(mutant: Mutant, scenario: Scenario, seed: u64) -> Option<(Det
 }
 
 impl MutantCase {
-    /// Runs seeds from zero on with the mutant until its invariant catches it.
+    /// Runs seeds with the mutant until its invariant catches it.
     #[must_use]
-    pub fn run(&self, seeds: u64) -> MutantOutcome {
+    pub fn run(&self, seeds: impl Iterator<Item = u64>) -> MutantOutcome {
         let mut outcome = MutantOutcome::default();
-        for seed in 0..seeds {
+        for seed in seeds {
             match run_mutated(self.mutant, self.scenario, seed) {
                 None => {}
                 Some((Detection::As(invariant), what)) if invariant == self.breaks => {
@@ -103,16 +103,19 @@ impl MutantCase {
     }
 }
 
-/// Runs every hunt on so many threads; the outcomes are in the order of [`HUNTS`].
+/// Runs every hunt on so many threads; the outcomes are in the order of [`HUNTS`]. A mutant's seed
+/// in `hints` is tried before all others.
 #[must_use]
-pub fn run_all(threads: usize) -> Vec<MutantOutcome> {
+pub fn run_all(threads: usize, hints: &[(Mutant, u64)]) -> Vec<MutantOutcome> {
     let next = AtomicUsize::new(0);
     let worker = || {
         let mut done = Vec::new();
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(hunt) = HUNTS.get(index) else { return done };
-            done.push((index, hunt.run(seeds_max(hunt.scenario))));
+            let hinted = hints.iter().filter(|(mutant, _)| *mutant == hunt.mutant);
+            let seeds = hinted.map(|(_, seed)| *seed).chain(0..seeds_max(hunt.scenario));
+            done.push((index, hunt.run(seeds)));
         }
     };
     let mut outcomes: Vec<(usize, MutantOutcome)> = std::thread::scope(|scope| {
