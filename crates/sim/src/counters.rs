@@ -82,6 +82,8 @@ counts! {
     full_disks,
     /// Disks that had room again.
     room_again,
+    /// Runs in which a volume was served only once its disks had room again.
+    waits_for_room,
     /// Disks that failed operations for a while.
     broken_disks,
     /// Writes lost or misdirected.

@@ -114,6 +114,7 @@ impl World {
             backups: super::disaster_recovery::Backups::default(),
             trace,
             storming: true,
+            space_returned_ns: None,
             outage_counter: 0,
             outages: BTreeMap::new(),
             turns: 0,

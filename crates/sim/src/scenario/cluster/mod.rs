@@ -213,6 +213,8 @@ pub struct World {
     backups: disaster_recovery::Backups,
     trace: Trace,
     storming: bool,
+    /// When others gave back the space that they had taken, after the faults.
+    space_returned_ns: Option<u64>,
     outage_counter: u64,
     outages: BTreeMap<u64, Outage>,
     /// Turns in all: bounds a run that never ends.

@@ -205,14 +205,33 @@ impl World {
                 volumes.all(|index| world.is_served(index) || world.is_beyond_help(index))
             };
             if !self.run_until(end_ns, all)? {
-                let missing = self.what_is_missing();
-                return Err(liveness::overdue(&format!("with full disks: {missing}")));
+                let is_excused = |index| {
+                    self.is_served(index)
+                        || self.is_beyond_help(index)
+                        || self.may_have_lost_its_room(index)
+                };
+                if !(0..self.volumes.len()).all(is_excused) {
+                    let missing = self.what_is_missing();
+                    return Err(liveness::overdue(&format!("with full disks: {missing}")));
+                }
+                self.counters.waits_for_room += 1;
             }
         }
         for drive in self.machines.iter_mut().flat_map(|machine| &mut machine.drives) {
             drive.disk.set_taken(0);
         }
+        self.space_returned_ns = Some(self.now_ns());
         Ok(())
+    }
+
+    /// Whether a volume's last records are on a minority only, while another volume can have taken
+    /// their slots on the other disks. docs/correctness.md lists this case as not covered.
+    fn may_have_lost_its_room(&self, index: usize) -> bool {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let replicas = processes.flat_map(|process| process.replicas(self.volumes[index].id));
+        let ends: Vec<_> = replicas.map(|(_, replica)| replica.last_lsn).collect();
+        let longest = ends.iter().filter(|end| Some(*end) == ends.iter().max()).count();
+        self.volumes.len() > 1 && 2 * longest <= ends.len()
     }
 
     /// Where the engine stands that a volume has where it is attached.

@@ -102,8 +102,9 @@ impl World {
         let hurt = nodes().any(|machine| machine.is_hurt());
         if error == Errno::NoSpc as u32 {
             // The disks are full; not any more since others have given the space back.
-            let noticed_ns = self.shape.fault_phase_ns + FREE_SPACE_NOTICED_NS;
-            let may_be = !under.sent_in_quiescence || under.since_ns < noticed_ns;
+            let is_noticed = |returned_ns| under.since_ns >= returned_ns + FREE_SPACE_NOTICED_NS;
+            let may_be =
+                !under.sent_in_quiescence || !self.space_returned_ns.is_some_and(is_noticed);
             return may_be && nodes().any(|machine| machine.lacked_space());
         }
         error == Errno::Io as u32 && hurt
