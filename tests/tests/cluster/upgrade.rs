@@ -101,7 +101,10 @@ fn run(setup: Setup, steps: &[Step]) {
     cluster.create_volume(&["--size", &BYTES.to_string()]).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let client = Client::new(Load { moves: true, ..Load::default() });
+        // The previous release is a debug build. Under TLS, its replicas cannot catch up with a
+        // client that never pauses.
+        let rest = Duration::from_millis(100);
+        let client = Client::new(Load { moves: true, rest, ..Load::default() });
         for &(what, step) in steps {
             println!("{what}");
             client.serve(cluster.target(0));
@@ -167,7 +170,9 @@ const THERE_AND_BACK: &[Step] = &[
         wait_logged(cluster, &[0, 1], "node node3 runs an older release");
         wait_logged(cluster, &[2], "node node3 runs an older release");
         replace(cluster, 2, MANUAL);
-        assert_eq!(level(cluster, 2), 4);
+        // The node reports its own copy of the catalogue, which has yet to catch up.
+        let risen = |status: &Value| status["feature_level"]["current"] == 4;
+        cluster.wait(2, &["status"], COME_UP_MAX, "level 4", risen).unwrap();
     }),
 ];
 
