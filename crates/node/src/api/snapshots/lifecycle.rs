@@ -10,16 +10,12 @@ use crate::{
     },
 };
 use holdfast_api::types::{CreateSnapshot, ErrorBody, ErrorCode, Expect, SnapshotStatus};
-use holdfast_meta::{
-    Catalogue, FeatureLevel, ReplicaSet, SnapshotChange, SnapshotLabel, VolumeName,
-};
+use holdfast_meta::{Catalogue, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// The wait for a revert, which needs a new engine.
 const REVERT_MAX: Duration = Duration::from_secs(60);
-/// The wait for the check of free space that overlaps the read barrier. A slower one is repeated.
-const EARLY_CHECK_MAX: Duration = Duration::from_millis(100);
 
 pub(super) async fn create(
     member: &NodeContext,
@@ -28,31 +24,19 @@ pub(super) async fn create(
     create: CreateSnapshot,
 ) -> Result<SnapshotStatus, ErrorBody> {
     let snapshot_name = errors::parse(&create.name)?;
-    let (volume, with_room) =
-        tokio::join!(preconditions::volume(member, name, expect), set_with_room(member, name));
-    let volume = volume?;
+    let volume = preconditions::volume(member, name, expect).await?;
     preconditions::compare(member, &volume, expect)?;
     errors::require_level(member, FeatureLevel::V4).await?;
     let full_name = volume.name.at(&snapshot_name);
     let is_new = member.catalogue().snapshot_by_name(&full_name).is_none();
     let label =
         SnapshotLabel { name: Some(snapshot_name), labels: create.labels, ..Default::default() };
-    let has_room = with_room.is_some_and(|set| set == volume.set);
-    let created = create::create_with_room(member, &[volume.id], &label, has_room).await;
-    created.map_err(|error| failed(member, error))?;
+    create::create(member, &[volume.id], &label).await.map_err(|error| failed(member, error))?;
     if is_new {
         member.events.record(format!("snapshot {full_name}: created"));
     }
     let catalogue = member.catalogue();
     Ok(status::snapshot(&catalogue, &find(&catalogue, full_name.as_str())?.0))
-}
-
-/// The volume's replica set in the local catalogue, if it has room for a snapshot.
-async fn set_with_room(member: &NodeContext, name: &str) -> Option<ReplicaSet> {
-    let volume = errors::volume(member, name).ok()?;
-    let set = volume.set.clone();
-    timeout(EARLY_CHECK_MAX, check_room(member.cluster.clone(), volume)).await.ok()?.ok()?;
-    Some(set)
 }
 
 pub(super) async fn delete(member: &NodeContext, text: &str) -> Result<(), ErrorBody> {

@@ -60,19 +60,9 @@ pub(crate) async fn create(
     volumes: &[VolumeId],
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, CreateError> {
-    create_with_room(cluster, volumes, label, false).await
-}
-
-/// Like [`create`]. `has_room` means that [`check_room`] has just succeeded for every volume.
-pub(crate) async fn create_with_room(
-    cluster: &Cluster,
-    volumes: &[VolumeId],
-    label: &SnapshotLabel,
-    has_room: bool,
-) -> Result<Vec<SnapshotId>, CreateError> {
     let mut attempts = 1;
     loop {
-        match attempt(cluster, volumes, label, has_room && attempts == 1).await {
+        match attempt(cluster, volumes, label).await {
             // A concurrent request may have stored the same intent.
             Err(
                 CreateError::Interrupted(_)
@@ -89,7 +79,6 @@ async fn attempt(
     cluster: &Cluster,
     ids: &[VolumeId],
     label: &SnapshotLabel,
-    has_room: bool,
 ) -> Result<Vec<SnapshotId>, CreateError> {
     let catalogue = cluster.catalogue();
     let volume = |id: &VolumeId| catalogue.volume(*id).cloned().ok_or(Rejected::NoVolume(*id));
@@ -101,9 +90,7 @@ async fn attempt(
     } else if existing.iter().all(|it| it.lsn().is_some()) {
         return Ok(snapshots);
     }
-    if !has_room {
-        each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
-    }
+    each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
     if snapshots.is_empty() {
         snapshots = begin(cluster, &volumes, label).await?;
     }
