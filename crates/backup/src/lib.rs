@@ -1,0 +1,1 @@
+//! Backups and continuous protection in object storage.
