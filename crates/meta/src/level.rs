@@ -19,8 +19,10 @@ impl FeatureLevel {
     pub const V3: Self = Self(3);
     /// Release 0.4: snapshots and clones.
     pub const V4: Self = Self(4);
+    /// Release 0.5: backups, continuous protection and live diagnostics.
+    pub const V5: Self = Self(5);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     /// The level with this number, which this release need not support.
     #[must_use]

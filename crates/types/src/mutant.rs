@@ -162,6 +162,12 @@ pub enum Mutant {
     RebuildSkipsSnapshot,
     /// A replica that missed a revert keeps its head and fetches only newer slots. Breaks I14.
     RevertMissed,
+    /// Continuous protection leaves discards out of the log that it ships. Breaks I16.
+    DiscardNotShipped,
+    /// The bucket's collector deletes a pack that a backup still needs. Breaks I17.
+    NeededPackCollected,
+    /// The shipped log continues after lost records without a gap. Breaks I16.
+    GapNotReported,
 }
 
 impl Mutant {
@@ -240,6 +246,9 @@ impl Mutant {
         Self::SnapshotAtAnotherPoint,
         Self::RebuildSkipsSnapshot,
         Self::RevertMissed,
+        Self::DiscardNotShipped,
+        Self::NeededPackCollected,
+        Self::GapNotReported,
     ];
 }
 
