@@ -20,6 +20,7 @@
 //! Volumes are addressed by name, nodes by name or id, and disks by id.
 
 pub mod cluster;
+pub mod diagnostics;
 pub mod disks;
 pub mod health;
 pub mod nodes;
@@ -28,13 +29,21 @@ pub mod snapshots;
 pub mod volumes;
 
 use crate::{
-    AccessControl, ClusterApi, DiskApi, HealthApi, NodeApi, SecurityApi, SnapshotApi, VolumeApi,
-    operation::Operation,
+    AccessControl, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, SecurityApi,
+    SnapshotApi, VolumeApi, operation::Operation,
 };
 
 /// Everything that the server needs from a node.
 pub trait Service:
-    AccessControl + HealthApi + ClusterApi + VolumeApi + SnapshotApi + NodeApi + DiskApi + SecurityApi
+    AccessControl
+    + HealthApi
+    + ClusterApi
+    + VolumeApi
+    + SnapshotApi
+    + NodeApi
+    + DiskApi
+    + SecurityApi
+    + DiagnosticsApi
 {
 }
 
@@ -47,6 +56,7 @@ impl<T> Service for T where
         + NodeApi
         + DiskApi
         + SecurityApi
+        + DiagnosticsApi
 {
 }
 
@@ -60,6 +70,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         nodes::OPERATIONS,
         disks::OPERATIONS,
         security::OPERATIONS,
+        diagnostics::OPERATIONS,
     ];
     groups.into_iter().flatten()
 }

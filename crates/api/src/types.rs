@@ -2,11 +2,13 @@
 //! scripts read them, and `/openapi.json` describes them. Fields are added but never renamed, and
 //! readers of a response ignore unknown fields.
 
+mod activity;
 mod cluster;
 mod disk;
 mod error;
 mod event;
 mod expect;
+mod explanation;
 mod health;
 mod orphan;
 mod placement;
@@ -17,12 +19,14 @@ pub(crate) mod standard_names;
 mod verify;
 mod volume;
 
-pub use crate::operations::{cluster::*, disks::*, nodes::*, volumes::*};
+pub use crate::operations::{cluster::*, diagnostics::*, disks::*, nodes::*, volumes::*};
+pub use activity::*;
 pub use cluster::*;
 pub use disk::*;
 pub use error::*;
 pub use event::*;
 pub use expect::*;
+pub use explanation::*;
 pub use health::*;
 pub use orphan::*;
 pub use placement::*;

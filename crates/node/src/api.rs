@@ -5,6 +5,7 @@ pub(crate) mod attach;
 mod auth;
 mod data_loss;
 mod default_replicas;
+mod diagnostics;
 mod disk_takeover;
 mod errors;
 mod events;

@@ -259,6 +259,8 @@ impl NodeApi for Fake {
     }
 }
 
+impl holdfast_api::DiagnosticsApi for Fake {}
+
 impl holdfast_api::SnapshotApi for Fake {}
 
 impl DiskApi for Fake {

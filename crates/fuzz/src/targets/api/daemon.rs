@@ -456,6 +456,8 @@ impl NodeApi for Daemon {
 
 impl holdfast_api::SnapshotApi for Daemon {}
 
+impl holdfast_api::DiagnosticsApi for Daemon {}
+
 impl DiskApi for Daemon {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {
         self.asked("disks");

@@ -1,0 +1,84 @@
+//! Live figures, the health summary and diagnoses, for `holdfast top`, `holdfast explain` and the
+//! web console.
+
+use crate::{
+    operation::{Call, Description, Json, Query, Route, encode_query, operations},
+    types::{
+        Activity, ErrorBody, Explanation, HealthSummary,
+        Role::{Operator, Viewer},
+    },
+};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+operations! {
+    /// Live figures and diagnoses.
+    trait DiagnosticsApi, tag "diagnostics";
+
+    /// Returns the current I/O rates of the busiest volumes, and the load of every node and disk.
+    /// It may be polled every second: callers share one sample, and idle volumes are not measured.
+    fn activity(query filter: ActivityFilter) -> Json<Activity>
+        = Route::get("/v1/activity").roles(&[Viewer, Operator]);
+
+    /// Counts the volumes by health, and lists the volumes, nodes and disks that need attention. It
+    /// may be polled every second, and is up to five seconds old.
+    fn health_summary() -> Json<HealthSummary>
+        = Route::get("/v1/health").roles(&[Viewer, Operator]);
+
+    /// Measures the cluster for about two seconds, and explains what is slow, degraded or
+    /// unavailable.
+    fn explain_cluster() -> Json<Explanation>
+        = Route::get("/v1/explain").roles(&[Viewer, Operator]);
+
+    /// Measures a volume for about two seconds, and explains why it is slow, degraded or cannot be
+    /// attached.
+    fn explain_volume(path name) -> Json<Explanation>
+        = Route::get("/v1/volumes/{name}/explain").roles(&[Viewer, Operator]);
+}
+
+/// Selects the volumes that `GET /v1/activity` lists. Nodes and disks are always listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+pub struct ActivityFilter {
+    /// Lists only the volume with this name, even if it is idle or detached.
+    pub volume: Option<String>,
+    /// The number of volumes to list. The default is 50, and the maximum is 500.
+    pub top: Option<u32>,
+    /// The figure by which the volumes are ranked. The default is `iops`.
+    #[param(inline)]
+    pub sort: Option<ActivitySort>,
+}
+
+/// A figure by which volumes are ranked, the highest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ActivitySort {
+    /// Reads plus writes per second.
+    #[default]
+    Iops,
+    /// Bytes read plus bytes written per second.
+    Throughput,
+    /// The higher of the mean read latency and the mean write latency.
+    Latency,
+    /// Requests in flight.
+    InFlight,
+}
+
+impl Query for ActivityFilter {
+    type Value = Self;
+
+    fn encode(filter: Self) -> String {
+        encode_query(&filter)
+    }
+
+    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
+        call.query(
+            "give volume=NAME, top=NUMBER, sort=iops|throughput|latency|in-flight or nothing",
+        )
+    }
+
+    fn describe(description: &mut Description) {
+        description.query::<Self>();
+    }
+}
