@@ -2,13 +2,15 @@
 //!
 //! - [`prepare()`]: a node's settings, before it starts in its pod.
 //! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
-//! - [`control`]: fails over the pods of lost nodes, and guards nodes against drains and scale-downs.
+//! - [`control`]: fails over the pods of lost nodes, guards nodes against drains and scale-downs,
+//!   and labels volumes with their claims and pods.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
 //! - [`Check`]: what probes and hooks ask.
 
 mod autoscaler;
 mod check;
+mod claims;
 mod failover;
 mod founder;
 mod guards;
@@ -84,6 +86,7 @@ pub async fn control(
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(guards?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(spread?.run(&kube).await) } => Ok(never),
+        never = claims::run(&kube, client) => Ok(never),
         never = minimums::run(&kube, client) => Ok(never),
     }
 }

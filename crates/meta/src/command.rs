@@ -394,4 +394,11 @@ pub enum Command {
     },
     /// Changes snapshots, clones or schedules.
     Snapshot(SnapshotChange),
+    /// Sets and removes labels of a volume.
+    LabelVolume {
+        /// The volume.
+        volume: VolumeId,
+        /// The new value of each key, or `None` to remove it. Other labels stay.
+        changes: std::collections::BTreeMap<String, Option<String>>,
+    },
 }

@@ -13,6 +13,7 @@ mod feature_level;
 mod from_peer;
 mod grants;
 mod health;
+mod labels;
 mod moves;
 pub(crate) mod nodes;
 mod orphans;
@@ -39,11 +40,12 @@ use crate::{
 use holdfast_api::{
     Caller, ClusterApi, DiskApi, HealthApi, NodeApi, ServiceFuture, VolumeApi,
     types::{
-        AddDisk, AttachVolume, ChangeTags, Changed, ClientStatus, ClusterExport, CreateVolume,
-        DiskStatus, ErrorBody, ErrorCode, Event, Expect, FeatureLevelStatus, JoinCluster, MovePlan,
-        MoveVolume, NodeStatus, RaiseLevel, RebalanceCluster, RecoverVolume, Recovery, RelayVolume,
-        ReleaseVolume, ResizeVolume, ScrubStatus, SetDiskLimits, SetDuty, SetPlacement,
-        SetReplicas, Status, StrayVolume, VerifyReport, Version, VolumeStatus,
+        AddDisk, AttachVolume, CallerStatus, ChangeLabels, ChangeTags, Changed, ClientStatus,
+        ClusterExport, CreateVolume, DiskStatus, ErrorBody, ErrorCode, Event, Expect,
+        FeatureLevelStatus, JoinCluster, MovePlan, MoveVolume, NodeStatus, RaiseLevel,
+        RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume, ResizeVolume,
+        ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
+        VerifyReport, Version, VolumePage, VolumeSearch, VolumeStatus,
     },
 };
 use holdfast_types::{DiskId, NodeId};
@@ -138,6 +140,12 @@ impl ClusterApi for ApiService {
         })
     }
 
+    fn caller(&self, caller: Caller) -> ServiceFuture<'_, CallerStatus> {
+        let Caller { name, role, volume } = caller;
+        let (node, secure) = (self.member.me.name.clone(), self.member.security.gate.is_secure());
+        Box::pin(async move { Ok(CallerStatus { name, role, volume, node, secure }) })
+    }
+
     fn status(&self, caller: Caller) -> ServiceFuture<'_, Status> {
         Box::pin(async move {
             let (view, security, level) = tokio::join!(
@@ -196,6 +204,19 @@ impl ClusterApi for ApiService {
 impl VolumeApi for ApiService {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
         Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes(false)) })
+    }
+
+    fn search_volumes(&self, search: VolumeSearch) -> ServiceFuture<'_, VolumePage> {
+        Box::pin(async move { Ok(labels::search(&self.member, &search).await) })
+    }
+
+    fn label_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        change: ChangeLabels,
+    ) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { labels::change(&self.member, &name, &expect, change).await })
     }
 
     fn volume(&self, name: String) -> ServiceFuture<'_, VolumeStatus> {

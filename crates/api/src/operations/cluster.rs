@@ -5,7 +5,7 @@ use crate::{
     operation::{Json, PageKey, Pages, Route, Since, operations},
     types::{
         ClusterExport, Event, MovePlan, RebalanceCluster,
-        Role::{Operator, User, Viewer},
+        Role::{self, Operator, User, Viewer},
         Status, Version,
     },
 };
@@ -19,6 +19,10 @@ operations! {
     /// Returns this node's program and protocol versions.
     fn version() -> Json<Version>
         = Route::get("/v1/version").roles(&[User, Viewer, Operator]);
+
+    /// Returns the name and role of the caller, and the name of this node.
+    fn caller(context caller: Caller) -> Json<CallerStatus>
+        = Route::get("/v1/caller").id("show_caller").roles(&[User, Viewer, Operator]);
 
     /// Returns the cluster, nodes, disks and volumes as this node sees them. A `user` token sees
     /// the nodes and its own volume.
@@ -40,6 +44,21 @@ operations! {
     /// Raises the feature level as far as all nodes support, which rules out a downgrade.
     fn raise_level(body raise: RaiseLevel) -> Json<FeatureLevelStatus>
         = Route::post("/v1/cluster/raise-level");
+}
+
+/// The caller of a request, as the responding node has authenticated it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CallerStatus {
+    /// Its name in the audit log.
+    pub name: String,
+    /// Its role. In a plain cluster, every caller is an admin.
+    pub role: Role,
+    /// The volume of a `user` token, unless that was deleted.
+    pub volume: Option<String>,
+    /// The name of the responding node.
+    pub node: String,
+    /// Whether that node requires TLS and a token over TCP.
+    pub secure: bool,
 }
 
 /// `POST /v1/cluster/raise-level`.

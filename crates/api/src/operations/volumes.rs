@@ -1,15 +1,18 @@
 //! Operations on volumes, and their request bodies.
 
 use crate::{
-    operation::{Json, Null, PageKey, Pages, Route, operations},
+    operation::{
+        Call, Description, Json, Null, PageKey, Pages, Query, Route, encode_query, operations,
+    },
     types::{
-        Expect, RecoverVolume, Recovery,
+        ErrorBody, Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
         SetPlacement, StrayVolume, VerifyReport, VolumeSource, VolumeStatus, ZoneRule,
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use std::collections::BTreeMap;
+use utoipa::{IntoParams, ToSchema};
 
 operations! {
     /// Operations on volumes.
@@ -18,6 +21,11 @@ operations! {
     /// Lists all volumes.
     fn volumes() -> Pages<VolumeStatus>
         = Route::get("/v1/volumes").id("list_volumes").roles(&[Viewer, Operator]);
+
+    /// Returns one page of the volumes whose name or labels contain a text, by name. Unlike the
+    /// list of all volumes, it asks the nodes only about that page.
+    fn search_volumes(query search: VolumeSearch) -> Json<VolumePage>
+        = Route::get("/v1/search/volumes").roles(&[Viewer, Operator]);
 
     /// Creates an empty volume or a clone. Returns when a quorum of its replicas is ready.
     fn create_volume(body create: CreateVolume) -> Json<Changed>
@@ -71,6 +79,10 @@ operations! {
     /// Sets a volume's placement rules. Replicas that violate them are moved online.
     fn set_placement(path name, body set: SetPlacement) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]);
+
+    /// Sets and removes labels of a volume.
+    fn label_volume(path name, context expect: Expect, body change: ChangeLabels) -> Null
+        = Route::post("/v1/volumes/{name}/labels").roles(&[Operator]);
 
     /// Shows the state of each replica of a volume, and what recovering from that replica alone
     /// would lose.
@@ -235,4 +247,51 @@ pub struct Changed {
     pub volume: VolumeStatus,
     /// A warning or hint for the caller of a successful request.
     pub notice: Option<String>,
+}
+
+/// A change of a volume's labels. A volume has at most 16, with 1024 bytes of keys and values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeLabels {
+    /// The new value of each key, or null to remove it. Other labels stay.
+    pub labels: BTreeMap<String, Option<String>>,
+}
+
+/// Selects a page of volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+pub struct VolumeSearch {
+    /// Words that must each occur in the volume's name or in the value of a label. ASCII case is
+    /// ignored, and without words all volumes match.
+    pub text: String,
+    /// The number of matching volumes to skip.
+    pub offset: usize,
+    /// The maximum number of volumes to return. The default is 50, and the maximum is 500.
+    pub limit: Option<usize>,
+}
+
+impl Query for VolumeSearch {
+    type Value = Self;
+
+    fn encode(search: Self) -> String {
+        encode_query(&search)
+    }
+
+    fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
+        call.query("give text=, offset=, limit= or nothing")
+    }
+
+    fn describe(description: &mut Description) {
+        description.query::<Self>();
+    }
+}
+
+/// A page of the volumes that match a search.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumePage {
+    /// The volumes, by name.
+    pub volumes: Vec<VolumeStatus>,
+    /// The number of matching volumes on all pages.
+    pub total: usize,
 }

@@ -82,6 +82,10 @@ pub struct VolumeStatus {
     /// The number of its snapshots.
     #[serde(default)]
     pub snapshots: u32,
+    /// Its labels. A volume from Kubernetes has `kubernetes-namespace`, `kubernetes-claim` and,
+    /// while pods use it, `kubernetes-pods`.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// The connections from one machine to a volume.

@@ -89,6 +89,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         placement: Default::default(),
         origin: None,
         snapshots: 0,
+        labels: Default::default(),
     }
 }
 

@@ -146,6 +146,9 @@ pub(super) fn volume(volume: &VolumeStatus, wide: bool) -> String {
         let snapshot = origin.snapshot.as_ref().map(|name| format!("@{name}")).unwrap_or_default();
         let _ = writeln!(out, "origin     {}{snapshot}", origin.volume);
     }
+    for (key, value) in &volume.labels {
+        let _ = writeln!(out, "label      {key}={value}");
+    }
     if volume.snapshots > 0 {
         let _ = writeln!(out, "snapshots  {}", volume.snapshots);
     }

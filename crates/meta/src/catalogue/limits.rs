@@ -52,6 +52,7 @@ impl Catalogue {
                 | Command::DeclareTags { .. }
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }
+                | Command::LabelVolume { .. }
                 | Command::Reserve { .. }
                 | Command::Relay { .. }
                 | Command::AttachReader { .. }

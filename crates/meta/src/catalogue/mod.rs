@@ -9,6 +9,7 @@ mod disk_relocation;
 mod drains;
 mod epochs;
 mod feature_level;
+mod labels;
 mod limits;
 mod model;
 mod nodes;

@@ -84,6 +84,17 @@ impl ClusterView {
         })
     }
 
+    /// Describes some volumes of `catalogue`, and asks only about them.
+    pub(super) async fn some_volumes(
+        member: &NodeContext,
+        catalogue: &Arc<Catalogue>,
+        volumes: &[&Volume],
+    ) -> Vec<VolumeStatus> {
+        let scope = volumes.iter().fold(Scope::default(), |all, it| all.with_volume(catalogue, it));
+        let view = Self::of_scope(member, catalogue.clone(), &scope, scope.nodes().collect()).await;
+        volumes.iter().map(|volume| view.status(volume)).collect()
+    }
+
     async fn of_cluster(member: &NodeContext, scope: &Scope) -> Self {
         let nodes: Vec<NodeId> = scope.nodes().collect();
         let (view, snapshot_bytes, metadata_faults) = tokio::join!(
@@ -387,6 +398,7 @@ impl ClusterView {
             origin: volume.origin.as_ref().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,
+            labels: volume.labels.clone(),
         }
     }
 

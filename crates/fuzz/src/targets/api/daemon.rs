@@ -175,6 +175,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
         placement: Default::default(),
         origin: None,
         snapshots: 0,
+        labels: volume.labels.clone(),
     }
 }
 

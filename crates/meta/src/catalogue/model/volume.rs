@@ -76,6 +76,8 @@ pub struct Volume {
     pub snapshots_unchecked: bool,
     /// The snapshot schedules.
     pub schedules: BTreeMap<SnapshotName, Schedule>,
+    /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
+    pub labels: BTreeMap<String, String>,
 }
 
 fields!(Volume {
@@ -112,6 +114,7 @@ fields!(Volume {
         28 => reverted_to,
         29 => snapshots_unchecked,
         30 => schedules,
+        31 => labels,
     }
 });
 
@@ -150,6 +153,7 @@ impl From<VolumeSummary> for Volume {
             reverted_to: None,
             snapshots_unchecked: false,
             schedules: BTreeMap::new(),
+            labels: BTreeMap::new(),
         }
     }
 }

@@ -1,0 +1,201 @@
+//! Labels each volume with its Kubernetes namespace, claim and pods, for the console and the CLI.
+//!
+//! The CSI calls cannot do this: they miss volumes that exist already or are bound again, and no call
+//! reports the pods of a lost node as gone.
+
+use crate::{Error, persist};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{ChangeLabels, ErrorCode, Expect},
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::{Api, ResourceExt as _, api::ListParams};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    time::Duration,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The volumes are listed again after this many rounds, in case someone else has changed a label.
+const ROUNDS_PER_LIST: usize = 20;
+const DRIVER: &str = "csi.holdfast.internal";
+const KEYS: [&str; 3] = ["kubernetes-namespace", "kubernetes-claim", "kubernetes-pods"];
+/// Further pods are only counted, so that the labels stay within their size limit.
+const PODS_BYTES_MAX: usize = 256;
+
+/// The values of [`KEYS`].
+type Labels = [Option<String>; 3];
+
+pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut stored = persist(POLL_INTERVAL, async || stored_labels(client).await).await;
+        for _ in 0..ROUNDS_PER_LIST {
+            persist(POLL_INTERVAL, async || reconcile(kube, client, &mut stored).await).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The labels in the catalogue, by CSI handle.
+async fn stored_labels(client: &Client) -> Result<BTreeMap<String, Labels>, Error> {
+    let volumes = client.volumes().await?.into_iter();
+    let labelled = volumes.map(|mut volume| {
+        (format!("{}.{}", volume.name, volume.id), KEYS.map(|key| volume.labels.remove(key)))
+    });
+    Ok(labelled.filter(|(_, labels)| labels[1].is_some()).collect())
+}
+
+async fn reconcile(
+    kube: &kube::Client,
+    client: &Client,
+    stored: &mut BTreeMap<String, Labels>,
+) -> Result<(), Error> {
+    let cached = ListParams::default().match_any();
+    let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
+    let claims: Vec<_> = volumes.iter().filter_map(bound_claim).collect();
+    let mut wanted = BTreeMap::new();
+    for namespace in claims.iter().map(|claim| claim.namespace).collect::<BTreeSet<_>>() {
+        let pods = match Api::<Pod>::namespaced(kube.clone(), namespace).list(&cached).await {
+            // The chart withholds this permission if `controller.lostNodes` is `leave`.
+            Err(kube::Error::Api(refusal)) if refusal.code == 403 => Vec::new(),
+            listed => listed?.items,
+        };
+        let users = pods_by_claim(&pods);
+        for claim in claims.iter().filter(|claim| claim.namespace == namespace) {
+            let pods = users.get(claim.name).map(join);
+            wanted.insert(claim.handle, [Some(namespace.into()), Some(claim.name.into()), pods]);
+        }
+    }
+    let handles = stored.keys().cloned().chain(wanted.keys().map(ToString::to_string));
+    // A handle without an id names the same volume as a stored one with an id.
+    let is_renamed = |handle: &str| {
+        let bare = handle.split_once('.').map(|(name, _)| name);
+        !wanted.contains_key(handle) && bare.is_some_and(|name| wanted.contains_key(name))
+    };
+    for handle in handles.filter(|handle| !is_renamed(handle)).collect::<BTreeSet<_>>() {
+        let labels = wanted.get(&*handle);
+        if labels == stored.get(&handle) {
+            continue;
+        }
+        label(client, &handle, labels.cloned().unwrap_or_default()).await?;
+        match labels {
+            Some(labels) => stored.insert(handle, labels.clone()),
+            None => stored.remove(&handle),
+        };
+    }
+    Ok(())
+}
+
+async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), ClientError> {
+    let (name, id) = handle.split_once('.').map_or((handle, None), |(name, id)| (name, Some(id)));
+    let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
+    let change = ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
+    match client.expecting(expect).label_volume(name, &change).await {
+        // The volume is gone or has too many labels, or the cluster is below feature level 5. The
+        // other volumes must not wait, and this one is tried again after the next list.
+        Err(ClientError::Refused(refusal))
+            if matches!(
+                refusal.code,
+                ErrorCode::NotFound | ErrorCode::Conflict | ErrorCode::Invalid
+            ) =>
+        {
+            tracing::debug!(volume = name, %refusal, "cannot label the volume");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Claim<'a> {
+    handle: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+}
+
+/// A released volume still refers to its deleted claim, so the phase decides.
+fn bound_claim(volume: &PersistentVolume) -> Option<Claim<'_>> {
+    volume.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
+    let spec = volume.spec.as_ref()?;
+    let (csi, claim) =
+        (spec.csi.as_ref().filter(|csi| csi.driver == DRIVER)?, spec.claim_ref.as_ref()?);
+    let (namespace, name) = (claim.namespace.as_ref()?, claim.name.as_ref()?);
+    Some(Claim { handle: &csi.volume_handle, namespace, name })
+}
+
+/// The pods of one namespace that have not terminated, by the names of their claims.
+fn pods_by_claim(pods: &[Pod]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut users = BTreeMap::<_, BTreeSet<_>>::new();
+    for pod in pods {
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        if matches!(phase, Some("Succeeded" | "Failed")) {
+            continue;
+        }
+        for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+            let claim = match &volume.persistent_volume_claim {
+                Some(claim) => claim.claim_name.clone(),
+                None if volume.ephemeral.is_some() => format!("{}-{}", pod.name_any(), volume.name),
+                None => continue,
+            };
+            users.entry(claim).or_default().insert(pod.name_any());
+        }
+    }
+    users
+}
+
+fn join(pods: &BTreeSet<String>) -> String {
+    let mut bytes = 0;
+    let fits = |pod: &&String| {
+        bytes += pod.len() + 2;
+        bytes <= PODS_BYTES_MAX
+    };
+    let named: Vec<_> = pods.iter().take_while(fits).map(String::as_str).collect();
+    match pods.len() - named.len() {
+        0 => named.join(", "),
+        others => format!("{} and {others} more", named.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_a_bound_volume_of_this_driver_has_a_claim() {
+        let volume = |driver, phase| -> PersistentVolume {
+            let csi = json!({"driver": driver, "volumeHandle": "pvc-1.2"});
+            let spec = json!({"csi": csi, "claimRef": {"namespace": "shop", "name": "data"}});
+            from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap()
+        };
+        let claim = Claim { handle: "pvc-1.2", namespace: "shop", name: "data" };
+        assert_eq!(bound_claim(&volume(DRIVER, "Bound")), Some(claim));
+        assert_eq!(bound_claim(&volume(DRIVER, "Released")), None);
+        assert_eq!(bound_claim(&volume("other", "Bound")), None);
+    }
+
+    #[test]
+    fn live_pods_are_listed_by_claim_within_the_size_limit() {
+        let pod = |name: &str, phase, volume| -> Pod {
+            let spec = json!({"containers": [], "volumes": [volume]});
+            from_value(
+                json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": phase}}),
+            )
+            .unwrap()
+        };
+        let data = || json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+        let users = pods_by_claim(&[
+            pod("b", "Running", data()),
+            pod("a", "Pending", data()),
+            pod("job", "Succeeded", data()),
+            pod("c", "Running", json!({"name": "scratch", "ephemeral": {}})),
+            pod("d", "Running", json!({"name": "v", "emptyDir": {}})),
+        ]);
+        let shown: Vec<_> = users.iter().map(|(claim, pods)| (&**claim, join(pods))).collect();
+        assert_eq!(shown, [("c-scratch", "c".to_owned()), ("data", "a, b".to_owned())]);
+        let longest = ["a".repeat(253), "b".repeat(253)];
+        assert_eq!(join(&longest.clone().into()), format!("{} and 1 more", longest[0]));
+    }
+}

@@ -1,0 +1,38 @@
+//! Labels volumes, and finds them by name or label.
+
+use super::{errors, preconditions, view::ClusterView};
+use crate::context::NodeContext;
+use holdfast_api::types::{ChangeLabels, ErrorBody, Expect, VolumePage, VolumeSearch};
+use holdfast_meta::{Command, Volume};
+
+const PAGE_DEFAULT: usize = 50;
+/// Bounds the work that one search causes on the nodes.
+const PAGE_MAX: usize = 500;
+
+pub(super) async fn change(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    change: ChangeLabels,
+) -> Result<(), ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    preconditions::compare(member, &volume, expect)?;
+    let command = Command::LabelVolume { volume: volume.id, changes: change.labels };
+    member.propose(command).await.map_err(|error| errors::refused(member, error))?;
+    Ok(())
+}
+
+pub(super) async fn search(member: &NodeContext, search: &VolumeSearch) -> VolumePage {
+    let (catalogue, text) = (member.catalogue(), search.text.to_ascii_lowercase());
+    let contains = |volume: &Volume, word: &str| {
+        volume.name.as_str().contains(word)
+            || volume.labels.values().any(|value| value.to_ascii_lowercase().contains(word))
+    };
+    let words: std::collections::BTreeSet<_> = text.split_whitespace().collect();
+    let matches = |it: &&Volume| !it.retained && words.iter().all(|word| contains(it, word));
+    let mut found: Vec<_> = catalogue.volumes().filter(matches).collect();
+    found.sort_unstable_by_key(|volume| (volume.name.as_str(), volume.id));
+    let (total, limit) = (found.len(), search.limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX));
+    let page: Vec<_> = found.into_iter().skip(search.offset).take(limit).collect();
+    VolumePage { volumes: ClusterView::some_volumes(member, &catalogue, &page).await, total }
+}
