@@ -20,8 +20,9 @@ pub use access_control::{
 pub use document::openapi;
 pub use operation::ServiceFuture;
 pub use operations::{
-    Service, cluster::ClusterApi, diagnostics::DiagnosticsApi, disks::DiskApi, health::HealthApi,
-    nodes::NodeApi, security::SecurityApi, snapshots::SnapshotApi, volumes::VolumeApi,
+    Service, backups::BackupApi, cluster::ClusterApi, diagnostics::DiagnosticsApi, disks::DiskApi,
+    health::HealthApi, nodes::NodeApi, security::SecurityApi, snapshots::SnapshotApi,
+    volumes::VolumeApi,
 };
 pub use rustls::ServerConfig;
 pub use server::router::router;

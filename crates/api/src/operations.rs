@@ -19,6 +19,7 @@
 //! holds the access rules. A type that belongs to one operation is defined beside its declaration.
 //! Volumes are addressed by name, nodes by name or id, and disks by id.
 
+pub mod backups;
 pub mod cluster;
 pub mod diagnostics;
 pub mod disks;
@@ -29,7 +30,7 @@ pub mod snapshots;
 pub mod volumes;
 
 use crate::{
-    AccessControl, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, SecurityApi,
+    AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, SecurityApi,
     SnapshotApi, VolumeApi, operation::Operation,
 };
 
@@ -40,6 +41,7 @@ pub trait Service:
     + ClusterApi
     + VolumeApi
     + SnapshotApi
+    + BackupApi
     + NodeApi
     + DiskApi
     + SecurityApi
@@ -53,6 +55,7 @@ impl<T> Service for T where
         + ClusterApi
         + VolumeApi
         + SnapshotApi
+        + BackupApi
         + NodeApi
         + DiskApi
         + SecurityApi
@@ -67,6 +70,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         cluster::OPERATIONS,
         volumes::OPERATIONS,
         snapshots::OPERATIONS,
+        backups::OPERATIONS,
         nodes::OPERATIONS,
         disks::OPERATIONS,
         security::OPERATIONS,

@@ -3,6 +3,7 @@
 //! readers of a response ignore unknown fields.
 
 mod activity;
+mod backup;
 mod cluster;
 mod disk;
 mod error;
@@ -13,6 +14,7 @@ mod health;
 mod orphan;
 mod placement;
 mod recovery;
+mod restore;
 mod security;
 mod snapshot;
 pub(crate) mod standard_names;
@@ -21,6 +23,7 @@ mod volume;
 
 pub use crate::operations::{cluster::*, diagnostics::*, disks::*, nodes::*, volumes::*};
 pub use activity::*;
+pub use backup::*;
 pub use cluster::*;
 pub use disk::*;
 pub use error::*;
@@ -31,6 +34,7 @@ pub use health::*;
 pub use orphan::*;
 pub use placement::*;
 pub use recovery::*;
+pub use restore::*;
 pub use security::*;
 pub use snapshot::*;
 pub use verify::*;

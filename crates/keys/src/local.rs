@@ -35,6 +35,21 @@ pub(crate) async fn keys(
             .and_then(|value| holdfast_io::text::decode(value.as_bytes()).ok())
             .ok_or_else(|| format!("the variable is not set for the node; {MAKE}"))?,
     };
+    parse(&text)
+}
+
+/// The key in the text of a key file that must hold exactly one.
+///
+/// # Errors
+/// The cause and the remedy, if the text holds no key, several, or one that is not random.
+pub fn single_key(text: &str) -> Result<Zeroizing<[u8; KEY_BYTES]>, String> {
+    match <[WrappingKey; 1]>::try_from(parse(text)?) {
+        Ok([key]) => Ok(key.0),
+        Err(keys) => Err(format!("it holds {} keys instead of one", keys.len())),
+    }
+}
+
+fn parse(text: &str) -> Result<Vec<WrappingKey>, String> {
     let mut keys = Vec::with_capacity(text.lines().count());
     // One bad line refuses all: else a slip in a new first line would let the old key wrap on.
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {

@@ -3,6 +3,7 @@
 
 pub(crate) mod attach;
 mod auth;
+mod backups;
 mod data_loss;
 mod default_replicas;
 mod diagnostics;

@@ -47,6 +47,8 @@ pub struct Route {
     pub public: bool,
     /// Whether calls are recorded in the audit log.
     pub audited: bool,
+    /// The only fields of the body that are audited, if the others can hold secrets.
+    pub(crate) audited_fields: Option<&'static [&'static str]>,
     pub(crate) cancellable: bool,
     pub(crate) timeout: Duration,
     pub(crate) error_status: &'static str,
@@ -64,6 +66,7 @@ impl Route {
             roles: &[],
             public: false,
             audited: !reads,
+            audited_fields: None,
             cancellable: reads,
             timeout: if reads { READ_TIMEOUT } else { CHANGE_TIMEOUT },
             error_status: "default",
@@ -98,6 +101,11 @@ impl Route {
     /// Audits a read. Like a change, it then runs to completion, so that its outcome is recorded.
     pub(crate) const fn audited(self) -> Self {
         Self { audited: true, cancellable: false, ..self }
+    }
+
+    /// Keeps all other fields of the body out of the audit log, also misspelled ones.
+    pub(crate) const fn audits_only(self, fields: &'static [&'static str]) -> Self {
+        Self { audited_fields: Some(fields), ..self }
     }
 
     /// Stops the operation when its caller disconnects. Changes otherwise run to completion.

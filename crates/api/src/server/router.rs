@@ -151,7 +151,11 @@ async fn handle(
     let event = route.audited.then(|| {
         let mut event = event(&caller.name);
         // The body is logged without whitespace, so that padding cannot push it out of the entry.
-        if let Ok(json) = serde_json::from_slice::<serde_json::Value>(&body) {
+        if let Ok(mut json) = serde_json::from_slice::<serde_json::Value>(&body) {
+            if let Some(fields) = route.audited_fields {
+                let kept = fields.iter().filter_map(|&name| Some((name, json.get(name)?.clone())));
+                json = kept.collect();
+            }
             event.what += &format!(" {json}");
         }
         event

@@ -89,6 +89,12 @@ pub enum Reason {
     InProgress,
     /// 400: the requested size is less than that of the clone's source.
     SmallerThanSource,
+    /// 404: there is no such backup target.
+    NoTarget,
+    /// 404: the target has no such volume or backup, or cannot restore that time.
+    NoBackup,
+    /// 409: the promotion could lose writes, and the request does not accept that.
+    WouldLoseData,
     /// There is no more specific reason than the code.
     #[default]
     #[serde(other)]

@@ -267,6 +267,7 @@ macro_rules! query {
         }
     };
 }
+pub(super) use query;
 
 query!(SnapshotFilter, "give volume=, volume_id=, name=, limit=, continue= or nothing");
 query!(SnapshotDetail, "give usage=true or nothing");

@@ -1,6 +1,6 @@
 //! Volumes and their replicas.
 
-use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus};
+use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus, VolumeBackups};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -86,6 +86,9 @@ pub struct VolumeStatus {
     /// while pods use it, `kubernetes-pods`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// Its backups, its protection, and whether it is being restored or is a standby.
+    #[serde(default)]
+    pub backups: VolumeBackups,
 }
 
 /// The connections from one machine to a volume.

@@ -90,6 +90,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         origin: None,
         snapshots: 0,
         labels: Default::default(),
+        backups: Default::default(),
     }
 }
 
@@ -263,6 +264,8 @@ impl NodeApi for Fake {
 impl holdfast_api::DiagnosticsApi for Fake {}
 
 impl holdfast_api::SnapshotApi for Fake {}
+
+impl holdfast_api::BackupApi for Fake {}
 
 impl DiskApi for Fake {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {

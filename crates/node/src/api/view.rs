@@ -395,6 +395,7 @@ impl ClusterView {
             notes: Vec::new(),
             scrub: None,
             placement: self.placement(volume),
+            backups: Default::default(),
             origin: volume.origin.as_ref().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,

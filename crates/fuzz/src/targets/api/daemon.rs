@@ -176,6 +176,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
         origin: None,
         snapshots: 0,
         labels: volume.labels.clone(),
+        backups: Default::default(),
     }
 }
 
@@ -456,6 +457,8 @@ impl NodeApi for Daemon {
 }
 
 impl holdfast_api::SnapshotApi for Daemon {}
+
+impl holdfast_api::BackupApi for Daemon {}
 
 impl holdfast_api::DiagnosticsApi for Daemon {}
 

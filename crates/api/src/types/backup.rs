@@ -1,0 +1,292 @@
+//! Backup targets, the backups in them, and backup schedules. Times are in milliseconds since the
+//! Unix epoch.
+
+use super::{ErrorBody, SetSchedule, TimeSpan, ZoneRule, snapshot::query};
+use crate::operation::{Call, Description, Query, encode_query};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
+use utoipa::{IntoParams, ToSchema};
+
+/// A backup target and its secrets. No operation returns the secrets.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddBackupTarget {
+    /// The target's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
+    pub name: String,
+    /// `s3://BUCKET[/PREFIX]`, or `file:///DIRECTORY` for a directory that every node has mounted.
+    pub url: String,
+    /// The text of the key file: 32 random bytes in base64 or hex. The key encrypts everything in
+    /// the target, and nothing can be restored without it.
+    pub key: String,
+    /// The `https://` or `http://` address of an S3-compatible store. The default is Amazon S3.
+    #[serde(default)]
+    pub endpoint: Option<String>,
+    /// The bucket's region. The default is `us-east-1`.
+    #[serde(default)]
+    pub region: Option<String>,
+    /// The S3 access key's id. An `s3://` target needs either an access key or `node_credentials`.
+    #[serde(default)]
+    pub access_key_id: Option<String>,
+    /// The S3 access key's secret.
+    #[serde(default)]
+    pub secret_access_key: Option<String>,
+    /// The session token of temporary S3 credentials.
+    #[serde(default)]
+    pub session_token: Option<String>,
+    /// Each node finds its own credentials, in its `AWS_*` variables or its instance profile.
+    #[serde(default)]
+    pub node_credentials: bool,
+    /// PEM certificates of authorities to trust for the endpoint, besides those of the system.
+    #[serde(default)]
+    pub ca_certificates: Option<String>,
+    /// Limits each node's backup uploads, in bytes per second. Restores and the log of continuous
+    /// protection are not limited.
+    #[serde(default)]
+    pub rate_bytes: Option<u64>,
+    /// The seconds for which the data of a deleted backup stays, so that running restores in other
+    /// clusters can finish. The default is one day.
+    #[serde(default)]
+    pub grace_s: Option<u64>,
+    /// The cluster only restores from the target, so its credentials need no write permission.
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+impl fmt::Debug for AddBackupTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AddBackupTarget").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// A backup target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupTargetStatus {
+    /// Its name.
+    pub name: String,
+    /// Its location.
+    pub url: String,
+    /// The address of the S3-compatible store.
+    pub endpoint: Option<String>,
+    /// Identifies the target's key, and reveals nothing about it.
+    pub key_id: String,
+    /// Identifies the wrapping key that protects the target's secrets in the catalogue, if any.
+    pub wrapped_by: Option<String>,
+    /// The limit on each node's backup uploads, in bytes per second.
+    pub rate_bytes: Option<u64>,
+    /// The seconds for which the data of a deleted backup stays.
+    pub grace_s: u64,
+    /// Whether the cluster only restores from the target.
+    pub read_only: bool,
+}
+
+/// A request for backups. It names either `sources` or `group`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateBackup {
+    /// One snapshot as `VOLUME@NAME`, or volumes. Several volumes are backed up at one
+    /// write-ordered instant.
+    #[serde(default)]
+    pub sources: Vec<String>,
+    /// The name of a snapshot group.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// The backups' name. The default is the name of the snapshot or group, or else
+    /// `YYYYMMDD-HHMMSS` in UTC.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Uploads all data again instead of sharing it with earlier backups.
+    #[serde(default)]
+    pub full: bool,
+}
+
+/// A backup, which is known as `VOLUME@NAME`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupStatus {
+    /// The name of its target.
+    pub target: String,
+    /// The name of its volume.
+    pub volume: String,
+    /// The id of the [`StoredVolume`]. `ID@NAME` is unambiguous, and outlives the volume.
+    pub volume_id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether it can be restored. Otherwise it is being uploaded, and has a [`Transfer`](super::Transfer).
+    pub complete: bool,
+    /// The time of its snapshot.
+    pub taken_ms: u64,
+    /// The time at which it was completed.
+    pub completed_ms: Option<u64>,
+    /// The volume's size at that time.
+    pub size_bytes: u64,
+    /// The data that it holds, without holes and zeroes.
+    pub data_bytes: u64,
+    /// The compressed bytes that it added to the target.
+    pub uploaded_bytes: u64,
+    /// The volumes that have a backup of the same name and instant, if it belongs to a group.
+    pub group: Vec<String>,
+    /// The schedule whose retention deletes it.
+    pub schedule: Option<String>,
+}
+
+/// Selects the volumes of a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+pub struct VolumeFilter {
+    /// Selects the volumes with this name or id.
+    pub volume: Option<String>,
+}
+
+query!(VolumeFilter, "give volume= or nothing");
+
+/// What a target holds of one volume. Several can have one name, for example if a volume was
+/// deleted and created again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredVolume {
+    /// The id of the volume that first wrote it.
+    pub id: String,
+    /// The id of the cluster that may write to it.
+    pub owner: String,
+    /// The volume of this cluster that writes to it, if one does.
+    pub local_volume: Option<String>,
+    /// The volume's settings at its last backup.
+    pub settings: VolumeSettings,
+    /// Its complete backups, oldest first.
+    pub backups: Vec<BackupStatus>,
+    /// The times that continuous protection can restore, oldest first. The seconds between two
+    /// spans cannot be restored.
+    pub restorable: Vec<TimeSpan>,
+    /// Why this entry is incomplete, if an object could not be read.
+    pub error: Option<String>,
+}
+
+/// The settings that are stored with a volume's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct VolumeSettings {
+    /// The volume's name.
+    pub name: String,
+    /// The sector size, 512 or 4096.
+    pub logical_block_bytes: u32,
+    /// The desired number of replicas.
+    pub replicas: u8,
+    /// The minimum size of the replica set.
+    pub min_replicas: u8,
+    /// Whether the volume is encrypted. A restored volume gets a new key.
+    pub encrypted: bool,
+    /// Tags that each replica's disk, or its node, must have.
+    pub tags: Vec<String>,
+    /// Whether two replicas may be in one zone.
+    pub zones: ZoneRule,
+    /// Whether a replica moves to the node that uses the volume.
+    pub local: bool,
+    /// Its snapshot schedules.
+    pub snapshot_schedules: Vec<StoredSchedule>,
+    /// Its backup schedules for this target.
+    pub backup_schedules: Vec<StoredSchedule>,
+    /// The retention of its continuous protection in this target, in seconds.
+    pub protection_keep_s: Option<u64>,
+    /// What an orchestrator such as Kubernetes needs to adopt the restored volume.
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// A schedule among a volume's stored settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredSchedule {
+    /// Its name.
+    pub name: String,
+    /// The seconds between its runs.
+    pub interval_s: u64,
+    /// The number of snapshots or backups that it keeps.
+    pub keep: u32,
+}
+
+impl From<StoredSchedule> for SetSchedule {
+    fn from(StoredSchedule { name, interval_s, keep }: StoredSchedule) -> Self {
+        Self { name, interval_s, keep }
+    }
+}
+
+/// The result of reading a whole backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupVerified {
+    /// The data that was downloaded, decrypted and compared with its hashes.
+    pub data_bytes: u64,
+    /// One sentence for each missing or damaged object. Empty if the backup is intact.
+    pub problems: Vec<String>,
+}
+
+/// A request to collect garbage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CollectGarbage {
+    /// Replaces the target's grace period for this run.
+    #[serde(default)]
+    pub grace_s: Option<u64>,
+}
+
+/// The result of a garbage collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GarbageCollected {
+    /// The number of deleted objects.
+    pub objects: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// One sentence for each volume that was skipped or failed.
+    pub problems: Vec<String>,
+}
+
+/// A backup schedule of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetBackupSchedule {
+    /// The schedule's name, matching `[a-z0-9][a-z0-9-]{0,46}`. Its backups are named
+    /// `NAME-YYYYMMDD-HHMMSS`, in UTC.
+    pub name: String,
+    /// The name of the target.
+    pub target: String,
+    /// The seconds between backups, up to a year. Intervals are counted from a Monday at 00:00 UTC.
+    pub interval_s: u64,
+    /// The number of its backups to keep, at least 1. Older ones are deleted.
+    pub keep: u32,
+}
+
+/// A backup schedule and its progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupScheduleStatus {
+    /// The name of its volume.
+    pub volume: String,
+    /// Its name.
+    pub name: String,
+    /// The name of its target.
+    pub target: String,
+    /// The seconds between backups.
+    pub interval_s: u64,
+    /// The number of its backups to keep.
+    pub keep: u32,
+    /// The time of the volume's newest backup in that target.
+    pub last_ms: Option<u64>,
+    /// When the next backup is due.
+    pub next_ms: u64,
+    /// Why the volume's last attempt at a backup in that target failed.
+    pub error: Option<String>,
+}
+
+/// What the catalogue records about a volume's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct VolumeBackups {
+    /// The time of the newest backup in each target.
+    pub last_ms: BTreeMap<String, u64>,
+    /// Why backups are failing, for each target where they are.
+    pub errors: BTreeMap<String, String>,
+    /// The target of its continuous protection.
+    pub protected_to: Option<String>,
+    /// Whether its data is still arriving. It can be used meanwhile.
+    pub restoring: bool,
+    /// Whether it is a standby, which cannot be attached until it is promoted.
+    pub standby: bool,
+    /// What it was restored from: `TARGET/ID`, followed by `@BACKUP` or `@TIME_MS` if the request
+    /// named one.
+    pub restored_from: Option<String>,
+}
