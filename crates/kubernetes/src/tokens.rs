@@ -1,4 +1,5 @@
-//! Keeps a valid join token and viewer token in a Secret while the cluster is secure.
+//! Keeps a valid join token, a viewer token and the CA certificate in a Secret while the cluster is
+//! secure.
 //!
 //! This runs beside every node, not in the controller: a controller's node may itself be waiting
 //! for the join token. Any node replaces a token that has expired, was revoked, or predates a key
@@ -21,6 +22,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Each token's role, which is also its key in the Secret, and its lifetime in seconds (0 for no
 /// expiry). A join token must expire. Metrics scrapers may read the viewer token only once.
 const TOKENS: [(Role, u64); 2] = [(Role::Join, 30 * 86_400), (Role::Viewer, 0)];
+/// The Secret's key for the CA certificate, with which metrics scrapers verify the nodes.
+const AUTHORITY_KEY: &str = "ca.crt";
 
 /// Where the tokens are kept.
 #[derive(Clone, Debug)]
@@ -63,6 +66,13 @@ impl TokenStore {
         let status = client.status().await?;
         if !status.security.secure || status.cluster.stale.is_some() {
             return Ok(());
+        }
+        if let Some(pem) = status.security.authority
+            && text(&secret, AUTHORITY_KEY) != Some(&pem)
+        {
+            let data = secret.data.get_or_insert_default();
+            data.insert(AUTHORITY_KEY.to_owned(), ByteString(pem.into_bytes()));
+            secret = secrets.replace(&self.secret, &PostParams::default(), &secret).await?;
         }
         let grants = client.grants(GrantKind::Token).await?;
         for (role, lasts_s) in TOKENS {

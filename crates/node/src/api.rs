@@ -4,6 +4,7 @@
 pub(crate) mod attach;
 mod auth;
 mod backups;
+mod clocks;
 mod data_loss;
 mod default_replicas;
 mod diagnostics;
@@ -24,6 +25,7 @@ mod read_only;
 mod rebuild_progress;
 mod recover;
 mod snapshots;
+mod survey;
 mod verify;
 mod view;
 pub(crate) mod volumes;
@@ -34,7 +36,7 @@ use crate::{
     cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
     controllers::scrub::scrubbing_node,
-    metrics,
+    metrics::{Detail, Metrics},
     peer::{ClientReport, ScrubRecord},
     storage::catalogue_backups,
 };
@@ -43,7 +45,7 @@ use holdfast_api::{
     types::{
         AddDisk, AttachVolume, CallerStatus, ChangeLabels, ChangeTags, Changed, ClientStatus,
         ClusterExport, CreateVolume, DiskStatus, ErrorBody, ErrorCode, Event, Expect,
-        FeatureLevelStatus, JoinCluster, MovePlan, MoveVolume, NodeStatus, RaiseLevel,
+        FeatureLevelStatus, JoinCluster, MovePlan, MoveVolume, NodeClock, NodeStatus, RaiseLevel,
         RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume, ResizeVolume,
         ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
         VerifyReport, Version, VolumePage, VolumeSearch, VolumeStatus,
@@ -62,6 +64,7 @@ pub(crate) struct ApiService {
     seeds: watch::Sender<Vec<String>>,
     /// For disks that are added.
     store: StoreConfig,
+    metrics: Metrics,
 }
 
 impl ApiService {
@@ -72,7 +75,13 @@ impl ApiService {
         seeds: watch::Sender<Vec<String>>,
         store: StoreConfig,
     ) -> Self {
-        Self { member, listeners, registered, seeds, store }
+        Self { member, listeners, registered, seeds, store, metrics: Metrics::default() }
+    }
+
+    async fn metrics_page(&self, detail: Detail) -> Result<String, ErrorBody> {
+        self.metrics.page(&self.member, detail).await.map_err(|gone| {
+            ErrorBody::new(ErrorCode::Unavailable, gone.to_string(), "start the node again")
+        })
     }
 
     async fn node(&self, id: NodeId) -> Result<NodeStatus, ErrorBody> {
@@ -121,12 +130,11 @@ impl HealthApi for ApiService {
     }
 
     fn metrics(&self) -> ServiceFuture<'_, String> {
-        Box::pin(async {
-            let page = metrics::page(&self.member).await;
-            page.map_err(|gone| {
-                ErrorBody::new(ErrorCode::Unavailable, gone.to_string(), "start the node again")
-            })
-        })
+        Box::pin(self.metrics_page(Detail::Default))
+    }
+
+    fn full_metrics(&self) -> ServiceFuture<'_, String> {
+        Box::pin(self.metrics_page(Detail::Full))
     }
 }
 
@@ -380,6 +388,10 @@ impl VolumeApi for ApiService {
 impl NodeApi for ApiService {
     fn nodes(&self) -> ServiceFuture<'_, Vec<NodeStatus>> {
         Box::pin(async { Ok(ClusterView::without_volumes(&self.member).await.nodes()) })
+    }
+
+    fn clocks(&self) -> ServiceFuture<'_, Vec<NodeClock>> {
+        Box::pin(async { Ok(clocks::compare(&self.member).await) })
     }
 
     fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {

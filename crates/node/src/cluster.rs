@@ -25,6 +25,9 @@ use std::{
 /// Longest wait for the metadata group to agree on one command: an election or two.
 pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 
+/// A leader that has not heard a quorum for so long may have been replaced.
+pub(crate) const QUORUM_SILENT_MS_MAX: u64 = 3000;
+
 /// This node's membership in its cluster. Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Cluster {

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 pub(crate) mod clocks;
 pub(crate) mod enrol;
 mod error;
+pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
 pub(crate) mod key_rotation;

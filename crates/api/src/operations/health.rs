@@ -17,7 +17,12 @@ operations! {
     fn ready() -> Null
         = Route::get("/readyz").id("readyz").public().fails_with("503");
 
-    /// Returns this node's metrics in the Prometheus text format.
+    /// Returns this node's metrics in the Prometheus text format. A node with many volumes omits
+    /// the I/O and replica series of those that are idle.
     fn metrics() -> Text
         = Route::get("/metrics").roles(&[Viewer, Operator]);
+
+    /// Returns this node's metrics, with every series of its idle volumes.
+    fn full_metrics() -> Text
+        = Route::get("/metrics/full").roles(&[Viewer, Operator]);
 }

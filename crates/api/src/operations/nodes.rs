@@ -18,6 +18,10 @@ operations! {
     fn nodes() -> Pages<NodeStatus>
         = Route::get("/v1/nodes").id("list_nodes").roles(&[Viewer, Operator]);
 
+    /// Compares the wall clock of every other node with this node's.
+    fn clocks() -> List<NodeClock>
+        = Route::get("/v1/clocks").id("list_clocks").roles(&[Viewer, Operator]);
+
     /// Joins this node to a cluster.
     fn join(body join: JoinCluster) -> List<NodeStatus>
         = Route::post("/v1/nodes/join").id("join_cluster");
@@ -45,6 +49,19 @@ impl PageKey for NodeStatus {
     fn page_key(&self) -> String {
         format!("{}\0{}", self.name, self.id)
     }
+}
+
+/// Another node's wall clock, relative to that of the responding node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeClock {
+    /// The node's name.
+    pub node: String,
+    /// The address at which other nodes reach it.
+    pub peer: String,
+    /// The seconds by which its clock is ahead, to within a second; negative if it is behind.
+    pub offset_s: Option<i64>,
+    /// Why its clock could not be read.
+    pub error: Option<String>,
 }
 
 /// The cluster that the node which receives the request joins.

@@ -42,6 +42,7 @@ impl Status {
             });
             self.disks.clear();
             self.security.warnings.clear();
+            self.security.expiry_warnings.clear();
         }
         self
     }

@@ -17,6 +17,10 @@ pub struct SecurityStatus {
     pub waits_for: Vec<String>,
     /// One warning for each case of unauthenticated access beyond loopback on a reachable node.
     pub warnings: Vec<String>,
+    /// One warning for each API token and client certificate that expires within 30 days, or that
+    /// expired in the last 30 days.
+    #[serde(default)]
+    pub expiry_warnings: Vec<String>,
 }
 
 /// A secret that is returned once, and is neither stored on a node nor logged.

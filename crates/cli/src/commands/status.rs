@@ -46,6 +46,15 @@ fn table(status: &Status) -> String {
     for warning in &security.warnings {
         let _ = writeln!(out, "NOT SECURE: {warning}");
     }
+    for warning in security.expiry_warnings.iter().take(NAMED_MAX) {
+        let _ = writeln!(out, "WARNING: {warning}");
+    }
+    if let more @ 1.. = security.expiry_warnings.len().saturating_sub(NAMED_MAX) {
+        let _ = writeln!(
+            out,
+            "WARNING: {more} more; see `holdfast token list` and `holdfast client list`"
+        );
+    }
     if let Some(stale) = &cluster.stale {
         let _ = writeln!(out, "MAY BE OUT OF DATE: {stale}");
     }

@@ -5,7 +5,7 @@ use crate::{
     cluster::{PROPOSE_MAX, REPORT_MAX, name_of},
     context::NodeContext,
     peer::{self, PeerQuery},
-    security::{self, TokenRejection, key_rotation, volume_keys},
+    security::{self, TokenRejection, expiry, key_rotation, volume_keys},
 };
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
@@ -242,5 +242,6 @@ pub(super) async fn status(member: &NodeContext) -> SecurityStatus {
         authority: roll.authority().map(Authority::pem),
         waits_for: waits_for(member),
         warnings,
+        expiry_warnings: expiry::warnings(member.catalogue().grants(), now_s()),
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{errors, health, preconditions::shown_id, snapshots};
 use crate::{
-    cluster::Scope,
+    cluster::{QUORUM_SILENT_MS_MAX, Scope},
     context::NodeContext,
     frontends::portals::{self, Portals},
     peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
@@ -23,9 +23,6 @@ use holdfast_meta::{
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, sync::Arc};
-
-/// A leader that has not heard a quorum for so long may have been replaced.
-const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
 /// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
 pub(super) struct ClusterView {

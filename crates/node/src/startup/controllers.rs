@@ -11,6 +11,7 @@ use crate::{
         repair::RepairController,
         scrub, snapshots, voter_events,
     },
+    security::expiry,
     storage::catalogue_backups,
 };
 use tokio::{sync::watch, task::JoinSet};
@@ -49,6 +50,7 @@ pub(super) fn spawn(
         fault: node.data_dir_fault.clone(),
     };
     tasks.spawn(infallible(data_dir_monitor.run(data)));
+    tasks.spawn(infallible(expiry::announce(cluster())));
     tasks.spawn(infallible(voter_events::run(cluster())));
     tasks.spawn(infallible(snapshots::leader::run(cluster())));
     let backups = catalogue_backups::run(node.meta.clone(), catalogue_backups::dir(data));

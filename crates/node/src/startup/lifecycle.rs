@@ -313,6 +313,14 @@ impl RunningNode {
             seeds.clone(),
             config.store.clone(),
         ));
+        let (metrics, until) = (service.clone(), until_stopped(stopped.clone()));
+        tasks.spawn(async move {
+            tokio::select! {
+                () = until => {}
+                () = metrics.maintain_metrics() => {}
+            }
+            Ok(())
+        });
         for listener in api {
             let (service, until) = (service.clone(), until_stopped(stopped.clone()));
             tasks.spawn(async move {

@@ -15,6 +15,14 @@ use std::{
 pub(crate) const FILE: &str = "disks";
 const FIRST_LINE: &str = "holdfast disks 1";
 
+/// Reads the list in a data directory, without locking or changing anything.
+///
+/// # Errors
+/// The list exists and cannot be read.
+pub fn added_disks(data_dir: &Path) -> io::Result<Vec<DiskConfig>> {
+    AddedDisks::load(data_dir.join(FILE)).map(|list| list.disks())
+}
+
 /// The list. Clones share it.
 #[derive(Clone)]
 pub(crate) struct AddedDisks {

@@ -38,6 +38,13 @@ pub fn dir(data: &DataDir) -> PathBuf {
     data.join(DIR)
 }
 
+/// The file with the newest copy in a data directory. It is replaced atomically, so it can be read
+/// while the node runs.
+#[must_use]
+pub fn latest(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIR).join(LATEST)
+}
+
 /// The newest copy in `dir`, then those of days, the latest first.
 ///
 /// # Errors

@@ -3,7 +3,7 @@
 
 mod prepare;
 
-pub use prepare::check_path;
+pub use prepare::{check_new_disk, check_path};
 pub(crate) use prepare::{log_disk, prepare, prepare_all, prepare_known};
 
 use self::prepare::{CandidateDisk, PreparedDisk};
@@ -35,6 +35,13 @@ const PAYLOAD_SHARE: usize = 8;
 /// Map pages are kept up to as many bytes as one part of the arena in so many: at 64 MiB these are
 /// the maps of about 46 GiB of mapped data.
 const CACHE_SHARE: usize = 2;
+
+/// The size of the buffer arena on this machine. Each disk registers it with io_uring.
+#[must_use]
+pub fn arena_bytes() -> usize {
+    let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize);
+    share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
+}
 
 /// What is known of a node's disks beside what the shard says. Clones share it.
 #[derive(Clone, Default)]
@@ -344,8 +351,7 @@ pub(crate) fn open_all(
     settings: ShardSettings,
     inventory: &DiskInventory,
 ) -> Result<ShardParts, NodeError> {
-    let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize);
-    let pool = BufPool::new(share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES));
+    let pool = BufPool::new(arena_bytes());
     let (mut disks, mut failed) = (Vec::new(), Vec::new());
     for CandidateDisk { config, prepared, is_required } in candidates {
         let opened = prepared.and_then(|prepared| {

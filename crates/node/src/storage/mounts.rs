@@ -83,6 +83,12 @@ pub(crate) fn mark_of(mount_point: &Path) -> Option<PathBuf> {
     Some(mount_point.with_file_name(name))
 }
 
+/// The mount that `path` is on, or would be on if it were created.
+#[must_use]
+pub fn file_system_of(path: &Path) -> Option<MountEntry> {
+    mount_of(&resolved(path), &mountinfo::all().ok()?).cloned()
+}
+
 /// The path without links, as far as it exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

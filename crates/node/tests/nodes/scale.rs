@@ -56,3 +56,49 @@ async fn create_attach_and_get_examine_no_other_volume() {
         node.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_thousand_idle_volumes_would_fit_a_scrape_of_500_kib() {
+    // This is one more than a node lists completely.
+    const VOLUMES: usize = 33;
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Running> = cluster(dir.path(), 3).into_iter().map(Running::start).collect();
+    formed(&mut nodes).await;
+    // The leader has the largest page.
+    let leader = async || {
+        let all = nodes[0].client.nodes().await.ok()?;
+        all.iter().position(|node| node.role == NodeRole::Leader)
+    };
+    let node = &nodes[eventually("a leader", leader).await];
+    for number in 0..VOLUMES {
+        // Kubernetes gives volumes names of this length.
+        create_and_attach(node, &format!("pvc-{number:036}")).await;
+    }
+    let settled = async || {
+        let page = node.client.metrics().await.ok()?;
+        let has = |series: &str| page.contains(&format!("\n{series} {VOLUMES}\n"));
+        let is_surveyed = has("holdfast_cluster_volumes{health=\"healthy\"}");
+        (is_surveyed && has("holdfast_idle_volumes_omitted")).then_some(page)
+    };
+    let page = eventually("idle and healthy volumes", settled).await;
+    let lines = page.split_inclusive('\n').filter(|line| line.contains("volume=\"pvc-"));
+    let of_volumes: usize = lines.map(str::len).sum();
+    // Real sizes and amounts of used space have up to 20 more digits together.
+    let projected = page.len() - of_volumes + 1000 * (of_volumes / VOLUMES + 20);
+    assert!(projected < 500 << 10, "{projected} bytes:\n{page}");
+
+    let full = node.client.full_metrics().await.unwrap();
+    let count = |page: &str, name: &str| page.matches(&format!("\nholdfast_{name}{{")).count();
+    for (name, default, all) in [
+        ("volume_serving", 1, 1),
+        ("volume_health", 1, 1),
+        ("volume_request_duration_seconds_count", 0, 3),
+        ("volume_errors_total", 0, 1),
+        ("replica_streaming", 0, 3),
+    ] {
+        assert_eq!([count(&page, name), count(&full, name)], [default * VOLUMES, all * VOLUMES]);
+    }
+    for node in nodes {
+        node.stop().await;
+    }
+}

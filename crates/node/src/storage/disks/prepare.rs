@@ -83,28 +83,38 @@ pub(crate) fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
     if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
         return lock(config, true);
     }
+    // This check precedes the lock, so that a foreign directory gets no lock file.
+    check_new_disk(path)?;
+    if !path.exists() {
+        crashsafe::create_dir(path).map_err(|source| cannot_open(path, source))?;
+    }
+    lock(config, true)
+}
+
+/// Checks that a path without a Holdfast disk may become one. Changes nothing, and does not look at
+/// the contents of a device. Blocks.
+///
+/// # Errors
+/// The path is invalid, its file system is not mounted, or it is a directory with other files.
+pub fn check_new_disk(path: &Path) -> Result<(), NodeError> {
     check_path(path)?;
     if let Some(missing) = mounts::missing(path) {
-        return Err(NodeError::NotMounted { path: path.clone(), missing });
+        return Err(NodeError::NotMounted { path: path.to_owned(), missing });
     }
     let cannot = |source| cannot_open(path, source);
-    if !path.exists() {
-        if is_device_name(path) {
-            let message = "there is no such device; check its name";
-            return Err(cannot(io::Error::new(io::ErrorKind::NotFound, message)));
-        }
-        crashsafe::create_dir(path).map_err(cannot)?;
+    if !path.exists() && is_device_name(path) {
+        let message = "there is no such device; check its name";
+        return Err(cannot(io::Error::new(io::ErrorKind::NotFound, message)));
     }
-    // This check precedes the lock, so that a foreign directory gets no lock file.
     if path.is_dir() {
         for entry in std::fs::read_dir(path).map_err(cannot)? {
             let name = entry.map_err(cannot)?.file_name();
             if !LEFTOVERS.iter().any(|leftover| name == *leftover) {
-                return Err(NodeError::ForeignDisk { path: path.clone() });
+                return Err(NodeError::ForeignDisk { path: path.to_owned() });
             }
         }
     }
-    lock(config, true)
+    Ok(())
 }
 
 /// Locks a directory. A device is locked when it is opened.

@@ -1,0 +1,89 @@
+//! Warns of tokens and client certificates that are about to expire, or have just expired.
+
+use crate::{
+    clock::{format_time, now_s},
+    cluster::Cluster,
+};
+use holdfast_trust::{Grant, Grants, Right};
+use std::{collections::BTreeSet, time::Duration};
+
+const DAY_S: u64 = 86_400;
+/// The stages of a warning, from the last to the first. Each one becomes an event.
+const STAGES: [(u64, &str); 3] = [(DAY_S, "a day"), (7 * DAY_S, "7 days"), (30 * DAY_S, "30 days")];
+/// An expired credential that nobody revokes is reported for this long.
+const EXPIRED_REPORTED_S: u64 = 30 * DAY_S;
+/// How often the leader looks for new warnings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// One sentence for each credential that needs attention, in the order of expiry.
+pub(crate) fn warnings(grants: &Grants, now_s: u64) -> Vec<String> {
+    let warn = |(name, grant): (&str, &Grant)| Some((grant.until_s, warning(name, grant, now_s)?));
+    let mut all: Vec<_> = grants.iter().filter_map(warn).collect();
+    all.sort();
+    all.into_iter().map(|(_, text)| text).collect()
+}
+
+/// Join tokens are short-lived by design, and no running node depends on one.
+fn warning(name: &str, grant: &Grant, now_s: u64) -> Option<String> {
+    if grant.right == Right::Join || now_s.saturating_sub(grant.until_s) > EXPIRED_REPORTED_S {
+        return None;
+    }
+    let state = match grant.until_s.saturating_sub(now_s) {
+        0 => "expired".to_owned(),
+        left_s => format!("expires within {},", STAGES.iter().find(|it| left_s <= it.0)?.1),
+    };
+    let at = format_time(grant.until_s.saturating_mul(1000)).replace(".000Z", "Z");
+    let (kind, subject) =
+        if grant.is_client() { ("client", "its certificate") } else { ("token", "it") };
+    Some(format!(
+        "{kind} {name}: {subject} {state} at {at}; create a replacement (holdfast {kind} create) and revoke this one"
+    ))
+}
+
+/// Records each warning as an event, on the metadata leader. Runs until it is dropped.
+pub(crate) async fn announce(cluster: Cluster) {
+    // A restart does not repeat the warnings that are still in this node's event log.
+    let mut announced: BTreeSet<_> =
+        cluster.events.since(0).into_iter().map(|it| it.what).collect();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if cluster.meta.status().leader != Some(cluster.me.id) {
+            continue;
+        }
+        let current = warnings(cluster.catalogue().grants(), now_s());
+        for warning in current.iter().filter(|warning| !announced.contains(*warning)) {
+            tracing::warn!("{warning}");
+            cluster.events.record(warning);
+        }
+        announced = current.into_iter().collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_trust::Fingerprint;
+
+    #[test]
+    fn a_warning_begins_30_days_ahead_and_ends_30_days_after() {
+        let said = |right, until_s, now_s| {
+            let grant =
+                Grant { proof: Fingerprint([0; 32]), right, made_s: 0, until_s, generation: 1 };
+            warning("ops", &grant, now_s).unwrap_or_default()
+        };
+        let end = 100 * DAY_S;
+        for (now_s, start) in [
+            (end - 30 * DAY_S, "token ops: it expires within 30 days, at 1970-04-11T00:00:00Z;"),
+            (end - 7 * DAY_S, "token ops: it expires within 7 days,"),
+            (end - 1, "token ops: it expires within a day,"),
+            (end, "token ops: it expired at"),
+            (end + 30 * DAY_S, "token ops: it expired at"),
+        ] {
+            assert!(said(Right::Admin, end, now_s).starts_with(start), "{start}");
+        }
+        assert_eq!(said(Right::Admin, end, end - 30 * DAY_S - 1), "");
+        assert_eq!(said(Right::Admin, end, end + 30 * DAY_S + 1), "");
+        assert_eq!(said(Right::Admin, u64::MAX, end), "");
+        assert_eq!(said(Right::Join, end, end - 1), "");
+    }
+}
