@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod csi;
 mod device;
+mod doctor;
 mod expect;
 mod kubernetes;
 mod node;
@@ -26,6 +27,7 @@ pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
 pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
+pub(crate) use doctor::DoctorArgs;
 pub(crate) use expect::ExpectArgs;
 pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
 pub(crate) use node::{NodeArgs, NodeSettings};
@@ -139,6 +141,13 @@ pub(crate) enum Command {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Check this host's kernel, disks, clock and peers, with or without a node.
+    ///
+    /// The command accepts every setting of `holdfast node`. Without --config and --data-dir, it
+    /// reads /etc/holdfast/node.toml if that exists. It writes one temporary file to each directory,
+    /// and never writes to a raw device. Exit codes: 0 no problem, 1 a check failed, 2 usage error,
+    /// 3 warnings only.
+    Doctor(Box<DoctorArgs>),
     /// Show the audit log, including refused requests.
     Audit {
         /// Show entries from this long ago, such as 3d (at most the first 1000 per node and kind).

@@ -109,6 +109,6 @@ fn duration(seconds: u64) -> String {
 }
 
 /// A number with its noun, in the singular or the plural.
-fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -4,7 +4,9 @@
 //! settings' defaults: so a flag and the environment come first, and a value is
 //! checked by the parser that checks the flag.
 
-use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr};
+use clap::{
+    ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr, parser::ValueSource,
+};
 use holdfast_io::text;
 use std::{ffi::OsString, path::Path};
 use toml::{Table, Value};
@@ -16,6 +18,10 @@ use crate::{
 
 /// The subcommand whose settings a file may hold.
 const COMMAND: &str = "node";
+/// The subcommand that checks a host against the same settings.
+const DOCTOR: &str = "doctor";
+/// The file that the systemd unit names.
+const PACKAGED: &str = "/etc/holdfast/node.toml";
 /// Settings that no file holds: where the file is.
 const NOT_IN_FILE: [&str; 1] = ["config"];
 
@@ -41,7 +47,7 @@ pub(crate) fn parse(
     let args: Vec<OsString> = args.into_iter().collect();
     let usage = |error| ParseFailure::Usage { variable: source_of(&error, &args), error };
     let (cli, matches) = parse_with(Cli::with_short_help(), &args).map_err(usage)?;
-    let Some(path) = config_path(&cli) else {
+    let Some((subcommand, path)) = config_path(&cli, &matches) else {
         return Ok((cli, matches));
     };
     let in_file = |reason: String| ParseFailure::File(format!("{}: {reason}", path.display()));
@@ -50,9 +56,11 @@ pub(crate) fn parse(
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         in_file(format!("invalid TOML: {}", error.to_string().trim_end().replace('\n', "\n  ")))
     })?;
-    let settings = settings(&table).map_err(in_file)?;
+    let mut settings = settings(&table).map_err(in_file)?;
+    // The command learns which file was read, even if no flag named it.
+    settings.push(("config".to_owned(), vec![path.to_string_lossy().into_owned()]));
     let command =
-        Cli::command().mut_subcommand(COMMAND, |command| with_defaults(command, settings));
+        Cli::command().mut_subcommand(subcommand, |command| with_defaults(command, settings));
     // Flags and environment passed above; what fails now is a value of the file.
     parse_with(command, &args).map_err(|error| {
         let text = error.render().to_string();
@@ -67,10 +75,17 @@ fn parse_with(mut command: Command, args: &[OsString]) -> Result<(Cli, ArgMatche
     Ok((cli, matches))
 }
 
-fn config_path(cli: &Cli) -> Option<&Path> {
+/// The subcommand that takes its settings from a file, and that file.
+fn config_path<'a>(cli: &'a Cli, matches: &ArgMatches) -> Option<(&'static str, &'a Path)> {
     match &cli.command {
         Some(crate::args::Command::Node(node)) if node.command.is_none() => {
-            node.settings.config.as_deref()
+            Some((COMMAND, node.settings.config.as_deref()?))
+        }
+        Some(crate::args::Command::Doctor(doctor)) => {
+            let source = matches.subcommand_matches(DOCTOR)?.value_source("data_dir");
+            let is_other_node = source == Some(ValueSource::CommandLine);
+            let packaged = Some(Path::new(PACKAGED)).filter(|it| !is_other_node && it.exists());
+            Some((DOCTOR, doctor.settings.config.as_deref().or(packaged)?))
         }
         _ => None,
     }

@@ -5,6 +5,8 @@ use holdfast_api::client::ClientError;
 use holdfast_types::text::printable;
 use std::{fmt, process::ExitCode};
 
+/// `doctor` found warnings, but no failure.
+pub(crate) const WARNINGS: u8 = 3;
 /// A replica differs from another.
 pub(crate) const DIFFERENT: u8 = 3;
 /// Replicas could not all be compared, and those that could are identical.

@@ -132,7 +132,8 @@ fn single_config(args: QuickStartArgs) -> Config {
     }
 }
 
-fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
+/// Checks the settings against each other, and converts them.
+pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
     let usage = |message: String| Err(Failure::usage(message));
     let network = settings.network;
     if settings.timing.election_min_ms >= settings.timing.election_max_ms {

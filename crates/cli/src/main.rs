@@ -11,6 +11,7 @@ mod commands;
 mod config_file;
 mod config_reference;
 mod csi;
+mod doctor;
 mod endpoint;
 mod environment;
 mod failure;
@@ -151,6 +152,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Snapshot(command) => commands::snapshot(&command).await,
         Command::Device(command) => commands::device(&command).await,
         Command::Disk(command) => commands::disk(&command).await,
+        Command::Doctor(args) => doctor::run(*args).await,
         Command::Csi(args) => csi::run(&args).await,
         Command::Kubernetes(command) => kubernetes::run(command).await,
         Command::Replica(ReplicaCommand::Verify { name, api, output }) => {

@@ -10,6 +10,7 @@ mod commands;
 mod concurrent_changes;
 mod damage;
 mod devices;
+mod doctor;
 mod environment;
 mod log_disk;
 mod mounts;

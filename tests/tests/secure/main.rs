@@ -9,6 +9,7 @@ mod clocks;
 mod encrypted;
 mod limits;
 mod members;
+mod monitoring;
 mod nbd;
 mod nodes;
 mod rig;
