@@ -20,7 +20,9 @@ fn documents() -> Vec<PathBuf> {
             let name = entry.file_name().into_string().unwrap();
             let path = entry.path();
             if path.is_dir() {
-                if name != "target" && !name.starts_with('.') && name != "holdfast-data" {
+                if !["target", "holdfast-data", "node_modules"].contains(&&*name)
+                    && !name.starts_with('.')
+                {
                     directories.push(path);
                 }
             } else if name.ends_with(".md") {
@@ -41,7 +43,17 @@ fn paths_in(text: &str) -> Vec<String> {
     });
     let prose: String = prose.flat_map(|line| [line, "\n"]).collect();
     let quoted = prose.split('`').skip(1).step_by(2);
-    let tops = ["crates/", "replica/", "engine/", "frontend/", "bench/", "tests/", "docs/", ".ci/"];
+    let tops = [
+        "crates/",
+        "replica/",
+        "engine/",
+        "frontend/",
+        "bench/",
+        "tests/",
+        "docs/",
+        ".ci/",
+        "console/",
+    ];
     quoted
         .filter(|word| tops.iter().any(|top| word.starts_with(top)))
         .filter(|word| !word.contains([' ', '*', '<', '{', '…']))

@@ -1,6 +1,7 @@
 //! Serves the API in plain text and over TLS on one port, and limits the resources of connections.
 
 mod browser;
+mod console;
 pub(crate) mod router;
 
 use crate::{

@@ -40,6 +40,8 @@ pub(crate) struct ServedVolume<'a> {
     pub(crate) iscsi: Option<String>,
     /// Its unix socket.
     pub(crate) unix: &'a Path,
+    /// The node's API, which also serves the web console.
+    pub(crate) api: Option<SocketAddr>,
     /// Lines of advice, without line ends.
     pub(crate) further: Vec<String>,
 }
@@ -79,11 +81,13 @@ impl ServedVolume<'_> {
         // No URI has a quote in it.
         let uri = &uris[0];
         let further: String = self.further.iter().map(|line| format!("{line}\n")).collect();
+        let console =
+            self.api.map(|api| format!("web console http://{api}/\n")).unwrap_or_default();
         format!(
             "\
 volume {volume} ({size}) {verb} {place}
 serving at  {serving}
-
+{console}
   nbdinfo '{uri}'
   fio --name={volume} --ioengine=nbd --uri='{uri}' --rw=randwrite --bs=4k --iodepth=32 --size={size_bytes} --time_based --runtime=10
   qemu-img convert -p -n -O raw disk.img '{uri}'
@@ -127,6 +131,7 @@ mod tests {
             tcp: Some("127.0.0.1:10809".parse().unwrap()),
             iscsi: None,
             unix: Path::new("./holdfast-data/nbd.sock"),
+            api: Some("127.0.0.1:10829".parse().unwrap()),
             further: vec!["More.".to_owned()],
         };
         let text = served.text();
@@ -135,6 +140,7 @@ mod tests {
             "ready nbd://127.0.0.1:10809/demo nbd+unix:///demo?socket=./holdfast-data/nbd.sock"
         );
         assert!(text.contains("1GiB") && text.contains("\nMore.\nCtrl-C"), "{text}");
+        assert!(text.contains("\nweb console http://127.0.0.1:10829/\n"), "{text}");
         let iscsi = Some("iscsi://127.0.0.1:3260/iqn.x:demo/0".to_owned());
         let both = ServedVolume { iscsi, ..served.clone() }.text();
         assert!(

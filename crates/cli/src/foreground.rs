@@ -246,6 +246,10 @@ fn announce_volume(ready: &Ready) {
         tcp,
         iscsi: volume.iscsi.clone(),
         unix,
+        api: ready.api.iter().find_map(|address| match address {
+            Address::Tcp(address) => Some(*address),
+            Address::Unix(_) => None,
+        }),
         further: Vec::new(),
     }
     .announce();

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -86,10 +86,17 @@ pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
     let (node, membership, seeds) = persist(RETRY, learn).await;
     let disks = disks?;
     tracing::info!(?membership, ?seeds, ?disks, "prepared");
+    // `kubectl port-forward` connects to the pod's loopback address, so the API listens there too.
+    let any: IpAddr = if asked.ip.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let mut settings = vec![
         ("name", json!(asked.name)),
         ("listen", json!(SocketAddr::new(asked.ip, asked.peer_port))),
-        ("api", json!(SocketAddr::new(asked.ip, asked.api_port))),
+        ("api", json!(SocketAddr::new(any, asked.api_port))),
+        ("api_advertise", json!(SocketAddr::new(asked.ip, asked.api_port))),
         ("seed", json!(seeds)),
     ];
     settings.extend(membership);

@@ -1,16 +1,23 @@
-//! Operations on keys, tokens, client certificates and the audit log. All of them need an admin.
+//! Operations on keys, tokens, client certificates and the audit log. All but the first need an
+//! admin.
 
 use crate::{
     RequestOrigin,
     operation::{Json, List, Null, PageKey, Pages, Route, Since, operations},
     types::{
-        AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped, Secured,
+        AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped,
+        Role::{Operator, Viewer},
+        Secured, SecurityStatus,
     },
 };
 
 operations! {
     /// Operations on keys, tokens, client certificates and the audit log.
     trait SecurityApi, tag "security";
+
+    /// Returns the `security` part of the status, without the cost of describing every volume.
+    fn security() -> Json<SecurityStatus>
+        = Route::get("/v1/security").id("show_security").roles(&[Viewer, Operator]);
 
     /// Secures the cluster while volumes are in use. Returns when its nodes accept only TLS.
     fn secure_cluster(context origin: RequestOrigin) -> Json<Secured>

@@ -1,7 +1,7 @@
-//! Routes requests to the declared operations. Every request passes the same steps: header limit,
-//! browser check, authentication, authorization, body limit and audit.
+//! Routes requests to the declared operations. Every API request passes the same steps: header
+//! limit, browser check, authentication, authorization, body limit and audit.
 
-use super::{ConnectionContext, HEADER_BYTES_MAX, browser};
+use super::{ConnectionContext, HEADER_BYTES_MAX, browser, console};
 use crate::{
     AuditEvent, Caller, Service,
     operation::{Call, Method, Operation, Route},
@@ -51,7 +51,7 @@ enum Target {
     UnknownPath,
 }
 
-/// Builds the routes of all operations. [`crate::server::serve`] serves them on a listener.
+/// Builds the routes of all operations and of the console. [`crate::server::serve`] serves them on a listener.
 pub fn router(service: Arc<dyn Service>) -> Router {
     let handler = |target: Target, template: &'static str| {
         let service = service.clone();
@@ -72,7 +72,7 @@ pub fn router(service: Arc<dyn Service>) -> Router {
             paths.insert(path, methods.on(filter, handler(Target::Operation(operation), path)));
         }
     }
-    let router = Router::new().fallback(handler(Target::UnknownPath, ""));
+    let router = console::routes().fallback(handler(Target::UnknownPath, ""));
     paths.into_iter().fold(router, |router, (path, methods)| router.route(path, methods))
 }
 

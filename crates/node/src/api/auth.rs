@@ -80,6 +80,10 @@ impl AccessControl for ApiService {
 
 #[deny(clippy::missing_trait_methods)]
 impl SecurityApi for ApiService {
+    fn security(&self) -> ServiceFuture<'_, SecurityStatus> {
+        Box::pin(async { Ok(status(&self.member).await) })
+    }
+
     fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Vec<AuditEntry>> {
         Box::pin(async move {
             let mut all = Vec::new();

@@ -1,0 +1,67 @@
+// Headless Chromium, and pages that record everything that a correct console never does.
+
+import { existsSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { chromium } from 'playwright-core';
+import { ADDRESS, TIMEOUT_MS } from './cluster.js';
+
+/** @typedef {import('playwright-core').Page} Page */
+
+export function launch() {
+  const candidates = (process.env.PATH ?? '').split(delimiter).map((dir) => join(dir, 'chromium'));
+  const executablePath = process.env.CHROMIUM ?? candidates.find(existsSync);
+  if (!executablePath) throw new Error('chromium is not on PATH; install it, or set CHROMIUM');
+  const args = [
+    '--disable-gpu', '--disable-quic', '--no-proxy-server', '--disable-background-networking',
+    '--disable-component-update', '--disable-sync',
+    `--host-resolver-rules=MAP *.test ${ADDRESS}, MAP * ~NOTFOUND, EXCLUDE ${ADDRESS}`,
+  ];
+  return chromium.launch({ executablePath, args });
+}
+
+/**
+ * Opens a page. `problems` collects exceptions, console errors (which include violations of the
+ * content security policy), script dialogs, and requests to other hosts.
+ * @param {import('playwright-core').Browser} browser
+ * @param {string} url
+ * @param {import('playwright-core').BrowserContextOptions} [options]
+ */
+export async function open(browser, url, options = {}) {
+  const page = await browser.newPage({ viewport: { width: 1360, height: 860 }, ...options });
+  page.setDefaultTimeout(TIMEOUT_MS);
+  /** @type {string[]} */
+  const problems = [];
+  page.on('pageerror', (error) => problems.push(error.stack ?? error.message));
+  page.on('dialog', (dialog) => problems.push(`a script opened a dialog: ${dialog.message()}`));
+  page.on('console', (message) => {
+    // Chromium logs every failed request, and the console must cope with those of the API.
+    const isApiFailure = message.text().startsWith('Failed to load') && message.location().url.includes('/v1/');
+    if (message.type() === 'error' && !isApiFailure) problems.push(message.text());
+  });
+  page.on('request', (request) => {
+    const target = new URL(request.url());
+    if (target.protocol !== 'data:' && target.hostname !== new URL(url).hostname) problems.push(`requested ${target}`);
+  });
+  if (process.env.CONSOLE_FROM_DISK) {
+    await page.route('**/console/**', (route) => {
+      const name = new URL(route.request().url()).pathname.replace('/console/', '../web/');
+      return route.fulfill({ path: fileURLToPath(new URL(name, import.meta.url)) });
+    });
+  }
+  await page.goto(url);
+  return { page, problems };
+}
+
+/** @param {Page | import('playwright-core').Locator} scope @param {string} name */
+export const button = (scope, name) => scope.getByRole('button', { name, exact: true });
+/** @param {Page} page @param {string} name */
+export const card = (page, name) => page.getByRole('region', { name, exact: true });
+/** @param {Page} page @param {string} fragment */
+export const go = (page, fragment) => page.evaluate((hash) => void (location.hash = hash), fragment);
+
+/** @param {Page} page @param {string} token */
+export async function signIn(page, token) {
+  await page.getByLabel('API token').fill(token);
+  await button(page, 'Sign in').click();
+}

@@ -1,0 +1,266 @@
+// The console in Chromium against a plain cluster of three nodes. The tests build on each other.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import { after, afterEach, before, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { button, card, go, launch, open } from './browser.js';
+import { ADDRESS, Cluster, until } from './cluster.js';
+
+/** @type {Cluster} */
+let cluster;
+/** @type {import('playwright-core').Browser} */
+let browser;
+/** @type {import('./browser.js').Page} */
+let page;
+/** @type {string[]} */
+let problems;
+
+before(async () => {
+  [cluster, browser] = await Promise.all([Cluster.start(['a', 'a', 'b']), launch()]);
+  ({ page, problems } = await open(browser, cluster.url(0), { timezoneId: 'Asia/Kolkata' }));
+});
+afterEach(() => assert.deepEqual(problems.splice(0), []));
+after(async () => {
+  await browser.close();
+  cluster.stop();
+});
+
+/** @param {string} name @returns {Promise<Api.VolumeStatus>} */
+const volume = (name) => cluster.api(`v1/volumes/${name}`);
+const dialog = () => page.getByRole('dialog');
+
+/**
+ * Performs an action in the console, checks its effect, and then runs the command that the dialog
+ * showed. Changes are idempotent, so that command succeeds only if it parses and asks for the same.
+ * @param {string} name The button that opens the dialog.
+ * @param {Record<string, string>} fields
+ * @param {() => Promise<unknown>} isDone
+ */
+async function act(name, fields, isDone) {
+  await button(page, name).click();
+  for (const [label, value] of Object.entries(fields)) {
+    const field = dialog().getByLabel(label, { exact: true });
+    await (label === 'Node' ? field.selectOption(value) : field.fill(value));
+  }
+  const command = await dialog().locator('.equivalent code').innerText();
+  await dialog().locator('footer button').last().click();
+  const failure = dialog().getByRole('alert');
+  await until(async () => (await dialog().count()) === 0 || (await failure.count()) > 0);
+  assert.deepEqual(await failure.allInnerTexts(), []);
+  assert.ok(await isDone(), name);
+  await cluster.shell(command);
+  assert.ok(await isDone(), command);
+}
+
+test('a volume is created by keyboard alone', async () => {
+  await page.getByText('The cluster is ready').waitFor();
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await page.keyboard.press('Tab');
+  await page.keyboard.press('Enter');
+  await dialog().waitFor();
+  await page.keyboard.type('db\t64MiB');
+  const command = await dialog().locator('.equivalent code').innerText();
+  assert.equal(command, 'holdfast volume create db --size 64MiB');
+  await page.keyboard.press('Enter');
+  await page.locator('h1:focus', { hasText: 'db' }).waitFor();
+  assert.equal((await volume('db')).size_bytes, 64 << 20);
+  await cluster.shell(command);
+});
+
+test('an attached volume shows its engine, its zones, its load and a diagnosis', async () => {
+  await act('Attach', { Node: 'node2' }, async () => (await volume('db')).attached?.node === 'node2');
+  const fio = await cluster.fio('db', '--rw=randwrite --bs=4k --rate_iops=50 --time_based --runtime=120');
+  const picture = card(page, 'Engine and replicas');
+  await picture.getByText('Engine on node2').waitFor();
+  await until(async () => (await picture.getByText('In sync').count()) === 3);
+  const zones = await picture.locator('.zone').allInnerTexts();
+  assert.deepEqual(zones.map((text) => text.match(/node\d|Zone \w/g)?.join()), ['node1,node2,Zone a', 'node3,Zone b']);
+  await button(page, 'Explain').click();
+  await card(page, 'IOPS').locator('.write dd', { hasText: /^[1-9]/ }).waitFor();
+  await card(page, 'Latency').locator('.write dd', { hasText: /s$/ }).waitFor();
+  await cluster.shell(await card(page, 'Diagnosis').locator('.copyable code').innerText() + ' --help');
+  fio.kill('SIGKILL');
+});
+
+test('each action on a volume works, and so does the command that it shows', async () => {
+  const snapshots = async () => (await cluster.api('v1/volumes/db/snapshots')).length;
+  await act('Grow', { 'New size': '0.125 GiB' }, async () => (await volume('db')).size_bytes === 128 << 20);
+  await act('Move', { Node: 'node1' }, async () => (await volume('db')).attached?.node === 'node1');
+  await act('Snapshot', { Name: 'monday' }, async () => (await snapshots()) === 1);
+  await page.locator('.lane.snapshot .moment').waitFor();
+  await act('Clone db@monday', { 'Name of the clone': 'old' }, async () => (await volume('old')).origin?.snapshot === 'monday');
+  await page.getByRole('link', { name: 'db@monday' }).click();
+  await page.getByRole('heading', { level: 1, name: 'db' }).waitFor();
+  await act('Clone', { 'Name of the clone': 'copy' }, async () => (await volume('copy')).origin?.volume === 'db');
+  await page.getByRole('heading', { level: 1, name: 'copy' }).waitFor();
+  await act('Delete', { 'Type copy to confirm': 'copy' }, () => volume('copy').then((it) => it.phase === 'deleting', () => true));
+  await go(page, '#/volumes/db');
+  await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
+  await button(page, 'Attach').waitFor();
+  await act('Revert to db@monday', { 'Type db to confirm': 'db' }, async () => {
+    const audit = /** @type {Api.AuditEntry[]} */ (await cluster.api('v1/audit'));
+    return audit.some((entry) => entry.what.includes('/revert') && entry.outcome === 'done');
+  });
+  await act('Delete db@monday', { 'Type monday to confirm': 'monday' }, async () => (await snapshots()) === 0);
+});
+
+test('a destructive action needs the name, and a refusal shows its cause', async () => {
+  await button(page, 'Delete').click();
+  await dialog().getByLabel('Type db to confirm').fill('d');
+  assert.ok(await button(dialog(), 'Delete').isDisabled());
+  await page.keyboard.press('Enter');
+  await page.keyboard.press('Escape');
+  await page.locator('button:focus', { hasText: 'Delete' }).waitFor();
+  await button(page, 'Grow').click();
+  await dialog().getByLabel('New size').fill('4KiB');
+  await page.keyboard.press('Enter');
+  assert.match(await dialog().getByRole('alert').innerText(), /shrink/);
+  await button(dialog(), 'Cancel').click();
+  assert.equal((await volume('db')).phase, 'active');
+});
+
+test('a volume is backed up, and restored from a backup and to a time', async () => {
+  await cluster.addTarget('offsite');
+  await cluster.shell('holdfast volume attach db');
+  await page.reload();
+  /** @returns {Promise<Api.StoredVolume[]>} */
+  const stored = () => cluster.api('v1/backup-targets/offsite/volumes');
+  const hasFirst = async () => (await stored())[0]?.backups.some((backup) => backup.name === 'first');
+  await act('Back up', { Name: 'first' }, () => until(hasFirst));
+  await cluster.api('v1/volumes/db/protection', { target: 'offsite', keep_s: 3600 });
+  await page.locator('.lane.backup .moment').first().waitFor();
+  const source = async (/** @type {string} */ name) => (await volume(name)).backups?.restored_from ?? '';
+  await act('Restore the backup db@first', {}, async () => (await source('db-restored')).endsWith('@first'));
+
+  const { until_ms } = await until(async () => {
+    const [span] = (await cluster.api('v1/volumes/db/protection')).restorable;
+    return span.until_ms - span.from_ms > 1000 && span;
+  });
+  await go(page, '#/volumes/db');
+  await page.reload();
+  await page.locator('.lane.restorable .span').waitFor();
+  // The field is in the browser's time zone, which is 5:30 ahead of UTC.
+  const atMs = until_ms - (until_ms % 1000);
+  const local = new Date(atMs + 5.5 * 3_600_000).toISOString().slice(0, 19).replace(/:00$/, '');
+  const zone = await page.evaluate(() => Intl.DateTimeFormat().resolvedOptions().timeZone);
+  const fields = { [`Time in ${zone}`]: local, 'Name of the new volume': 'then' };
+  await act('Restore to a time', fields, async () => (await source('then')).endsWith(`@${atMs}`));
+  await go(page, '#/volumes/db');
+  await act('Delete the backup db@first', { 'Type first to confirm': 'first' }, async () => !(await hasFirst()));
+});
+
+test('nodes and disks are cordoned and drained', async () => {
+  await page.getByRole('link', { name: 'Nodes' }).click();
+  const is = (/** @type {string} */ state) => async () => (await cluster.api('v1/nodes'))[2].scheduling_state === state;
+  await act('Cordon node3', {}, is('cordoned'));
+  await act('Drain node3', { 'Type node3 to confirm': 'node3' }, is('draining'));
+  await act('Uncordon node3', {}, is('schedulable'));
+  const disk = async () => (await cluster.api('v1/disks'))[2];
+  const name = `the disk ${(await disk()).path} of node3`;
+  await act(`Drain ${name}`, { 'Type node3 to confirm': 'node3' }, async () => (await disk()).draining);
+  await act(`Stop draining ${name}`, {}, async () => !(await disk()).draining);
+  assert.match(await card(page, 'node3').locator('.space small').innerText(), /B of .*iB$/);
+});
+
+test("claims are searchable, and users' text stays text", async () => {
+  const hostile = `<img src=x onerror=alert(1)>"'\${1}</td><script>alert(2)</script>`;
+  const labels = { 'kubernetes-namespace': 'Shop', 'kubernetes-claim': hostile, 'kubernetes-pods': 'pg-0', gone: 'x' };
+  await cluster.api('v1/volumes/old/labels', { labels });
+  await cluster.api('v1/volumes/old/labels', { labels: { gone: null } });
+  await assert.rejects(cluster.api('v1/volumes/old/labels', { labels: { big: 'x'.repeat(1024) } }), /1024 bytes/);
+  assert.equal(Object.keys((await volume('old')).labels ?? {}).length, 3);
+  await cluster.api('v1/volumes/old/snapshots', { name: 'odd', labels: { note: hostile } });
+
+  await go(page, '#/volumes');
+  await page.getByRole('link', { name: 'db', exact: true }).waitFor();
+  await page.keyboard.type('/shop PG');
+  await until(async () => (await page.locator('tbody .name').allInnerTexts()).join() === 'old');
+  for (const [fragment, text] of [
+    ['#/volumes?q=old', `Shop/${hostile} · pg-0`],
+    ['#/volumes/old', `note=${hostile}`],
+    ['#/protection', `note=${hostile}`],
+    ['#/audit?q=onerror', '<img src=x onerror=alert(1)>'],
+    [`#/volumes/${encodeURIComponent(hostile)}`, hostile],
+    ['#/volumes/..', '".." is not a name'],
+    ['#/%', 'This page does not exist'],
+  ]) {
+    await go(page, fragment);
+    await page.getByText(text).first().waitFor();
+    assert.equal(await page.locator('main img, main script').count(), 0, fragment);
+  }
+});
+
+test('every page fits a phone, and the theme can be switched', async () => {
+  await page.setViewportSize({ width: 360, height: 740 });
+  for (const fragment of ['', 'volumes', 'volumes/old', 'nodes', 'protection', 'events', 'audit']) {
+    await go(page, `#/${fragment}`);
+    await until(async () => (await page.title()).toLowerCase().startsWith(fragment.split('/').at(-1) || 'overview'));
+    await until(async () => (await page.locator('.loading').count()) === 0);
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, fragment);
+  }
+  await page.setViewportSize({ width: 1360, height: 860 });
+  const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  await button(page, 'Use the dark theme').click();
+  assert.notEqual(await background(), light);
+});
+
+test('another site can link to the console, but cannot frame it, call the API or rebind a name', async (t) => {
+  const site = createServer((_, response) => {
+    response.setHeader('content-type', 'text/html');
+    response.end(`<a href="${cluster.url(0)}">console</a><iframe src="${cluster.url(0)}"></iframe>`);
+  }).listen(0, ADDRESS);
+  t.after(() => site.close());
+  await once(site, 'listening');
+  const { port } = /** @type {import('node:net').AddressInfo} */ (site.address());
+  const { page: foreign, problems: blocked } = await open(browser, `http://other.test:${port}/`);
+  await until(() => blocked.some((problem) => problem.includes('frame-ancestors')));
+  await foreign.evaluate(
+    (url) => fetch(url, { method: 'POST', mode: 'no-cors', body: '{"name":"forged","size_bytes":4096}' }).then(() => {}),
+    `${cluster.url(0)}v1/volumes`,
+  );
+  await assert.rejects(volume('forged'), /no-volume/);
+  await foreign.getByRole('link').click();
+  await card(foreign, 'Data safety').waitFor();
+  await foreign.goto(`http://rebound.test:${cluster.nodes[0].port}/`);
+  await foreign.getByText('may be DNS rebinding').waitFor();
+  await foreign.close();
+
+  const response = await fetch(cluster.url(0));
+  assert.match(response.headers.get('content-security-policy') ?? '', /^default-src 'none';(?!.*unsafe)/);
+  const headers = { 'if-none-match': response.headers.get('etag') ?? '' };
+  assert.equal((await fetch(cluster.url(0), { headers })).status, 304);
+});
+
+test('a hidden tab sends no requests', async () => {
+  await go(page, '#/');
+  await page.getByText('All volumes are healthy').waitFor();
+  const setHidden = (/** @type {boolean} */ value) => page.evaluate((value) => {
+    Object.defineProperty(document, 'hidden', { value, configurable: true });
+    document.dispatchEvent(new Event('visibilitychange'));
+  }, value);
+  await setHidden(true);
+  await sleep(300);
+  await assert.rejects(page.waitForRequest('**/v1/**', { timeout: 2500 }));
+  await Promise.all([page.waitForRequest('**/v1/activity*'), setHidden(false)]);
+});
+
+test('the page reports that its node has died, and another node shows the damage', async () => {
+  cluster.kill(0);
+  const notice = page.getByRole('alert').filter({ hasText: 'node1 does not respond' });
+  await notice.waitFor();
+  await page.getByText('The state of your data is unknown').waitFor();
+  assert.ok(await button(page, 'Create volume').isDisabled());
+  const link = await notice.getByRole('link', { name: 'node2' }).getAttribute('href');
+  const other = await open(browser, link ?? '');
+  await card(other.page, 'Data safety').getByText(/reduced redundancy|in danger/).waitFor();
+  await card(other.page, 'Diagnosis').getByText('node1').first().waitFor();
+  await go(other.page, '#/volumes/old');
+  await other.page.locator('.replica.bad', { hasText: 'node1' }).waitFor();
+  assert.deepEqual(other.problems, []);
+  cluster.startNode(0);
+  await notice.waitFor({ state: 'detached' });
+});

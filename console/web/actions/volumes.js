@@ -1,0 +1,177 @@
+// The actions on volumes. A request names the volume's id where the API allows it, so that a dialog
+// that stays open never affects a later volume of the same name.
+
+import { command } from '../lib/command.js';
+import { bytes, parseSize, sizeArgument } from '../lib/format.js';
+import { volumeLink } from '../lib/router.js';
+
+/** @typedef {import('../components/action.js').Action} Action */
+/** @typedef {Api.VolumeStatus} Volume */
+
+/** The size in a field, for the API and for the CLI. @param {string} text */
+function size(text) {
+  const size_bytes = parseSize(text);
+  return { size_bytes, argument: size_bytes ? sizeArgument(size_bytes) : 'SIZE' };
+}
+
+/** @param {Volume} volume */
+const target = ({ name, id }) => ({ path: { name }, query: { if_id: id } });
+
+/** @param {Volume} volume */
+export const managedWarning = ({ labels = {} }) =>
+  'kubernetes-claim' in labels &&
+  `Kubernetes manages this volume for the claim ${labels['kubernetes-namespace']}/` +
+    `${labels['kubernetes-claim']}, and does not learn of changes that are made here.`;
+
+/** @param {Api.NodeStatus[]} nodes @returns {import('../components/action.js').Field} */
+const nodeField = (nodes) => ({
+  name: 'node',
+  label: 'Node',
+  options: nodes.filter((it) => it.online).map((it) => [it.name, it.zone ? `${it.name} (${it.zone})` : it.name]),
+});
+
+/** @returns {Action} */
+export const createVolume = () => ({
+  verb: 'Create volume',
+  icon: 'plus',
+  title: 'Create a volume',
+  about: 'The volume starts out detached, and takes space only when it is written.',
+  operation: 'POST /v1/volumes',
+  fields: [
+    { name: 'name', label: 'Name', type: 'name' },
+    { name: 'size', label: 'Size', type: 'size', value: '10GiB' },
+    {
+      name: 'replicas', label: 'Replicas', type: 'number', optional: true,
+      hint: 'The default is 3, or the number of nodes if that is smaller.',
+    },
+    {
+      name: 'tags', label: 'Tags', optional: true,
+      hint: 'Replicas go only to disks with all these tags, such as ssd,room-2.',
+    },
+    { name: 'encrypted', label: 'Encrypt the volume', type: 'checkbox', hint: 'The nodes need a wrapping key.' },
+  ],
+  plan: ({ name, replicas, ...values }) => {
+    const { size_bytes, argument } = size(values.size);
+    const [tags, encrypted] = [values.tags.split(/[\s,]+/).filter(Boolean), values.encrypted !== ''];
+    const options = { size: argument, replicas, tags: tags.join(','), encrypted };
+    return {
+      command: command('volume create', [name || 'NAME'], options),
+      request: { body: { name, size_bytes, replicas: Number(replicas) || undefined, tags, encrypted } },
+      done: `Created ${name}.`,
+      next: volumeLink(name),
+    };
+  },
+});
+
+/** @param {Volume} volume @returns {Action} */
+export const growVolume = (volume) => ({
+  verb: 'Grow',
+  icon: 'scaling',
+  title: `Grow ${volume.name}`,
+  about: `The volume has ${bytes(volume.size_bytes)}. It stays in use, and can never shrink again.`,
+  warning: managedWarning(volume),
+  operation: 'POST /v1/volumes/{name}/resize',
+  fields: [{ name: 'size', label: 'New size', type: 'size', value: sizeArgument(volume.size_bytes) }],
+  plan: (values) => {
+    const { size_bytes, argument } = size(values.size);
+    return {
+      command: command('volume resize', [volume.name], { size: argument }),
+      request: { ...target(volume), body: { size_bytes } },
+      done: `${volume.name} now has ${bytes(size_bytes)}.`,
+    };
+  },
+});
+
+/** @param {Volume} volume @param {Api.NodeStatus[]} nodes @returns {Action} */
+export const attachVolume = (volume, nodes) => ({
+  verb: 'Attach',
+  icon: 'plug',
+  title: `Attach ${volume.name}`,
+  about: "The node runs the volume's engine and serves it to clients.",
+  warning: managedWarning(volume),
+  operation: 'POST /v1/volumes/{name}/attach',
+  isLoading: nodes.length === 0,
+  fields: [nodeField(nodes), { name: 'readOnly', label: 'Read-only', type: 'checkbox' }],
+  plan: ({ node, readOnly }) => ({
+    command: command('volume attach', [volume.name], { node, 'read-only': readOnly !== '', 'if-free': true }),
+    request: {
+      path: { name: volume.name },
+      query: { if_id: volume.id, if_free: true },
+      body: { node, read_only: readOnly !== '' },
+    },
+    done: `Attached ${volume.name} to ${node}.`,
+  }),
+});
+
+/** @param {Volume} volume @param {Api.NodeStatus[]} nodes @returns {Action} */
+export const moveEngine = (volume, nodes) => ({
+  verb: 'Move',
+  icon: 'arrow-left-right',
+  title: `Move the engine of ${volume.name}`,
+  about: `The engine leaves ${volume.attached?.node}, and clients stay connected.`,
+  operation: 'POST /v1/volumes/{name}/move',
+  isLoading: nodes.length === 0,
+  fields: [nodeField(nodes.filter((node) => node.name !== volume.attached?.node))],
+  plan: ({ node }) => ({
+    command: command('volume move', [volume.name, node || 'NODE']),
+    request: { path: { name: volume.name }, body: { node } },
+    done: `Moved the engine of ${volume.name} to ${node}.`,
+  }),
+});
+
+/** @param {Volume} volume @returns {Action} */
+export const detachVolume = (volume) => ({
+  verb: 'Detach',
+  icon: 'unplug',
+  title: `Detach ${volume.name}`,
+  about: 'All clients are disconnected, and their I/O fails. The data stays.',
+  warning: managedWarning(volume),
+  operation: 'POST /v1/volumes/{name}/detach',
+  confirm: volume.name,
+  plan: () => ({
+    command: command('volume detach', [volume.name]),
+    request: {
+      path: { name: volume.name },
+      query: { if_id: volume.id, if_attachment: volume.attachment || undefined },
+    },
+    done: `Detached ${volume.name}.`,
+  }),
+});
+
+/** @param {Volume} volume @returns {Action} */
+export const deleteVolume = (volume) => ({
+  verb: 'Delete',
+  icon: 'trash',
+  title: `Delete ${volume.name}`,
+  about: 'Its current data is lost for good. Its snapshots, clones and backups stay.',
+  warning: managedWarning(volume),
+  blocked: Boolean(volume.attached) && 'Detach the volume first.',
+  operation: 'DELETE /v1/volumes/{name}',
+  confirm: volume.name,
+  plan: () => ({
+    command: command('volume delete', [volume.name]),
+    request: target(volume),
+    done: `Deleted ${volume.name}.`,
+    next: '#/volumes',
+  }),
+});
+
+/**
+ * @param {string} source `VOLUME` or `VOLUME@SNAPSHOT`.
+ * @param {Api.VolumeSource} reference The same for the API.
+ * @returns {Action}
+ */
+export const cloneVolume = (source, reference) => ({
+  verb: 'Clone',
+  icon: 'copy',
+  title: `Clone ${source}`,
+  about: 'The clone is a new, writable volume. No data is copied.',
+  operation: 'POST /v1/volumes',
+  fields: [{ name: 'name', label: 'Name of the clone', type: 'name' }],
+  plan: ({ name }) => ({
+    command: command('volume clone', [source, name || 'NAME']),
+    request: { body: { name, size_bytes: 0, source: reference } },
+    done: `Cloned ${source} to ${name}.`,
+    next: volumeLink(name),
+  }),
+});

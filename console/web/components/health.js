@@ -1,0 +1,73 @@
+// How the states of volumes, replicas and disks are named and coloured.
+
+import { bytes, duration, rate } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { Badge, Meter } from './widgets.js';
+
+/** @typedef {import('./widgets.js').Tone} Tone */
+
+/** A disk that fills within this time is highlighted. */
+export const FILLS_SOON_S = 14 * 86_400;
+
+/** @type {Record<Api.HealthState, [Tone, string]>} */
+export const HEALTH = {
+  healthy: ['good', 'Healthy'],
+  rebuilding: ['info', 'Rebuilding'],
+  degraded: ['warn', 'Degraded'],
+  'in-danger': ['bad', 'In danger'],
+  unknown: ['idle', 'Unknown'],
+};
+
+/** @param {{ state?: Api.HealthState }} props */
+export function HealthBadge({ state = 'unknown' }) {
+  const [tone, text] = HEALTH[state] ?? HEALTH.unknown;
+  return html`<${Badge} tone=${tone}>${text}<//>`;
+}
+
+/** @param {Api.ReplicaStatus} replica @returns {[Tone, string]} */
+export function replicaState({ state, voter, rebuild }) {
+  const isCurrent = state === 'streaming' || state === 'idle';
+  if (rebuild) return ['info', 'Rebuilding'];
+  if (isCurrent && voter) return ['good', 'In sync'];
+  if (isCurrent || ['creating', 'joining', 'catching-up'].includes(state)) return ['info', 'Catching up'];
+  const text = state.replace('-', ' ').replace(/^./, (letter) => letter.toUpperCase());
+  return [state === 'slow' || state === 'at-risk' ? 'warn' : 'bad', text];
+}
+
+/** The most that a replica of the volume uses. @param {Api.VolumeStatus} volume */
+export function usedBytes({ replicas }) {
+  const known = replicas.flatMap((replica) => replica.used_bytes ?? []);
+  return known.length > 0 ? Math.max(...known) : undefined;
+}
+
+/** @param {{ progress: Api.FillStatus }} props */
+export const Rebuild = ({ progress: { percent, bytes_per_s, left_s } }) => html`
+  <div class="gauge">
+    <${Meter} value=${percent} label="Rebuild progress" />
+    <small class="muted">
+      ${percent} % at ${rate(bytes_per_s)}${left_s != null && `, ${duration(left_s)} left`}
+    </small>
+  </div>`;
+
+/** @param {{ used: number, size: number, limits?: Api.DiskLimits | null }} props */
+export function Capacity({ used, size, limits }) {
+  const value = size > 0 ? (100 * used) / size : 0;
+  const tone = value >= (limits?.full ?? 100) ? 'bad' : value >= (limits?.nearly_full ?? 100) ? 'warn' : 'info';
+  return html`
+    <div class="gauge">
+      <${Meter} value=${value} tone=${tone} label="Used space" />
+      <small class="muted">${bytes(used)} of ${bytes(size)}</small>
+    </div>`;
+}
+
+/** When a disk fills if its trend continues. @param {{ disk?: Api.DiskActivity }} props */
+export function Forecast({ disk }) {
+  if (disk?.used_bytes == null) return '–';
+  const { full_in_s, growth_bytes_per_day: growth, growth_window_s } = disk;
+  if (growth == null) return html`<span class="muted" title="The trend needs five minutes of history.">Measuring</span>`;
+  if (full_in_s == null) return html`<span class="muted">Not filling</span>`;
+  const text = `Full in ${duration(full_in_s)}`;
+  return html`
+    ${full_in_s < FILLS_SOON_S ? html`<${Badge} tone="warn">${text}<//>` : text}
+    <small class="muted">${bytes(growth)} a day, over ${duration(growth_window_s ?? 0)}</small>`;
+}

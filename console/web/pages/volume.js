@@ -1,0 +1,104 @@
+// One volume: its health, replicas, load, snapshots and backups, and all actions on it.
+
+import { createBackup } from '../actions/backups.js';
+import { createSnapshot } from '../actions/snapshots.js';
+import { attachVolume, cloneVolume, deleteVolume, detachVolume, growVolume, moveEngine } from '../actions/volumes.js';
+import { ActionButton } from '../components/action.js';
+import { IoCharts } from '../components/charts.js';
+import { Diagnosis } from '../components/explanation.js';
+import { HEALTH, HealthBadge, usedBytes } from '../components/health.js';
+import { VolumeHistory } from '../components/history.js';
+import { Topology } from '../components/topology.js';
+import { Card, Copyable, Facts, Notice, PageHeader, loaded } from '../components/widgets.js';
+import { useTargets } from '../lib/backups.js';
+import { useActivity, useNodes } from '../lib/data.js';
+import { bytes, duration, plural, sentence } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { usePoll } from '../lib/poll.js';
+import { volumeLink } from '../lib/router.js';
+import { may } from '../lib/session.js';
+
+const ZONE_RULES = { soft: 'Different zones where possible', hard: 'Always different zones' };
+
+/** @param {{ name: string }} props */
+export function Volume({ name }) {
+  const polled = usePoll('GET /v1/volumes/{name}', 3000, { path: { name } });
+  const [volume, nodes, targets] = [polled.data, useNodes().data ?? [], useTargets()];
+  const title = html`${name} ${volume && html`<${HealthBadge} state=${volume.health?.state} />`}`;
+  return html`
+    ${may('GET /v1/search/volumes') && html`<a class="back" href="#/volumes">Volumes</a>`}
+    <${PageHeader} title=${title}>
+      ${volume?.phase === 'active' && actions(volume, nodes, targets).map((action) =>
+        html`<${ActionButton} key=${action.operation} action=${action} />`)}
+    <//>
+    ${loaded(polled, (volume) => html`<${Details} volume=${volume} nodes=${nodes} />`)}`;
+}
+
+/**
+ * @param {Api.VolumeStatus} volume
+ * @param {Api.NodeStatus[]} nodes
+ * @param {import('../lib/poll.js').Polled<Api.BackupTargetStatus[]>} targets
+ */
+function actions(volume, nodes, targets) {
+  const attachment = volume.attached
+    ? [detachVolume(volume), moveEngine(volume, nodes)]
+    : [attachVolume(volume, nodes)];
+  // The export of a snapshot, `VOLUME@NAME`, can only be attached and detached.
+  if (volume.name.includes('@')) return attachment;
+  return [
+    ...attachment,
+    growVolume(volume),
+    createSnapshot(volume),
+    cloneVolume(volume.name, { volume: volume.name }),
+    createBackup(volume, targets),
+    deleteVolume(volume),
+  ];
+}
+
+/** @param {{ volume: Api.VolumeStatus, nodes: Api.NodeStatus[] }} props */
+function Details({ volume, nodes }) {
+  const { name, health, attached, placement, notes = [] } = volume;
+  const activity = useActivity(name);
+  const isStuck = attached && volume.state !== 'serving';
+  const trouble = health?.state !== 'healthy' ? `${health?.state}` : isStuck ? 'not serving' : '';
+  const warnings = [placement?.problem, ...notes].flatMap((text) => text ?? []);
+  return html`
+    ${health?.reason && html`<${Notice} tone=${HEALTH[health.state][0]}>${sentence(health.reason)}<//>`}
+    ${warnings.map((text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
+    <div class="columns">
+      <${Card} title="Engine and replicas"><${Topology} volume=${volume} nodes=${nodes} /><//>
+      <${Card} title="Details"><div class="body"><${Facts} entries=${facts(volume)} /></div><//>
+    </div>
+    ${attached && may('GET /v1/activity') &&
+      loaded(activity, ({ history }) => html`<${IoCharts} history=${history} />`)}
+    <${Diagnosis} volume=${name} trouble=${trouble} />
+    ${!name.includes('@') && html`<${VolumeHistory} volume=${volume} />`}`;
+}
+
+/** @param {Api.VolumeStatus} volume @returns {[string, import('../lib/html.js').View][]} */
+function facts(volume) {
+  const { attached, origin, placement, scrub, clients = [], labels = {} } = volume;
+  const {
+    'kubernetes-namespace': namespace, 'kubernetes-claim': claim, 'kubernetes-pods': pods, ...others
+  } = labels;
+  const used = usedBytes(volume);
+  return [
+    ['Size', `${bytes(volume.size_bytes)}${used === undefined ? '' : `, ${bytes(used)} used`}`],
+    ['Replicas', `${volume.replicas_wanted}, minimum ${volume.min_replicas}`],
+    ['Namespace', namespace],
+    ['Claim', claim],
+    ['Pod', pods ?? (claim && 'None known')],
+    ['NBD', attached?.uri && html`<${Copyable} text=${attached.uri} />`],
+    ['iSCSI', attached?.iscsi && html`<${Copyable} text=${attached.iscsi} />`],
+    ['Clients', clients.map((it) => `${it.machine} (${plural(it.connections, 'connection')})`).join(', ')],
+    ['Placement', placement && [ZONE_RULES[placement.zones], ...placement.tags.map((tag) => `tag ${tag}`)].join(', ')],
+    ['Encryption', volume.wrapped_by ? `Key wrapped by ${volume.wrapped_by}` : 'None'],
+    ['Cloned from', origin && html`
+      <a href=${volumeLink(origin.volume)}>${origin.volume}${origin.snapshot && `@${origin.snapshot}`}</a>`],
+    ['Restore', volume.backups?.standby ? 'Standby' : volume.backups?.restoring && 'Data is still arriving'],
+    ['Scrub', scrub?.percent != null
+      ? `${scrub.percent} % done`
+      : scrub?.age_s != null && `${duration(scrub.age_s)} ago, ${plural(scrub.mended, 'block')} repaired`],
+    ['Labels', Object.entries(others).map(([key, value]) => `${key}=${value}`).join(', ')],
+  ];
+}

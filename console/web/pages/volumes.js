@@ -1,0 +1,114 @@
+// The list of volumes. The node searches and pages, so its size does not depend on the cluster's.
+
+import { createVolume } from '../actions/volumes.js';
+import { ActionButton } from '../components/action.js';
+import { HealthBadge, replicaState, usedBytes } from '../components/health.js';
+import { Badge, Icon, PageHeader, Paged, Pager, Search, Segments, loaded, table } from '../components/widgets.js';
+import { useActivity, useHealth } from '../lib/data.js';
+import { bytes, count, plural, sentence } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { usePoll } from '../lib/poll.js';
+import { route, setQuery, volumeLink } from '../lib/router.js';
+import { useStore } from '../lib/store.js';
+import { useEffect, useRef, useState } from '../vendor/hooks.js';
+
+const PAGE_SIZE = 50;
+/** A search starts when the user has paused for this long. */
+const TYPING_MS = 150;
+
+export function Volumes() {
+  const { query } = useStore(route);
+  const [text, show] = [query.get('q') ?? '', query.get('show') ?? ''];
+  const offset = Math.max(0, Number.parseInt(query.get('offset') ?? '') || 0);
+  const total = useActivity().data?.volume_count;
+  return html`
+    <${PageHeader} title="Volumes" about=${total === undefined ? '\u00a0' : `The cluster has ${plural(total, 'volume')}.`}>
+      <${ActionButton} action=${createVolume()} kind="primary" />
+    <//>
+    <div class="toolbar">
+      <${Search} label=${show ? 'Search by name' : 'Search by name, claim, namespace or pod'} value=${text}
+        change=${(/** @type {string} */ q) => setQuery({ q, show })} />
+      <${Segments} label="Volumes to show" value=${show} options=${[['', 'All'], ['unhealthy', 'Not healthy']]}
+        choose=${(/** @type {string} */ show) => setQuery({ q: text, show })} />
+    </div>
+    <div class="card">
+      ${show ? html`<${Unhealthy} text=${text} />` : html`<${Matches} text=${text} offset=${offset} />`}
+    </div>`;
+}
+
+/** @param {{ text: string, offset: number }} props */
+function Matches({ text, offset }) {
+  const [settled, settle] = useState(text);
+  useEffect(() => {
+    const timer = setTimeout(settle, TYPING_MS, text);
+    return () => clearTimeout(timer);
+  }, [text]);
+  const page = usePoll('GET /v1/search/volumes', 5000, { query: { text: settled, offset, limit: PAGE_SIZE } });
+  // The previous rows stay until the next ones arrive, so that the page does not jump.
+  const shown = useRef(page);
+  if (page.data || page.error) shown.current = page;
+
+  const activity = useActivity().data;
+  /** @param {Api.VolumeStatus} volume */
+  const iops = ({ name, attached }) => {
+    const io = activity?.volumes.find((it) => it.name === name)?.io;
+    const isComplete = activity && activity.active_volume_count <= activity.volumes.length;
+    return count(!attached ? null : io ? io.read_iops + io.write_iops : isComplete ? 0 : null);
+  };
+  return loaded(shown.current, ({ volumes, total }) => html`
+    ${table(volumes, (volume) => volume.id, [
+      ['Name', nameCell],
+      ['Health', (it) => it.phase === 'deleting'
+        ? html`<${Badge} tone="idle">Deleting<//>`
+        : html`<${HealthBadge} state=${it.health?.state} />`],
+      ['Replicas', replicaDots, 'wide'],
+      ['Attached to', attachment, 'wide'],
+      ['IOPS', iops, 'number wide'],
+      ['Used', (it) => bytes(usedBytes(it)), 'number wide'],
+      ['Size', (it) => bytes(it.size_bytes), 'number'],
+      ['Snapshots', (it) => count(it.snapshots), 'number wide'],
+    ], settled || offset ? 'No volume matches.' : 'There are no volumes yet.')}
+    <${Pager} offset=${offset} size=${PAGE_SIZE} total=${total}
+      go=${(/** @type {number} */ offset) => setQuery({ q: text, offset })} />`);
+}
+
+/** @param {Api.VolumeStatus} volume */
+const nameCell = ({ name, wrapped_by, labels = {} }) => html`
+  <a class="name" href=${volumeLink(name)}>${name}</a>
+  ${wrapped_by && html`<span class="muted" role="img" aria-label="Encrypted"> <${Icon} name="lock" /></span>`}
+  ${labels['kubernetes-claim'] && html`
+    <small class="muted">
+      <${Icon} name="box" /> ${labels['kubernetes-namespace']}/${labels['kubernetes-claim']}
+      ${labels['kubernetes-pods'] && ` · ${labels['kubernetes-pods']}`}
+    </small>`}`;
+
+/** @param {Api.VolumeStatus} volume */
+function replicaDots({ replicas, replicas_wanted }) {
+  const states = replicas.map(replicaState);
+  return html`
+    <span class="dots">
+      ${states.map(([tone, text], index) => html`<i class="dot ${tone}" title="${replicas[index].node}: ${text}" />`)}
+      <span class="muted">${states.filter(([tone]) => tone === 'good').length} of ${replicas_wanted}</span>
+    </span>`;
+}
+
+/** @param {Api.VolumeStatus} volume */
+const attachment = ({ attached, state }) => attached
+  ? html`${attached.node}${state !== 'serving' && html`<small class="muted">${state}</small>`}`
+  : html`<span class="muted">Detached</span>`;
+
+/** @param {{ text: string }} props */
+function Unhealthy({ text }) {
+  return loaded(useHealth(), ({ unhealthy, volumes }) => {
+    const omitted = volumes.in_danger + volumes.degraded + volumes.rebuilding - unhealthy.length;
+    const render = (/** @type {Api.UnhealthyVolume[]} */ rows) => table(rows, (it) => it.name, [
+      ['Name', (it) => html`<a class="name" href=${volumeLink(it.name)}>${it.name}</a>`],
+      ['Health', (it) => html`<${HealthBadge} state=${it.health.state} />`],
+      ['Reason', (it) => sentence(it.health.reason), 'wide'],
+    ], unhealthy.length > 0 ? 'No volume matches.' : 'All volumes are healthy.');
+    const rows = unhealthy.filter(({ name }) => name.includes(text.trim().toLowerCase()));
+    return html`
+      <${Paged} rows=${rows} size=${PAGE_SIZE} render=${render} />
+      ${omitted > 0 && html`<p class="body muted">These are the worst. ${count(omitted)} more are not healthy.</p>`}`;
+  });
+}
