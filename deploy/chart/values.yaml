@@ -67,6 +67,32 @@ networkPolicy:
   # Further peers that may reach the management API, which also serves /metrics.
   apiFrom: []
 
+# See docs/monitoring.md. The first two need the Prometheus Operator, and `labels` that your Prometheus selects.
+monitoring:
+  serviceMonitor:
+    enabled: false
+    labels: {}
+    interval: 30s
+    # Scrapes every series of idle volumes too.
+    full: false
+    # auto: with TLS and the viewer token if `secure` or `tokenSecret` is set. true and false override that.
+    tls: auto
+    # Prometheus's pods, which the NetworkPolicy then admits to the management API.
+    from:
+      - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+        podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
+  prometheusRule:
+    enabled: false
+    labels: {}
+    # Where you publish docs/runbook.md. Default: its path in the Debian package.
+    runbookUrl: ""
+    # Names of alerts to leave out.
+    disabled: []
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboard:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
+
 # By name; `holdfast: null` leaves this one out. Parameters: docs/kubernetes.md.
 storageClasses:
   holdfast:

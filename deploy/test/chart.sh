@@ -14,6 +14,8 @@ step_secure() {
         fail "the API did not refuse a request without a token"
     # shellcheck disable=SC2016 # The container's shell expands this.
     system exec -i "$guard" -- sh -c 'HOLDFAST_TOKEN=$(cat) holdfast node list --api holdfast-api:10829' <<<"$viewer"
+    [ "$(system get secret holdfast-managed-tokens -o 'jsonpath={.data.ca\.crt}' | base64 -d)" = "$(holdfast cluster authority)" ] ||
+        fail "the Secret lacks the CA certificate"
     join=$(token_name join)
     chart upgrade "$image"
     [ "$(token_name join)" = "$join" ] || fail "helm upgrade replaced the join token"

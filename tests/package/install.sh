@@ -32,6 +32,7 @@ says 'nologin$' getent passwd holdfast || fail "no user"
 [ ! -L /etc/systemd/system/multi-user.target.wants/holdfast.service ] || fail "enabled without settings"
 if says holdfast systemd-analyze verify $unit holdfast-device@db.service; then fail "systemd complains of the units"; fi
 systemd-analyze security --offline=true --threshold=25 $unit | tail -1
+[[ -s /usr/share/holdfast/alerts.yaml && -s /usr/share/holdfast/dashboard.json ]] || fail "the monitoring files are missing"
 
 chown holdfast /dev/spare
 for disk in /dev/spare $HOLDFAST_DATA_DIR/disk; do
@@ -42,6 +43,8 @@ for disk in /dev/spare $HOLDFAST_DATA_DIR/disk; do
     holdfast volume create db --size 16MiB --replicas 1 >/dev/null
     holdfast volume attach db >/dev/null
     io write
+    # Its exit code depends on this machine's disks and kernel.
+    says "^configuration file: /etc/holdfast/node.toml" holdfast doctor || fail "doctor ignores the settings"
     dpkg --install holdfast.deb >/dev/null
     stop
     start

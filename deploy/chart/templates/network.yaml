@@ -23,4 +23,9 @@ spec:
         {{- range .Values.networkPolicy.apiFrom }}
         - {{ toJson . }}
         {{- end }}
+        {{- if ((.Values.monitoring).serviceMonitor).enabled }}
+        {{- range .Values.monitoring.serviceMonitor.from }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- end }}
 {{- end }}
