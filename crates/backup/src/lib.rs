@@ -1,1 +1,62 @@
-//! Backups and continuous protection in object storage.
+//! Backups and continuous protection in object storage (ADR 0054). `docs/format/backup.md` describes
+//! the objects.
+//!
+//! A [`Target`] holds one [`Repository`] for each volume. A backup is a tree of encrypted 64 KiB
+//! chunks that shares unchanged subtrees with earlier backups ([`back_up`]). Continuous protection
+//! adds a log of committed writes ([`ship`]). A [`Timeline`] turns a backup or a time into a
+//! [`Point`], and an [`Image`] reads the volume at that point, for a restore ([`Hydrator`]), a standby
+//! ([`Follower`]) or an export.
+//!
+//! This crate reaches the world only through [`Store`], [`Host`] and [`Blocks`], so the simulator
+//! runs it unchanged.
+
+mod blocks;
+mod collector;
+mod crypto;
+mod error;
+mod follower;
+pub mod fuzzing;
+mod host;
+mod hydrator;
+mod image;
+mod log;
+mod overlay;
+mod pack;
+mod repository;
+mod root;
+mod shipper;
+mod store;
+mod target;
+mod timeline;
+mod tree;
+mod writer;
+
+pub use blocks::Blocks;
+pub use collector::{Collected, Collection, collect};
+pub use crypto::Key;
+pub use error::{Error, Result};
+pub use follower::{Follower, Position, Standby};
+pub use host::{Host, Progress, SystemHost, Throttle};
+pub use hydrator::{Hydrator, RestoreCursor};
+pub use image::{Image, Verified};
+pub use log::Change;
+pub use repository::Repository;
+pub use root::{Backup, Contents, Owner, Purpose, Root};
+pub use shipper::{Batch, Protected, ShipStatus, Shipment, ShippingBudget, ship};
+pub use store::{Credentials, Location, PutMode, Store, StoreError, StoreFuture};
+pub use target::Target;
+pub use timeline::{Point, Timeline};
+pub use tree::LEAF_SLOTS;
+pub use writer::{NewBackup, Source, back_up};
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The size of a chunk, which is the unit in which snapshots track changes.
+const SLOT: u64 = holdfast_types::SLOT_BYTES as u64;
+/// The unit of a logged change.
+const BLOCK: u64 = holdfast_types::BLOCK_BYTES as u64;
+
+/// Locks state that every panic leaves valid.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

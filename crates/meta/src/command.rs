@@ -401,4 +401,6 @@ pub enum Command {
         /// The new value of each key, or `None` to remove it. Other labels stay.
         changes: std::collections::BTreeMap<String, Option<String>>,
     },
+    /// Changes backup targets, backups, protection, restores or standbys.
+    Backup(crate::BackupChange),
 }

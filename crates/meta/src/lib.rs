@@ -28,13 +28,15 @@ mod store;
 mod tag;
 
 pub use catalogue::{
-    Attachment, AttachmentGeneration, CLONE_EPOCH, Catalogue, CloneOrigin, Disk, DroppedReplica,
-    FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX, LifecyclePhase, Lineage, MEMBERS_MAX,
-    NewClone, Node, PlacementRules, Precondition, RebalanceRequest, ReplicaMember, ReplicaMove,
-    ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
+    Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupJob, BackupKind,
+    BackupRejection, BackupResult, BackupSchedule, BackupTarget, CLONE_EPOCH, Catalogue,
+    CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX,
+    Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, Node, PlacementRules,
+    Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove, ReplicaSet,
+    ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
     SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
-    SnapshotStage, TagOwner, UnconfirmedVolume, Volume, VolumeChange, VolumeReservations,
-    VolumeTotals, ZonePolicy,
+    SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
+    VolumeReservations, VolumeTotals, ZonePolicy,
 };
 pub use command::Command;
 pub use export::{CatalogueExport, ExportError};

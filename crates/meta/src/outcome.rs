@@ -187,4 +187,7 @@ pub enum Rejected {
     /// The state of a snapshot does not allow the command.
     #[error(transparent)]
     Snapshot(#[from] SnapshotRejection),
+    /// The state of a backup, a target or a restore does not allow the command.
+    #[error(transparent)]
+    Backup(#[from] crate::BackupRejection),
 }

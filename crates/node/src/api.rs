@@ -100,6 +100,12 @@ impl ApiService {
         let volume = ClusterView::volume(&self.member, name).await?;
         Ok(Changed { volume, notice })
     }
+
+    /// A node that has just started answers before the catalogue has its disks.
+    async fn wait_until_registered(&self) {
+        let mut registered = self.registered.clone();
+        let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -237,9 +243,7 @@ impl VolumeApi for ApiService {
 
     fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            // A node that has just started answers before the catalogue has its disks.
-            let mut registered = self.registered.clone();
-            let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
+            self.wait_until_registered().await;
             let name = create.name.clone();
             let notice = match create.source.clone() {
                 Some(source) => snapshots::clones::create(&self.member, create, source).await?,

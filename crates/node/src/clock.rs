@@ -1,6 +1,6 @@
 //! The wall clock, for timestamps that people read or that outlive the process.
 
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, Datelike as _, SecondsFormat, Timelike as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Since 1970: for people, and across restarts.
@@ -11,6 +11,17 @@ pub(crate) fn now() -> Duration {
 
 pub(crate) fn now_s() -> u64 {
     now().as_secs()
+}
+
+pub(crate) fn now_ms() -> u64 {
+    now().as_millis() as u64
+}
+
+/// `YYYYMMDD-HHMMSS` in UTC, for names.
+pub(crate) fn compact_time(at_s: u64) -> Option<String> {
+    let at = DateTime::from_timestamp(i64::try_from(at_s).ok()?, 0)?;
+    let date = format!("{:04}{:02}{:02}", at.year(), at.month(), at.day());
+    Some(format!("{date}-{:02}{:02}{:02}", at.hour(), at.minute(), at.second()))
 }
 
 /// RFC 3339; empty for a time that no calendar has.

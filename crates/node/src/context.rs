@@ -4,7 +4,7 @@
 use crate::{
     cluster::Cluster,
     config::PlacementConfig,
-    controllers::{data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
+    controllers::{backups::Backups, data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
     frontends::{
         attach_failures::AttachFailures, clients::ClientRegistry, exports::ExportList,
         partition_check::SectorSizeMismatches, portals::Portals,
@@ -23,6 +23,7 @@ pub(crate) struct NodeContext(Arc<NodeHandles>);
 pub(crate) struct NodeHandles {
     pub(crate) cluster: Cluster,
     pub(crate) security: Arc<Security>,
+    pub(crate) backups: Backups,
     pub(crate) exports: ExportList,
     pub(crate) portals: Arc<Portals>,
     pub(crate) clients: ClientRegistry,

@@ -1,6 +1,7 @@
 //! Background loops that drive the node and the cluster towards the state in the catalogue.
 
 pub(crate) mod attachments;
+pub(crate) mod backups;
 mod changes;
 pub(crate) mod data_dir_monitor;
 pub(crate) mod disk_monitor;

@@ -13,5 +13,6 @@ pub(crate) mod partition_check;
 pub(crate) mod portals;
 pub(crate) mod relay;
 pub(crate) mod reservations;
+pub(crate) mod restore_gate;
 pub(crate) mod shard_exports;
 pub(crate) mod unavailability;

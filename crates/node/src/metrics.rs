@@ -4,6 +4,7 @@
 //! one message to the shard. The series about the whole cluster come from the latest [`Survey`],
 //! which the metadata leader takes in the background.
 
+mod backups;
 mod cluster;
 mod credentials;
 mod disks;
@@ -107,6 +108,7 @@ impl Metrics {
         sources.disks(&mut page);
         sources.leases(&mut page);
         sources.group(&mut page);
+        backups::write(member, &mut page);
         let survey = self.survey.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(survey) = survey {
             survey.write(&mut page);

@@ -2,6 +2,7 @@
 //! a connection is for. The metadata group's, and what nodes ask each other for
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
+mod backup_query;
 mod error;
 #[cfg(test)]
 mod golden;
@@ -13,6 +14,7 @@ mod snapshot_query;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole};
 pub(crate) use error::QueryError;
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use pool::PeerPool;

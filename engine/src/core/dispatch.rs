@@ -116,6 +116,7 @@ impl EngineCore {
         self.poller().send_polls();
         let drained = self.requests.are_drained() && self.log.all_is_committed();
         if self.state.name() == StateName::Draining && drained {
+            self.tap_drained();
             self.members.release(self.volume.epoch, &mut self.out);
             return Err(StopReason::Detached);
         }
@@ -158,6 +159,7 @@ impl EngineCore {
     }
 
     fn send(&mut self) {
+        self.tap_sequenced();
         if self.sender().send() {
             self.reader().retry_stalled();
         }
@@ -166,6 +168,7 @@ impl EngineCore {
     fn advance_commit(&mut self) {
         let Some(from) = self.committer().advance_commit() else { return };
         self.encryption.committed(self.log.window().between(from, self.log.commit()));
+        self.tap_committed(from);
         self.requests.timeout_timer.moved(self.time.now);
         self.responder().answer_committed();
         self.log.announce_sizes(&mut self.out);

@@ -24,7 +24,8 @@
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
 //! resynchronizes members that fell behind. `sets` removes members from the replica set and adds
 //! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `snapshots`
-//! sequences snapshot records, and `encrypted` holds the logic specific to encrypted volumes.
+//! sequences snapshot records, `tap` copies committed records for continuous protection, and
+//! `encrypted` holds the logic specific to encrypted volumes.
 //!
 //! All state is in the fields of [`EngineCore`]. An operation on several fields is a method of a
 //! handler, a struct that borrows only the fields it needs (`handlers`). A handler never calls back
@@ -71,6 +72,7 @@ mod split;
 mod state;
 mod stats;
 mod status;
+mod tap;
 mod time;
 mod volume;
 mod window;
@@ -98,6 +100,7 @@ pub use space::RESERVE_BLOCKS_MAX;
 pub use state::{StateName, StopReason};
 pub use stats::VolumeCounters;
 pub use status::MemberView;
+pub use tap::{CommitTap, Commits, TappedChange};
 
 use admission::Admission;
 use encrypted::EncryptionState;
@@ -113,7 +116,7 @@ use responder::Responder;
 use sets::ReplicaSet;
 use snapshots::{Barrier, Snapshots};
 use state::Lifecycle;
-use std::{fmt, time::Instant};
+use std::{cell::RefCell, fmt, rc::Weak, time::Instant};
 use time::Time;
 use volume::VolumeSettings;
 
@@ -138,6 +141,7 @@ pub struct EngineCore {
     encryption: EncryptionState,
     requests: Requests,
     snapshots: Snapshots,
+    tap: Weak<RefCell<CommitTap>>,
     out: CommandBuffer,
 }
 
@@ -155,6 +159,7 @@ impl EngineCore {
             encryption: EncryptionState::new(config.encryption, config.volume, config.salt),
             requests: Requests::default(),
             snapshots: Snapshots::default(),
+            tap: Weak::new(),
             out: CommandBuffer::default(),
         }
     }

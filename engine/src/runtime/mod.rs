@@ -9,6 +9,7 @@
 mod attached;
 mod backoff;
 mod busy_poll;
+mod commit_feed;
 mod devices;
 mod driver;
 mod handle;
@@ -36,6 +37,7 @@ pub use crate::{
     },
     shard::{AttachVolume, MemberSpec, PEER_SILENT_MS, ReplicaList, RequestQueue, SetAnswer},
 };
+pub use commit_feed::{CommitBatch, CommitFeed};
 pub use handle::ShardHandle;
 pub use inbound::INBOUND_MAX;
 pub use proposal::SetProposal;

@@ -6,12 +6,12 @@ use super::{
 };
 use crate::{
     cipher::{Encryption, Salt},
-    core::{EngineCore, EngineEvent, MemberId},
+    core::{CommitTap, EngineCore, EngineEvent, MemberId},
     error::AttachError,
 };
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::FromReplica;
-use std::{rc::Rc, time::Instant};
+use std::{cell::RefCell, rc::Rc, time::Instant};
 
 /// Describes one replica of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,6 +193,15 @@ impl ShardCore {
     #[must_use]
     pub fn engine(&self, attached_volume: AttachedVolumeNo) -> Option<&EngineCore> {
         self.attached_volumes.get(attached_volume).map(|attached_volume| &attached_volume.engine)
+    }
+
+    /// See [`EngineCore::start_tap`].
+    pub fn start_tap(
+        &mut self,
+        attached_volume: AttachedVolumeNo,
+        unchanged: bool,
+    ) -> Option<Rc<RefCell<CommitTap>>> {
+        self.attached_volumes.get_mut(attached_volume).map(|it| it.engine.start_tap(unchanged))
     }
 
     /// Updates an engine's leases, so that its status is current.

@@ -186,8 +186,8 @@ pub struct VolumeSettings {
     pub backup_schedules: Vec<StoredSchedule>,
     /// The retention of its continuous protection in this target, in seconds.
     pub protection_keep_s: Option<u64>,
-    /// What an orchestrator such as Kubernetes needs to adopt the restored volume.
-    pub annotations: BTreeMap<String, String>,
+    /// Its labels, which include what Kubernetes needs to adopt the restored volume.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A schedule among a volume's stored settings.

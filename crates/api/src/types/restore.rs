@@ -25,7 +25,7 @@ pub struct RestoreVolume {
     /// Turns the existing, detached volume `name` into the standby, which downloads only the data
     /// that differs. Its present contents are kept in a snapshot.
     pub overwrite: bool,
-    /// Also restores the volume's snapshot schedules, backup schedules and protection.
+    /// Also restores the volume's labels, snapshot schedules, backup schedules and protection.
     pub with_schedules: bool,
     /// A size larger than the stored one.
     pub size_bytes: Option<u64>,

@@ -135,6 +135,7 @@ impl Catalogue {
                 self.attach_reader(*volume, *node, *attachment)
             }
             Command::Snapshot(change) => self.change_snapshots(change),
+            Command::Backup(change) => self.change_backups(change),
             Command::LabelVolume { volume, changes } => self.label_volume(*volume, changes),
         }
     }

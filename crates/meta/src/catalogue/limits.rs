@@ -53,6 +53,10 @@ impl Catalogue {
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }
                 | Command::LabelVolume { .. }
+                | Command::Backup(
+                    crate::BackupChange::CreateFrom { .. }
+                        | crate::BackupChange::SetSchedule { .. }
+                )
                 | Command::Reserve { .. }
                 | Command::Relay { .. }
                 | Command::AttachReader { .. }

@@ -5,6 +5,7 @@
 
 mod apply;
 mod attachment_generations;
+mod backups;
 mod disk_relocation;
 mod drains;
 mod epochs;
@@ -34,11 +35,13 @@ mod volumes;
 pub(crate) mod tests;
 
 pub use attachment_generations::AttachmentGeneration;
+pub use backups::{BACKUP_LABEL, BackupChange, BackupRejection};
 pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
 pub use model::{
-    Attachment, CloneOrigin, Disk, LifecyclePhase, Lineage, Node, ReplicaMember, ReplicaSet,
-    Schedule, Snapshot, SnapshotLabel, SnapshotStage, Volume,
+    Attachment, BackupJob, BackupKind, BackupResult, BackupSchedule, BackupTarget, CloneOrigin,
+    Disk, Inflow, InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember,
+    ReplicaSet, Schedule, Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
 };
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,

@@ -124,6 +124,8 @@ impl Catalogue {
             held.shares.values_mut().for_each(|number| *number = self.next_attachment_no());
         }
         self.doubt_snapshots(&mut held);
+        held.break_protection();
+        held.rewind_inflow();
         self.mark_dropped(volume, lost);
         Ok(self.store(held))
     }

@@ -41,13 +41,18 @@ pub(super) enum IndexKey {
     IdleExport,
     /// The volume is retained and checked, and no revert of it is pending or has succeeded.
     Unreverted,
+    /// The volume uses a backup target, or has had a backup.
+    Backups,
+    /// The volume is an export from which backups of this volume are read.
+    JobsOf(VolumeId),
 }
 
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.retained {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
-        let is_idle_export = volume.name.is_export() && volume.attached.is_none();
+        let is_idle_export =
+            volume.name.is_export() && volume.attached.is_none() && volume.backup_jobs.is_empty();
         keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
     }
     if volume.retained && !volume.snapshots_unchecked {
@@ -67,6 +72,10 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
+    let has_backups = volume.targets_in_use().next().is_some() || !volume.backup_results.is_empty();
+    keys.extend(has_backups.then_some(IndexKey::Backups));
+    let source = volume.origin.as_ref().filter(|_| !volume.backup_jobs.is_empty());
+    keys.extend(source.map(|origin| IndexKey::JobsOf(origin.volume)));
     if *volume != Volume::from(volume.summary()) {
         keys.insert(IndexKey::Level2);
     }

@@ -11,7 +11,9 @@ use holdfast_types::NodeId;
 impl VolumePlanner<'_> {
     /// What comes next for the volume's engine, if it is to go.
     pub(super) fn plan_engine_move(&self) -> Option<Command> {
-        let at = self.volume.attached?.node;
+        let Some(at) = self.volume.attached.map(|attached| attached.node) else {
+            return self.move_transfer();
+        };
         let silent_ms = self.observed.silent_ms.get(&at).copied();
         let is_lost = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms)
             && self.catalogue.relays(self.volume.id).next().is_some();
@@ -30,6 +32,17 @@ impl VolumePlanner<'_> {
             }
             None => None,
         }
+    }
+
+    /// Moves a maintenance engine off a draining node if it has a transfer, which may never end.
+    fn move_transfer(&self) -> Option<Command> {
+        let at = self.volume.maintenance_node.filter(|_| self.volume.has_transfer())?;
+        if self.catalogue.scheduling_state(at) != SchedulingState::Draining {
+            return None;
+        }
+        let node = self.present().map(|copy| copy.node).find(|node| self.works(*node))?;
+        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
     }
 
     /// Whether an engine there could serve.

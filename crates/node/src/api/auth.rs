@@ -146,6 +146,7 @@ impl SecurityApi for ApiService {
                 });
             }
             all.sort_by(|a, b| a.volume.cmp(&b.volume));
+            all.extend(super::backups::targets::rewrap(member).await);
             Ok(all)
         })
     }

@@ -1,3 +1,212 @@
-//! The API's operations on backups.
+//! The API's operations on backups, restores, protection and standbys (ADR 0054).
 
-impl holdfast_api::BackupApi for super::ApiService {}
+mod create;
+mod protection;
+mod restore;
+mod schedules;
+mod stored;
+pub(super) mod targets;
+pub(super) mod transfers;
+
+use super::{ApiService, errors};
+use crate::{context::NodeContext, controllers::backups::collector};
+use holdfast_api::{
+    BackupApi, ServiceFuture,
+    types::{
+        AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
+        Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, GarbageCollected,
+        PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason, RestoreVolume,
+        SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
+    },
+};
+use holdfast_backup::{Error, Target};
+use holdfast_meta::{BackupChange, BackupRejection, Rejected, TargetName};
+
+#[deny(clippy::missing_trait_methods)]
+impl BackupApi for ApiService {
+    fn add_backup_target(&self, add: AddBackupTarget) -> ServiceFuture<'_, BackupTargetStatus> {
+        Box::pin(targets::add(&self.member, add))
+    }
+
+    fn backup_targets(&self) -> ServiceFuture<'_, Vec<BackupTargetStatus>> {
+        Box::pin(async { Ok(targets::list(&*super::snapshots::latest(&self.member).await)) })
+    }
+
+    fn remove_backup_target(&self, target: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move {
+            propose(&self.member, BackupChange::RemoveTarget(errors::parse(&target)?)).await?;
+            self.member.events.record(format!("backup target {target}: removed"));
+            Ok(())
+        })
+    }
+
+    fn stored_volumes(
+        &self,
+        target: String,
+        filter: VolumeFilter,
+    ) -> ServiceFuture<'_, Vec<StoredVolume>> {
+        Box::pin(
+            async move { stored::list(&open(&self.member, &target).await?, filter.volume).await },
+        )
+    }
+
+    fn create_backup(
+        &self,
+        target: String,
+        create: CreateBackup,
+    ) -> ServiceFuture<'_, Vec<BackupStatus>> {
+        Box::pin(async move { create::create(&open(&self.member, &target).await?, create).await })
+    }
+
+    fn backup(&self, target: String, backup: String) -> ServiceFuture<'_, BackupStatus> {
+        Box::pin(async move { stored::show(&open(&self.member, &target).await?, &backup).await })
+    }
+
+    fn delete_backup(&self, target: String, backup: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { stored::delete(&open(&self.member, &target).await?, &backup).await })
+    }
+
+    fn verify_backup(&self, target: String, backup: String) -> ServiceFuture<'_, BackupVerified> {
+        Box::pin(async move { stored::verify(&open(&self.member, &target).await?, &backup).await })
+    }
+
+    fn collect_garbage(
+        &self,
+        target: String,
+        collect: CollectGarbage,
+    ) -> ServiceFuture<'_, GarbageCollected> {
+        Box::pin(async move {
+            let opened = open(&self.member, &target).await?;
+            let grace_s = opened.writable()?.grace_s;
+            let (backups, grace_s) = (&self.member.backups, collect.grace_s.unwrap_or(grace_s));
+            collector::collect_target(backups, &opened.name, grace_s, true).await.map_err(failed)
+        })
+    }
+
+    fn restore_volume(&self, target: String, restore: RestoreVolume) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            self.wait_until_registered().await;
+            let (name, notice) =
+                restore::restore(self, &open(&self.member, &target).await?, restore).await?;
+            self.changed(&name, notice).await
+        })
+    }
+
+    fn transfers(&self, filter: VolumeFilter) -> ServiceFuture<'_, Vec<Transfer>> {
+        Box::pin(async move { Ok(transfers::list(&self.member, filter.volume.as_deref()).await) })
+    }
+
+    fn backup_schedules(&self) -> ServiceFuture<'_, Vec<BackupScheduleStatus>> {
+        Box::pin(async { Ok(schedules::list(&*super::snapshots::latest(&self.member).await)) })
+    }
+
+    fn set_backup_schedule(
+        &self,
+        name: String,
+        set: SetBackupSchedule,
+    ) -> ServiceFuture<'_, BackupScheduleStatus> {
+        Box::pin(async move { schedules::set(&self.member, &name, set).await })
+    }
+
+    fn delete_backup_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { schedules::delete(&self.member, &name, &schedule).await })
+    }
+
+    fn protect_volume(
+        &self,
+        name: String,
+        protect: ProtectVolume,
+    ) -> ServiceFuture<'_, ProtectionStatus> {
+        Box::pin(async move {
+            protection::protect(&self.member, &name, Some(protect)).await?;
+            protection::status(&self.member, &name).await
+        })
+    }
+
+    fn protection(&self, name: String) -> ServiceFuture<'_, ProtectionStatus> {
+        Box::pin(async move { protection::status(&self.member, &name).await })
+    }
+
+    fn unprotect_volume(&self, name: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { protection::protect(&self.member, &name, None).await })
+    }
+
+    fn promote_standby(
+        &self,
+        name: String,
+        promote: PromoteStandby,
+    ) -> ServiceFuture<'_, Promotion> {
+        Box::pin(async move { protection::promote(&self.member, &name, promote).await })
+    }
+}
+
+/// A target of the current catalogue.
+struct Opened<'a> {
+    member: &'a NodeContext,
+    name: TargetName,
+    target: Target,
+}
+
+async fn open<'a>(member: &'a NodeContext, name: &str) -> Result<Opened<'a>, ErrorBody> {
+    let name = errors::parse(name)?;
+    errors::catch_up(member).await?;
+    member.catalogue().backup_target(&name).map_err(|no| rejected(member, no))?;
+    let target = member.backups.targets.open(&name).await.map_err(failed)?;
+    Ok(Opened { member, name, target })
+}
+
+impl Opened<'_> {
+    /// The target's record, unless the target is read-only.
+    fn writable(&self) -> Result<holdfast_meta::BackupTarget, ErrorBody> {
+        let catalogue = self.member.catalogue();
+        catalogue.writable_target(&self.name).cloned().map_err(|no| rejected(self.member, no))
+    }
+}
+
+async fn propose(member: &NodeContext, change: BackupChange) -> Result<(), ErrorBody> {
+    member.backups.propose(change).await.map_err(|error| errors::refused(member, error))
+}
+
+fn rejected(member: &NodeContext, rejection: BackupRejection) -> ErrorBody {
+    errors::refused(member, Rejected::Backup(rejection).into())
+}
+
+pub(super) fn classify(rejection: &BackupRejection) -> (ErrorCode, Reason, &'static str) {
+    use {BackupRejection as Why, ErrorCode::Conflict};
+    match rejection {
+        Why::NoTarget(_) => {
+            (ErrorCode::NotFound, Reason::NoTarget, "see `holdfast backup target list`")
+        }
+        Why::TargetExists(_) | Why::NameTaken(_) => {
+            (Conflict, Reason::Exists, "choose another name")
+        }
+        Why::TargetInUse(..) => (Conflict, Reason::InUse, "end that first"),
+        Why::ReadOnly(_) => (Conflict, Reason::Other, "add it again without --read-only"),
+        Why::Uploading(_) => (
+            Conflict,
+            Reason::InProgress,
+            "wait for it, or cancel it with `holdfast backup delete`",
+        ),
+        Why::Restoring(_) => (Conflict, Reason::InProgress, "wait until its data has arrived"),
+        Why::Standby(_) => (Conflict, Reason::Other, "promote it first (holdfast standby promote)"),
+        Why::NoStandby(_) => (Conflict, Reason::Other, "see `holdfast standby list`"),
+        Why::Limit(_) => (Conflict, Reason::LimitReached, ""),
+    }
+}
+
+/// The error's text already holds its remedy.
+fn failed(error: Error) -> ErrorBody {
+    let (code, reason) = match error {
+        Error::Unreachable(..) | Error::Volume(_) | Error::Superseded => {
+            (ErrorCode::Unavailable, Reason::Other)
+        }
+        Error::NotRestorable(_) => (ErrorCode::NotFound, Reason::NoBackup),
+        Error::NameTaken(_) => (ErrorCode::Conflict, Reason::Exists),
+        _ => (ErrorCode::Conflict, Reason::Other),
+    };
+    ErrorBody::new(code, error.to_string(), "").because(reason)
+}
+
+fn invalid(message: impl Into<String>) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Invalid, message, "")
+}

@@ -66,6 +66,7 @@ fn rejection(member: &NodeContext, rejected: Rejected) -> ErrorBody {
             (ErrorCode::Conflict, Reason::NoPlace, "")
         }
         Rejected::HoldsReplicas(_) => (ErrorCode::Conflict, Reason::InUse, ""),
+        Rejected::Backup(rejection) => super::backups::classify(rejection),
         Rejected::Snapshot(rejection) => classify_snapshot_rejection(rejection),
         _ => (ErrorCode::Conflict, Reason::Other, ""),
     };

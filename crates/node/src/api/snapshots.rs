@@ -3,10 +3,9 @@
 pub(super) mod clones;
 mod diff;
 pub(super) mod exports;
-mod groups;
+pub(super) mod groups;
 mod lifecycle;
 mod listing;
-mod members;
 mod schedules;
 pub(super) mod status;
 
@@ -127,13 +126,13 @@ impl SnapshotApi for ApiService {
 }
 
 /// The catalogue for a read: the current one, or the local one if the metadata group does not answer.
-async fn latest(member: &NodeContext) -> Arc<Catalogue> {
+pub(super) async fn latest(member: &NodeContext) -> Arc<Catalogue> {
     let _ = member.meta.read_barrier(crate::cluster::REPORT_MAX).await;
     member.catalogue()
 }
 
 /// The snapshot that `text` names, as `VOLUME@NAME` or by id, and its volume.
-fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
+pub(super) fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
     let snapshot = match text.parse() {
         Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed()),
         Err(_) => VolumeName::parse_export(text).and_then(|name| catalogue.snapshot_by_name(&name)),
@@ -163,7 +162,7 @@ fn rejected(member: &NodeContext, rejection: SnapshotRejection) -> ErrorBody {
     errors::refused(member, Rejected::Snapshot(rejection).into())
 }
 
-fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
+pub(super) fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
     let message = error.to_string();
     match error {
         CreateError::Propose(error) => errors::refused(member, error),
@@ -171,7 +170,14 @@ fn failed(member: &NodeContext, error: CreateError) -> ErrorBody {
             let remedy = "delete snapshots or add disks; see `holdfast disk list`";
             ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoSpace)
         }
-        CreateError::NoQuorum(..) | CreateError::Engine(..) | CreateError::Interrupted(_) => {
+        CreateError::TooManyReplicas(_) => {
+            ErrorBody::new(ErrorCode::Conflict, message, "delete other volumes")
+                .because(Reason::NoPlace)
+        }
+        CreateError::NoHolder(_)
+        | CreateError::NoQuorum(..)
+        | CreateError::Engine(..)
+        | CreateError::Interrupted(_) => {
             let remedy = "nothing was changed; see `holdfast volume show`, and try again";
             ErrorBody::new(ErrorCode::Unavailable, message, remedy)
         }

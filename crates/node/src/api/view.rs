@@ -392,7 +392,7 @@ impl ClusterView {
             notes: Vec::new(),
             scrub: None,
             placement: self.placement(volume),
-            backups: Default::default(),
+            backups: super::backups::transfers::summary(volume),
             origin: volume.origin.as_ref().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,

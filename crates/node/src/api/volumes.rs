@@ -10,9 +10,9 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    Catalogue, Command, Disk, FeatureLevel, LifecyclePhase, PlacementRules, ProposeError, Rejected,
-    ReplicaSet, SchedulingState, SecurityChange, Volume, VolumeChange, VolumeName, VolumeSummary,
-    placement,
+    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, LifecyclePhase, PlacementRules,
+    ProposeError, Rejected, ReplicaSet, SchedulingState, SecurityChange, Volume, VolumeChange,
+    VolumeName, VolumeSummary, placement,
 };
 use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, VolumeId};
 use std::{
@@ -34,6 +34,16 @@ pub(crate) async fn create(
     member: &NodeContext,
     create: CreateVolume,
 ) -> Result<Option<String>, ErrorBody> {
+    create_from(member, create, None).await
+}
+
+/// Like [`create`], with the inflow from a backup target and the description of its source.
+pub(super) async fn create_from(
+    member: &NodeContext,
+    create: CreateVolume,
+    inflow: Option<(Inflow, String)>,
+) -> Result<Option<String>, ErrorBody> {
+    let source = inflow.as_ref().map(|(_, source)| source.clone());
     let name: VolumeName = errors::parse(&create.name)?;
     check_size(create.size_bytes)?;
     let zones = placement_rules::zones(create.zones.unwrap_or_default());
@@ -43,6 +53,7 @@ pub(crate) async fn create(
     barrier.map_err(|error| errors::refused(member, error))?;
     let catalogue = member.catalogue();
     if let Some(held) = catalogue.by_name(&name) {
+        check_restored_from(held, source.as_ref())?;
         check_same(held, &create, &rules, &catalogue)?;
         if let Some(wanted) = unfinished_count(held, &create) {
             default_replicas::raise(member, held.id, wanted, held.min_replicas).await?;
@@ -109,7 +120,8 @@ pub(crate) async fn create(
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     // Writes would wait for a minimum that the cluster is too small to meet.
     let least = if may_degrade { min_replicas } else { least };
-    let is_atomic = replicas < wanted && member.meta.feature_level() >= FeatureLevel::V3;
+    let is_atomic =
+        inflow.is_some() || replicas < wanted && member.meta.feature_level() >= FeatureLevel::V3;
     let command = if rules == PlacementRules::default() && !create.encrypted && !is_atomic {
         // This command works at every feature level.
         Command::CreateVolume {
@@ -146,7 +158,16 @@ pub(crate) async fn create(
         match wrapped {
             wrapped if is_atomic => {
                 (volume.replicas, volume.min_replicas) = (wanted, least);
-                Command::CreateDegraded { volume, rules, wrapped }
+                match inflow.map(|(inflow, source)| (Box::new(inflow), source)) {
+                    Some((inflow, source)) => Command::Backup(BackupChange::CreateFrom {
+                        volume,
+                        rules,
+                        wrapped,
+                        inflow,
+                        source,
+                    }),
+                    None => Command::CreateDegraded { volume, rules, wrapped },
+                }
             }
             Some(wrapped) => {
                 Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
@@ -161,6 +182,7 @@ pub(crate) async fn create(
             let Some(held) = catalogue.by_name(&name) else {
                 return Err(errors::refused(member, Rejected::NameTaken(name).into()));
             };
+            check_restored_from(held, source.as_ref())?;
             check_same(held, &create, &rules, &catalogue)?;
             return wait_ready(member, held.id).await;
         }
@@ -185,6 +207,15 @@ pub(crate) async fn create(
 fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
     let may_be_unfinished = create.allow_degraded && held.epoch == Epoch::ZERO;
     create.replicas.filter(|wanted| may_be_unfinished && held.replicas < *wanted)
+}
+
+/// Refuses a volume of the requested name that was restored from something else, or not at all.
+fn check_restored_from(held: &Volume, source: Option<&String>) -> Result<(), ErrorBody> {
+    if held.restored_from.as_ref() == source {
+        return Ok(());
+    }
+    let message = format!("a volume named {} exists, and has a different source", held.name);
+    Err(ErrorBody::new(ErrorCode::Conflict, message, "choose another name").because(Reason::Exists))
 }
 
 /// Whether the volume of that name is the one that is asked for, as it is now.

@@ -8,22 +8,28 @@ pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};
 
 use crate::{
     cluster::{Cluster, name_of, work::Work},
-    controllers::{handover, snapshots},
+    controllers::{
+        backups::{Backups, EngineTransfers},
+        handover, snapshots,
+    },
     frontends::{
         attach_failures::AttachFailures,
         exports::{self, ExportList},
-        relay, reservations, shard_exports,
+        relay, reservations,
+        restore_gate::RestoreGate,
+        shard_exports,
     },
     security::{Security, volume_keys::CachedVolumeKey},
 };
+use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
-use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, Epoch, NodeId, VolumeId};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -44,6 +50,7 @@ const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 struct AttachmentTask {
     cluster: Cluster,
     security: Arc<Security>,
+    backups: Backups,
     exports: ExportList,
     failures: AttachFailures,
     volume: VolumeId,
@@ -104,13 +111,14 @@ impl AttachmentTask {
                 continue;
             }
             match self.attach(&wanted).await {
-                Ok(Some(serving)) => {
+                Ok(Some((serving, transfers))) => {
                     backoff.reset();
                     self.failures.set_waiting(self.volume, None);
                     let (cluster, epoch) = (self.cluster.clone(), serving.volume.epoch);
                     tokio::select! {
                         () = reservations::follow(&cluster, self.volume, Some(epoch), self.touched.clone()) => {}
                         () = snapshots::intents::follow(&cluster, self.volume, epoch, access, self.touched.clone()) => {}
+                        () = transfers.run(self.touched.clone()) => {}
                         () = self.watch(serving) => {}
                     }
                     self.exports.withdraw(self.volume);
@@ -207,16 +215,30 @@ impl AttachmentTask {
     async fn attach(
         &mut self,
         wanted: &DesiredAttachment,
-    ) -> Result<Option<RunningEngine>, AttachFailure> {
+    ) -> Result<Option<(RunningEngine, EngineTransfers)>, AttachFailure> {
         // What is left of an earlier engine.
         self.detach().await;
         handover::wait_for_release(&self.cluster, self.volume).await;
         let for_clients = wanted.access != AttachMode::Maintenance;
-        let encryption = self.key.for_engine(&self.security, self.volume, for_clients).await?;
+        let has_data = for_clients || self.wait_for_transfer().await;
+        let encryption = self.key.for_engine(&self.security, self.volume, has_data).await?;
         let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
         let epoch = granted.epoch;
         let cluster = self.cluster.clone();
-        let spec = attach_spec(&granted, &cluster.catalogue(), wanted.access, encryption);
+        // The progress of a restore is final only in a catalogue that has this grant.
+        let is_granted =
+            |it: &Arc<Catalogue>| it.volume(self.volume).is_none_or(|it| it.epoch >= epoch);
+        let held = cluster
+            .meta
+            .catalogue()
+            .wait_for(is_granted)
+            .await
+            .ok()
+            .and_then(|it| it.volume(self.volume).cloned());
+        let Some(held) = held.filter(|held| held.epoch == epoch) else { return Ok(None) };
+        let mut spec = attach_spec(&granted, &cluster.catalogue(), wanted.access, encryption);
+        let read_only = spec.read_only;
+        spec.read_only &= held.inflow.is_none();
         let attaching = cluster.shard.attach(spec);
         tokio::pin!(attaching);
         let attached = loop {
@@ -244,19 +266,37 @@ impl AttachmentTask {
             cluster.events.record(format!("volume {}: is served here", granted.name));
         }
         let serving = RunningEngine { volume: granted, access: wanted.access, replicas: None };
+        let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
-            let (id, here) = (self.volume, cluster.clone());
+            let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
             reservations::sync_catalogue(&cluster, id, epoch).await;
             let open = cluster.shard.run(move |shard| async move {
                 if let Some(engine) = shard.volume(id) {
                     reservations::refresh(&here, id);
-                    shard_exports::publish(id, engine, attachment);
+                    let device: Rc<dyn BlockDevice> = match gate {
+                        Some(link) => Rc::new(RestoreGate::new(engine, link, read_only)),
+                        None => engine,
+                    };
+                    shard_exports::publish(id, device, attachment);
                 }
             });
             open.await?;
         }
         self.offer(&serving);
-        Ok(Some(serving))
+        Ok(Some((serving, transfers)))
+    }
+
+    /// Returns whether the volume has a transfer. Such an engine is requested together with its
+    /// replicas, and would have to back off if it started before them.
+    async fn wait_for_transfer(&self) -> bool {
+        let has_transfer = || self.cluster.volume(self.volume).is_some_and(|it| it.has_transfer());
+        if has_transfer() {
+            let is_ready = |it: &Volume| it.set.members.iter().all(|member| member.ready);
+            let mut catalogues = self.cluster.meta.catalogue();
+            let ready = catalogues.wait_for(|it| it.volume(self.volume).is_none_or(is_ready));
+            let _ = timeout(RETRY_MAX, ready).await;
+        }
+        has_transfer()
     }
 
     fn offer(&self, serving: &RunningEngine) {

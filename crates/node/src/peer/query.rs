@@ -73,6 +73,8 @@ pub(crate) enum PeerQuery {
     Snapshot { volume: VolumeId, query: SnapshotQuery },
     /// Reports the bytes that only snapshots hold on each of the node's disks.
     SnapshotSpace,
+    /// Queries the node about its transfers, or about a backup target.
+    Backup(super::BackupQuery),
 }
 
 impl PeerQuery {
@@ -101,6 +103,7 @@ impl PeerQuery {
             | Self::ReportOf { .. }
             | Self::SpaceOf { .. } => FeatureLevel::V3,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
+            Self::Backup(_) => FeatureLevel::V5,
         }
     }
 }
@@ -148,6 +151,8 @@ pub(crate) enum PeerResponse {
     Snapshot(SnapshotResponse),
     /// To [`PeerQuery::SnapshotSpace`].
     SnapshotSpace(Vec<(DiskId, u64)>),
+    /// To [`PeerQuery::Backup`].
+    Transfers(Vec<super::TransferReport>),
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -41,6 +41,8 @@ pub(super) enum AnswerError {
     #[error(transparent)]
     Key(#[from] holdfast_keys::KeyError),
     #[error(transparent)]
+    Backup(#[from] holdfast_backup::Error),
+    #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Shard(#[from] ShardGone),
@@ -64,6 +66,9 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         }
         PeerQuery::Snapshot { volume, query } => {
             super::snapshots::answer(member, volume, query).await.map(PeerResponse::Snapshot)
+        }
+        PeerQuery::Backup(query) => {
+            Ok(PeerResponse::Transfers(member.backups.answer(query).await?))
         }
         PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(member, volume))),
         PeerQuery::Events { since_ms } => Ok(PeerResponse::Events(member.events.since(since_ms))),

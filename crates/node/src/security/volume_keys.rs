@@ -21,17 +21,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct CachedVolumeKey(Option<VolumeKey>);
 
 impl CachedVolumeKey {
-    /// An engine without clients gets none.
+    /// An engine that serves neither clients nor a transfer gets none.
     pub(crate) async fn for_engine(
         &mut self,
         security: &Security,
         volume: VolumeId,
-        for_clients: bool,
+        needs_data: bool,
     ) -> Result<Encryption, KeyError> {
         let (held, catalogue) = (self.0.take(), security.cluster.catalogue());
         let key = match (catalogue.wrapped_key(volume), held) {
             (None, _) => return Ok(Encryption::Plain),
-            _ if !for_clients => return Ok(Encryption::Locked),
+            _ if !needs_data => return Ok(Encryption::Locked),
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
                 let owner = key_id(&security.cluster, volume);
@@ -53,7 +53,11 @@ pub(crate) async fn generate(security: &Security, volume: VolumeId) -> Result<St
 }
 
 /// A server may wrap for somebody and refuse to unwrap: that is found out before anything depends on it.
-async fn wrap(security: &Security, volume: VolumeId, key: &[u8; 32]) -> Result<String, KeyError> {
+pub(crate) async fn wrap(
+    security: &Security,
+    volume: VolumeId,
+    key: &[u8; 32],
+) -> Result<String, KeyError> {
     let wrapped = security.keyring.wrap(u128::from_be_bytes(volume.to_bytes()), key).await?;
     unwrap(security, volume, &wrapped).await?;
     Ok(wrapped)

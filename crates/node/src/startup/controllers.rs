@@ -5,6 +5,7 @@ use crate::{
     context::NodeContext,
     controllers::{
         attachments::{AttachmentHandles, AttachmentSupervisor},
+        backups,
         data_dir_monitor::DataDirMonitor,
         disk_monitor::DiskMonitor,
         reconcile::Reconciler,
@@ -28,6 +29,7 @@ pub(super) fn spawn(
     let attachments = AttachmentSupervisor::new(AttachmentHandles {
         cluster: cluster(),
         security: node.security.clone(),
+        backups: node.backups.clone(),
         exports: node.exports.clone(),
         failures: node.attachments.clone(),
     });
@@ -53,6 +55,7 @@ pub(super) fn spawn(
     tasks.spawn(infallible(expiry::announce(cluster())));
     tasks.spawn(infallible(voter_events::run(cluster())));
     tasks.spawn(infallible(snapshots::leader::run(cluster())));
+    tasks.spawn(infallible(backups::collector::run(node.backups.clone())));
     let backups = catalogue_backups::run(node.meta.clone(), catalogue_backups::dir(data));
     tasks.spawn(infallible(backups));
 }

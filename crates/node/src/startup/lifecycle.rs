@@ -9,6 +9,7 @@ use crate::{
     },
     context::{NodeContext, NodeHandles},
     controllers::{
+        backups::Backups,
         handover, repair,
         scrub::{self, ScrubSchedule},
         set_proposals::{self, PROPOSALS_MAX},
@@ -237,10 +238,12 @@ impl RunningNode {
         let cluster = Cluster::new(me, meta, shard, links, events);
         let Listeners { nbd, api, peer, iscsi } = listeners;
         let exposure = Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice()], config);
-        let security = Security::new(cluster.clone(), gate, &config.security, &data, exposure);
+        let security =
+            Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
         let member = NodeContext::new(NodeHandles {
+            backups: Backups::new(cluster.clone(), security.clone()),
             cluster,
-            security: Arc::new(security),
+            security,
             exports: ExportList::default(),
             portals: Arc::new(Portals::new(advertised.iscsi)),
             clients: ClientRegistry::default(),
@@ -477,6 +480,7 @@ impl RunningNode {
         if self.member.shard.shutdown().await.is_err() {
             tracing::error!("the shard stopped unexpectedly; the next start recovers from its log");
         }
+        self.member.backups.drain().await;
         let ended = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(TASKS_END_MAX, ended).await.is_err() {
             tracing::debug!("aborting unfinished API requests");

@@ -55,6 +55,22 @@ impl EncryptionState {
         (pieces[piece].slice(at..at + range.bytes() as usize), stamps)
     }
 
+    /// Decrypts the data of a record that this engine has sequenced, in place. Returns `false` if that
+    /// fails, which only a fault of this process can cause.
+    pub(in crate::core) fn decrypt_own(
+        &mut self,
+        range: BlockRange,
+        stamps: &[BlockAuth],
+        data: &mut [u8],
+    ) -> bool {
+        let Self::Keyed(keyed) = self else { return true };
+        let mut blocks = (range.start.get()..).zip(data.chunks_exact_mut(BLOCK_BYTES)).zip(stamps);
+        stamps.len() as u64 == range.count
+            && blocks.all(|((block, data), stamp)| {
+                keyed.cipher.decrypt(BlockNo::new(block), stamp, data)
+            })
+    }
+
     /// Updates the version cache for newly committed records.
     pub(in crate::core) fn committed<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         let Self::Keyed(keyed) = self else { return };

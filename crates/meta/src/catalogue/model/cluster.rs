@@ -1,9 +1,9 @@
 //! The state that belongs to no single node, disk or volume.
 
-use crate::{FeatureLevel, RebalanceRequest, record::fields};
+use crate::{BackupTarget, FeatureLevel, RebalanceRequest, TargetName, record::fields};
 use holdfast_trust::{Grants, TrustStore};
 use holdfast_types::{ClusterId, NodeId};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cluster {
@@ -15,6 +15,7 @@ pub(crate) struct Cluster {
     pub(crate) grants: Grants,
     /// Level 1 until it is raised to 3 or higher; see [`crate::Catalogue::feature_level`].
     pub(crate) stored_level: FeatureLevel,
+    pub(crate) backup_targets: BTreeMap<TargetName, BackupTarget>,
 }
 
 fields!(Cluster {
@@ -26,5 +27,6 @@ fields!(Cluster {
         4 => trust_store,
         5 => grants,
         6 => stored_level,
+        7 => backup_targets,
     }
 });

@@ -1,11 +1,16 @@
 //! The records of the catalogue. Each struct is followed by the tags under which snapshots store
 //! its fields.
 
+mod backup;
 mod cluster;
 mod node;
 mod snapshot;
 mod volume;
 
+pub use backup::{
+    BackupJob, BackupKind, BackupResult, BackupSchedule, BackupTarget, Inflow, InflowStage,
+    Protection, TargetKey, TargetName,
+};
 pub(crate) use cluster::Cluster;
 pub use node::{Disk, Node};
 pub use snapshot::{CloneOrigin, Lineage, Schedule, Snapshot, SnapshotLabel, SnapshotStage};

@@ -1,8 +1,9 @@
 //! Volumes and their replica sets.
 
 use crate::{
-    AttachmentGeneration, CloneOrigin, PlacementRules, Schedule, SnapshotName, UnconfirmedVolume,
-    VolumeName, VolumeReservations, VolumeSummary, record::fields,
+    AttachmentGeneration, BackupJob, BackupResult, BackupSchedule, CloneOrigin, Inflow,
+    PlacementRules, Protection, Schedule, SnapshotName, TargetName, UnconfirmedVolume, VolumeName,
+    VolumeReservations, VolumeSummary, record::fields,
 };
 use holdfast_types::{
     AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, SnapshotId, VolumeId,
@@ -78,6 +79,20 @@ pub struct Volume {
     pub schedules: BTreeMap<SnapshotName, Schedule>,
     /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
     pub labels: BTreeMap<String, String>,
+    /// The backups that are read from this export.
+    pub backup_jobs: Vec<BackupJob>,
+    /// How the volume's backups to each target have fared.
+    pub backup_results: BTreeMap<TargetName, BackupResult>,
+    /// The backup schedules.
+    pub backup_schedules: BTreeMap<SnapshotName, BackupSchedule>,
+    /// The continuous protection. It begins when the inflow has ended.
+    pub protection: Option<Protection>,
+    /// Present while the volume is being restored or is a standby.
+    pub inflow: Option<Box<Inflow>>,
+    /// The stored volumes that this one has taken over as a standby. See [`Self::repository`].
+    pub repositories: BTreeMap<TargetName, VolumeId>,
+    /// What the volume was restored from, by which a repeated request is recognised.
+    pub restored_from: Option<String>,
 }
 
 fields!(Volume {
@@ -115,6 +130,13 @@ fields!(Volume {
         29 => snapshots_unchecked,
         30 => schedules,
         31 => labels,
+        32 => backup_jobs,
+        33 => backup_results,
+        34 => backup_schedules,
+        35 => protection,
+        36 => inflow,
+        37 => repositories,
+        38 => restored_from,
     }
 });
 
@@ -154,6 +176,13 @@ impl From<VolumeSummary> for Volume {
             snapshots_unchecked: false,
             schedules: BTreeMap::new(),
             labels: BTreeMap::new(),
+            backup_jobs: Vec::new(),
+            backup_results: BTreeMap::new(),
+            backup_schedules: BTreeMap::new(),
+            protection: None,
+            inflow: None,
+            repositories: BTreeMap::new(),
+            restored_from: None,
         }
     }
 }

@@ -66,7 +66,7 @@ impl Catalogue {
         self.volumes.find(IndexKey::Pins(snapshot)).next().is_some()
     }
 
-    pub(super) fn create_clone(&mut self, new: &NewClone) -> Result<(), Rejected> {
+    pub(in crate::catalogue) fn create_clone(&mut self, new: &NewClone) -> Result<(), Rejected> {
         let (snapshot, source) = self.usable_snapshot(new.snapshot)?;
         let logical_block_bytes = source.logical_block_bytes;
         let wanted = VolumeSummary { logical_block_bytes, ..new.volume.clone() };

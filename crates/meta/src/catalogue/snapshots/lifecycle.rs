@@ -4,7 +4,8 @@ use super::{
     GROUP_VOLUMES_MAX, SNAPSHOTS_MAX, SNAPSHOTS_PER_VOLUME_MAX, SnapshotPart, SnapshotRejection,
 };
 use crate::{
-    Attachment, Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotStage, Volume, VolumeName,
+    Attachment, BackupRejection, Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotStage,
+    Volume, VolumeName,
 };
 use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
@@ -23,11 +24,14 @@ impl Volume {
         }
     }
 
-    pub(crate) fn check_attachable(&self, attachment: Attachment) -> Result<(), SnapshotRejection> {
+    pub(crate) fn check_attachable(&self, attachment: Attachment) -> Result<(), Rejected> {
+        if self.is_standby() {
+            return Err(BackupRejection::Standby(self.name.clone()).into());
+        }
         if self.retained || !attachment.read_only {
             self.check_writable()?;
         }
-        self.revert.map_or(Ok(()), |_| Err(SnapshotRejection::Busy(self.name.clone())))
+        self.revert.map_or(Ok(()), |_| Err(SnapshotRejection::Busy(self.name.clone()).into()))
     }
 }
 
@@ -52,6 +56,7 @@ impl Catalogue {
             )));
         }
         volume.check_writable()?;
+        volume.check_no_inflow()?;
         self.require_confirmed(volume.id)?;
         let full_name = label.name.as_ref().map(|name| volume.name.at(name));
         // The export of a snapshot that a recovery has lost would be served in place of the new one.
@@ -136,7 +141,7 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(super) fn delete_snapshots(
+    pub(in crate::catalogue) fn delete_snapshots(
         &mut self,
         ids: &[SnapshotId],
         matches: impl Fn(&Snapshot) -> bool,
@@ -156,13 +161,19 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(super) fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), SnapshotRejection> {
+    pub(in crate::catalogue) fn check_deletable(
+        &self,
+        snapshot: &Snapshot,
+    ) -> Result<(), Rejected> {
+        if let Some(export) = self.export_of(snapshot.id).filter(|it| it.has_transfer()) {
+            return Err(BackupRejection::Uploading(export.name.clone()).into());
+        }
         if let Some(export) = self.export_of(snapshot.id).filter(|it| it.attached.is_some()) {
-            return Err(SnapshotRejection::Exported(export.name.clone()));
+            return Err(SnapshotRejection::Exported(export.name.clone()).into());
         }
         match self.volume(snapshot.volume) {
             Some(volume) if volume.revert == Some(snapshot.id) && !volume.retained => {
-                Err(SnapshotRejection::Busy(volume.name.clone()))
+                Err(SnapshotRejection::Busy(volume.name.clone()).into())
             }
             _ => Ok(()),
         }
@@ -185,6 +196,7 @@ impl Catalogue {
     pub(super) fn begin_revert(&mut self, id: SnapshotId, engine: NodeId) -> Result<(), Rejected> {
         let (_, mut volume) = self.usable_snapshot(id)?;
         volume.check_writable()?;
+        volume.check_no_inflow()?;
         if let Some(attached) = volume.attached {
             return Err(Rejected::Attached(attached.node));
         }
@@ -209,6 +221,7 @@ impl Catalogue {
         held.check_epoch(epoch)?;
         if held.revert.take_if(|target| *target == snapshot).is_some() {
             held.reverted_to = succeeded.then_some(snapshot);
+            held.break_protection();
             self.volumes.put(held);
         }
         Ok(())

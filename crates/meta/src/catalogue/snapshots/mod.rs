@@ -12,6 +12,7 @@ mod table;
 
 pub use change::{FoundSnapshot, NewClone, SnapshotChange, SnapshotPart, SnapshotRejection};
 pub use clones::CLONE_EPOCH;
+pub(super) use schedules::check_schedule;
 pub(crate) use table::SnapshotTable;
 
 use super::{Catalogue, Snapshot, SnapshotStage, Volume};
@@ -92,13 +93,12 @@ impl Catalogue {
         self.snapshots.find(Key::Deleting(volume)).map(|it| it.id).filter(|id| !self.is_pinned(*id))
     }
 
-    /// Whether the volume needs an engine for its snapshots.
+    /// Whether the volume needs an engine for its snapshots or its backups.
     #[must_use]
     pub fn has_snapshot_work(&self, volume: &Volume) -> bool {
         volume.unconfirmed.is_none()
-            && (volume.revert.is_some()
-                || volume.snapshots_unchecked
-                || self.is_creating_snapshot(volume.id)
+            && (self.has_pending_snapshot(volume)
+                || volume.has_backup_work()
                 || self.deletable_snapshots(volume.id).next().is_some())
     }
 
@@ -107,6 +107,13 @@ impl Catalogue {
     pub fn awaits_next_engine(&self, volume: &Volume) -> bool {
         let next = SnapshotStage::Creating(volume.epoch.next());
         self.snapshots.find(Key::Creating(volume.id)).any(|it| it.stage == next)
+    }
+
+    /// Whether a snapshot is being created, reverted to, or checked.
+    pub(super) fn has_pending_snapshot(&self, volume: &Volume) -> bool {
+        volume.revert.is_some()
+            || volume.snapshots_unchecked
+            || self.is_creating_snapshot(volume.id)
     }
 
     fn is_creating_snapshot(&self, volume: VolumeId) -> bool {

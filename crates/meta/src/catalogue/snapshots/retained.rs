@@ -12,9 +12,12 @@ impl Catalogue {
             if !std::mem::replace(&mut volume.retained, true) {
                 volume.replace_attachment(None);
                 volume.schedules.clear();
+                volume.backup_schedules.clear();
+                (volume.protection, volume.inflow) = (None, None);
                 volume.reverted_to = None;
             }
         })?;
+        self.delete_backup_snapshots(id, |_, _| true)?;
         self.settle_retained(id);
         Ok(outcome)
     }

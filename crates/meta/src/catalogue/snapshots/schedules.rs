@@ -70,13 +70,16 @@ impl Catalogue {
     }
 }
 
-fn check_schedule(name: &SnapshotName, schedule: Schedule) -> Result<(), Rejected> {
+pub(in crate::catalogue) fn check_schedule(
+    name: &SnapshotName,
+    schedule: Schedule,
+) -> Result<(), Rejected> {
     let problem = if name.as_str().len() > NAME_BYTES_MAX {
         format!("a schedule's name must not exceed {NAME_BYTES_MAX} characters")
     } else if !(1..=INTERVAL_S_MAX).contains(&schedule.interval_s) {
         "a schedule's interval must be between one second and one year".to_owned()
     } else if schedule.keep == 0 {
-        "a schedule must keep at least one snapshot".to_owned()
+        "a schedule must keep at least one snapshot or backup".to_owned()
     } else {
         return Ok(());
     };

@@ -1,18 +1,21 @@
 //! Creates clones. Their first replicas are on the source's disks, and the repair controller then
 //! adds and moves replicas until the clone's own count and rules are met.
 
-use super::{failed, find, members::choose_members, propose, rejected};
+use super::{failed, find, propose, rejected};
 use crate::{
     api::{errors, placement_rules, volumes},
     context::NodeContext,
-    controllers::snapshots::create,
+    controllers::snapshots::{
+        create,
+        members::{choose_members, export_of, fresh, with_members},
+    },
 };
 use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource};
 use holdfast_meta::{
-    Catalogue, FeatureLevel, NewClone, PlacementRules, ReplicaMember, ReplicaSet, Snapshot,
-    SnapshotChange, SnapshotLabel, SnapshotRejection, Volume, VolumeName, VolumeSummary, placement,
+    Catalogue, FeatureLevel, NewClone, PlacementRules, Snapshot, SnapshotChange, SnapshotLabel,
+    SnapshotRejection, Volume, VolumeName, VolumeSummary, placement,
 };
-use holdfast_types::{Generation, HistoryId, NodeId, VolumeId};
+use holdfast_types::NodeId;
 
 /// Creates a clone, and returns a notice for the caller.
 pub(in crate::api) async fn create(
@@ -57,7 +60,8 @@ async fn create_new(
     let near = create.near.as_deref().and_then(|near| errors::node(member, Some(near)).ok());
     let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
     let created = async {
-        let members = choose_members(member, &snapshot, &volume, &rules, near, replicas).await?;
+        let members = choose_members(member, &snapshot, &volume, &rules, near, replicas).await;
+        let members = members.map_err(|error| failed(member, error))?;
         let count = members.len();
         let new = NewClone { snapshot: snapshot.id, volume: with_members(wanted, members), rules };
         propose(member, SnapshotChange::Clone(Box::new(new))).await.map(|()| count)
@@ -165,31 +169,12 @@ pub(super) async fn export(
     source: &Volume,
     near: NodeId,
 ) -> Result<(), ErrorBody> {
-    let members =
-        choose_members(member, snapshot, source, &source.rules, Some(near), source.replicas)
-            .await?;
-    // It holds no data of its own, so a missing replica is not worth a rebuild.
-    let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
-    let wanted =
-        VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name.clone(), source) };
-    let new = NewClone {
-        snapshot: snapshot.id,
-        volume: with_members(wanted, members),
-        rules: source.rules.clone(),
-    };
+    let new =
+        export_of(member, snapshot, source, near).await.map_err(|error| failed(member, error))?;
     match propose(member, SnapshotChange::Clone(Box::new(new))).await {
         Err(error) if error.reason != Reason::Exists => Err(error),
         _ => volumes::wait_ready(member, errors::volume(member, name.as_str())?.id).await.map(drop),
     }
-}
-
-fn fresh(name: VolumeName, source: &Volume) -> VolumeSummary {
-    VolumeSummary { id: VolumeId::random(), name, history: HistoryId::random(), ..source.summary() }
-}
-
-fn with_members(volume: VolumeSummary, members: Vec<ReplicaMember>) -> VolumeSummary {
-    let set = ReplicaSet { generation: Generation::new(1), members, learners: Vec::new() };
-    VolumeSummary { set, ..volume }
 }
 
 async fn hidden_snapshot(member: &NodeContext, volume: &Volume) -> Result<Snapshot, ErrorBody> {

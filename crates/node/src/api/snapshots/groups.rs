@@ -56,7 +56,7 @@ pub(super) async fn delete(member: &NodeContext, text: &str) -> Result<(), Error
     Ok(())
 }
 
-fn find(catalogue: &Catalogue, text: &str) -> Result<SnapshotId, ErrorBody> {
+pub(in crate::api) fn find(catalogue: &Catalogue, text: &str) -> Result<SnapshotId, ErrorBody> {
     let by_id = text.parse().ok().filter(|id| catalogue.group(*id).next().is_some());
     let found = by_id.or_else(|| catalogue.group_by_name(&text.parse().ok()?));
     found.ok_or_else(|| not_found("snapshot group", text, "see `holdfast snapshot list`"))

@@ -4,7 +4,10 @@ use super::AttachmentTask;
 use crate::{
     NodeError,
     cluster::{Cluster, work::Work},
-    controllers::changes::{ChangeTracker, Pass},
+    controllers::{
+        backups::Backups,
+        changes::{ChangeTracker, Pass},
+    },
     frontends::{attach_failures::AttachFailures, exports::ExportList},
     security::{Security, volume_keys::CachedVolumeKey},
 };
@@ -23,6 +26,7 @@ use tokio::{sync::watch, task::JoinSet};
 pub(crate) struct AttachmentHandles {
     pub(crate) cluster: Cluster,
     pub(crate) security: Arc<Security>,
+    pub(crate) backups: Backups,
     pub(crate) exports: ExportList,
     pub(crate) failures: AttachFailures,
 }
@@ -108,12 +112,14 @@ impl AttachmentSupervisor {
         } else if wanted.is_some() {
             let inputs =
                 TaskInputs { desired: watch::Sender::new(wanted), touched: watch::Sender::new(()) };
-            let AttachmentHandles { cluster, security, exports, failures } = self.handles.clone();
+            let AttachmentHandles { cluster, security, backups, exports, failures } =
+                self.handles.clone();
             let (desired, touched) = (inputs.desired.subscribe(), inputs.touched.subscribe());
             let key = CachedVolumeKey::default();
             let task = AttachmentTask {
                 cluster,
                 security,
+                backups,
                 exports,
                 failures,
                 volume,

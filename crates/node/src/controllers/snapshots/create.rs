@@ -13,6 +13,7 @@ use holdfast_meta::{
     Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
     SnapshotRejection, SnapshotStage, Volume, VolumeName,
 };
+use holdfast_replica::REPLICAS_PER_DISK_MAX;
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{
@@ -30,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const RETRY_FIRST: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
-/// Why no snapshot was created.
+/// Why no snapshot or clone was created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateError {
     #[error(transparent)]
@@ -43,6 +44,10 @@ pub(crate) enum CreateError {
     Engine(VolumeName, SnapshotCallError),
     #[error("the snapshot of volume {0} was interrupted by an engine restart or a timeout")]
     Interrupted(VolumeName),
+    #[error("the disks of volume {0} have reached the limit of {REPLICAS_PER_DISK_MAX} replicas")]
+    TooManyReplicas(VolumeName),
+    #[error("no available replica of volume {0} has the snapshot")]
+    NoHolder(VolumeName),
 }
 
 impl From<Rejected> for CreateError {

@@ -1,12 +1,14 @@
-//! The leader's part: it runs the schedules, and looks for [`Leftovers`] once a second.
+//! The leader's part: it runs the snapshot and backup schedules, and looks for [`Leftovers`] once a second.
 
 use super::{create::create, leftovers::Leftovers};
 use crate::{
-    clock::{now, now_s},
+    clock::{compact_time, now, now_s},
     cluster::{Cluster, PROPOSE_MAX},
+    controllers::backups::start::{self, BackupRequest},
 };
-use chrono::{DateTime, Datelike as _, Timelike as _};
-use holdfast_meta::{Catalogue, SnapshotLabel, SnapshotName};
+use holdfast_meta::{
+    BackupChange, BackupKind, Catalogue, Command, Schedule, SnapshotLabel, SnapshotName, Volume,
+};
 use holdfast_types::VolumeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,7 +68,7 @@ impl Leader {
         if let Some(due_s) = self.due.remove(&id) {
             self.queue.remove(&(due_s, id));
         }
-        let schedules = self.seen.volume(id).into_iter().flat_map(|it| it.schedules.values());
+        let schedules = self.seen.volume(id).into_iter().flat_map(schedules);
         match schedules.map(|schedule| schedule.due_s()).min() {
             Some(due_s) if !self.running.contains(&id) => {
                 let due_s = due_s.max(self.failing.get(&id).copied().unwrap_or(0));
@@ -96,19 +98,15 @@ impl Leader {
             let name = &volume.name;
             match result {
                 Ok(()) if was_failing => {
-                    cluster
-                        .events
-                        .record(format!("volume {name}: scheduled snapshots succeed again"));
+                    cluster.events.record(format!("volume {name}: its schedules succeed again"));
                 }
                 Ok(()) => {}
                 Err(cause) => {
-                    let intervals = volume.schedules.values().map(|schedule| schedule.interval_s);
+                    let intervals = schedules(volume).map(|schedule| schedule.interval_s);
                     self.failing.insert(id, now_s() + intervals.fold(RETRY_S, u64::min));
                     if !was_failing {
-                        tracing::warn!(volume = %id, %name, cause, "a scheduled snapshot failed");
-                        cluster.events.record(format!(
-                            "volume {name}: a scheduled snapshot failed, and is retried: {cause}"
-                        ));
+                        tracing::warn!(volume = %id, %name, cause, "a schedule failed");
+                        cluster.events.record(format!("volume {name}: {cause}"));
                     }
                 }
             }
@@ -117,14 +115,27 @@ impl Leader {
     }
 }
 
-/// Creates one snapshot for each of a volume's schedules that is due. Missed ones are not made up.
+/// A volume's snapshot and backup schedules. They rest while its data is arriving.
+fn schedules(volume: &Volume) -> impl Iterator<Item = &Schedule> {
+    let backups = volume.backup_schedules.values().map(|it| &it.schedule);
+    volume.schedules.values().chain(backups).filter(|_| volume.inflow.is_none())
+}
+
+/// Runs each of a volume's schedules that is due. Missed runs are not made up.
 async fn run_schedules(cluster: &Cluster, volume: VolumeId) -> Result<(), String> {
-    cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| error.to_string())?;
+    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
+    let failed = |what: &str, cause| format!("a scheduled {what} failed, and is retried: {cause}");
+    barrier.map_err(|error| failed("run", error.to_string()))?;
+    let snapshots =
+        take_snapshots(cluster, volume).await.map_err(|cause| failed("snapshot", cause));
+    snapshots.and(start_backups(cluster, volume).await.map_err(|cause| failed("backup", cause)))
+}
+
+async fn take_snapshots(cluster: &Cluster, volume: VolumeId) -> Result<(), String> {
     let mut result = Ok(());
     let schedules = cluster.volume(volume).map(|it| it.schedules).unwrap_or_default();
     for (name, schedule) in schedules.into_iter().filter(|(_, it)| it.due_s() <= now_s()) {
-        let snapshot = snapshot_name(&name, schedule.interval_start_s(now_s()));
-        let snapshot = snapshot.ok_or("the clock is outside the calendar")?;
+        let snapshot = timed_name(&name, &schedule)?;
         let label = SnapshotLabel {
             name: Some(snapshot.clone()),
             schedule: Some(name.clone()),
@@ -142,9 +153,39 @@ async fn run_schedules(cluster: &Cluster, volume: VolumeId) -> Result<(), String
     result
 }
 
-/// `SCHEDULE-YYYYMMDD-HHMMSS`, in UTC.
-fn snapshot_name(schedule: &SnapshotName, at_s: u64) -> Option<SnapshotName> {
-    let at = DateTime::from_timestamp(i64::try_from(at_s).ok()?, 0)?;
-    let date = format!("{:04}{:02}{:02}", at.year(), at.month(), at.day());
-    format!("{schedule}-{date}-{:02}{:02}{:02}", at.hour(), at.minute(), at.second()).parse().ok()
+async fn start_backups(cluster: &Cluster, volume: VolumeId) -> Result<(), String> {
+    let mut result = Ok(());
+    let schedules = cluster.volume(volume).map(|it| it.backup_schedules).unwrap_or_default();
+    for (name, it) in schedules.into_iter().filter(|(_, it)| it.schedule.due_s() <= now_s()) {
+        let (backup, kind) = (timed_name(&name, &it.schedule)?, BackupKind::Scheduled(name));
+        // A backup that takes longer than the interval delays the next one.
+        if cluster
+            .catalogue()
+            .backup_jobs(volume, &it.target)
+            .iter()
+            .any(|(_, job)| job.kind == kind)
+        {
+            result = Err("the previous one is still being uploaded".to_owned());
+            continue;
+        }
+        let request = BackupRequest { target: it.target, name: backup, kind, full: false };
+        if let Err(error) = start::from_volumes(cluster, &[volume], &request).await {
+            result = Err(error.to_string());
+            let note = BackupChange::NoteError {
+                volume,
+                target: request.target,
+                error: error.to_string(),
+            };
+            // The event has the same text if this fails.
+            let _ = cluster.propose(Command::Backup(note)).await;
+        }
+    }
+    result
+}
+
+/// `SCHEDULE-YYYYMMDD-HHMMSS`, with the start of the current interval in UTC.
+fn timed_name(name: &SnapshotName, schedule: &Schedule) -> Result<SnapshotName, String> {
+    let time = compact_time(schedule.interval_start_s(now_s()));
+    let name = time.and_then(|time| format!("{name}-{time}").parse().ok());
+    name.ok_or_else(|| "the clock is outside the calendar".to_owned())
 }

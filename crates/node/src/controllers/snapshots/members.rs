@@ -1,14 +1,16 @@
 //! Chooses the first replicas of a clone, among the disks that have its origin.
 
-use super::{failed, rejected};
-use crate::{
-    context::NodeContext,
-    controllers::snapshots::{create::check_room, engine_node},
+use super::{
+    create::{CreateError, check_room},
+    engine_node,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
-use holdfast_meta::{Command, PlacementRules, ReplicaMember, Snapshot, SnapshotRejection, Volume};
+use crate::cluster::Cluster;
+use holdfast_meta::{
+    Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
+    SnapshotRejection, Volume, VolumeName, VolumeSummary,
+};
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
-use holdfast_types::{NodeId, ReplicaId};
+use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use std::time::Duration;
 use tokio::{
     task::JoinSet,
@@ -21,28 +23,50 @@ const LAG_MAX: Duration = Duration::from_millis(500);
 const COMMIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The read-only clone that would export `snapshot`.
+pub(crate) async fn export_of(
+    cluster: &Cluster,
+    snapshot: &Snapshot,
+    source: &Volume,
+    near: NodeId,
+) -> Result<NewClone, CreateError> {
+    let name =
+        snapshot.full_name().ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;
+    let members =
+        choose_members(cluster, snapshot, source, &source.rules, Some(near), source.replicas)
+            .await?;
+    // It holds no data of its own, so a missing replica is not worth a rebuild.
+    let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
+    let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
+    let volume = with_members(wanted, members);
+    Ok(NewClone { snapshot: snapshot.id, volume, rules: source.rules.clone() })
+}
+
+/// A new volume with the settings of `source`.
+pub(crate) fn fresh(name: VolumeName, source: &Volume) -> VolumeSummary {
+    VolumeSummary { id: VolumeId::random(), name, history: HistoryId::random(), ..source.summary() }
+}
+
+pub(crate) fn with_members(volume: VolumeSummary, members: Vec<ReplicaMember>) -> VolumeSummary {
+    let set = ReplicaSet { generation: Generation::new(1), members, learners: Vec::new() };
+    VolumeSummary { set, ..volume }
+}
+
 /// Up to `count` new replicas on disks that have the snapshot. Those that can stay come first.
-pub(super) async fn choose_members(
-    member: &NodeContext,
+pub(crate) async fn choose_members(
+    cluster: &Cluster,
     snapshot: &Snapshot,
     source: &Volume,
     rules: &PlacementRules,
     near: Option<NodeId>,
     count: u8,
-) -> Result<Vec<ReplicaMember>, ErrorBody> {
-    check_room(member.cluster.clone(), source.clone())
-        .await
-        .map_err(|error| failed(member, error))?;
-    let mut holders = holders(member, snapshot, source).await?;
-    let catalogue = member.catalogue();
+) -> Result<Vec<ReplicaMember>, CreateError> {
+    check_room(cluster.clone(), source.clone()).await?;
+    let mut holders = holders(cluster, snapshot, source).await?;
+    let catalogue = cluster.catalogue();
     holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);
     if holders.is_empty() {
-        let message = format!(
-            "the disks of volume {} have reached the limit of {REPLICAS_PER_DISK_MAX} replicas",
-            source.name
-        );
-        return Err(ErrorBody::new(ErrorCode::Conflict, message, "delete other volumes")
-            .because(Reason::NoPlace));
+        return Err(CreateError::TooManyReplicas(source.name.clone()));
     }
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
@@ -55,18 +79,18 @@ pub(super) async fn choose_members(
 
 /// The source's voters that answer, and know that the snapshot is committed.
 async fn holders(
-    member: &NodeContext,
+    cluster: &Cluster,
     snapshot: &Snapshot,
     source: &Volume,
-) -> Result<Vec<ReplicaMember>, ErrorBody> {
-    let busy = || rejected(member, SnapshotRejection::Busy(source.name.clone()));
+) -> Result<Vec<ReplicaMember>, CreateError> {
+    let busy = || Rejected::from(SnapshotRejection::Busy(source.name.clone()));
     let lsn = snapshot.lsn().filter(|_| !source.snapshots_unchecked).ok_or_else(busy)?;
     let (began, mut asked) = (Instant::now(), source.set.members.clone());
     let (mut holders, mut limit) = (Vec::new(), LAG_MAX);
     loop {
         let ask = |copy: ReplicaMember| {
-            let (member, volume) = (member.clone(), source.id);
-            async move { (copy, member.surviving_state(copy.node, volume, copy.replica).await) }
+            let (cluster, volume) = (cluster.clone(), source.id);
+            async move { (copy, cluster.surviving_state(copy.node, volume, copy.replica).await) }
         };
         let answers = asked.drain(..).map(ask).collect::<JoinSet<_>>().join_all().await;
         let mut needs_engine = false;
@@ -82,10 +106,10 @@ async fn holders(
         }
         // A replica of a detached volume may have the record without knowing that it is committed.
         let idle =
-            member.volume(source.id).filter(|it| member.catalogue().engine_node(it).is_none());
+            cluster.volume(source.id).filter(|it| cluster.catalogue().engine_node(it).is_none());
         if let Some(idle) = idle.filter(|_| needs_engine && limit == LAG_MAX) {
-            let node = Some(engine_node(member, &idle).await);
-            let _ = member
+            let node = Some(engine_node(cluster, &idle).await);
+            let _ = cluster
                 .propose(Command::MaintenanceAttach { volume: idle.id, epoch: idle.epoch, node })
                 .await;
             limit = COMMIT_MAX;
@@ -98,8 +122,7 @@ async fn holders(
         sleep(POLL_INTERVAL).await;
     }
     if holders.is_empty() {
-        let message = format!("no available replica of volume {} has the snapshot", source.name);
-        return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`"));
+        return Err(CreateError::NoHolder(source.name.clone()));
     }
     Ok(holders)
 }

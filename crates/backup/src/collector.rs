@@ -1,0 +1,228 @@
+//! Expires the log, and deletes the objects that nothing needs. It takes no lock.
+//!
+//! The collector lists first, and then commits a root. A listed pack is dead if no tree of that root
+//! reaches it and its writer is not open there. It stays dead (I17): a later tree can only name packs
+//! of that root's trees and of writers that were open then or registered later, and a writer
+//! registers before it uploads anything.
+
+use crate::{
+    Backup, Purpose, Repository, Result, Root, Timeline,
+    pack::{ChunkRef, PackId},
+    repository::EMPTIED,
+    root::Run,
+    tree::{LEAF, TOP},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use holdfast_types::mutant::{Mutant, active};
+use std::collections::BTreeSet;
+
+/// A writer is closed after this long without a checkpoint. If it still runs, it starts again.
+const ABANDONED_MS: u64 = 86_400_000;
+/// The newest roots that are kept readable, for a manual recovery from a damaged root.
+const ROOTS_KEPT: usize = 8;
+/// The nodes that are read, and the roots that are emptied, at the same time.
+const REQUESTS_MAX: usize = 16;
+
+/// The parameters of a collection.
+#[derive(Clone, Copy, Debug)]
+pub struct Collection {
+    /// For how long the data of a deleted backup stays, for the sake of running restores.
+    pub grace_ms: u64,
+    /// Whether the volume is still protected. Its newest state then never expires.
+    pub protected: bool,
+    /// Looks for garbage even if the root shows no reason for any.
+    pub force: bool,
+}
+
+/// What a collection deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Collected {
+    /// The number of objects.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// Collects one repository's garbage. Any cluster may do so at any time.
+///
+/// # Errors
+/// The store fails, or a node of a tree cannot be read. No pack is deleted in that case.
+pub async fn collect(repository: &Repository, collection: Collection) -> Result<Collected> {
+    let (target, mut timeline) = (&repository.target, repository.timeline().await?);
+    if timeline.root.owner.is_none() {
+        return Ok(Collected::default());
+    }
+    let now_ms = target.host.now_ms();
+    let expired = |root: &mut Root| {
+        expire(root, &timeline.runs, collection, now_ms);
+        Ok(root.garbage)
+    };
+    if repository.update(expired).await? == 0 && !collection.force {
+        return Ok(Collected::default());
+    }
+    timeline = repository.timeline().await?;
+    let trimmed = trim(repository, &timeline).await?;
+
+    let packs = target.list(&repository.directory("packs"), "").await?;
+    let log = repository.list_numbered("log", 0).await?;
+    // The counter makes this a real commit, which proves that the root is newer than the listings.
+    let commit = |root: &mut Root| {
+        for run in &mut root.runs {
+            let new = trimmed.iter().find(|it| it.id == run.id && it.start.next > run.start.next);
+            let Some(new) = new else { continue };
+            run.start = new.start;
+            if run.head.next < new.start.next {
+                run.head = new.start;
+            }
+        }
+        if root.runs.is_empty() {
+            root.log_floor = log.last().map_or(0, |(last, _)| last + 1).max(root.log_floor);
+        }
+        root.garbage += 1;
+        Ok(root.clone())
+    };
+    let root = repository.update(commit).await?;
+
+    let mut live = BTreeSet::new();
+    let mut previous = None;
+    let backups = root.backups.iter().map(|backup| backup.contents.tree);
+    let writers = root.writers.iter().flat_map(|writer| [writer.parent, writer.contents.tree]);
+    let trees: Vec<_> = backups.chain(writers).collect();
+    for tree in trees {
+        live.extend(mark(repository, TOP, tree, previous).await?);
+        previous = tree;
+    }
+    let is_open = |pack: PackId| {
+        root.writers.iter().any(|writer| writer.attempt == pack.attempt)
+            && !active(Mutant::NeededPackCollected)
+    };
+    let dead_packs = packs.iter().filter_map(|(name, bytes)| {
+        let pack = PackId::parse(name).filter(|pack| !live.contains(pack) && !is_open(*pack))?;
+        Some((repository.pack_name(pack), *bytes))
+    });
+    // What follows the last run may be a fence, which a stale shipper must still find.
+    let is_needed = |number: u64| {
+        root.runs.last().is_some_and(|run| number >= run.start.next)
+            || root.runs.iter().any(|run| (run.start.next..run.head.next).contains(&number))
+    };
+    let dead_log = log.iter().filter(|(number, _)| !is_needed(*number));
+    let dead_log = dead_log.map(|(number, bytes)| (repository.log_name(*number), *bytes));
+    let (names, sizes): (Vec<_>, Vec<u64>) = dead_packs.chain(dead_log).unzip();
+    let collected = Collected { objects: names.len() as u64, bytes: sizes.iter().sum() };
+    target.delete(names).await?;
+
+    let swept = |now: &mut Root| {
+        now.garbage = now.garbage.saturating_sub(root.garbage);
+        Ok(())
+    };
+    repository.update(swept).await?;
+    empty_old_roots(repository).await.map(|()| collected)
+}
+
+/// Deletes expired bases, and removes what has been deleted for the grace period. `runs` have their
+/// current heads.
+fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
+    let cutoff_ms = now_ms.saturating_sub(root.keep_ms);
+    let is_base = |backup: &&Backup| backup.purpose == Purpose::Base;
+    let newest = root.live().rev().find(is_base).map(|base| base.id);
+    let has_expired = |base: &&Backup| {
+        // Without the run that a shipper has started since, its bases would look unattached.
+        let run = runs.iter().chain(&root.runs).find(|run| run.has_base(base));
+        let is_replaced = |run: &Run| {
+            root.live().any(|it| {
+                run.has_base(it)
+                    && base.lsn < it.lsn
+                    && it.lsn <= run.head.lsn
+                    && it.taken_ms <= cutoff_ms
+            })
+        };
+        let end_ms = run.map_or(0, |run| run.head.time_ms).max(base.taken_ms);
+        run.is_some_and(is_replaced)
+            || end_ms < cutoff_ms && !(collection.protected && Some(base.id) == newest)
+    };
+    let expired: BTreeSet<_> =
+        root.live().filter(is_base).filter(has_expired).map(|it| it.id).collect();
+    for base in root.backups.iter_mut().filter(|backup| expired.contains(&backup.id)) {
+        base.deleted_ms = Some(now_ms);
+    }
+    let is_over = |at_ms: u64| at_ms.saturating_add(collection.grace_ms) <= now_ms;
+    root.garbage +=
+        root.backups.extract_if(.., |it| it.deleted_ms.is_some_and(is_over)).count() as u64;
+    root.close_writers(|writer| writer.updated_ms.saturating_add(ABANDONED_MS) <= now_ms);
+    let is_useless = |stored: &mut Run| {
+        let Some(run) = runs.iter().find(|run| run.id == stored.id) else { return false };
+        (stored.closed || !collection.protected)
+            && run.head.time_ms < cutoff_ms
+            && !root.backups.iter().any(|backup| stored.has_base(backup))
+    };
+    let removed: Vec<_> = root.runs.extract_if(.., is_useless).collect();
+    for run in runs.iter().filter(|run| removed.iter().any(|it| it.id == run.id)) {
+        root.log_floor = root.log_floor.max(run.head.next);
+        root.garbage += 1;
+    }
+}
+
+/// Returns the runs with their starts moved up to their oldest base, deleted or not.
+async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> {
+    let mut trimmed = Vec::new();
+    for run in &timeline.runs {
+        let bases = timeline.root.backups.iter().filter(|backup| run.has_base(backup));
+        let Some(lsn) = bases.map(|base| base.lsn).min() else { continue };
+        // The object with the base's own record stays, because times are searched from its start.
+        let start = async {
+            let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;
+            match first > run.start.next {
+                true => Ok(repository.summary(first - 1).await?.end(first - 1)),
+                false => Ok(run.start),
+            }
+        };
+        let start: Result<_> = start.await;
+        match start {
+            Ok(start) => trimmed.push(Run { start, ..run.clone() }),
+            Err(error) if error.is_data_loss() => tracing::warn!(%error, "cannot trim the log"),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(trimmed)
+}
+
+/// The packs that a subtree reaches, without what it shares with `marked`, the subtree at the same
+/// address of a tree that is already marked.
+fn mark(
+    repository: &Repository,
+    level: u8,
+    chunk: Option<ChunkRef>,
+    marked: Option<ChunkRef>,
+) -> BoxFuture<'_, Result<BTreeSet<PackId>>> {
+    Box::pin(async move {
+        let Some(own) = chunk.filter(|_| chunk != marked) else { return Ok(BTreeSet::new()) };
+        let (node, mut packs) = (repository.node(chunk).await?, BTreeSet::from([own.pack]));
+        if level == LEAF {
+            packs.extend(node.children(0).map(|(_, data)| data.pack));
+            return Ok(packs);
+        }
+        let marked = repository.node(marked).await?;
+        let children: Vec<_> = node.children(0).map(|(at, it)| (it, marked.get(at))).collect();
+        let below = stream::iter(children)
+            .map(|(it, marked)| mark(repository, level - 1, Some(it), marked));
+        let mut below = below.buffered(if level == TOP { 1 } else { REQUESTS_MAX }).boxed();
+        while let Some(found) = below.try_next().await? {
+            packs.extend(found);
+        }
+        Ok(packs)
+    })
+}
+
+/// Frees the space of old roots, and keeps their names taken.
+async fn empty_old_roots(repository: &Repository) -> Result<()> {
+    let mut roots = repository.list_numbered("roots", 0).await?;
+    roots.truncate(roots.len().saturating_sub(ROOTS_KEPT));
+    roots.retain(|(_, bytes)| *bytes != EMPTIED.len() as u64);
+    let empty = |(number, _): (u64, u64)| async move {
+        repository
+            .target
+            .overwrite(&repository.numbered("roots", number), vec![EMPTIED.into()])
+            .await
+    };
+    stream::iter(roots).map(empty).buffered(REQUESTS_MAX).boxed().try_collect().await
+}

@@ -1,0 +1,110 @@
+//! Errors. Each one names its object, where there is one, and the remedy.
+
+/// The result of an operation on a target.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// Why an operation on a target failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// An object that should exist does not.
+    #[error(
+        "the object {0} is missing; put it back from a copy or an earlier version of the bucket, \
+         or use another backup, and make the next backup with --full"
+    )]
+    Missing(String),
+    /// An object is truncated, altered or malformed.
+    #[error(
+        "the object {object} is damaged: {detail}; put it back from a copy or an earlier version \
+         of the bucket, or use another backup, and make the next backup with --full"
+    )]
+    Damaged {
+        /// Its URL.
+        object: String,
+        /// What is wrong with it.
+        detail: String,
+    },
+    /// An object was written under another key.
+    #[error(
+        "the key is wrong: the object {object} was written with key {needed}, and this is key \
+         {given}; give the key file that the target was first added with"
+    )]
+    WrongKey {
+        /// Its URL.
+        object: String,
+        /// The id of the object's key.
+        needed: String,
+        /// The id of the target's key.
+        given: String,
+    },
+    /// An object has a format version that this release does not know.
+    #[error("the object {0} was written by a later release of Holdfast; upgrade to read it")]
+    Newer(String),
+    /// The store refused the credentials.
+    #[error(
+        "access to {0} was denied: {1}; check the permissions, or replace expired credentials by \
+         running `holdfast backup target add` again"
+    )]
+    Denied(String, String),
+    /// The store has no room.
+    #[error(
+        "cannot write {0}, because the store is full: {1}; add space or quota, or delete backups \
+         and run `holdfast backup collect`"
+    )]
+    Full(String, String),
+    /// A request failed, and may succeed when it is repeated.
+    #[error(
+        "cannot access {0}: {1}; check that the store is running and reachable from every node"
+    )]
+    Unreachable(String, String),
+    /// The target cannot be used as it is configured.
+    #[error("{0}")]
+    Unusable(String),
+    /// Another volume writes to the repository.
+    #[error(
+        "a standby in cluster {0} was promoted and has taken over this volume's backups; to fail \
+         back, run `holdfast standby create` with --overwrite"
+    )]
+    NotOwner(String),
+    /// A later attempt, a deletion or the collector has closed this writer.
+    #[error("another attempt has taken over the upload, or it was cancelled")]
+    Superseded,
+    /// A different backup has this name.
+    #[error("a backup named {0} exists; choose another name")]
+    NameTaken(String),
+    /// The repository does not have what was asked for.
+    #[error("{0}")]
+    NotRestorable(String),
+    /// The local volume's disks have no room.
+    #[error("the disks that hold the volume are full; add disks, or delete snapshots or volumes")]
+    NoSpace,
+    /// The local volume cannot be read or written.
+    #[error("{0}")]
+    Volume(String),
+}
+
+impl Error {
+    /// Whether the object's bytes are the problem, so that repeating the request cannot help.
+    #[must_use]
+    pub fn is_data_loss(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Damaged { .. } | Self::WrongKey { .. })
+    }
+}
+
+/// Why bytes cannot be decoded. [`crate::Target::invalid`] adds the object's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Invalid {
+    Damaged(&'static str),
+    OtherKey([u8; 8]),
+    Newer,
+}
+
+impl Invalid {
+    pub(crate) const TRUNCATED: Self = Self::Damaged("it is truncated");
+    pub(crate) const MALFORMED: Self = Self::Damaged("its contents are malformed");
+}
+
+impl From<bytes::TryGetError> for Invalid {
+    fn from(_: bytes::TryGetError) -> Self {
+        Self::MALFORMED
+    }
+}

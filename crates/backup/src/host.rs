@@ -1,0 +1,121 @@
+//! The clock, randomness and threads, and two helpers that are built on them.
+
+use crate::lock;
+use futures_util::future::BoxFuture;
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, SystemTime},
+};
+
+/// What this crate needs from its process.
+pub trait Host: Send + Sync {
+    /// The wall clock, in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+    /// Completes after `time`.
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;
+    /// Returns unpredictable bytes. Encryption keys are derived from them, so they must not repeat.
+    fn random(&self) -> [u8; 16];
+    /// Runs CPU-bound work, on another thread if there is one.
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>);
+}
+
+impl dyn Host {
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let (done, result) = tokio::sync::oneshot::channel();
+        self.spawn(Box::new(move || drop(done.send(work()))));
+        match result.await {
+            Ok(result) => result,
+            // A runtime that is shutting down drops the work, and then this task.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn random_id(&self) -> u64 {
+        u128::from_le_bytes(self.random()) as u64
+    }
+}
+
+/// The real [`Host`]. It needs a tokio runtime.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemHost;
+
+impl Host for SystemHost {
+    fn now_ms(&self) -> u64 {
+        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+    }
+
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(time))
+    }
+
+    fn random(&self) -> [u8; 16] {
+        let mut bytes = [0; 16];
+        assert!(aws_lc_rs::rand::fill(&mut bytes).is_ok(), "the kernel gives no random bytes");
+        bytes
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        tokio::task::spawn_blocking(work);
+    }
+}
+
+/// A rate limit that several uploads share.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// Bytes per second, or 0 for no limit.
+    rate: AtomicU64,
+    /// The time in microseconds at which the bytes that were charged so far are paid for.
+    paid_us: Mutex<u64>,
+}
+
+impl Throttle {
+    /// Sets or removes the limit, in bytes per second.
+    pub fn set_rate(&self, rate: Option<u64>) {
+        if self.rate.swap(rate.unwrap_or(0), Relaxed) != rate.unwrap_or(0) {
+            *lock(&self.paid_us) = 0;
+        }
+    }
+
+    pub(crate) async fn charge(&self, host: &dyn Host, bytes: u64) {
+        /// Time that passed unused, such as a slow read, is credited up to this much.
+        const CREDIT_US: u64 = 250_000;
+        let Some(cost_us) = (bytes * 1_000_000).checked_div(self.rate.load(Relaxed)) else {
+            return;
+        };
+        let now_us = host.now_ms() * 1000;
+        let paid_us = {
+            let mut paid_us = lock(&self.paid_us);
+            *paid_us = now_us.saturating_sub(CREDIT_US).max(*paid_us) + cost_us;
+            *paid_us
+        };
+        host.sleep(Duration::from_micros(paid_us.saturating_sub(now_us))).await;
+    }
+}
+
+/// The progress of a transfer in uncompressed bytes, which any thread can read.
+#[derive(Debug, Default)]
+pub struct Progress(Mutex<(u64, Option<u64>)>);
+
+impl Progress {
+    /// The bytes that are done, and the total once it is known.
+    #[must_use]
+    pub fn get(&self) -> (u64, Option<u64>) {
+        *lock(&self.0)
+    }
+
+    pub(crate) fn start(&self, done: u64, total: u64) {
+        *lock(&self.0) = (done, Some(total.max(done)));
+    }
+
+    pub(crate) fn add(&self, bytes: u64) {
+        let (done, total) = &mut *lock(&self.0);
+        *done += bytes;
+        *total = total.map(|total| total.max(*done));
+    }
+}

@@ -1,0 +1,178 @@
+//! Restores a volume while clients use it.
+//!
+//! A slot is *present* if it lies below the cursor or has any allocated block. Both facts are
+//! durable, so a new engine needs no other state. Three rules keep that true (I18):
+//!
+//! - Before a client's request reaches a slot, [`Hydrator::ensure`] makes the slot present.
+//! - A slot is written whole, under a lock, and only if it is not present.
+//! - From the cursor on, the caller turns a discard of the image's data into a write of zeroes.
+
+use crate::{
+    Blocks, Image, Progress, Result, SLOT,
+    blocks::{PIECE_SLOTS, allocated_slots, runs},
+    image::{Fetched, PIECES_MAX},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+/// The locks over which the aligned 4 MiB pieces are spread.
+const LOCKS: usize = 64;
+/// The time between stored cursors. A new engine downloads that much again.
+const CURSOR_INTERVAL_MS: u64 = 2_000;
+/// How often, and for how long, a background write waits for clients. The limit guarantees progress.
+const YIELDS_MAX: u32 = 20;
+const YIELD: Duration = Duration::from_millis(10);
+
+/// Stores the cursor of a restore.
+pub trait RestoreCursor: Send + Sync {
+    /// Durably records that all slots below `slot` are present, unless a later engine has started.
+    fn store(&self, slot: u64, done_bytes: u64) -> BoxFuture<'_, Result<()>>;
+}
+
+/// Copies an image to a volume, in the background and on demand.
+pub struct Hydrator {
+    image: Image,
+    blocks: Arc<dyn Blocks>,
+    /// The stored cursor.
+    cursor: Arc<AtomicU64>,
+    /// The bytes below the cursor.
+    done_bytes: AtomicU64,
+    locks: [tokio::sync::Mutex<()>; LOCKS],
+    /// Each download for a client holds a clone.
+    demands: Arc<()>,
+}
+
+impl Hydrator {
+    /// Continues at the stored `cursor`, which the hydrator advances after each store.
+    #[must_use]
+    pub fn new(
+        image: Image,
+        blocks: Arc<dyn Blocks>,
+        cursor: Arc<AtomicU64>,
+        done_bytes: u64,
+    ) -> Self {
+        let locks = std::array::from_fn(|_| tokio::sync::Mutex::new(()));
+        Self {
+            image,
+            blocks,
+            cursor,
+            done_bytes: done_bytes.into(),
+            locks,
+            demands: Arc::default(),
+        }
+    }
+
+    /// Makes `slots`, which lie in one leaf, present. Returns the runs of them that must not be
+    /// deallocated. The future must not be dropped unless the engine's clients are cut off too.
+    ///
+    /// # Errors
+    /// The store or the volume fails, or an object is missing or damaged.
+    pub async fn ensure(&self, slots: Range<u64>) -> Result<Vec<Range<u64>>> {
+        let _demand = self.demands.clone();
+        let data =
+            self.image.data_slots(slots.start.max(self.cursor.load(SeqCst))..slots.end).await?;
+        let pieces = self.image.fetch(&self.absent(&data).await?, false).await?;
+        settle(pieces.into_iter().map(|piece| self.install(piece))).await?;
+        Ok(runs(&data))
+    }
+
+    /// Copies everything from the cursor on. The caller then stores that the restore is complete. After
+    /// an error, the call can be repeated.
+    ///
+    /// # Errors
+    /// The same as for [`Self::ensure`], or the cursor cannot be stored.
+    pub async fn run(&self, cursor: &dyn RestoreCursor, progress: &Progress) -> Result<()> {
+        let host = &*self.image.repository.target.host;
+        let (mut done_bytes, mut stored_ms) = (self.done_bytes.load(SeqCst), host.now_ms());
+        progress.start(done_bytes, self.image.data_bytes());
+        let copy = |piece: Result<Fetched>| async move {
+            let piece = piece?;
+            for _ in 0..YIELDS_MAX {
+                if Arc::strong_count(&self.demands) > 1 {
+                    host.sleep(YIELD).await;
+                }
+            }
+            let (end, bytes) = (piece.span().end, piece.bytes());
+            self.install(piece).await.map(|()| (end, bytes))
+        };
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+        let pieces = self.image.download_from(self.cursor.load(SeqCst)).take_until(stopped);
+        let mut copied = pieces.map(copy).buffered(PIECES_MAX).boxed();
+        let (reached, mut newest) = tokio::sync::watch::channel((0, 0));
+        // Pieces hold locks that clients wait for, so they are polled while the cursor is stored.
+        let store = async {
+            while newest.changed().await.is_ok() {
+                let (slot, done_bytes) = *newest.borrow_and_update();
+                if cursor.store(slot, done_bytes).await.is_ok() {
+                    self.done_bytes.store(done_bytes, SeqCst);
+                    self.cursor.store(slot, SeqCst);
+                }
+            }
+        };
+        let copy_all = async move {
+            loop {
+                match copied.try_next().await {
+                    Ok(Some((end, bytes))) => {
+                        done_bytes += bytes;
+                        progress.add(bytes);
+                        if host.now_ms() >= stored_ms + CURSOR_INTERVAL_MS {
+                            stored_ms = host.now_ms();
+                            reached.send_replace((end, done_bytes));
+                        }
+                    }
+                    Ok(None) => return Ok(()),
+                    Err(error) => {
+                        // A dropped piece would release its lock while its write is in flight.
+                        drop(stop);
+                        while copied.next().await.is_some() {}
+                        return Err(error);
+                    }
+                }
+            }
+        };
+        futures_util::future::join(copy_all, store).await.0
+    }
+
+    /// Those of the ascending `slots` that are not present.
+    async fn absent(&self, slots: &[u64]) -> Result<Vec<u64>> {
+        let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {
+            return Ok(Vec::new());
+        };
+        let size_bytes = self.image.point.size_bytes;
+        let allocated = allocated_slots(&*self.blocks, first..last + 1, size_bytes).await?;
+        // The cursor is read last: a slot that a client has deallocated was below it by then.
+        let cursor = self.cursor.load(SeqCst);
+        let is_absent = |slot: &u64| *slot >= cursor && allocated.binary_search(slot).is_err();
+        Ok(slots.iter().copied().filter(is_absent).collect())
+    }
+
+    /// Writes those slots of a piece that are not present.
+    async fn install(&self, piece: Fetched) -> Result<()> {
+        let lock = &self.locks[(piece.span().start / PIECE_SLOTS) as usize % LOCKS];
+        let decoded = self.image.decode(piece).await?;
+        let slots: Vec<_> = decoded.iter().flat_map(|(slots, _)| slots.clone()).collect();
+        let _guard = lock.lock().await;
+        let absent = runs(&self.absent(&slots).await?);
+        let mut writes = Vec::new();
+        for (slots, data) in &decoded {
+            for run in absent.iter().filter(|run| slots.contains(&run.start)) {
+                let offset = |slot: u64| (((slot - slots.start) * SLOT) as usize).min(data.len());
+                let data = data.slice(offset(run.start)..offset(run.end));
+                writes.push(self.blocks.write(run.start * SLOT, data));
+            }
+        }
+        settle(writes).await
+    }
+}
+
+/// Runs all futures to their end even if one fails, so that no write outlives its lock.
+async fn settle(all: impl IntoIterator<Item = impl Future<Output = Result<()>>>) -> Result<()> {
+    futures_util::future::join_all(all).await.into_iter().collect()
+}

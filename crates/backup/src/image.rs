@@ -1,0 +1,250 @@
+//! Reads a volume at a [`Point`]: the chunks of a backup with the log's changes on top.
+
+use crate::{
+    BLOCK, LEAF_SLOTS, Point, Progress, Repository, Result, SLOT,
+    blocks::{PIECE_SLOTS, byte_range, runs},
+    error::Invalid,
+    overlay::{Overlay, Patch},
+    pack::ChunkRef,
+    tree::{LEAF, Tree},
+};
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::try_join,
+    stream::{self, BoxStream},
+};
+use std::{collections::BTreeSet, ops::Range};
+
+const SLOT_BLOCKS: u64 = SLOT / BLOCK;
+/// The slots that are downloaded together, which is the size of a pack.
+const UNIT_SLOTS: usize = 512;
+/// The units that are downloaded at the same time.
+const UNITS_MAX: usize = 3;
+/// The pieces of a unit that are decoded or written at the same time.
+pub(crate) const PIECES_MAX: usize = 4;
+/// The problems after which a verification stops.
+const PROBLEMS_MAX: usize = 100;
+
+/// A volume's contents at one point. Its memory depends on the replayed log, not on its size.
+pub struct Image {
+    pub(crate) repository: Repository,
+    pub(crate) point: Point,
+    pub(crate) tree: Tree,
+    pub(crate) overlay: Overlay,
+}
+
+/// Downloaded slots within one aligned 4 MiB, not yet decoded.
+pub(crate) struct Fetched {
+    /// Each slot with its chunk and frame, unless nothing of the backup's data remains in it.
+    slots: Vec<(u64, Option<(ChunkRef, Bytes)>)>,
+    patches: Vec<Patch>,
+}
+
+/// Consecutive slots, and their data up to the volume's end.
+pub(crate) type Decoded = Vec<(Range<u64>, Bytes)>;
+
+impl Fetched {
+    /// From its first slot to its last.
+    pub(crate) fn span(&self) -> Range<u64> {
+        self.slots[0].0..self.slots[self.slots.len() - 1].0 + 1
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.slots.len() as u64 * SLOT
+    }
+}
+
+/// The result of [`Image::verify`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// The data that was found intact.
+    pub data_bytes: u64,
+    /// One sentence for each missing or damaged object.
+    pub problems: BTreeSet<String>,
+}
+
+impl Image {
+    /// Reads the indexes of the point's log objects.
+    ///
+    /// # Errors
+    /// One of them is missing or damaged, or the store fails.
+    pub async fn open(repository: &Repository, point: Point) -> Result<Self> {
+        let overlay = match &point.log {
+            Some(range) => Overlay::load(repository, range).await?,
+            None => Overlay::default(),
+        };
+        let tree = Tree::new(repository.clone(), point.contents.tree);
+        Ok(Self { repository: repository.clone(), point, tree, overlay })
+    }
+
+    /// The index of the first leaf from `first` on that the tree has or the log has changed.
+    pub(crate) async fn next_leaf(&self, first: u64) -> Result<Option<u64>> {
+        let changed = self.overlay.next_slot(first * LEAF_SLOTS).map(|slot| slot / LEAF_SLOTS);
+        Ok(self.tree.next_leaf(first).await?.into_iter().chain(changed).min())
+    }
+
+    /// Those of `slots`, which lie in one leaf, that hold data. All others read as zeroes.
+    pub(crate) async fn data_slots(&self, slots: Range<u64>) -> Result<Vec<u64>> {
+        let slots = slots.start..slots.end.min(self.point.size_bytes.div_ceil(SLOT));
+        if slots.is_empty() {
+            return Ok(Vec::new());
+        }
+        let leaf = self.tree.node(LEAF, slots.start / LEAF_SLOTS).await?;
+        let changed = self.overlay.changed(slots.clone());
+        let has_data = |slot: &u64| {
+            let (written, discarded) = changed.get(slot).copied().unwrap_or_default();
+            written > 0 || discarded < SLOT_BLOCKS && leaf.get(*slot).is_some()
+        };
+        Ok(slots.filter(has_data).collect())
+    }
+
+    /// Downloads ascending slots of one leaf.
+    pub(crate) async fn fetch(&self, slots: &[u64], sequential: bool) -> Result<Vec<Fetched>> {
+        let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {
+            return Ok(Vec::new());
+        };
+        let leaf = self.tree.node(LEAF, first / LEAF_SLOTS).await?;
+        let changed = self.overlay.changed(first..last + 1);
+        let base = |slot: u64| {
+            let is_replaced = changed.get(&slot).is_some_and(|(a, b)| a + b == SLOT_BLOCKS);
+            leaf.get(slot).filter(|_| !is_replaced)
+        };
+        let chunks: Vec<_> = slots.iter().filter_map(|slot| base(*slot)).collect();
+        let by_piece = || slots.chunk_by(|a, b| a / PIECE_SLOTS == b / PIECE_SLOTS);
+        // No patch crosses the border of a piece, because no range does.
+        let blocks =
+            by_piece().flat_map(runs).map(|it| it.start * SLOT_BLOCKS..it.end * SLOT_BLOCKS);
+        let blocks: Vec<_> = blocks.collect();
+        let patches = self.overlay.fetch(&self.repository, &blocks, sequential);
+        let (frames, patches) = try_join(self.repository.fetch_frames(&chunks), patches).await?;
+        let (mut frames, mut patches) = (frames.into_iter(), patches.into_iter().peekable());
+        let piece = |slots: &[u64]| {
+            let end = (slots[slots.len() - 1] + 1) * SLOT_BLOCKS;
+            let with_frame =
+                |&slot: &u64| (slot, base(slot).and_then(|it| Some((it, frames.next()?))));
+            Fetched {
+                slots: slots.iter().map(with_frame).collect(),
+                patches: std::iter::from_fn(|| patches.next_if(|(at, _)| at.start < end)).collect(),
+            }
+        };
+        Ok(by_piece().map(piece).collect())
+    }
+
+    /// Decrypts a piece and applies its patches.
+    pub(crate) async fn decode(&self, piece: Fetched) -> Result<Decoded> {
+        let (repository, size_bytes) = (self.repository.clone(), self.point.size_bytes);
+        let decode = move || {
+            let mut patches = piece.patches.into_iter().peekable();
+            let mut decoded = Vec::new();
+            for run in piece.slots.chunk_by(|(a, _), (b, _)| a + 1 == *b) {
+                let slots = run[0].0..run[0].0 + run.len() as u64;
+                let mut data = Vec::with_capacity(run.len() * SLOT as usize);
+                for (_, base) in run {
+                    let end = data.len() + SLOT as usize;
+                    let Some((chunk, frame)) = base else {
+                        data.resize(end, 0);
+                        continue;
+                    };
+                    repository.open_chunk(chunk, frame, &mut data)?;
+                    if data.len() != end {
+                        return Err(repository.invalid_chunk(chunk, Invalid::MALFORMED));
+                    }
+                }
+                let offset = |block: u64| (block * BLOCK - slots.start * SLOT) as usize;
+                while let Some((at, new)) =
+                    patches.next_if(|(at, _)| at.start < slots.end * SLOT_BLOCKS)
+                {
+                    let old = &mut data[offset(at.start)..offset(at.end)];
+                    match new {
+                        Some(new) => old.copy_from_slice(&new),
+                        None => old.fill(0),
+                    }
+                }
+                let bytes = byte_range(&slots, size_bytes);
+                data.truncate((bytes.end - bytes.start) as usize);
+                decoded.push((slots, data.into()));
+            }
+            Ok(decoded)
+        };
+        self.repository.target.host.compute(decode).await
+    }
+
+    /// The slots with data from `first` on, leaf by leaf.
+    fn data_from(&self, first: u64) -> BoxStream<'_, Result<Vec<u64>>> {
+        let next = move |first: u64| async move {
+            let Some(leaf) = self.next_leaf(first / LEAF_SLOTS).await? else { return Ok(None) };
+            let end = (leaf + 1) * LEAF_SLOTS;
+            Ok(Some((self.data_slots(first.max(leaf * LEAF_SLOTS)..end).await?, end)))
+        };
+        stream::try_unfold(first, next).boxed()
+    }
+
+    /// Downloads the slots that `leaves` yields, in large requests and ahead of the consumer.
+    pub(crate) fn download<'a>(
+        &'a self,
+        leaves: BoxStream<'a, Result<Vec<u64>>>,
+    ) -> BoxStream<'a, Result<Fetched>> {
+        let units = |slots: Vec<u64>| {
+            let units: Vec<_> = slots.chunks(UNIT_SLOTS).map(|unit| Ok(unit.to_vec())).collect();
+            stream::iter(units)
+        };
+        let fetch = move |unit: Vec<u64>| async move { self.fetch(&unit, true).await };
+        let fetched = leaves.map_ok(units).try_flatten().map_ok(fetch).try_buffered(UNITS_MAX);
+        fetched.map_ok(|it| stream::iter(it).map(Ok)).try_flatten().boxed()
+    }
+
+    /// Downloads all data from the slot `first` on.
+    pub(crate) fn download_from(&self, first: u64) -> BoxStream<'_, Result<Fetched>> {
+        self.download(self.data_from(first))
+    }
+
+    /// An estimate of the data in the image, which ignores the log.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.point.contents.data_bytes()
+    }
+
+    /// Yields the offset and the data of everything but the holes, in address order.
+    pub fn read_all<'a>(&'a self, progress: &'a Progress) -> BoxStream<'a, Result<(u64, Bytes)>> {
+        progress.start(0, self.data_bytes());
+        let decoded = self.download_from(0).map_ok(|it| self.decode(it)).try_buffered(PIECES_MAX);
+        let located = move |(slots, data): (Range<u64>, Bytes)| {
+            progress.add((slots.end - slots.start) * SLOT);
+            Ok((slots.start * SLOT, data))
+        };
+        decoded.map_ok(move |runs| stream::iter(runs).map(located)).try_flatten().boxed()
+    }
+
+    /// Downloads and authenticates all data, and goes on after a missing or damaged object.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn verify(&self) -> Result<Verified> {
+        let (mut verified, mut first) = (Verified::default(), 0);
+        while verified.problems.len() < PROBLEMS_MAX {
+            let check = |piece: Fetched| async move {
+                let (end, bytes) = (piece.span().end, piece.bytes());
+                self.decode(piece).await.map(|_| (end, bytes))
+            };
+            let mut checked =
+                self.download_from(first).map_ok(check).try_buffered(PIECES_MAX).boxed();
+            let error = loop {
+                match checked.try_next().await {
+                    Ok(Some((end, bytes))) => {
+                        (first, verified.data_bytes) = (end, verified.data_bytes + bytes)
+                    }
+                    Ok(None) => return Ok(verified),
+                    Err(error) if error.is_data_loss() => break error,
+                    Err(error) => return Err(error),
+                }
+            };
+            verified.problems.insert(error.to_string());
+            // The rest of the leaf is skipped. Below a damaged branch, nothing can be found.
+            match self.next_leaf(first / LEAF_SLOTS).await {
+                Ok(Some(leaf)) => first = (leaf + 1) * LEAF_SLOTS,
+                _ => break,
+            }
+        }
+        Ok(verified)
+    }
+}

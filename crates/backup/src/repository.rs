@@ -1,0 +1,164 @@
+//! One volume's objects in a target, and the commit protocol of its root.
+//!
+//! Creating the next root with a conditional write is the only commit. Old roots are emptied but
+//! never deleted, because a stale writer could otherwise create one again and believe it had
+//! committed.
+
+use crate::{Error, Result, Root, Target, crypto, error::Invalid, lock};
+use holdfast_types::VolumeId;
+use std::sync::{Arc, Mutex};
+
+/// The limit on a root, compressed or not. A backup takes about 600 bytes of it.
+const ROOT_BYTES_MAX: usize = 16 << 20;
+/// The contents of an emptied root.
+pub(crate) const EMPTIED: &[u8] = b"superseded\n";
+/// The attempts at one commit. Each failed one means that another commit has succeeded.
+const ATTEMPTS_MAX: usize = 32;
+
+/// The backups and the log of one volume. Clones share the cached root.
+#[derive(Clone)]
+pub struct Repository {
+    pub(crate) target: Target,
+    id: VolumeId,
+    /// The newest root seen, and its number. Numbers start at 1.
+    cached: Arc<Mutex<(u64, Arc<Root>)>>,
+}
+
+impl Repository {
+    pub(crate) fn new(target: Target, id: VolumeId) -> Self {
+        Self { target, id, cached: Arc::default() }
+    }
+
+    /// The id of the volume that first wrote the repository.
+    #[must_use]
+    pub fn id(&self) -> VolumeId {
+        self.id
+    }
+
+    pub(crate) fn directory(&self, kind: &str) -> String {
+        format!("volumes/{}/{kind}", self.id)
+    }
+
+    /// The name of a root or a log object.
+    pub(crate) fn numbered(&self, kind: &str, number: u64) -> String {
+        format!("{}/{number:016x}", self.directory(kind))
+    }
+
+    /// Lists the numbers and sizes of the roots or log objects from `first` on, in order.
+    pub(crate) async fn list_numbered(&self, kind: &str, first: u64) -> Result<Vec<(u64, u64)>> {
+        let after = first.checked_sub(1).map(|before| format!("{before:016x}"));
+        let listed = self.target.list(&self.directory(kind), &after.unwrap_or_default()).await?;
+        let number = |name: &str| {
+            let number = u64::from_str_radix(name, 16).ok();
+            number.filter(|number| format!("{number:016x}") == name && *number < u64::MAX / 2)
+        };
+        Ok(listed.iter().filter_map(|(name, size)| Some((number(name)?, *size))).collect())
+    }
+
+    /// Reads the current root. That of a repository that does not exist is empty.
+    ///
+    /// # Errors
+    /// The store fails, or the newest root is damaged.
+    pub async fn root(&self) -> Result<Arc<Root>> {
+        self.numbered_root().await.map(|(_, root)| root)
+    }
+
+    async fn numbered_root(&self) -> Result<(u64, Arc<Root>)> {
+        let cached = lock(&self.cached).clone();
+        let mut emptied = None;
+        loop {
+            let listed = self.list_numbered("roots", cached.0).await?;
+            let number = match listed.last() {
+                // An empty listing is also what a directory looks like that is no longer mounted.
+                None => {
+                    self.target.check().await?;
+                    if cached.0 == 0 {
+                        return Ok(cached);
+                    }
+                    cached.0
+                }
+                Some(&(number, _)) if number == cached.0 => return Ok(cached),
+                Some(&(number, _)) => number,
+            };
+            let name = self.numbered("roots", number);
+            let sealed = self.target.get(&name, 0..ROOT_BYTES_MAX as u64).await?;
+            // The collector may have emptied this root since the listing.
+            if sealed == EMPTIED && emptied.replace(number) != Some(number) {
+                continue;
+            }
+            let root = self.target.key.open(&name, &sealed).and_then(|frame| decode(&frame));
+            let root = root.map_err(|why| self.target.invalid(&name, why))?;
+            return Ok(self.remember(number, root));
+        }
+    }
+
+    fn remember(&self, number: u64, root: Root) -> (u64, Arc<Root>) {
+        let (mut cached, root) = (lock(&self.cached), Arc::new(root));
+        if number > cached.0 {
+            *cached = (number, root.clone());
+        }
+        (number, root)
+    }
+
+    /// Applies `change` to the current root and commits the result, if it differs. After a conflict,
+    /// `change` runs again on the winner's root. After an error, the commit may have succeeded.
+    pub(crate) async fn update<T>(
+        &self,
+        mut change: impl FnMut(&mut Root) -> Result<T> + Send,
+    ) -> Result<T> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (number, current) = self.numbered_root().await?;
+            let mut next = Root::clone(&current);
+            let result = change(&mut next)?;
+            if next == *current {
+                return Ok(result);
+            }
+            let name = self.numbered("roots", number + 1);
+            let sealed = self.target.key.seal(&name, self.target.host.random(), &encode(&next)?);
+            if self.target.create(&name, vec![sealed.into()]).await? {
+                self.remember(number + 1, next);
+                return Ok(result);
+            }
+        }
+        let cause = "other writers keep changing it, or its listing is stale".to_owned();
+        Err(Error::Unreachable(self.directory("roots"), cause))
+    }
+
+    /// Deletes the backup with this id, whether it is complete or still being uploaded. Its data
+    /// stays until the collector's grace period has passed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn delete_backup(&self, id: u64) -> Result<()> {
+        let now_ms = self.target.host.now_ms();
+        self.update(|root| {
+            root.close_writers(|writer| writer.backup == id);
+            for backup in root.backups.iter_mut().filter(|backup| backup.id == id) {
+                backup.deleted_ms.get_or_insert(now_ms);
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn encode(root: &Root) -> Result<Vec<u8>> {
+    match serde_json::to_vec(root) {
+        // Half the limit leaves room for the compression's and the envelope's overhead.
+        Ok(json) if json.len() <= ROOT_BYTES_MAX / 2 => {
+            let mut frame = Vec::new();
+            crypto::compress(&json, &mut frame);
+            Ok(frame)
+        }
+        _ => Err(Error::Unusable(
+            "the volume has too many backups; delete some, and run `holdfast backup collect`"
+                .into(),
+        )),
+    }
+}
+
+pub(crate) fn decode(frame: &[u8]) -> std::result::Result<Root, Invalid> {
+    let mut json = Vec::new();
+    crypto::decompress(frame, ROOT_BYTES_MAX, &mut json)?;
+    serde_json::from_slice(&json).map_err(|_| Invalid::MALFORMED)
+}

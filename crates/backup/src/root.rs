@@ -1,0 +1,217 @@
+//! The root of a repository: the only mutable state, stored as a numbered sequence of JSON documents.
+
+use crate::{Error, Result, pack::ChunkRef};
+use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// Everything that a repository holds. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Root {
+    /// The only volume that may add backups and log objects.
+    pub owner: Option<Owner>,
+    /// The volume's settings at its last backup. This crate does not interpret them.
+    pub settings: serde_json::Value,
+    /// The time of the state that the last promoted standby started from, and whether the engine
+    /// before it had stopped in that state.
+    pub taken_over: Option<(u64, bool)>,
+    /// For how long the log keeps each moment restorable.
+    pub(crate) keep_ms: u64,
+    /// The owner's latest engine that has started a run or taken the repository over.
+    pub(crate) epoch: u64,
+    /// No new run starts below this log object, so that numbers are not reused after a deletion.
+    pub(crate) log_floor: u64,
+    /// Counts the changes that may have left unneeded objects, since the last sweep.
+    pub(crate) garbage: u64,
+    /// In the order of their completion. Deleted backups stay for the grace period.
+    pub(crate) backups: Vec<Backup>,
+    pub(crate) writers: Vec<Writer>,
+    /// Oldest first. Only the last one can be open.
+    pub(crate) runs: Vec<Run>,
+}
+
+/// A volume of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The volume.
+    pub volume: VolumeId,
+}
+
+/// A complete image of the volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// Identifies the backup across attempts.
+    pub id: u64,
+    /// The name, which no other undeleted backup has.
+    pub name: String,
+    /// What decides when it is deleted.
+    pub purpose: Purpose,
+    /// The volumes that have a backup of the same name and instant, if it belongs to a group.
+    pub group: Vec<String>,
+    /// The snapshot that it equals.
+    pub snapshot: SnapshotId,
+    /// The history in which `lsn` counts.
+    pub history: HistoryId,
+    /// The snapshot's position in the volume's log.
+    pub lsn: u64,
+    /// The time of the snapshot. For a base, this is not earlier than its record.
+    pub taken_ms: u64,
+    /// The time at which the upload ended.
+    pub completed_ms: u64,
+    /// The time at which it was deleted.
+    pub deleted_ms: Option<u64>,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// Its data.
+    pub contents: Contents,
+}
+
+/// Why a backup was made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Purpose {
+    /// A user asked for it.
+    Manual,
+    /// A schedule made it.
+    Scheduled {
+        /// The schedule's name.
+        schedule: String,
+        /// The number of the schedule's backups that stay when this one completes.
+        keep: u32,
+    },
+    /// Continuous protection replays its log from here. Users do not see it.
+    Base,
+}
+
+/// A tree and its totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    /// The top node, unless the volume holds only zeroes.
+    pub(crate) tree: Option<ChunkRef>,
+    /// The number of data chunks in the tree.
+    pub(crate) chunks: u64,
+    /// The bytes of the packs that were written for this tree.
+    pub uploaded_bytes: u64,
+}
+
+impl Contents {
+    /// The data in the tree, without holes and zeroes.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.chunks.saturating_mul(crate::SLOT)
+    }
+}
+
+/// A backup that is being uploaded. The collector keeps its packs and both its trees.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Writer {
+    /// The backup's id.
+    pub(crate) backup: u64,
+    /// Names the packs of the current attempt.
+    pub(crate) attempt: u64,
+    /// The epoch of the engine that the attempt reads from.
+    pub(crate) epoch: u64,
+    /// The earlier backup whose chunks are reused.
+    pub(crate) parent: Option<ChunkRef>,
+    /// The parent's snapshot, if only the changes since then are read. Otherwise all data is.
+    pub(crate) since: Option<SnapshotId>,
+    /// The last checkpoint: the backup's data below `next_slot`, and the starting state above.
+    pub(crate) contents: Contents,
+    pub(crate) next_slot: u64,
+    pub(crate) updated_ms: u64,
+}
+
+/// A sequence of log objects that lacks no committed change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Run {
+    /// A random number that each of its log objects repeats.
+    pub(crate) id: u64,
+    pub(crate) history: HistoryId,
+    /// The position before its first log object that has not expired.
+    pub(crate) start: Mark,
+    /// A position that it has reached. For a closed run, this is its end.
+    pub(crate) head: Mark,
+    pub(crate) closed: bool,
+}
+
+/// The position between two log objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    /// The number of the log object that follows.
+    pub(crate) next: u64,
+    /// The last LSN before this position.
+    pub(crate) lsn: u64,
+    /// Every write that was acknowledged before this time precedes this position.
+    pub(crate) time_ms: u64,
+    /// Whether the engine stopped here, with nothing in flight.
+    pub(crate) stopped: bool,
+}
+
+impl Run {
+    /// Whether the log can be replayed on top of `backup`.
+    pub(crate) fn has_base(&self, backup: &Backup) -> bool {
+        backup.purpose == Purpose::Base
+            && backup.history == self.history
+            && backup.lsn >= self.start.lsn
+            && (backup.lsn <= self.head.lsn || !self.closed)
+    }
+}
+
+impl Root {
+    /// The backups that users see, oldest first.
+    #[must_use]
+    pub fn listed(&self) -> Vec<&Backup> {
+        let mut listed: Vec<_> = self.live().filter(|it| it.purpose != Purpose::Base).collect();
+        listed.sort_by_key(|backup| backup.taken_ms);
+        listed
+    }
+
+    /// The backup that users know by this name.
+    #[must_use]
+    pub fn backup(&self, name: &str) -> Option<&Backup> {
+        self.live().find(|it| it.purpose != Purpose::Base && it.name == name)
+    }
+
+    /// Whether there is nothing to restore.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.live().next().is_none()
+    }
+
+    /// Checks that `volume` may write to the repository, which it may if nobody has yet.
+    ///
+    /// # Errors
+    /// Another volume owns it.
+    pub fn check_owner(&self, volume: Owner) -> Result<()> {
+        match self.owner {
+            Some(owner) if owner != volume => Err(Error::NotOwner(owner.cluster.to_string())),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn claim(&mut self, volume: Owner) -> Result<()> {
+        self.check_owner(volume).map(|()| self.owner = Some(volume))
+    }
+
+    pub(crate) fn live(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.backups.iter().filter(|backup| backup.deleted_ms.is_none())
+    }
+
+    /// The newest undeleted base of `run` at or below `lsn`.
+    pub(crate) fn base_of(&self, run: &Run, lsn: u64) -> Option<&Backup> {
+        self.live().filter(|it| run.has_base(it) && it.lsn <= lsn).max_by_key(|it| it.lsn)
+    }
+
+    /// Closes the stored run that has the id of `run`, at the head of `run`.
+    pub(crate) fn close_run(&mut self, run: &Run) {
+        for stored in self.runs.iter_mut().filter(|it| it.id == run.id && !it.closed) {
+            (stored.head, stored.closed) = (run.head, true);
+        }
+    }
+
+    /// Closes the writers that match, whose uploaded packs then become garbage.
+    pub(crate) fn close_writers(&mut self, matches: impl Fn(&Writer) -> bool) {
+        self.garbage += self.writers.extract_if(.., |writer| matches(writer)).count() as u64;
+    }
+}

@@ -1,0 +1,289 @@
+//! Continuous protection: ships one engine's committed changes as log objects.
+//!
+//! Three loops run side by side. `gather` seals batches into segments, and drops them when its buffer
+//! is full, so that the engine never waits. `upload` appends each segment to the open run if its LSNs
+//! continue that run, and otherwise starts a new one. A lost change therefore always ends a run (I16).
+//! `bases` asks for a base backup when a run has none, or its log has grown long.
+
+mod gather;
+mod upload;
+
+use crate::{Change, Error, Owner, Repository, Result, lock};
+use futures_util::future::{self, BoxFuture, Either};
+use holdfast_types::HistoryId;
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+use tokio::sync::{Semaphore, mpsc, watch};
+
+/// A base follows after this many log objects, which is an hour of writes. A restore reads the index
+/// of each before it serves anything.
+const BASE_OBJECTS: u64 = 900;
+/// A base also follows after this much written data, but not within the minimum interval.
+const BASE_BYTES: u64 = 4 << 30;
+const BASE_INTERVAL_MIN_MS: u64 = 300_000;
+/// The pause after a failed request for a base.
+const BASE_RETRY: Duration = Duration::from_secs(2);
+
+/// What an engine has committed since the previous batch. The feed must deliver one at least every
+/// second.
+#[derive(Clone, Debug, Default)]
+pub struct Batch {
+    /// The batch has every change after this LSN. If that is not the end of the previous batch, the
+    /// changes in between are lost or the volume was reverted.
+    pub after_lsn: u64,
+    /// The engine's commit LSN.
+    pub last_lsn: u64,
+    /// The changes in LSN order.
+    pub changes: Vec<Change>,
+    /// The data that they refer to.
+    pub data: Vec<u8>,
+    /// No engine has acknowledged any further write before this time. It is 0 if that is not known,
+    /// because the engine has lost its lease.
+    pub until_ms: u64,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// Whether the engine has stopped with nothing in flight.
+    pub stopped: bool,
+}
+
+/// The protected volume.
+pub trait Protected: Send + Sync {
+    /// Opens its repository.
+    fn repository(&self) -> BoxFuture<'_, Result<Repository>>;
+    /// For how long each moment stays restorable.
+    fn keep_ms(&self) -> u64;
+    /// Makes a backup with [`Purpose::Base`](crate::Purpose::Base) at or above `lsn`, or waits for one
+    /// that is running.
+    fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>>;
+    /// Notes whether the volume needs an engine until a base is complete.
+    fn set_needs_base(&self, needs_base: bool) -> BoxFuture<'_, Result<()>>;
+}
+
+/// The memory that all shippers of a node may use for segments that are not uploaded yet.
+#[derive(Clone, Debug)]
+pub struct ShippingBudget {
+    /// In KiB.
+    node: Arc<Semaphore>,
+    volume_bytes: u64,
+}
+
+impl ShippingBudget {
+    /// A budget of `node_bytes`, of which one volume may use `volume_bytes`. A volume without a
+    /// backlog can always queue one segment.
+    #[must_use]
+    pub fn new(node_bytes: u64, volume_bytes: u64) -> Self {
+        Self { node: Arc::new(Semaphore::new((node_bytes >> 10) as usize)), volume_bytes }
+    }
+}
+
+/// How far a shipper is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShipStatus {
+    /// The time of the oldest change that cannot be restored yet.
+    pub behind_since_ms: Option<u64>,
+    /// The log in the target reaches this time.
+    pub until_ms: u64,
+    /// Whether the run has no base yet, or is not known yet.
+    pub needs_base: bool,
+    /// Whether a standby was promoted.
+    pub superseded: bool,
+    /// Why the last upload or request for a base failed.
+    pub error: Option<String>,
+}
+
+/// One engine's shipping, and its state for other tasks.
+pub struct Shipment {
+    owner: Owner,
+    history: HistoryId,
+    epoch: u64,
+    host: Arc<dyn crate::Host>,
+    budget: ShippingBudget,
+    /// Set to seal the next batch at once.
+    flush: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The time of the first change in the open segment, and in each queued one that has any.
+    open_since_ms: Option<u64>,
+    queued_since_ms: std::collections::VecDeque<Option<u64>>,
+    queued_bytes: u64,
+    /// The time of the first change that was dropped, until a new run has begun.
+    lost_since_ms: Option<u64>,
+    /// The start of the run, until it has a base.
+    baseless_since_ms: Option<u64>,
+    has_base: bool,
+    until_ms: u64,
+    superseded: bool,
+    upload_error: Option<String>,
+    base_error: Option<String>,
+}
+
+/// What the uploader tells the loop that asks for bases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Appended {
+    run: u64,
+    /// The position after the last object.
+    head: crate::root::Mark,
+    /// The bytes that this shipper has uploaded before compression.
+    written_bytes: u64,
+}
+
+impl Shipment {
+    /// Describes the shipping of the engine that has `epoch`.
+    #[must_use]
+    pub fn new(
+        owner: Owner,
+        history: HistoryId,
+        epoch: u64,
+        host: Arc<dyn crate::Host>,
+        budget: ShippingBudget,
+    ) -> Self {
+        Self { owner, history, epoch, host, budget, flush: true.into(), state: Mutex::default() }
+    }
+
+    /// The current state.
+    #[must_use]
+    pub fn status(&self) -> ShipStatus {
+        let state = lock(&self.state);
+        let queued = state.queued_since_ms.iter().find_map(|since| *since);
+        let waiting = [state.open_since_ms, queued, state.lost_since_ms, state.baseless_since_ms];
+        ShipStatus {
+            behind_since_ms: waiting.into_iter().flatten().min(),
+            until_ms: state.until_ms,
+            needs_base: !state.has_base,
+            superseded: state.superseded,
+            error: state.upload_error.clone().or_else(|| state.base_error.clone()),
+        }
+    }
+
+    /// Has the next batch uploaded at once, even if it is empty.
+    pub fn flush(&self) {
+        self.flush.store(true, SeqCst);
+    }
+}
+
+/// Ships `feed` until it ends and everything is uploaded. Failures of the store are retried for ever.
+///
+/// # Errors
+/// A later engine has taken over ([`Error::Superseded`]), or a standby ([`Error::NotOwner`]).
+pub async fn ship(
+    shipment: &Shipment,
+    volume: &dyn Protected,
+    feed: mpsc::Receiver<Batch>,
+) -> Result<()> {
+    let (segments, queue) = mpsc::unbounded_channel();
+    let (appended, runs) = watch::channel(None);
+    let (ended, feed_ended) = tokio::sync::oneshot::channel::<()>();
+    let gather = async {
+        gather::run(shipment, feed, segments).await;
+        drop(ended);
+        Ok(())
+    };
+    // A base needs the engine, so none is requested once the feed has ended.
+    let bases = async {
+        match future::select(pin!(bases(shipment, volume, runs)), feed_ended).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Ok(()),
+        }
+    };
+    let upload = upload::run(shipment, volume, queue, appended);
+    let result = future::try_join3(gather, upload, bases).await.map(drop);
+    if let Err(error @ Error::NotOwner(_)) = &result {
+        let mut state = lock(&shipment.state);
+        (state.superseded, state.upload_error) = (true, Some(error.to_string()));
+    }
+    result
+}
+
+async fn bases(
+    shipment: &Shipment,
+    volume: &dyn Protected,
+    mut runs: watch::Receiver<Option<Appended>>,
+) -> Result<()> {
+    // The position of the current run's last base, and when it was noted.
+    let mut last: Option<(Appended, u64)> = None;
+    while runs.changed().await.is_ok() {
+        let Some(now) = *runs.borrow_and_update() else { continue };
+        let now_ms = shipment.host.now_ms();
+        let known = last.filter(|(base, _)| base.run == now.run);
+        let is_due = |(base, at_ms): (Appended, u64)| {
+            now.head.next >= base.head.next + BASE_OBJECTS
+                || now.written_bytes >= base.written_bytes + BASE_BYTES
+                    && now_ms >= at_ms + BASE_INTERVAL_MIN_MS
+        };
+        if known.is_some_and(|known| !is_due(known)) {
+            continue;
+        }
+        // The next run's base must not wait for the upload of this one.
+        let mut changes = runs.clone();
+        let replaced =
+            async { changes.wait_for(|it| it.is_some_and(|it| it.run != now.run)).await.is_ok() };
+        let base = ensure_base(shipment, volume, now, known.is_some());
+        match future::select(pin!(base), pin!(replaced)).await {
+            Either::Left((Ok(base), _)) => {
+                last = Some((base, now_ms));
+                let is_current = runs.borrow().is_some_and(|it| it.run == now.run);
+                let mut state = lock(&shipment.state);
+                state.base_error = None;
+                if is_current {
+                    (state.has_base, state.baseless_since_ms) = (true, None);
+                }
+                // The base becomes restorable when the log has passed it.
+                shipment.flush();
+            }
+            Either::Left((Err(error @ Error::NotOwner(_)), _)) => return Err(error),
+            Either::Left((Err(error), _)) => {
+                lock(&shipment.state).base_error = Some(error.to_string());
+                shipment.host.sleep(BASE_RETRY).await;
+                runs.mark_changed();
+            }
+            Either::Right(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Makes a base, unless the run has one and none is due. Returns the position of the last base.
+async fn ensure_base(
+    shipment: &Shipment,
+    volume: &dyn Protected,
+    now: Appended,
+    is_due: bool,
+) -> Result<Appended> {
+    let repository = volume.repository().await?;
+    let timeline = repository.timeline().await?;
+    timeline.root.check_owner(shipment.owner)?;
+    let run = timeline.runs.last().filter(|run| run.id == now.run).ok_or(Error::Superseded)?;
+    let base = timeline.root.base_of(run, u64::MAX);
+    if let Some(base) = base.filter(|_| !is_due) {
+        let next = timeline.first_object_after(run, base.lsn).await?;
+        volume.set_needs_base(false).await?;
+        return Ok(Appended { head: crate::root::Mark { next, ..now.head }, ..now });
+    }
+    if base.is_none() {
+        lock(&shipment.state).baseless_since_ms.get_or_insert(run.start.time_ms);
+        volume.set_needs_base(true).await?;
+    }
+    let lsn = base.map_or(run.start.lsn, |base| base.lsn + 1);
+    volume.make_base(lsn).await?;
+    // Storing the head keeps the listing short with which readers find the end of the log.
+    let store_head = |root: &mut crate::Root| {
+        root.check_owner(shipment.owner)?;
+        root.keep_ms = volume.keep_ms();
+        let open = root.runs.iter_mut().filter(|it| it.id == run.id && !it.closed);
+        open.filter(|it| it.head.next < run.head.next).for_each(|it| it.head = run.head);
+        Ok(root.base_of(run, u64::MAX).is_some_and(|base| base.lsn >= lsn))
+    };
+    if !repository.update(store_head).await? {
+        return Err(Error::Volume("the base backup was cancelled".to_owned()));
+    }
+    volume.set_needs_base(false).await.map(|()| now)
+}

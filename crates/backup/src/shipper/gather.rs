@@ -1,0 +1,116 @@
+//! Collects batches into segments, within a bounded buffer.
+
+use super::{Batch, Shipment};
+use crate::{BLOCK, lock, log::CHANGES_MAX};
+use holdfast_types::mutant::{Mutant, active};
+use std::sync::atomic::Ordering::SeqCst;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+/// A segment is closed this long after it began. With the feed's interval and the upload, a write is
+/// then in the target within about five seconds.
+const SEGMENT_MS: u64 = 3_500;
+/// A segment is also closed at this size.
+const SEGMENT_BYTES: usize = 32 << 20;
+/// An idle volume ships an empty segment this often, which shows that nothing was written.
+const IDLE_MS: u64 = 60_000;
+
+/// The contents of one log object.
+pub(super) struct Segment {
+    pub(super) batch: Batch,
+    /// Its share of the volume's buffer.
+    pub(super) bytes: u64,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+struct Gatherer<'a> {
+    shipment: &'a Shipment,
+    /// The budget bounds this channel.
+    segments: mpsc::UnboundedSender<Segment>,
+    /// Whether segments are dropped until the backlog is uploaded. Keeping some would only make runs
+    /// that are too short for a base.
+    dropping: bool,
+}
+
+pub(super) async fn run(
+    shipment: &Shipment,
+    mut feed: mpsc::Receiver<Batch>,
+    segments: mpsc::UnboundedSender<Segment>,
+) {
+    let mut gatherer = Gatherer { shipment, segments, dropping: false };
+    let mut open: Option<Batch> = None;
+    let (mut closed_ms, mut changed_ms, mut time_ms) = (0, None, 0);
+    while let Some(mut batch) = feed.recv().await {
+        let now_ms = shipment.host.now_ms();
+        batch.changes.retain(|it| it.data.is_some() || !active(Mutant::DiscardNotShipped));
+        // Times must ascend with the LSNs, even if the clock is set back.
+        for change in &mut batch.changes {
+            time_ms = time_ms.max(change.time_ms);
+            change.time_ms = time_ms;
+        }
+        time_ms = time_ms.max(batch.until_ms);
+        batch.until_ms = time_ms;
+        let mut segment = match open.take() {
+            Some(segment) if segment.last_lsn == batch.after_lsn => append(segment, batch),
+            before_gap => {
+                before_gap.into_iter().for_each(|segment| gatherer.queue(segment));
+                batch
+            }
+        };
+        let has_records = segment.last_lsn > segment.after_lsn;
+        changed_ms = changed_ms.or(Some(now_ms)).filter(|_| has_records);
+        let is_due = segment.data.len() >= SEGMENT_BYTES
+            || segment.changes.len() >= CHANGES_MAX / 16
+            || changed_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) >= SEGMENT_MS)
+            || segment.stopped;
+        let is_wanted = now_ms.abs_diff(closed_ms) >= IDLE_MS || gatherer.dropping;
+        // While the store is unreachable, empty segments would only pile up.
+        let has_backlog = lock(&shipment.state).queued_bytes > 0;
+        // A run cannot start without a time.
+        if time_ms > 0
+            && (is_due || !has_backlog && (shipment.flush.swap(false, SeqCst) || is_wanted))
+        {
+            let Batch { last_lsn, until_ms, size_bytes, stopped, .. } = segment;
+            gatherer.queue(segment);
+            if stopped {
+                return;
+            }
+            segment =
+                Batch { after_lsn: last_lsn, last_lsn, until_ms, size_bytes, ..Batch::default() };
+            (closed_ms, changed_ms) = (now_ms, None);
+        }
+        lock(&shipment.state).open_since_ms = segment.changes.first().map(|it| it.time_ms);
+        open = Some(segment);
+    }
+    open.into_iter().filter(|it| it.last_lsn > it.after_lsn).for_each(|it| gatherer.queue(it));
+}
+
+fn append(mut segment: Batch, mut batch: Batch) -> Batch {
+    let shift = (segment.data.len() as u64 / BLOCK) as u32;
+    batch.changes.iter_mut().flat_map(|it| &mut it.data).for_each(|first| *first += shift);
+    segment.changes.append(&mut batch.changes);
+    segment.data.append(&mut batch.data);
+    Batch { after_lsn: segment.after_lsn, changes: segment.changes, data: segment.data, ..batch }
+}
+
+impl Gatherer<'_> {
+    /// Queues a segment, or drops it. The uploader notices the loss by the LSNs.
+    fn queue(&mut self, mut batch: Batch) {
+        let budget = &self.shipment.budget;
+        batch.data.shrink_to_fit();
+        let bytes = (batch.data.len() + size_of_val(&batch.changes[..]) + 1024) as u64;
+        let since_ms = batch.changes.first().map(|change| change.time_ms);
+        let permit = budget.node.clone().try_acquire_many_owned((bytes >> 10) as u32).ok();
+        let mut state = lock(&self.shipment.state);
+        let fits = permit.is_some() && state.queued_bytes + bytes <= budget.volume_bytes;
+        self.dropping = state.queued_bytes > 0 && (self.dropping || !fits);
+        state.open_since_ms = None;
+        if self.dropping {
+            state.lost_since_ms = state.lost_since_ms.or(since_ms);
+            return;
+        }
+        state.queued_bytes += bytes;
+        state.queued_since_ms.push_back(since_ms);
+        // The uploader only ends early with an error, which ends this loop too.
+        let _ = self.segments.send(Segment { batch, bytes, _permit: permit });
+    }
+}

@@ -1,0 +1,228 @@
+//! Appends segments to the log. Each object is created conditionally under the next number, so of
+//! two shippers, or of a shipper and a promotion, only one continues.
+
+use super::{Appended, Protected, Shipment, gather::Segment};
+use crate::{
+    Error, Repository, Result, Root, lock,
+    log::{self, Summary},
+    root::{Mark, Run},
+};
+use bytes::Bytes;
+use holdfast_types::mutant::{Mutant, active};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// How long a new engine waits for its predecessor to upload more of its last changes.
+const HANDOVER_MS: u64 = 3_000;
+const HANDOVER_POLL: Duration = Duration::from_millis(250);
+/// The pause after a failed request. It is shorter than the wait for a handover.
+const RETRY: Duration = Duration::from_secs(1);
+/// The root is read at least this often, to store a new retention and to notice a collected run.
+const ROOT_INTERVAL_MS: u64 = 600_000;
+/// The runs in a root beyond which those without a base are dropped.
+const RUNS_MAX: usize = 1000;
+
+struct Uploader<'a> {
+    shipment: &'a Shipment,
+    volume: &'a dyn Protected,
+    /// The run that this shipper appends to and its head, while they are known to be current.
+    open: Option<(u64, Mark)>,
+    /// The run that this shipper appended to last.
+    last_run: Option<u64>,
+    root_ms: u64,
+    keep_ms: u64,
+}
+
+pub(super) async fn run(
+    shipment: &Shipment,
+    volume: &dyn Protected,
+    mut queue: mpsc::UnboundedReceiver<Segment>,
+    appended: watch::Sender<Option<Appended>>,
+) -> Result<()> {
+    let mut uploader =
+        Uploader { shipment, volume, open: None, last_run: None, root_ms: 0, keep_ms: 0 };
+    let mut written_bytes = 0;
+    while let Some(mut segment) = queue.recv().await {
+        let batch = std::mem::take(&mut segment.batch);
+        written_bytes += batch.data.len() as u64;
+        let key = uploader.repository().await.target.key;
+        let mut summary = Summary {
+            epoch: shipment.epoch,
+            after_lsn: batch.after_lsn,
+            last_lsn: batch.last_lsn,
+            until_ms: batch.until_ms,
+            size_bytes: batch.size_bytes,
+            salt: shipment.host.random(),
+            stopped: batch.stopped,
+            ..Summary::default()
+        };
+        let start_ms = batch.changes.first().map_or(batch.until_ms, |change| change.time_ms);
+        let seal = move || {
+            let body = log::seal(&key, &mut summary, &batch.changes, &batch.data);
+            (summary, body)
+        };
+        let (summary, body) = shipment.host.compute(seal).await;
+        let mut attempt = None;
+        let (run, head) = loop {
+            match uploader.append(summary, start_ms, &body, &mut attempt).await {
+                Ok(Some(open)) => break open,
+                Ok(None) => {}
+                Err(error @ (Error::Superseded | Error::NotOwner(_))) => return Err(error),
+                Err(error) => uploader.failed(&error).await,
+            }
+        };
+        {
+            let mut state = lock(&shipment.state);
+            state.queued_bytes -= segment.bytes;
+            state.queued_since_ms.pop_front();
+            (state.until_ms, state.upload_error) = (head.time_ms, None);
+            if uploader.last_run.replace(run).is_some_and(|last| last != run) {
+                state.baseless_since_ms = state.baseless_since_ms.or(state.lost_since_ms.take());
+                state.has_base = false;
+            }
+            // Only changes can be lost. If the run continues, what was dropped held none.
+            if state.lost_since_ms.is_some_and(|since_ms| since_ms < head.time_ms) {
+                state.lost_since_ms = None;
+            }
+        }
+        appended.send_replace(Some(Appended { run, head, written_bytes }));
+    }
+    Ok(())
+}
+
+/// A write whose outcome is not known: the run, the position after the object, and its summary.
+type Attempt = Option<(u64, Mark, Bytes)>;
+
+impl Uploader<'_> {
+    async fn failed(&self, error: &Error) {
+        lock(&self.shipment.state).upload_error = Some(error.to_string());
+        self.shipment.host.sleep(RETRY).await;
+    }
+
+    async fn repository(&self) -> Repository {
+        loop {
+            match self.volume.repository().await {
+                Ok(repository) => return repository,
+                Err(error) => self.failed(&error).await,
+            }
+        }
+    }
+
+    /// Tries to append an object, and returns the run and its new head, or `None` after a conflict.
+    async fn append(
+        &mut self,
+        summary: Summary,
+        start_ms: u64,
+        body: &[Bytes; 2],
+        attempt: &mut Attempt,
+    ) -> Result<Option<(u64, Mark)>> {
+        let repository = self.volume.repository().await?;
+        let (run, end, sealed) = match attempt.clone() {
+            // The same bytes are sent again, by which a success that was not reported is recognised.
+            Some(unknown) => {
+                repository.target.check().await?;
+                unknown
+            }
+            None => {
+                let is_fresh = self.shipment.host.now_ms().abs_diff(self.root_ms)
+                    < ROOT_INTERVAL_MS
+                    && self.keep_ms == self.volume.keep_ms();
+                let (run, head) = match self.open.take() {
+                    Some(open) if is_fresh && continues(&open.1, &summary) => open,
+                    _ => self.find_run(&repository, &summary, start_ms).await?,
+                };
+                let until_ms = summary.until_ms.max(head.time_ms);
+                let summary = Summary { run, after_lsn: head.lsn, until_ms, ..summary };
+                let sealed = repository.seal_summary(head.next, &summary);
+                attempt.insert((run, summary.end(head.next), sealed)).clone()
+            }
+        };
+        let parts = [sealed].into_iter().chain(body.iter().filter(|it| !it.is_empty()).cloned());
+        let created =
+            repository.target.create(&repository.log_name(end.next - 1), parts.collect()).await?;
+        (*attempt, self.open) = (None, created.then_some((run, end)));
+        Ok(self.open)
+    }
+
+    /// Returns the open run if `summary` continues it, and otherwise starts a new one.
+    async fn find_run(
+        &mut self,
+        repository: &Repository,
+        summary: &Summary,
+        start_ms: u64,
+    ) -> Result<(u64, Mark)> {
+        let (Shipment { owner, history, epoch, host, .. }, keep_ms) =
+            (self.shipment, self.volume.keep_ms());
+        let check = |root: &Root| match root.check_owner(*owner) {
+            Ok(()) if root.epoch > *epoch => Err(Error::Superseded),
+            checked => checked,
+        };
+        let (mut waited_for, mut deadline_ms) = (None, 0);
+        let (timeline, continued) = loop {
+            let timeline = repository.timeline().await?;
+            check(&timeline.root)?;
+            if timeline.head_epoch > *epoch {
+                return Err(Error::Superseded);
+            }
+            let open = timeline.runs.last().filter(|run| {
+                !run.closed && run.history == *history && run.head.next == timeline.next_free
+            });
+            let Some((run, head)) = open.map(|run| (run.id, run.head)) else {
+                break (timeline, None);
+            };
+            if continues(&head, summary) {
+                break (timeline, Some((run, head)));
+            }
+            if waited_for.replace(head) != Some(head) {
+                deadline_ms = host.now_ms() + HANDOVER_MS;
+            }
+            if self.last_run.is_some()
+                || head.lsn > summary.after_lsn
+                || host.now_ms() >= deadline_ms
+            {
+                break (timeline, None);
+            }
+            host.sleep(HANDOVER_POLL).await;
+        };
+        let start = Mark {
+            next: timeline.next_free,
+            lsn: summary.after_lsn,
+            time_ms: start_ms,
+            stopped: false,
+        };
+        let id = host.random_id().max(1);
+        let commit = |root: &mut Root| {
+            check(root)?;
+            root.keep_ms = keep_ms;
+            if continued.is_some() || root.runs.last().is_some_and(|run| run.id == id) {
+                return Ok(true);
+            }
+            // Another shipper may have started a run since, whose head is not known here.
+            if root.runs.last().map(|run| run.id) != timeline.runs.last().map(|run| run.id) {
+                return Ok(false);
+            }
+            root.claim(*owner)?;
+            timeline.runs.last().into_iter().for_each(|run| root.close_run(run));
+            if root.runs.len() >= RUNS_MAX {
+                let useless = root
+                    .runs
+                    .iter()
+                    .position(|run| !root.backups.iter().any(|it| run.has_base(it)));
+                root.garbage += useless.map(|at| root.runs.remove(at)).iter().count() as u64;
+            }
+            root.runs.push(Run { id, history: *history, start, head: start, closed: false });
+            (root.epoch, root.log_floor) = (*epoch, start.next);
+            Ok(true)
+        };
+        if !repository.update(commit).await? {
+            return Err(Error::Volume("another engine has started a run of the log".to_owned()));
+        }
+        (self.root_ms, self.keep_ms) = (host.now_ms(), keep_ms);
+        Ok(continued.unwrap_or((id, start)))
+    }
+}
+
+/// Whether no change is missing between the log's head and an object.
+fn continues(head: &Mark, summary: &Summary) -> bool {
+    head.lsn == summary.after_lsn || head.lsn < summary.after_lsn && active(Mutant::GapNotReported)
+}

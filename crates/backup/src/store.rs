@@ -1,0 +1,52 @@
+//! The operations that Holdfast needs from an object store.
+
+mod adapter;
+
+pub use adapter::{Credentials, Location};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::ops::Range;
+
+/// The result of a request. After an error, a change may or may not have taken effect.
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
+/// An object store whose reads and listings show every completed write. Names are relative to the
+/// target's URL.
+pub trait Store: Send + Sync {
+    /// Stores the concatenation of `parts`, atomically and durably.
+    fn put(&self, name: String, parts: Vec<Bytes>, mode: PutMode) -> StoreFuture<'_, ()>;
+    /// Reads a non-empty range, or as much of it as the object has.
+    fn get(&self, name: String, range: Range<u64>) -> StoreFuture<'_, Bytes>;
+    /// Lists the names and sizes of the objects in `directory` that sort after `directory/after`,
+    /// in any order. The names do not include the directory.
+    fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>>;
+    /// Lists the names of the directories in `directory`.
+    fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>>;
+    /// Deletes those of the objects that exist.
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
+}
+
+/// What a write does if its object exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    /// It fails with [`StoreError::Exists`].
+    Create,
+    /// It replaces the object.
+    Overwrite,
+}
+
+/// Why a request failed. The texts hold no secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreError {
+    /// The object does not exist.
+    NotFound,
+    /// The object exists, or a concurrent request is creating it.
+    Exists,
+    /// The credentials are wrong, have expired, or lack a permission.
+    Denied(String),
+    /// The store has no room.
+    Full(String),
+    /// Any other failure.
+    Failed(String),
+}

@@ -1,0 +1,199 @@
+//! A target: a store, and the key of everything in it.
+
+use crate::{Error, Host, Key, PutMode, Repository, Result, Store, StoreError, error::Invalid};
+use bytes::Bytes;
+use holdfast_types::VolumeId;
+use std::{ops::Range, sync::Arc};
+
+/// The object that marks a location as a target, and by which a key is checked.
+const MARKER: &str = "holdfast-target";
+/// The prefix that shows whose write has created an object. Envelopes have their salt in it.
+const IDENTIFYING_BYTES: usize = 32;
+
+/// A backup target. Clones share the connection pool.
+#[derive(Clone)]
+pub struct Target {
+    url: Arc<str>,
+    store: Arc<dyn Store>,
+    pub(crate) key: Key,
+    pub(crate) host: Arc<dyn Host>,
+}
+
+impl Target {
+    /// Sends no request. `url` only names objects in errors.
+    #[must_use]
+    pub fn new(url: &str, store: Arc<dyn Store>, key: Key, host: Arc<dyn Host>) -> Self {
+        Self { url: url.trim_end_matches('/').into(), store, key, host }
+    }
+
+    /// Tests that the store can be written, listed and deleted from, and that it honours conditional
+    /// writes. Then marks the location as a target with this key, unless it is one.
+    ///
+    /// # Errors
+    /// A test fails, or the location is a target with another key.
+    pub async fn initialize(&self) -> Result<()> {
+        let marker = self.find(MARKER, 0..1024).await?;
+        if marker.is_some() {
+            self.check().await?;
+        }
+        let probe = hex::encode(self.host.random());
+        let name = format!("probes/{probe}");
+        let tested = self.probe(&name, &probe).await;
+        let deleted = self.delete(vec![name]).await;
+        tested.and(deleted)?;
+        if marker.is_none() {
+            // If only the marker was lost, a wrong key must not replace it.
+            if let Some(&id) = self.repositories().await?.first() {
+                self.repository(id).root().await?;
+            }
+            let sealed = self.key.seal(MARKER, self.host.random(), &[]);
+            self.create(MARKER, vec![sealed.into()]).await?;
+        }
+        self.check().await
+    }
+
+    async fn probe(&self, name: &str, probe: &str) -> Result<()> {
+        let write = |text: &'static str| self.create(name, vec![Bytes::from(text)]);
+        if !write("the first write").await? || write("the second write").await? {
+            return Err(Error::Unusable(format!(
+                "the store at {} ignores conditional writes (If-None-Match), without which two \
+                 writers could destroy each other's backups; upgrade it, or use another store",
+                self.url
+            )));
+        }
+        if !self.list("probes", "").await?.iter().any(|(listed, _)| listed == probe) {
+            return Err(Error::Unusable(format!(
+                "the store at {} does not list an object that it has just stored; use a store \
+                 with strong consistency",
+                self.url
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that the location is a target with this key. An NFS directory that is not mounted, for
+    /// example, is not.
+    ///
+    /// # Errors
+    /// It is not, or the store fails.
+    pub async fn check(&self) -> Result<()> {
+        let Some(marker) = self.find(MARKER, 0..1024).await? else {
+            return Err(Error::Unusable(format!(
+                "the object {} is missing, so this is not a backup target; check the URL, mount \
+                 the directory on every node, or run `holdfast backup target add` again",
+                self.url_of(MARKER)
+            )));
+        };
+        self.key.open(MARKER, &marker).map(drop).map_err(|why| self.invalid(MARKER, why))
+    }
+
+    /// Lists the ids of the repositories, in order.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn repositories(&self) -> Result<Vec<VolumeId>> {
+        let listed = self.store.directories("volumes".to_owned()).await;
+        let names = listed.map_err(|error| self.failed("volumes", error))?;
+        let mut ids: Vec<_> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// The repository with this id, which need not exist yet.
+    #[must_use]
+    pub fn repository(&self, id: VolumeId) -> Repository {
+        Repository::new(self.clone(), id)
+    }
+
+    /// Reads a range, or as much of it as the object has.
+    pub(crate) async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        self.store.get(name.to_owned(), range).await.map_err(|error| self.failed(name, error))
+    }
+
+    /// Like [`Self::get`], for an object that need not exist.
+    pub(crate) async fn find(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        match self.get(name, range).await {
+            Err(Error::Missing(_)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Reads a range that the object must have in full.
+    pub(crate) async fn get_exact(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        let bytes = self.get(name, range.clone()).await?;
+        match bytes.len() as u64 == range.end - range.start {
+            true => Ok(bytes),
+            false => Err(self.invalid(name, Invalid::TRUNCATED)),
+        }
+    }
+
+    /// Creates an object, and returns `false` if somebody else has. The first bytes must be unique.
+    pub(crate) async fn create(&self, name: &str, parts: Vec<Bytes>) -> Result<bool> {
+        let first = parts.first().cloned().unwrap_or_default();
+        let own = &first[..first.len().min(IDENTIFYING_BYTES)];
+        match self.store.put(name.to_owned(), parts, PutMode::Create).await {
+            Ok(()) => Ok(true),
+            // A request whose response was lost conflicts with itself when it is repeated.
+            Err(StoreError::Exists) => match self.find(name, 0..own.len() as u64).await? {
+                Some(stored) => Ok(stored == own),
+                None => Err(self.failed(name, StoreError::Exists)),
+            },
+            Err(error) => Err(self.failed_write(name, error)),
+        }
+    }
+
+    pub(crate) async fn overwrite(&self, name: &str, parts: Vec<Bytes>) -> Result<()> {
+        let put = self.store.put(name.to_owned(), parts, PutMode::Overwrite).await;
+        put.map_err(|error| self.failed_write(name, error))
+    }
+
+    /// Lists the names and sizes in a directory that sort after `after`, in order.
+    pub(crate) async fn list(&self, directory: &str, after: &str) -> Result<Vec<(String, u64)>> {
+        let listed = self.store.list(directory.to_owned(), after.to_owned()).await;
+        let mut listed = listed.map_err(|error| self.failed_write(directory, error))?;
+        listed.retain(|(name, _)| name.as_str() > after);
+        listed.sort();
+        Ok(listed)
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
+        let Some(first) = names.first().cloned() else { return Ok(()) };
+        self.store.delete(names).await.map_err(|error| self.failed_write(&first, error))
+    }
+
+    fn url_of(&self, name: &str) -> String {
+        format!("{}/{name}", self.url)
+    }
+
+    fn failed(&self, name: &str, error: StoreError) -> Error {
+        let object = self.url_of(name);
+        match error {
+            StoreError::NotFound => Error::Missing(object),
+            StoreError::Exists => Error::Unreachable(object, "a concurrent write conflicts".into()),
+            StoreError::Denied(cause) => Error::Denied(object, cause),
+            StoreError::Full(cause) => Error::Full(object, cause),
+            StoreError::Failed(cause) => Error::Unreachable(object, cause),
+        }
+    }
+
+    /// For anything but a read, "not found" concerns the bucket and not an object.
+    fn failed_write(&self, name: &str, error: StoreError) -> Error {
+        match error {
+            StoreError::NotFound => {
+                Error::Unreachable(self.url_of(name), "the bucket does not exist".to_owned())
+            }
+            error => self.failed(name, error),
+        }
+    }
+
+    pub(crate) fn invalid(&self, name: &str, why: Invalid) -> Error {
+        let object = self.url_of(name);
+        match why {
+            Invalid::Damaged(detail) => Error::Damaged { object, detail: detail.to_owned() },
+            Invalid::Newer => Error::Newer(object),
+            Invalid::OtherKey(needed) => {
+                Error::WrongKey { object, needed: hex::encode(needed), given: self.key.id() }
+            }
+        }
+    }
+}

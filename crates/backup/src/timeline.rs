@@ -1,0 +1,185 @@
+//! What a repository can restore, and how.
+
+use crate::{
+    Backup, Error, Repository, Result, Root,
+    overlay::LogRange,
+    root::{Contents, Mark, Run},
+};
+use serde::{Deserialize, Serialize};
+use std::{ops::RangeInclusive, sync::Arc};
+
+/// A state of the volume: a backup, and the part of the log that is replayed on top of it. Reading it
+/// needs no root, so it stays readable during the grace period after its backup's deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    /// The state has every write that was acknowledged before this time.
+    pub time_ms: u64,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// Whether the volume's engine stopped in this state.
+    pub stopped: bool,
+    pub(crate) backup: u64,
+    pub(crate) contents: Contents,
+    pub(crate) log: Option<LogRange>,
+}
+
+impl From<&Backup> for Point {
+    fn from(backup: &Backup) -> Self {
+        let Backup { id, taken_ms, size_bytes, contents, .. } = *backup;
+        Self { time_ms: taken_ms, size_bytes, stopped: false, backup: id, contents, log: None }
+    }
+}
+
+/// A root, and the end of the log when it was read.
+pub struct Timeline {
+    repository: Repository,
+    /// The root.
+    pub root: Arc<Root>,
+    /// The root's runs, of which the open one has its current head.
+    pub(crate) runs: Vec<Run>,
+    /// The first unused number for a log object.
+    pub(crate) next_free: u64,
+    /// The epoch of the engine that wrote the open run's last object.
+    pub(crate) head_epoch: u64,
+}
+
+impl Repository {
+    /// Reads the root, and finds the end of the log.
+    ///
+    /// # Errors
+    /// The store fails, or the root is damaged.
+    pub async fn timeline(&self) -> Result<Timeline> {
+        let root = self.root().await?;
+        let (mut runs, mut next_free, mut head_epoch) = (root.runs.clone(), root.log_floor, 0);
+        if let Some(run) = runs.last_mut() {
+            let listed = self.list_numbered("log", run.head.next).await?;
+            next_free = next_free.max(listed.last().map_or(run.head.next, |(last, _)| last + 1));
+            // A fence, a stale shipper's object or a damaged one can follow the run.
+            let candidates = if run.closed { &[] } else { &listed[..] };
+            for &(number, _) in candidates.iter().rev() {
+                match self.summary(number).await {
+                    Ok(summary) if summary.run == run.id => {
+                        (run.head, head_epoch) = (summary.end(number), summary.epoch);
+                        break;
+                    }
+                    Err(error) if !error.is_data_loss() => return Err(error),
+                    Err(error) => tracing::warn!(%error, "the end of the log cannot be read"),
+                    Ok(_) => {}
+                }
+            }
+        }
+        Ok(Timeline { repository: self.clone(), root, runs, next_free, head_epoch })
+    }
+
+    /// The first position in `run` that satisfies `is_past`, which must hold at its head and from
+    /// some position on.
+    pub(crate) async fn search(
+        &self,
+        run: &Run,
+        is_past: impl Fn(&Mark) -> bool + Send,
+    ) -> Result<Mark> {
+        let (mut low, mut high) = (run.start, run.head);
+        if is_past(&low) {
+            return Ok(low);
+        }
+        while low.next + 1 < high.next {
+            let number = low.next.midpoint(high.next) - 1;
+            let middle = self.summary(number).await?.end(number);
+            *(if is_past(&middle) { &mut high } else { &mut low }) = middle;
+        }
+        Ok(high)
+    }
+}
+
+impl Timeline {
+    /// The times that the log can restore, oldest first (I16).
+    #[must_use]
+    pub fn spans(&self) -> Vec<RangeInclusive<u64>> {
+        self.runs.iter().filter_map(|run| self.span(run)).collect()
+    }
+
+    /// Whether the newest run has a base that its log has passed.
+    #[must_use]
+    pub fn is_last_run_restorable(&self) -> bool {
+        self.runs.last().and_then(|run| self.span(run)).is_some()
+    }
+
+    fn span(&self, run: &Run) -> Option<RangeInclusive<u64>> {
+        let bases = self.root.live().filter(|it| run.has_base(it) && it.lsn <= run.head.lsn);
+        let from_ms = bases.map(|base| base.taken_ms).min()?.max(run.start.time_ms);
+        (from_ms <= run.head.time_ms).then_some(from_ms..=run.head.time_ms)
+    }
+
+    /// The time and the epoch of the last engine, if that stopped with all its writes shipped.
+    #[must_use]
+    pub fn stopped(&self) -> Option<(u64, u64)> {
+        let run = self.runs.last().filter(|run| !run.closed && run.head.stopped)?;
+        Some((run.head.time_ms, self.head_epoch))
+    }
+
+    /// The state at `time_ms`.
+    ///
+    /// # Errors
+    /// No span contains that time, or the log cannot be read.
+    pub async fn at(&self, time_ms: u64) -> Result<Point> {
+        let covers = |run: &&Run| self.span(run).is_some_and(|span| span.contains(&time_ms));
+        let refused = || Error::NotRestorable("the log does not cover that time".to_owned());
+        let run = self.runs.iter().rev().find(covers).ok_or_else(refused)?;
+        // Later objects can start with changes of the same millisecond, which were not acknowledged
+        // before it.
+        let mut end = self.repository.search(run, |mark| mark.time_ms >= time_ms).await?;
+        if end.next > run.start.next {
+            let (_, changes) = self.repository.log_object(end.next - 1).await?;
+            if let Some(later) = changes.iter().find(|change| change.time_ms > time_ms) {
+                (end.lsn, end.stopped) = (later.lsn - 1, false);
+            }
+        }
+        self.replay(run, Mark { time_ms, ..end }).await?.ok_or_else(refused)
+    }
+
+    /// The newest state, from the log or from a backup.
+    ///
+    /// # Errors
+    /// The repository is empty, or the log cannot be read.
+    pub async fn latest(&self) -> Result<Point> {
+        let backup = self.root.live().max_by_key(|backup| backup.taken_ms);
+        let run = self.runs.iter().rev().find(|run| self.root.base_of(run, run.head.lsn).is_some());
+        let is_in = |backup: &Backup, run: &Run| match backup.history == run.history {
+            true => backup.lsn <= run.head.lsn,
+            false => backup.taken_ms <= run.head.time_ms,
+        };
+        let logged = match run.filter(|run| backup.is_none_or(|backup| is_in(backup, run))) {
+            Some(run) => self.replay(run, run.head).await?,
+            None => None,
+        };
+        let empty = || Error::NotRestorable("the volume has no complete backup yet".to_owned());
+        logged.or(backup.map(Point::from)).ok_or_else(empty)
+    }
+
+    /// The state at `end`, unless `run` has no base before it.
+    pub(crate) async fn replay(&self, run: &Run, end: Mark) -> Result<Option<Point>> {
+        let Some(base) = self.root.base_of(run, end.lsn) else { return Ok(None) };
+        let first = self.first_object_after(run, base.lsn).await?.min(end.next);
+        let size_bytes = match end.next > run.start.next {
+            true => self.repository.summary(end.next - 1).await?.size_bytes,
+            false => 0,
+        };
+        let (objects, after_lsn, last_lsn) = (first..end.next, base.lsn, end.lsn);
+        Ok(Some(Point {
+            time_ms: end.time_ms,
+            size_bytes: size_bytes.max(base.size_bytes),
+            stopped: end.stopped,
+            log: Some(LogRange { run: run.id, objects, after_lsn, last_lsn }),
+            ..base.into()
+        }))
+    }
+
+    /// The number of the log object that has the LSN after `lsn`, or the run's end.
+    pub(crate) async fn first_object_after(&self, run: &Run, lsn: u64) -> Result<u64> {
+        if run.head.lsn <= lsn {
+            return Ok(run.head.next);
+        }
+        let after = self.repository.search(run, |mark| mark.lsn > lsn).await?;
+        Ok(after.next.saturating_sub(1).max(run.start.next))
+    }
+}

@@ -1,0 +1,289 @@
+//! Uploads one backup.
+//!
+//! The writer first registers itself in the root, which protects its packs and its parent's tree
+//! from the collector. It then plans, reads, seals and uploads in a pipeline of bounded depth. A
+//! checkpoint commits the tree so far, from which another node can resume. The last commit turns the
+//! writer into a backup, and fails if the writer was closed meanwhile (I17).
+
+mod builder;
+mod plan;
+
+use crate::{
+    Backup, Blocks, Error, Owner, Progress, Purpose, Repository, Result, Root, SLOT, Throttle,
+    blocks::read_slots,
+    pack::{ChunkRef, Frames, Pack},
+    root::{Contents, Writer},
+    tree::Tree,
+};
+use builder::TreeBuilder;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::{BoxFuture, try_join},
+    stream,
+};
+use holdfast_types::SnapshotId;
+use plan::Piece;
+use std::{ops::Range, time::Duration};
+use tokio::sync::mpsc;
+
+/// The pieces of up to 4 MiB that are read and sealed at the same time.
+const PIECES_MAX: usize = 6;
+/// The packs that are uploaded at the same time.
+const UPLOADS_MAX: usize = 3;
+/// The attempts at one pack before the backup returns to its last checkpoint.
+const UPLOAD_ATTEMPTS: u32 = 4;
+/// The time to the first checkpoint. It doubles up to the maximum, because each one costs a root.
+const CHECKPOINT_FIRST_MS: u64 = 2_000;
+const CHECKPOINT_MAX_MS: u64 = 300_000;
+
+/// The snapshot that is backed up.
+pub trait Source: Send + Sync {
+    /// The snapshot's data.
+    fn blocks(&self) -> &dyn Blocks;
+    /// Whether [`Self::changes`] can compare with this snapshot.
+    fn has_snapshot(&self, snapshot: SnapshotId) -> bool;
+    /// Lists one page of the slots from `from` on that may differ from the snapshot `since`, or from
+    /// an empty volume. Returns ascending runs, and the slot at which the next page starts.
+    fn changes(
+        &self,
+        since: Option<SnapshotId>,
+        from: u64,
+    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>>;
+}
+
+/// The parameters of a backup.
+#[derive(Clone, Debug)]
+pub struct NewBackup {
+    /// The entry to add. Its completion time and contents are ignored.
+    pub backup: Backup,
+    /// The volume that writes.
+    pub owner: Owner,
+    /// The epoch of the engine that the snapshot is read from. A later one takes the upload over.
+    pub epoch: u64,
+    /// The volume's settings.
+    pub settings: serde_json::Value,
+    /// Shares no data with earlier backups.
+    pub full: bool,
+}
+
+/// A step that must follow all earlier uploads.
+enum Upload {
+    Pack(Pack),
+    Checkpoint(Contents, u64),
+}
+
+/// Uploads a backup, or resumes an earlier attempt at it, and returns its entry.
+///
+/// # Errors
+/// The store or the source fails, the name is taken, or another volume owns the repository.
+pub async fn back_up(
+    repository: &Repository,
+    new: &NewBackup,
+    source: &dyn Source,
+    throttle: &Throttle,
+    progress: &Progress,
+) -> Result<Backup> {
+    let host = &repository.target.host;
+    let (attempt, now_ms) = (host.random_id(), host.now_ms());
+    let writer = match repository.update(|root| open(root, new, source, attempt, now_ms)).await? {
+        Ok(writer) => writer,
+        Err(complete) => return Ok(complete),
+    };
+    let job = Job { repository, new, source, writer: &writer };
+    let (uploads, queue) = mpsc::channel(1);
+    let (contents, ()) =
+        try_join(job.build(uploads, throttle, progress), job.upload(queue)).await?;
+    let backup = Backup { contents, completed_ms: host.now_ms(), ..new.backup.clone() };
+    repository.update(|root| publish(root, new, attempt, &backup)).await.map(|()| backup)
+}
+
+/// Registers a writer, or returns the backup if an earlier attempt has completed it.
+fn open(
+    root: &mut Root,
+    new: &NewBackup,
+    source: &dyn Source,
+    attempt: u64,
+    now_ms: u64,
+) -> Result<std::result::Result<Writer, Backup>> {
+    let Backup { id, ref name, .. } = new.backup;
+    if let Some(complete) = root.backups.iter().find(|backup| backup.id == id) {
+        return Ok(Err(complete.clone()));
+    }
+    root.claim(new.owner)?;
+    if root.live().any(|backup| backup.name == *name) {
+        return Err(Error::NameTaken(name.clone()));
+    }
+    let earlier = root.writers.iter().find(|writer| writer.backup == id).cloned();
+    if earlier.as_ref().is_some_and(|writer| writer.epoch > new.epoch) {
+        return Err(Error::Superseded);
+    }
+    root.close_writers(|writer| writer.backup == id);
+    let resumed = earlier.filter(|it| it.since.is_none_or(|since| source.has_snapshot(since)));
+    let start = resumed.unwrap_or_else(|| {
+        let parents = || root.live().rev().filter(|_| !new.full);
+        let comparable = parents().find(|parent| source.has_snapshot(parent.snapshot));
+        let contents = comparable.map(|it| Contents { uploaded_bytes: 0, ..it.contents });
+        Writer {
+            backup: id,
+            attempt,
+            epoch: new.epoch,
+            parent: comparable.or(parents().next()).and_then(|parent| parent.contents.tree),
+            since: comparable.map(|parent| parent.snapshot),
+            contents: contents.unwrap_or_default(),
+            next_slot: 0,
+            updated_ms: now_ms,
+        }
+    });
+    let writer = Writer { attempt, epoch: new.epoch, updated_ms: now_ms, ..start };
+    root.writers.push(writer.clone());
+    Ok(Ok(writer))
+}
+
+/// Replaces the writer with its backup, and applies the retention of the backup's schedule.
+fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> Result<()> {
+    if root.backups.iter().any(|other| other.id == backup.id) {
+        return Ok(());
+    }
+    root.check_owner(new.owner)?;
+    let at = root.writers.iter().position(|writer| writer.attempt == attempt);
+    root.writers.remove(at.ok_or(Error::Superseded)?);
+    if root.live().any(|other| other.name == backup.name) {
+        return Err(Error::NameTaken(backup.name.clone()));
+    }
+    root.backups.push(backup.clone());
+    root.settings = new.settings.clone();
+    if let Purpose::Scheduled { schedule: own, keep } = &backup.purpose {
+        let same_schedule = root.backups.iter_mut().rev().filter(|other| {
+            other.deleted_ms.is_none()
+                && matches!(&other.purpose, Purpose::Scheduled { schedule, .. } if schedule == own)
+        });
+        for expired in same_schedule.skip((*keep).max(1) as usize) {
+            expired.deleted_ms = Some(backup.completed_ms);
+        }
+    }
+    Ok(())
+}
+
+/// What a slot holds now.
+enum Sealed {
+    Zeroes,
+    /// The parent has the same data.
+    Reused(ChunkRef),
+    /// The data is the next of the piece's frames.
+    New,
+}
+
+struct Job<'a> {
+    repository: &'a Repository,
+    new: &'a NewBackup,
+    source: &'a dyn Source,
+    writer: &'a Writer,
+}
+
+impl Job<'_> {
+    /// Produces the packs and checkpoints, and returns the finished tree.
+    async fn build(
+        &self,
+        uploads: mpsc::Sender<Upload>,
+        throttle: &Throttle,
+        progress: &Progress,
+    ) -> Result<Contents> {
+        let Self { repository, writer, .. } = *self;
+        let host = &*repository.target.host;
+        let (done, total) = plan::count(self).await?;
+        progress.start(done * SLOT, total * SLOT);
+        let (start, parent) = (writer.contents.tree, writer.parent);
+        let trees = [start, parent].map(|top| Tree::new(repository.clone(), top));
+        let trees = [&trees[0], &trees[usize::from(start != parent)]];
+        let mut builder = TreeBuilder::new(repository, writer, trees[0]).await?;
+        let sealed = plan::pieces(self, trees).map_ok(|piece| self.seal(piece));
+        let mut sealed = sealed.try_buffered(PIECES_MAX).boxed();
+        let (mut interval_ms, mut checkpoint_ms) = (CHECKPOINT_FIRST_MS, host.now_ms());
+        let uploads = &uploads;
+        // The uploader only stops early with an error, which ends this future too.
+        let send = |upload| async move { drop(uploads.send(upload).await) };
+        while let Some((piece, slots, frames)) = sealed.try_next().await? {
+            throttle.charge(host, frames.bytes()).await;
+            builder.add(&piece, slots, frames).await?;
+            progress.add(piece.changed * SLOT);
+            let is_due = piece.ends_leaf && host.now_ms() >= checkpoint_ms + interval_ms;
+            let checkpoint = is_due.then(|| builder.flush());
+            if let Some(pack) = builder.take_pack(is_due) {
+                send(Upload::Pack(pack)).await;
+            }
+            if let Some(contents) = checkpoint {
+                send(Upload::Checkpoint(contents, piece.leaf.end_slot())).await;
+                (interval_ms, checkpoint_ms) =
+                    (CHECKPOINT_MAX_MS.min(2 * interval_ms), host.now_ms());
+            }
+        }
+        let contents = builder.flush();
+        if let Some(pack) = builder.take_pack(true) {
+            send(Upload::Pack(pack)).await;
+        }
+        Ok(contents)
+    }
+
+    async fn seal(&self, piece: Piece) -> Result<(Piece, Vec<Sealed>, Frames)> {
+        let data =
+            read_slots(self.source.blocks(), &piece.slots, self.new.backup.size_bytes).await?;
+        let target = &self.repository.target;
+        let (key, cipher) = (target.key.clone(), self.repository.pack_cipher(self.writer.attempt));
+        let seal = move || {
+            let mut frames = Frames::with_capacity(data.len());
+            let seal_slot = |(slot, plain): (u64, bytes::Bytes)| {
+                if plain.chunks(512).all(|part| part == [0; 512]) {
+                    return Sealed::Zeroes;
+                }
+                let hash = key.hash(0, slot, &plain);
+                piece.leaf.reusable(slot, hash).map_or_else(
+                    || {
+                        frames.push(&cipher, hash, &plain);
+                        Sealed::New
+                    },
+                    Sealed::Reused,
+                )
+            };
+            let slots = data.into_iter().map(seal_slot).collect();
+            (piece, slots, frames)
+        };
+        Ok(target.host.compute(seal).await)
+    }
+
+    /// Uploads packs concurrently, and commits each checkpoint after the packs before it.
+    async fn upload(&self, mut queue: mpsc::Receiver<Upload>) -> Result<()> {
+        let uploaded = stream::poll_fn(move |cx| queue.poll_recv(cx)).map(|upload| async move {
+            match upload {
+                Upload::Pack(pack) => self.put(pack).await.map(|()| None),
+                Upload::Checkpoint(contents, next_slot) => Ok(Some((contents, next_slot))),
+            }
+        });
+        let mut uploaded = uploaded.buffered(UPLOADS_MAX).boxed();
+        while let Some(step) = uploaded.try_next().await? {
+            let Some((contents, next_slot)) = step else { continue };
+            let updated_ms = self.repository.target.host.now_ms();
+            let checkpoint = |root: &mut Root| {
+                root.check_owner(self.new.owner)?;
+                let own = root.writers.iter_mut().find(|it| it.attempt == self.writer.attempt);
+                *own.ok_or(Error::Superseded)? =
+                    Writer { contents, next_slot, updated_ms, ..self.writer.clone() };
+                Ok(())
+            };
+            self.repository.update(checkpoint).await?;
+        }
+        Ok(())
+    }
+
+    async fn put(&self, pack: Pack) -> Result<()> {
+        let (target, name) = (&self.repository.target, self.repository.pack_name(pack.id));
+        let mut attempts = 1;
+        loop {
+            // Only this attempt uses the name, so the write needs no condition.
+            match target.overwrite(&name, pack.parts.clone()).await {
+                Err(Error::Unreachable(..)) if attempts < UPLOAD_ATTEMPTS => attempts += 1,
+                result => return result,
+            }
+            target.host.sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

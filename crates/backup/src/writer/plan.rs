@@ -1,0 +1,142 @@
+//! Decides which slots a backup reads: those that changed, and those that keep a leaf spread over
+//! too many packs.
+
+use super::Job;
+use crate::{
+    LEAF_SLOTS, Result, SLOT,
+    blocks::PIECE_SLOTS,
+    crypto::Hash,
+    pack::{ChunkRef, PackId},
+    tree::{LEAF, Node, Tree},
+};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
+
+/// The older packs that a rewritten leaf may refer to. Its chunks in the packs that it uses least are
+/// uploaded again. This bounds the requests of a restore, and lets mostly dead packs go.
+const PACKS_PER_LEAF_MAX: usize = 16;
+/// The leaves that are downloaded ahead.
+const LEAVES_AHEAD: usize = 16;
+
+/// A leaf in which something has changed.
+pub(super) struct LeafPlan {
+    pub(super) index: u64,
+    /// The leaf in the tree that the writer started from.
+    pub(super) old: Arc<Node>,
+    parent: Arc<Node>,
+    /// The packs that the new leaf must not refer to.
+    evicted: BTreeSet<PackId>,
+}
+
+impl LeafPlan {
+    pub(super) fn end_slot(&self) -> u64 {
+        (self.index + 1) * LEAF_SLOTS
+    }
+
+    /// The parent's chunk, if it has this data.
+    pub(super) fn reusable(&self, slot: u64, hash: Hash) -> Option<ChunkRef> {
+        self.parent.get(slot).filter(|it| it.hash == hash && !self.evicted.contains(&it.pack))
+    }
+}
+
+/// Slots of one leaf that are read and sealed together.
+pub(super) struct Piece {
+    pub(super) leaf: Arc<LeafPlan>,
+    pub(super) slots: Vec<u64>,
+    /// How many of them count as progress.
+    pub(super) changed: u64,
+    pub(super) ends_leaf: bool,
+}
+
+/// Reads the pages of a source's changes.
+struct Changes<'a> {
+    job: &'a Job<'a>,
+    runs: VecDeque<Range<u64>>,
+    next_page: Option<u64>,
+}
+
+impl<'a> Changes<'a> {
+    fn new(job: &'a Job<'a>, from: u64) -> Self {
+        Self { job, runs: VecDeque::new(), next_page: Some(from) }
+    }
+
+    async fn next_run(&mut self) -> Result<Option<Range<u64>>> {
+        let end = self.job.new.backup.size_bytes.div_ceil(SLOT);
+        while self.runs.is_empty()
+            && let Some(from) = self.next_page.filter(|from| *from < end)
+        {
+            let (runs, next) = self.job.source.changes(self.job.writer.since, from).await?;
+            let clamped = runs.into_iter().map(|run| run.start.max(from)..run.end.min(end));
+            (self.runs, self.next_page) = (clamped.filter(|run| !run.is_empty()).collect(), next);
+        }
+        Ok(self.runs.pop_front())
+    }
+
+    /// The changed slots of the next leaf that has any.
+    async fn next_leaf(&mut self) -> Result<Option<Vec<u64>>> {
+        let mut slots: Vec<u64> = Vec::new();
+        while let Some(run) = self.next_run().await? {
+            let end = (slots.first().unwrap_or(&run.start) / LEAF_SLOTS + 1) * LEAF_SLOTS;
+            slots.extend(run.start..run.end.min(end));
+            if run.end > end {
+                self.runs.push_front(run.start.max(end)..run.end);
+                break;
+            }
+        }
+        Ok((!slots.is_empty()).then_some(slots))
+    }
+}
+
+/// Counts the changed slots before the writer's checkpoint, and all of them.
+pub(super) async fn count(job: &Job<'_>) -> Result<(u64, u64)> {
+    let (mut changes, mut done, mut total) = (Changes::new(job, 0), 0, 0);
+    while let Some(run) = changes.next_run().await? {
+        done += run.end.min(job.writer.next_slot).saturating_sub(run.start);
+        total += run.end - run.start;
+    }
+    Ok((done, total))
+}
+
+/// The pieces after the writer's checkpoint, in address order. `trees` are the starting tree and the
+/// parent's.
+pub(super) fn pieces<'a>(job: &'a Job<'a>, trees: [&'a Tree; 2]) -> BoxStream<'a, Result<Piece>> {
+    let leaves = stream::try_unfold(Changes::new(job, job.writer.next_slot), |mut changes| async {
+        let slots: Result<_> = changes.next_leaf().await;
+        Ok(slots?.map(|slots| (slots, changes)))
+    });
+    let plans = leaves.map_ok(move |slots| plan(job, trees, slots)).try_buffered(LEAVES_AHEAD);
+    plans.map_ok(|pieces| stream::iter(pieces).map(Ok)).try_flatten().boxed()
+}
+
+async fn plan(job: &Job<'_>, trees: [&Tree; 2], changed: Vec<u64>) -> Result<Vec<Piece>> {
+    let index = changed[0] / LEAF_SLOTS;
+    let (old, parent) = (trees[0].node(LEAF, index).await?, trees[1].node(LEAF, index).await?);
+    let mut usage = BTreeMap::<PackId, usize>::new();
+    parent.children(index).for_each(|(_, chunk)| *usage.entry(chunk.pack).or_default() += 1);
+    let mut packs: Vec<_> = usage.into_iter().collect();
+    packs.sort_by_key(|(_, chunks)| std::cmp::Reverse(*chunks));
+    // Evicting half at once leaves room, so that the next backups need not evict again.
+    let kept = if packs.len() > PACKS_PER_LEAF_MAX { PACKS_PER_LEAF_MAX / 2 } else { packs.len() };
+    let evicted: BTreeSet<_> = packs[kept..].iter().map(|(pack, _)| *pack).collect();
+
+    let moved = old.children(index).filter(|(_, chunk)| evicted.contains(&chunk.pack));
+    let mut slots: Vec<_> = moved.map(|(slot, _)| slot).chain(changed.iter().copied()).collect();
+    slots.retain(|slot| slot * SLOT < job.new.backup.size_bytes);
+    slots.sort_unstable();
+    slots.dedup();
+    let leaf = Arc::new(LeafPlan { index, old, parent, evicted });
+    let piece = |part: &[u64]| Piece {
+        leaf: leaf.clone(),
+        slots: part.to_vec(),
+        changed: part.iter().filter(|slot| changed.binary_search(slot).is_ok()).count() as u64,
+        ends_leaf: part.last() == slots.last(),
+    };
+    Ok(slots.chunks(PIECE_SLOTS as usize).map(piece).collect())
+}

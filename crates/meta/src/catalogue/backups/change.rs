@@ -1,0 +1,139 @@
+//! The commands that concern backups, and their rejections. Variants are only ever appended.
+
+use crate::{
+    BackupJob, BackupSchedule, BackupTarget, Inflow, InflowStage, NewClone, PlacementRules,
+    SnapshotName, TargetName, VolumeName, VolumeSummary,
+};
+use holdfast_types::{Epoch, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A change of targets, backups, protection, restores or standbys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// Adds a target, or replaces one that has the same location and key.
+    PutTarget(TargetName, Box<BackupTarget>),
+    /// Removes a target that nothing uses, and the snapshots that were kept for it.
+    RemoveTarget(TargetName),
+    /// Adds jobs, all or none. Each gets the export of its snapshot, which is created if necessary.
+    Begin(Vec<(NewClone, BackupJob)>),
+    /// Removes a job, and the export and the snapshots that are no longer needed.
+    End {
+        /// The export.
+        export: VolumeId,
+        /// The job's id.
+        job: u64,
+        /// Whether the backup is in the target.
+        is_complete: bool,
+    },
+    /// Records why a volume's backups to a target fail.
+    NoteError {
+        /// The volume.
+        volume: VolumeId,
+        /// The target.
+        target: TargetName,
+        /// The cause and the remedy.
+        error: String,
+    },
+    /// Adds, replaces or removes a schedule.
+    SetSchedule {
+        /// The volume.
+        volume: VolumeId,
+        /// The schedule's name.
+        name: SnapshotName,
+        /// `None` removes the schedule.
+        schedule: Option<BackupSchedule>,
+    },
+    /// Starts, changes or ends a volume's protection.
+    Protect {
+        /// The volume.
+        volume: VolumeId,
+        /// The target and the retention in seconds, or `None` to end it.
+        protection: Option<(TargetName, u64)>,
+    },
+    /// Sets [`Protection::needs_base`](crate::Protection::needs_base).
+    SetNeedsBase {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// The new value.
+        needs_base: bool,
+    },
+    /// Creates a volume together with its inflow, so that no client can see it empty.
+    CreateFrom {
+        /// The volume, as for [`Command::CreateDegraded`](crate::Command::CreateDegraded).
+        volume: Box<VolumeSummary>,
+        /// Where its replicas may be.
+        rules: PlacementRules,
+        /// Its wrapped key, if it is encrypted.
+        wrapped: Option<String>,
+        /// Its data.
+        inflow: Box<Inflow>,
+        /// See [`Volume::restored_from`](crate::Volume::restored_from).
+        source: String,
+    },
+    /// Turns a detached volume into a standby.
+    Demote {
+        /// The volume.
+        volume: VolumeId,
+        /// The target.
+        target: TargetName,
+        /// The stored volume.
+        repository: VolumeId,
+    },
+    /// Stores the progress of an inflow.
+    Advance {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// The new stage. A request for promotion stays as it is.
+        stage: InflowStage,
+    },
+    /// Requests the promotion of a standby.
+    Promote(VolumeId),
+    /// Ends a restore, or completes a promotion.
+    EndInflow {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// The retention with which a promoted standby is protected from now on.
+        keep_s: Option<u64>,
+    },
+}
+
+/// Why a command that concerns backups changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum BackupRejection {
+    /// The target does not exist.
+    #[error("there is no backup target {0}")]
+    NoTarget(TargetName),
+    /// The target's name is taken.
+    #[error("a backup target named {0} exists, and has a different location or key")]
+    TargetExists(TargetName),
+    /// A volume uses the target.
+    #[error("volume {1} has a schedule, a backup, protection or a restore that uses target {0}")]
+    TargetInUse(TargetName, VolumeName),
+    /// The cluster only restores from the target.
+    #[error("backup target {0} is read-only")]
+    ReadOnly(TargetName),
+    /// The volume has a running backup of this name.
+    #[error("a backup named {0} is being uploaded")]
+    NameTaken(SnapshotName),
+    /// The snapshot or the volume is needed by a running backup.
+    #[error("a backup of {0} is being uploaded")]
+    Uploading(VolumeName),
+    /// The volume's data is still arriving.
+    #[error("volume {0} is still being restored")]
+    Restoring(VolumeName),
+    /// The volume is a standby.
+    #[error("volume {0} is a standby")]
+    Standby(VolumeName),
+    /// The volume is not a standby.
+    #[error("volume {0} is not a standby")]
+    NoStandby(VolumeName),
+    /// A limit is reached.
+    #[error("{0}")]
+    Limit(String),
+}

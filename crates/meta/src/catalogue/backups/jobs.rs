@@ -1,0 +1,175 @@
+//! Backup jobs, their schedules, and the snapshots that backups take for themselves.
+
+use super::BackupRejection;
+use crate::{
+    BackupJob, BackupKind, BackupSchedule, Catalogue, NewClone, Rejected, Schedule, Snapshot,
+    SnapshotName, SnapshotRejection, TargetName, Volume,
+    catalogue::{IndexKey, snapshots::check_schedule},
+};
+use holdfast_types::VolumeId;
+
+/// The label of a snapshot that a backup has taken for itself. Its value is the target's name. The
+/// newest one stays, so that the next backup reads only what has changed.
+pub const BACKUP_LABEL: &str = "holdfast.io/backup-target";
+/// The jobs of one volume for one target. They run one after another.
+const JOBS_MAX: usize = 8;
+const SCHEDULES_MAX: usize = 8;
+/// The backups that a volume's schedules keep together, which bounds the size of its root.
+const KEEP_MAX: u64 = 2000;
+/// An error's text is cut to this many characters.
+const ERROR_CHARS_MAX: usize = 1000;
+
+impl Catalogue {
+    /// A volume's jobs for `target` in the order in which they run, each with its export.
+    #[must_use]
+    pub fn backup_jobs(&self, volume: VolumeId, target: &TargetName) -> Vec<(&Volume, &BackupJob)> {
+        let exports = self.volumes.find(IndexKey::JobsOf(volume));
+        let jobs =
+            exports.flat_map(|export| export.backup_jobs.iter().map(move |job| (export, job)));
+        let mut jobs: Vec<_> = jobs.filter(|(_, job)| job.target == *target).collect();
+        jobs.sort_by_key(|(_, job)| (job.started_ms, job.id));
+        jobs
+    }
+
+    /// Checks that `volume` can get a job named `name` for `target` now.
+    ///
+    /// # Errors
+    /// The reason why [`BackupChange::Begin`](super::BackupChange::Begin) would be rejected.
+    pub fn check_new_backup(
+        &self,
+        volume: &Volume,
+        target: &TargetName,
+        name: &SnapshotName,
+    ) -> Result<(), BackupRejection> {
+        self.writable_target(target)?;
+        volume.check_no_inflow()?;
+        let jobs = self.backup_jobs(volume.id, target);
+        if jobs.iter().any(|(_, job)| job.name == *name) {
+            return Err(BackupRejection::NameTaken(name.clone()));
+        }
+        if jobs.len() >= JOBS_MAX {
+            let limit =
+                format!("volume {} has {JOBS_MAX} backups that wait for {target}", volume.name);
+            return Err(BackupRejection::Limit(limit));
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_job(&mut self, new: &NewClone, job: &BackupJob) -> Result<(), Rejected> {
+        let snapshot = self.snapshot(new.snapshot).filter(|it| it.is_listed());
+        let mut source =
+            self.active(snapshot.ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?.volume)?;
+        self.check_new_backup(&source, &job.target, &job.name)?;
+        if let BackupKind::Scheduled(name) = &job.kind
+            && let Some(scheduled) = source.backup_schedules.get_mut(name)
+        {
+            scheduled.schedule.last_s = job.started_ms / 1000;
+        }
+        source.backup_results.entry(job.target.clone()).or_default();
+        self.volumes.put(source);
+        if self.export_of(new.snapshot).is_none() {
+            self.create_clone(new)?;
+        }
+        let export =
+            self.export_of(new.snapshot).ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
+        let mut export = export.clone();
+        export.backup_jobs.push(job.clone());
+        export.ensure_engine();
+        self.volumes.put(export);
+        Ok(())
+    }
+
+    pub(super) fn end_job(
+        &mut self,
+        export: VolumeId,
+        id: u64,
+        is_complete: bool,
+    ) -> Result<(), Rejected> {
+        let Ok(mut export) = self.active(export) else { return Ok(()) };
+        let Some(job) = export.backup_jobs.extract_if(.., |job| job.id == id).next() else {
+            return Ok(());
+        };
+        let snapshot = export.exported().and_then(|origin| self.snapshot(origin.snapshot)).cloned();
+        if export.backup_jobs.is_empty() && export.attached.is_none() {
+            self.purge_volume(export);
+        } else {
+            self.volumes.put(export);
+        }
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        let mut source = self.active(snapshot.volume)?;
+        let is_retained = source.retained;
+        if is_complete {
+            let result = source.backup_results.entry(job.target.clone()).or_default();
+            result.error = None;
+            if job.kind != BackupKind::Base {
+                result.last_ms = result.last_ms.max(Some(snapshot.label.created_ms));
+            }
+            self.volumes.put(source);
+        }
+        // A user's snapshot may be deleted at any time, so it does not replace the kept one.
+        let replaces = is_complete && snapshot.label.labels.contains_key(BACKUP_LABEL);
+        let is_unneeded = |target: &str, it: &Snapshot| {
+            is_retained
+                || target == job.target.as_str()
+                    && if replaces { it.lsn() < snapshot.lsn() } else { it.id == snapshot.id }
+        };
+        self.delete_backup_snapshots(snapshot.volume, is_unneeded)
+    }
+
+    /// Deletes the ready snapshots that backups have taken and that match, unless they are in use.
+    pub(in crate::catalogue) fn delete_backup_snapshots(
+        &mut self,
+        volume: VolumeId,
+        matches: impl Fn(&str, &Snapshot) -> bool,
+    ) -> Result<(), Rejected> {
+        let is_unneeded = |it: &&Snapshot| {
+            it.label.labels.get(BACKUP_LABEL).is_some_and(|target| matches(target, it))
+                && it.lsn().is_some()
+                && self.check_deletable(it).is_ok()
+        };
+        let ids: Vec<_> = self.snapshots_of(volume).filter(is_unneeded).map(|it| it.id).collect();
+        self.delete_snapshots(&ids, |_| true)
+    }
+
+    pub(super) fn note_error(
+        &mut self,
+        id: VolumeId,
+        target: &TargetName,
+        error: &str,
+    ) -> Result<(), Rejected> {
+        self.backup_target(target)?;
+        let error = Some(error.chars().take(ERROR_CHARS_MAX).collect());
+        self.update(id, |it| it.backup_results.entry(target.clone()).or_default().error = error)
+            .map(drop)
+    }
+
+    pub(super) fn set_backup_schedule(
+        &mut self,
+        id: VolumeId,
+        name: &SnapshotName,
+        wanted: Option<BackupSchedule>,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        volume.check_writable()?;
+        let old = volume.backup_schedules.remove(name);
+        if let Some(mut new) = wanted {
+            self.writable_target(&new.target)?;
+            check_schedule(name, new.schedule)?;
+            if let Some(old) = old.filter(|old| old.target == new.target) {
+                new.schedule = Schedule { last_s: old.schedule.last_s, ..new.schedule };
+                new.created_s = old.created_s;
+            }
+            volume.backup_schedules.insert(name.clone(), new);
+            let kept: u64 =
+                volume.backup_schedules.values().map(|it| u64::from(it.schedule.keep)).sum();
+            if volume.backup_schedules.len() > SCHEDULES_MAX || kept > KEEP_MAX {
+                return Err(Rejected::Backup(BackupRejection::Limit(format!(
+                    "a volume can have {SCHEDULES_MAX} backup schedules, which together keep at most \
+                     {KEEP_MAX} backups"
+                ))));
+            }
+        }
+        self.volumes.put(volume);
+        Ok(())
+    }
+}

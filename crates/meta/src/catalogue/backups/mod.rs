@@ -1,0 +1,194 @@
+//! Backup targets, backup jobs and schedules, protection, restores and standbys (ADR 0054).
+//!
+//! Every transfer is work of a volume's engine, so it moves with that engine. A volume that has such
+//! work and no client gets a maintenance engine.
+
+mod change;
+mod inflows;
+mod jobs;
+
+pub use change::{BackupChange, BackupRejection};
+pub use jobs::BACKUP_LABEL;
+
+use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
+use crate::{CommandOutcome, Rejected};
+use holdfast_types::VolumeId;
+
+const TARGETS_MAX: usize = 16;
+/// The texts of a target together. A chain of certificates fits.
+const TARGET_BYTES_MAX: usize = 32 << 10;
+const KEEP_S_MAX: u64 = 366 * 86_400;
+
+impl Volume {
+    /// Whether the volume's engine must be able to read and write its data even without clients.
+    #[must_use]
+    pub fn has_transfer(&self) -> bool {
+        !self.backup_jobs.is_empty() || self.inflow.is_some()
+    }
+
+    /// Whether the volume needs an engine for a transfer or for its protection.
+    #[must_use]
+    pub fn has_backup_work(&self) -> bool {
+        self.has_transfer() || self.protection.as_ref().is_some_and(|it| it.needs_base)
+    }
+
+    /// The id of the stored volume that this volume writes to in `target`.
+    #[must_use]
+    pub fn repository(&self, target: &TargetName) -> VolumeId {
+        self.repositories.get(target).copied().unwrap_or(self.id)
+    }
+
+    /// The targets that a schedule, a job, the protection or the inflow uses.
+    pub(super) fn targets_in_use(&self) -> impl Iterator<Item = &TargetName> {
+        let schedules = self.backup_schedules.values().map(|it| &it.target);
+        let jobs = self.backup_jobs.iter().map(|it| &it.target);
+        let protection = self.protection.iter().map(|it| &it.target);
+        schedules.chain(jobs).chain(protection).chain(self.inflow.iter().map(|it| &it.target))
+    }
+
+    /// Notes that the contents have changed in a way that the shipped log does not show.
+    pub(super) fn break_protection(&mut self) {
+        self.protection.iter_mut().for_each(|protection| protection.needs_base = true);
+    }
+}
+
+impl Catalogue {
+    /// The backup targets, by name.
+    pub fn backup_targets(&self) -> impl Iterator<Item = (&TargetName, &BackupTarget)> {
+        self.cluster.backup_targets.iter()
+    }
+
+    /// The backup target with this name.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn backup_target(&self, name: &TargetName) -> Result<&BackupTarget, BackupRejection> {
+        self.cluster.backup_targets.get(name).ok_or_else(|| BackupRejection::NoTarget(name.clone()))
+    }
+
+    /// Like [`Self::backup_target`], for a target that is to be written.
+    ///
+    /// # Errors
+    /// There is none, or it is read-only.
+    pub fn writable_target(&self, name: &TargetName) -> Result<&BackupTarget, BackupRejection> {
+        let target = Some(self.backup_target(name)?).filter(|target| !target.read_only);
+        target.ok_or_else(|| BackupRejection::ReadOnly(name.clone()))
+    }
+
+    /// The volumes and exports that use a target or have had a backup, by id.
+    pub fn volumes_with_backups(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::Backups)
+    }
+
+    pub(super) fn change_backups(
+        &mut self,
+        change: &BackupChange,
+    ) -> Result<CommandOutcome, Rejected> {
+        match change {
+            BackupChange::PutTarget(name, target) => self.put_target(name, target),
+            BackupChange::RemoveTarget(name) => self.remove_target(name),
+            BackupChange::Begin(jobs) => {
+                jobs.iter().try_for_each(|(export, job)| self.begin_job(export, job))
+            }
+            BackupChange::End { export, job, is_complete } => {
+                self.end_job(*export, *job, *is_complete)
+            }
+            BackupChange::NoteError { volume, target, error } => {
+                self.note_error(*volume, target, error)
+            }
+            BackupChange::SetSchedule { volume, name, schedule } => {
+                self.set_backup_schedule(*volume, name, schedule.clone())
+            }
+            BackupChange::Protect { volume, protection } => {
+                self.protect(*volume, protection.clone())
+            }
+            BackupChange::SetNeedsBase { volume, epoch, needs_base } => {
+                self.active(*volume)?.check_epoch(*epoch)?;
+                let set = |it: &mut Protection| it.needs_base = *needs_base;
+                self.update(*volume, |it| it.protection.iter_mut().for_each(set)).map(drop)
+            }
+            BackupChange::CreateFrom { volume, rules, wrapped, inflow, source } => {
+                self.create_degraded(volume, rules, wrapped.clone())?;
+                self.update(volume.id, |it| it.restored_from = Some(source.clone()))?;
+                self.begin_inflow(volume.id, inflow)
+            }
+            BackupChange::Demote { volume, target, repository } => {
+                self.demote(*volume, target, *repository)
+            }
+            BackupChange::Advance { volume, epoch, stage } => {
+                self.advance_inflow(*volume, *epoch, stage)
+            }
+            BackupChange::Promote(volume) => self.request_promotion(*volume),
+            BackupChange::EndInflow { volume, epoch, keep_s } => {
+                self.end_inflow(*volume, *epoch, *keep_s)
+            }
+        }?;
+        Ok(CommandOutcome::Done)
+    }
+
+    fn put_target(&mut self, name: &TargetName, target: &BackupTarget) -> Result<(), Rejected> {
+        let texts =
+            [&target.endpoint, &target.region, &target.ca_certificates].into_iter().flatten();
+        if texts.chain([&target.url]).map(String::len).sum::<usize>() + target.credentials.len()
+            > TARGET_BYTES_MAX
+        {
+            let kib = TARGET_BYTES_MAX >> 10;
+            return Err(Rejected::Text(format!("a target's settings must not exceed {kib} KiB")));
+        }
+        let targets = &mut self.cluster_mut().backup_targets;
+        let old = targets.insert(name.clone(), target.clone());
+        if old.is_some_and(|old| (&old.url, &old.key_id) != (&target.url, &target.key_id)) {
+            return Err(BackupRejection::TargetExists(name.clone()).into());
+        }
+        if targets.len() > TARGETS_MAX {
+            let limit = format!("a cluster can have {TARGETS_MAX} backup targets");
+            return Err(BackupRejection::Limit(limit).into());
+        }
+        Ok(())
+    }
+
+    fn remove_target(&mut self, name: &TargetName) -> Result<(), Rejected> {
+        self.backup_target(name)?;
+        for mut volume in self.volumes_with_backups().cloned().collect::<Vec<_>>() {
+            if volume.targets_in_use().any(|target| target == name) {
+                return Err(BackupRejection::TargetInUse(name.clone(), volume.name).into());
+            }
+            let id = volume.id;
+            if volume.backup_results.remove(name).is_some() {
+                self.volumes.put(volume);
+                self.delete_backup_snapshots(id, |target, _| target == name.as_str())?;
+            }
+        }
+        self.cluster_mut().backup_targets.remove(name);
+        Ok(())
+    }
+
+    fn protect(&mut self, id: VolumeId, wanted: Option<(TargetName, u64)>) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        volume.check_writable()?;
+        let old = volume.protection.take();
+        if let Some((target, keep_s)) = wanted {
+            self.writable_target(&target)?;
+            if !(1..=KEEP_S_MAX).contains(&keep_s) {
+                let text = "the retention must be between one second and one year";
+                return Err(Rejected::Text(text.to_owned()));
+            }
+            let needs_base = old.is_none_or(|old| old.needs_base || old.target != target);
+            volume.protection = Some(Protection { target, keep_s, needs_base });
+            if needs_base {
+                volume.ensure_engine();
+            }
+        }
+        self.volumes.put(volume);
+        Ok(())
+    }
+}
+
+impl Volume {
+    /// Saves the wait for the repair controller, which moves the engine if that node is down.
+    fn ensure_engine(&mut self) {
+        if self.attached.is_none() && self.maintenance_node.is_none() {
+            self.maintenance_node = self.set.members.first().map(|member| member.node);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Backup targets, and the state of a volume's transfers to and from them (ADR 0054).
+
+use crate::{Schedule, SnapshotName, VolumeName};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The name of a backup target.
+pub type TargetName = SnapshotName;
+
+/// A backup target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTarget {
+    /// `s3://BUCKET[/PREFIX]` or `file:///DIRECTORY`.
+    pub url: String,
+    /// The address of an S3-compatible store.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// PEM certificates of further authorities to trust.
+    pub ca_certificates: Option<String>,
+    /// The key of everything in the target.
+    pub key: TargetKey,
+    /// Identifies that key.
+    pub key_id: String,
+    /// The store's credentials, encrypted with that key.
+    pub credentials: Vec<u8>,
+    /// The limit on each node's backup uploads, in bytes per second.
+    pub rate_bytes: Option<u64>,
+    /// For how long the data of a deleted backup stays.
+    pub grace_s: u64,
+    /// Whether the cluster only restores from the target.
+    pub read_only: bool,
+}
+
+/// A target's key as the catalogue stores it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetKey {
+    /// The cluster has no wrapping key.
+    Plain([u8; 32]),
+    /// The key is wrapped like that of an encrypted volume.
+    Wrapped(String),
+}
+
+impl fmt::Debug for TargetKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TargetKey(..)")
+    }
+}
+
+/// A backup that has yet to be uploaded. It belongs to the export of its snapshot, whose engine's node
+/// uploads it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupJob {
+    /// A random number, which the backup keeps in the target.
+    pub id: u64,
+    /// The target.
+    pub target: TargetName,
+    /// The backup's name.
+    pub name: SnapshotName,
+    /// Why it is made.
+    pub kind: BackupKind,
+    /// The volumes of its group, if it has one.
+    pub group: Vec<VolumeName>,
+    /// Whether it shares no data with earlier backups.
+    pub full: bool,
+    /// The Unix time at which it was requested, after its snapshot was taken.
+    pub started_ms: u64,
+}
+
+/// Why a backup is made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupKind {
+    /// A user asked for it.
+    Manual,
+    /// The schedule of this name is due.
+    Scheduled(SnapshotName),
+    /// Continuous protection needs a base.
+    Base,
+}
+
+/// How a volume's backups to one target have fared.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupResult {
+    /// The Unix time of the newest complete backup's snapshot. Bases do not count.
+    pub last_ms: Option<u64>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+}
+
+/// When a volume gets backups, and how many of them are kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSchedule {
+    /// The target.
+    pub target: TargetName,
+    /// The times and the retention.
+    pub schedule: Schedule,
+    /// The Unix time at which the schedule was first set.
+    pub created_s: u64,
+}
+
+/// The continuous protection of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Protection {
+    /// The target.
+    pub target: TargetName,
+    /// For how long each moment stays restorable.
+    pub keep_s: u64,
+    /// Whether the volume keeps an engine until a base of its current state is complete.
+    pub needs_base: bool,
+}
+
+/// Data that flows from a target into a volume. The volume has no snapshots taken meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inflow {
+    /// The target.
+    pub target: TargetName,
+    /// The stored volume.
+    pub repository: VolumeId,
+    /// What is copied, and how far that is.
+    pub stage: InflowStage,
+}
+
+/// The kind and the progress of an [`Inflow`]. Its texts are JSON that `holdfast-backup` defines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InflowStage {
+    /// One state is copied, while clients may use the volume.
+    Restore {
+        /// That state.
+        point: String,
+        /// All slots below this one are copied.
+        cursor: u64,
+        /// The data below the cursor.
+        done_bytes: u64,
+    },
+    /// The volume follows the stored one, and cannot be attached.
+    Standby {
+        /// What it holds. An empty text means that this is not known.
+        position: String,
+        /// Whether its promotion was requested.
+        promote: bool,
+    },
+}

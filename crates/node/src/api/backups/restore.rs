@@ -1,0 +1,289 @@
+//! Creates a restored volume or a standby, and turns a volume into a standby for a failback.
+
+use super::{
+    Opened, failed, invalid, propose,
+    stored::{self, Stored},
+    transfers,
+};
+use crate::{
+    api::{ApiService, errors, snapshots, volumes},
+    clock::{compact_time, format_time, now_ms, now_s},
+    controllers::{backups::stored_settings, snapshots::create::create},
+    peer::{BackupQuery, TransferRole},
+};
+use holdfast_api::{
+    BackupApi as _, SnapshotApi as _,
+    types::{
+        CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, SetBackupSchedule,
+        VolumeSettings,
+    },
+};
+use holdfast_backup::{Point, Timeline};
+use holdfast_meta::{BackupChange, Command, Inflow, InflowStage, Rejected, SnapshotLabel, Volume};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long a restore waits for a running volume's log to reach the requested time.
+const FLUSH_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The most recent spans that an error lists.
+const SPANS_SHOWN: usize = 5;
+
+/// Returns the volume's name and a notice for the caller.
+pub(super) async fn restore(
+    service: &ApiService,
+    opened: &Opened<'_>,
+    request: RestoreVolume,
+) -> Result<(String, Option<String>), ErrorBody> {
+    let member = opened.member;
+    let RestoreVolume { backup, at_ms, standby, overwrite, .. } = &request;
+    if usize::from(backup.is_some()) + usize::from(at_ms.is_some()) + usize::from(*standby) > 1 {
+        return Err(invalid("give at most one of a backup, a time and standby"));
+    }
+    if *overwrite && !standby {
+        return Err(invalid("only a standby can overwrite a volume; restore under another name"));
+    }
+    if let Some(at_ms) = *at_ms {
+        if at_ms > now_ms() {
+            return Err(invalid(format!(
+                "{} is in the future; check the time zone",
+                format_time(at_ms)
+            )));
+        }
+        flush(opened, &request.source, at_ms).await;
+    }
+    let has = |timeline: &Timeline| match (backup, at_ms) {
+        (Some(name), _) => timeline.root.backup(name).is_some(),
+        (_, Some(at_ms)) => effective_time(opened, timeline, *at_ms).is_some(),
+        _ => true,
+    };
+    let stored = opened.find(&request.source, has).await?;
+    let (settings, repository) = (stored_settings(&stored.timeline.root), stored.repository.id());
+    let name = request.name.clone().unwrap_or_else(|| settings.name.clone());
+    let point = point(opened, &stored, &request).await?;
+    let suffix = backup.clone().or(at_ms.map(|at_ms| at_ms.to_string())).map(|it| format!("@{it}"));
+    let source = format!("{}/{repository}{}", opened.name, suffix.unwrap_or_default());
+    let existing = member.catalogue().by_name(&errors::parse(&name)?).cloned();
+    let follows = |it: &Volume| {
+        it.is_standby() && it.inflow.as_ref().is_some_and(|it| it.repository == repository)
+    };
+    let notice = match existing {
+        Some(held) if *standby && follows(&held) => None,
+        Some(held)
+            if !standby && !held.is_standby() && held.restored_from.as_ref() == Some(&source) =>
+        {
+            let notice =
+                format!("volume {name} was already restored from there, and is left as it is");
+            // A request that failed after the creation still lacks its settings.
+            if held.inflow.is_some() {
+                apply_settings(service, opened, &held, &settings, &request).await?;
+            }
+            return Ok((name, Some(notice)));
+        }
+        Some(held) if *overwrite => Some(demote(opened, &stored, &held, &settings).await?),
+        Some(_) => {
+            let remedy = if *standby {
+                "choose another name with --as, or give --overwrite"
+            } else {
+                "choose another name with --as"
+            };
+            let message = format!("a volume named {name} exists");
+            return Err(
+                ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::Exists)
+            );
+        }
+        None => {
+            let stage = match standby {
+                true => InflowStage::Standby { position: String::new(), promote: false },
+                false => InflowStage::Restore {
+                    point: serde_json::json!(point).to_string(),
+                    cursor: 0,
+                    done_bytes: 0,
+                },
+            };
+            let inflow = Inflow { target: opened.name.clone(), repository, stage };
+            let new = specify(&name, &settings, &point, &request)?;
+            let created = volumes::create_from(member, new, Some((inflow, source))).await?;
+            let state = format!("{} ({repository}) in {}", settings.name, opened.name);
+            let what = match standby {
+                true => format!("follows {state} as a standby"),
+                false => format!("restoring {state} as of {}", format_time(point.time_ms)),
+            };
+            member.events.record(format!("volume {name}: {what}"));
+            volumes::both(Some(what), created)
+        }
+    };
+    apply_settings(service, opened, &errors::volume(member, &name)?, &settings, &request).await?;
+    Ok((name, notice))
+}
+
+/// Has this cluster's protected volume ship everything up to `at_ms`, as far as it can.
+async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
+    let is_shipping =
+        |it: &Volume| it.protection.as_ref().is_some_and(|it| it.target == opened.name);
+    let Some(volume) = opened.member.catalogue().find_volume(source).cloned().filter(is_shipping)
+    else {
+        return;
+    };
+    let shipped = async {
+        let mut query = BackupQuery::Flush(volume.id);
+        while let Some(report) =
+            transfers::report(opened.member, &volume, TransferRole::Shipper, query).await
+            && report.until_ms < at_ms
+            && report.error.is_none()
+        {
+            sleep(POLL_INTERVAL).await;
+            query = BackupQuery::Flush(volume.id);
+        }
+    };
+    let _ = timeout(FLUSH_MAX, shipped).await;
+}
+
+/// The restorable time that has the state of `at_ms`. A volume of this cluster that has had no engine
+/// since its log ended still has that state.
+fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Option<u64> {
+    let owner =
+        timeline.root.owner.filter(|owner| *owner == opened.member.backups.owner(owner.volume));
+    let epoch = owner.and_then(|owner| opened.member.volume(owner.volume)).map(|it| it.epoch.get());
+    let stopped = timeline.stopped().filter(|(_, last)| Some(*last) == epoch);
+    let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
+    timeline.spans().iter().any(|span| span.contains(&at_ms)).then_some(at_ms)
+}
+
+async fn point(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> Result<Point, ErrorBody> {
+    let (timeline, volume) = (&stored.timeline, &request.source);
+    if let Some(name) = &request.backup {
+        let backup = timeline.root.backup(name).map(Point::from);
+        return backup
+            .ok_or_else(|| stored::not_found(&opened.name, &format!("backup {volume}@{name}")));
+    }
+    let Some(at_ms) = request.at_ms else { return timeline.latest().await.map_err(failed) };
+    if let Some(at_ms) = effective_time(opened, timeline, at_ms) {
+        return timeline.at(at_ms).await.map_err(failed);
+    }
+    let mut spans = timeline.spans();
+    spans.sort_by_key(|span| span.start().abs_diff(at_ms).min(span.end().abs_diff(at_ms)));
+    spans.truncate(SPANS_SHOWN);
+    spans.sort_by_key(|span| *span.start());
+    let shown: Vec<_> = spans
+        .iter()
+        .map(|it| format!("{} to {}", format_time(*it.start()), format_time(*it.end())))
+        .collect();
+    let remedy = match shown.is_empty() {
+        true => "it has no log; restore one of its backups".to_owned(),
+        false => format!("the nearest restorable times are {}", shown.join(", and ")),
+    };
+    let message = format!("volume {volume} cannot be restored to {}", format_time(at_ms));
+    Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup))
+}
+
+/// Completes the request with the stored settings.
+fn specify(
+    name: &str,
+    stored: &VolumeSettings,
+    point: &Point,
+    request: &RestoreVolume,
+) -> Result<CreateVolume, ErrorBody> {
+    let size_bytes = request.size_bytes.unwrap_or(point.size_bytes);
+    if size_bytes < point.size_bytes {
+        let message =
+            format!("the volume must have at least the {} bytes of its source", point.size_bytes);
+        return Err(invalid(message).because(Reason::SmallerThanSource));
+    }
+    let replicas = request.replicas.unwrap_or(stored.replicas);
+    Ok(CreateVolume {
+        name: name.to_owned(),
+        size_bytes,
+        logical_block_bytes: Some(stored.logical_block_bytes),
+        replicas: Some(replicas),
+        min_replicas: Some(request.min_replicas.unwrap_or(stored.min_replicas.min(replicas))),
+        tags: request.tags.clone().unwrap_or_else(|| stored.tags.clone()),
+        zones: Some(request.zones.unwrap_or(stored.zones)),
+        near: request.near.clone(),
+        encrypted: request.encrypted.unwrap_or(stored.encrypted),
+        allow_degraded: true,
+        source: None,
+    })
+}
+
+/// Keeps a volume's contents in a snapshot, and makes it a standby. Returns a notice.
+async fn demote(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    volume: &Volume,
+    settings: &VolumeSettings,
+) -> Result<String, ErrorBody> {
+    let (member, name) = (opened.member, &volume.name);
+    let conflict =
+        |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    if stored.timeline.root.owner == Some(member.backups.owner(volume.id)) {
+        return conflict(
+            format!("volume {name} is the primary of these backups"),
+            "promote a standby in another cluster first",
+        );
+    }
+    if volume.logical_block_bytes != settings.logical_block_bytes {
+        return conflict(
+            format!("volume {name} has another sector size than its source"),
+            "create a new standby instead",
+        );
+    }
+    if let Some(attached) = volume.attached {
+        return Err(errors::refused(member, Rejected::Attached(attached.node).into()));
+    }
+    let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
+    let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };
+    create(member, &[volume.id], &label).await.map_err(|error| snapshots::failed(member, error))?;
+    let (target, repository) = (opened.name.clone(), stored.repository.id());
+    propose(member, BackupChange::Demote { volume: volume.id, target, repository }).await?;
+    let notice =
+        format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
+    member.events.record(format!("volume {name}: {notice}"));
+    Ok(format!("volume {name} {notice}"))
+}
+
+/// Applies the settings that the creation does not take. Schedules and protection begin when the
+/// volume's data has arrived.
+async fn apply_settings(
+    service: &ApiService,
+    opened: &Opened<'_>,
+    volume: &Volume,
+    settings: &VolumeSettings,
+    request: &RestoreVolume,
+) -> Result<(), ErrorBody> {
+    let (member, id, name) = (opened.member, volume.id, volume.name.to_string());
+    let labels = settings.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+    let labels = Command::LabelVolume { volume: id, changes: labels.collect() };
+    let local = settings.local.then_some(Command::KeepLocal { volume: id, local: true });
+    for command in local.into_iter().chain(request.with_schedules.then_some(labels)) {
+        member.propose(command).await.map_err(|error| errors::refused(member, error))?;
+    }
+    if !request.with_schedules {
+        return Ok(());
+    }
+    for schedule in settings.snapshot_schedules.clone() {
+        service.set_schedule(name.clone(), schedule.into()).await?;
+    }
+    if opened.writable().is_err() {
+        return Ok(());
+    }
+    for it in settings.backup_schedules.clone() {
+        let set = SetBackupSchedule {
+            name: it.name,
+            target: opened.name.to_string(),
+            interval_s: it.interval_s,
+            keep: it.keep,
+        };
+        service.set_backup_schedule(name.clone(), set).await?;
+    }
+    // A standby takes the protection that its source has at its promotion.
+    if let Some(keep_s) = settings.protection_keep_s.filter(|_| !request.standby) {
+        let protection = Some((opened.name.clone(), keep_s));
+        propose(member, BackupChange::Protect { volume: id, protection }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,269 @@
+//! Finds, lists, verifies and deletes what a target holds.
+
+use super::{Opened, failed, invalid, propose};
+use crate::controllers::backups::stored_settings;
+use futures_util::{StreamExt as _, stream};
+use holdfast_api::types::{
+    BackupStatus, BackupVerified, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan,
+};
+use holdfast_backup::{Backup, Error, Image, Purpose, Repository, Timeline};
+use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
+use holdfast_types::VolumeId;
+
+/// The repositories that are read at the same time.
+const READS_MAX: usize = 32;
+
+/// A repository and its current contents.
+pub(super) struct Stored {
+    pub(super) repository: Repository,
+    pub(super) timeline: Timeline,
+}
+
+impl Stored {
+    pub(super) fn name(&self) -> String {
+        stored_settings(&self.timeline.root).name
+    }
+}
+
+impl Opened<'_> {
+    pub(super) async fn read(&self, id: VolumeId) -> Result<Stored, Error> {
+        let repository = self.target.repository(id);
+        Ok(Stored { timeline: repository.timeline().await?, repository })
+    }
+
+    /// Reads the repositories that have the name or id `volume`, or all. One that cannot be read may
+    /// have any name, so it is always included.
+    async fn read_all(
+        &self,
+        volume: Option<&str>,
+    ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
+        self.target.check().await.map_err(failed)?;
+        let (ids, name) = match volume.map(str::parse) {
+            Some(Ok(id)) => (vec![id], None),
+            _ => (self.target.repositories().await.map_err(failed)?, volume),
+        };
+        let read = stream::iter(ids).map(|id| async move { (id, self.read(id).await) });
+        let mut all: Vec<_> = read.buffered(READS_MAX).boxed().collect().await;
+        let matches =
+            |it: &Stored| !it.timeline.root.is_empty() && name.is_none_or(|name| it.name() == name);
+        all.retain(|(_, stored)| stored.as_ref().map_or(true, matches));
+        Ok(all)
+    }
+
+    /// Finds the stored volume that has the name or id `volume` and satisfies `has`. That of this
+    /// cluster's volume of that name comes first. If none satisfies it, returns one that does not.
+    pub(super) async fn find(
+        &self,
+        volume: &str,
+        has: impl Fn(&Timeline) -> bool,
+    ) -> Result<Stored, ErrorBody> {
+        let local = self.member.catalogue().find_volume(volume).map(|it| match &it.inflow {
+            Some(inflow) if it.is_standby() => inflow.repository,
+            _ => it.repository(&self.name),
+        });
+        if let Some(id) = local {
+            let stored = self.read(id).await.map_err(failed)?;
+            if !stored.timeline.root.is_empty() && has(&stored.timeline) {
+                return Ok(stored);
+            }
+        }
+        let (mut found, mut unreadable) = (Vec::new(), None);
+        for (_, stored) in self.read_all(Some(volume)).await? {
+            match stored {
+                Ok(stored) => found.push(stored),
+                Err(error) if error.is_data_loss() => unreadable = Some(error),
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        let (mut matching, others): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|it| has(&it.timeline));
+        if matching.len() > 1 {
+            let ids: Vec<_> = matching.iter().map(|it| it.repository.id().to_string()).collect();
+            let message = format!(
+                "target {} has several volumes named {volume}: {}",
+                self.name,
+                ids.join(", ")
+            );
+            let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+        }
+        if let (true, Some(error)) = (matching.is_empty(), unreadable) {
+            return Err(failed(error));
+        }
+        let closest = || others.into_iter().max_by_key(|it| Some(it.repository.id()) == local);
+        matching
+            .pop()
+            .or_else(closest)
+            .ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
+    }
+
+    /// Finds the complete backup `VOLUME@NAME`.
+    async fn find_backup(&self, text: &str) -> Result<(Stored, Backup), ErrorBody> {
+        let (volume, name) = split(text)?;
+        let stored = self.find(volume, |timeline| timeline.root.backup(name).is_some()).await?;
+        let backup = stored.timeline.root.backup(name).cloned();
+        Ok((stored, backup.ok_or_else(|| not_found(&self.name, &format!("backup {text}")))?))
+    }
+}
+
+pub(super) fn not_found(target: &TargetName, what: &str) -> ErrorBody {
+    let message = format!("target {target} has no {what}");
+    ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast backup list`")
+        .because(Reason::NoBackup)
+}
+
+fn split(text: &str) -> Result<(&str, &str), ErrorBody> {
+    text.split_once('@').ok_or_else(|| invalid("a backup is named as VOLUME@NAME"))
+}
+
+/// A backup that this cluster is uploading.
+pub(super) struct Running {
+    export: VolumeId,
+    job: u64,
+    repository: VolumeId,
+    pub(super) status: BackupStatus,
+}
+
+/// The running backup `name` of the volume that has this name, or writes to this repository.
+pub(super) fn running(
+    catalogue: &Catalogue,
+    target: &TargetName,
+    volume: &str,
+    name: &str,
+) -> Option<Running> {
+    let describe = |export: &Volume, job: &BackupJob| {
+        let snapshot = catalogue.snapshot(export.origin.as_ref()?.snapshot)?;
+        let repository = catalogue.volume(snapshot.volume)?.repository(target);
+        let status = BackupStatus {
+            target: target.to_string(),
+            volume: snapshot.volume_name.to_string(),
+            volume_id: repository.to_string(),
+            name: job.name.to_string(),
+            taken_ms: snapshot.label.created_ms,
+            size_bytes: snapshot.size_bytes,
+            group: job.group.iter().map(ToString::to_string).collect(),
+            schedule: match &job.kind {
+                BackupKind::Scheduled(schedule) => Some(schedule.to_string()),
+                BackupKind::Manual | BackupKind::Base => None,
+            },
+            ..BackupStatus::default()
+        };
+        Some(Running { export: export.id, job: job.id, repository, status })
+    };
+    let jobs = catalogue
+        .volumes_with_backups()
+        .flat_map(|it| it.backup_jobs.iter().map(move |job| (it, job)));
+    let named = jobs.filter(|(_, job)| job.target == *target && job.name.as_str() == name);
+    named
+        .filter_map(|(export, job)| describe(export, job))
+        .find(|it| [&it.status.volume, &it.status.volume_id].iter().any(|it| *it == volume))
+}
+
+pub(super) fn describe(target: &TargetName, stored: &Stored, backup: &Backup) -> BackupStatus {
+    BackupStatus {
+        target: target.to_string(),
+        volume: stored.timeline.root.settings["name"].as_str().unwrap_or_default().to_owned(),
+        volume_id: stored.repository.id().to_string(),
+        name: backup.name.clone(),
+        complete: true,
+        taken_ms: backup.taken_ms,
+        completed_ms: Some(backup.completed_ms),
+        size_bytes: backup.size_bytes,
+        data_bytes: backup.contents.data_bytes().min(backup.size_bytes),
+        uploaded_bytes: backup.contents.uploaded_bytes,
+        group: backup.group.clone(),
+        schedule: match &backup.purpose {
+            Purpose::Scheduled { schedule, .. } => Some(schedule.clone()),
+            Purpose::Manual | Purpose::Base => None,
+        },
+    }
+}
+
+pub(super) fn spans(timeline: &Timeline) -> Vec<TimeSpan> {
+    timeline
+        .spans()
+        .iter()
+        .map(|it| TimeSpan { from_ms: *it.start(), until_ms: *it.end() })
+        .collect()
+}
+
+pub(super) async fn list(
+    opened: &Opened<'_>,
+    volume: Option<String>,
+) -> Result<Vec<StoredVolume>, ErrorBody> {
+    let (mut all, catalogue) = (Vec::new(), opened.member.catalogue());
+    for (id, stored) in opened.read_all(volume.as_deref()).await? {
+        let id = id.to_string();
+        let stored = match stored {
+            Ok(stored) => stored,
+            Err(error) => {
+                all.push(StoredVolume {
+                    id,
+                    error: Some(error.to_string()),
+                    ..StoredVolume::default()
+                });
+                continue;
+            }
+        };
+        let root = &stored.timeline.root;
+        let ours = root.owner.filter(|owner| *owner == opened.member.backups.owner(owner.volume));
+        let local = ours.and_then(|owner| catalogue.volume(owner.volume));
+        let is_live =
+            |it: &&Volume| catalogue.by_name(&it.name).is_some_and(|named| named.id == it.id);
+        all.push(StoredVolume {
+            id,
+            owner: root.owner.map(|owner| owner.cluster.to_string()).unwrap_or_default(),
+            local_volume: local.filter(is_live).map(|it| it.name.to_string()),
+            settings: stored_settings(root),
+            backups: root
+                .listed()
+                .into_iter()
+                .map(|it| describe(&opened.name, &stored, it))
+                .collect(),
+            restorable: spans(&stored.timeline),
+            error: None,
+        });
+    }
+    all.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
+    Ok(all)
+}
+
+pub(super) async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus, ErrorBody> {
+    let (volume, name) = split(text)?;
+    // A job ends only after its backup is in the target, so this order misses neither.
+    if let Some(running) = running(&opened.member.catalogue(), &opened.name, volume, name) {
+        return Ok(running.status);
+    }
+    let (stored, backup) = opened.find_backup(text).await?;
+    Ok(describe(&opened.name, &stored, &backup))
+}
+
+pub(super) async fn verify(opened: &Opened<'_>, text: &str) -> Result<BackupVerified, ErrorBody> {
+    let (stored, backup) = opened.find_backup(text).await?;
+    let image = Image::open(&stored.repository, (&backup).into()).await.map_err(failed)?;
+    let verified = image.verify().await.map_err(failed)?;
+    let data_bytes = verified.data_bytes.min(backup.size_bytes);
+    Ok(BackupVerified { data_bytes, problems: verified.problems.into_iter().collect() })
+}
+
+pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
+    let (member, (volume, name)) = (opened.member, split(text)?);
+    opened.writable()?;
+    let done = match running(&member.catalogue(), &opened.name, volume, name) {
+        Some(Running { export, job, repository, .. }) => {
+            propose(member, BackupChange::End { export, job, is_complete: false }).await?;
+            // A backup is often cancelled because its store fails. The collector then closes its writer.
+            if let Err(error) = opened.target.repository(repository).delete_backup(job).await {
+                tracing::warn!(%error, "cannot note a backup's cancellation in its target");
+            }
+            "cancelled"
+        }
+        None => {
+            let (stored, backup) = opened.find_backup(text).await?;
+            stored.repository.delete_backup(backup.id).await.map_err(failed)?;
+            "deleted"
+        }
+    };
+    member.events.record(format!("backup {text}: {done} in {}", opened.name));
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Adds and lists backup targets, and rewraps their keys.
+
+use super::{failed, invalid, propose, rejected};
+use crate::{
+    api::errors,
+    cluster::name_of,
+    context::NodeContext,
+    controllers::backups::targets::{KEY_OWNER, seal_credentials},
+    peer::{BackupQuery, PeerQuery, QueryError},
+    security::volume_keys,
+};
+use holdfast_api::types::{AddBackupTarget, BackupTargetStatus, ErrorBody, ErrorCode, Rewrapped};
+use holdfast_backup::{Credentials, Key};
+use holdfast_keys::KeyError;
+use holdfast_meta::{
+    BackupChange, BackupRejection, BackupTarget, Catalogue, FeatureLevel, TargetKey, TargetName,
+};
+use std::time::Duration;
+
+const GRACE_S_DEFAULT: u64 = 86_400;
+/// At a lower rate, one pack would take longer than ten minutes.
+const RATE_BYTES_MIN: u64 = 64 << 10;
+/// The wait for another node to read the target.
+const PROBE_MAX: Duration = Duration::from_secs(20);
+
+pub(super) fn list(catalogue: &Catalogue) -> Vec<BackupTargetStatus> {
+    catalogue.backup_targets().map(|(name, target)| describe(name, target)).collect()
+}
+
+fn describe(name: &TargetName, target: &BackupTarget) -> BackupTargetStatus {
+    let BackupTarget { url, endpoint, key, key_id, rate_bytes, grace_s, read_only, .. } =
+        target.clone();
+    let wrapped_by = match key {
+        TargetKey::Plain(_) => None,
+        TargetKey::Wrapped(wrapped) => Some(holdfast_keys::wrapped_by(&wrapped)),
+    };
+    let name = name.to_string();
+    BackupTargetStatus { name, url, endpoint, key_id, wrapped_by, rate_bytes, grace_s, read_only }
+}
+
+pub(super) async fn add(
+    member: &NodeContext,
+    add: AddBackupTarget,
+) -> Result<BackupTargetStatus, ErrorBody> {
+    let name: TargetName = errors::parse(&add.name)?;
+    let bytes = holdfast_keys::single_key(&add.key);
+    let bytes = bytes.map_err(|cause| invalid(format!("the key file is invalid: {cause}")))?;
+    if add.rate_bytes.is_some_and(|rate| rate < RATE_BYTES_MIN) {
+        return Err(invalid(format!(
+            "the rate must be at least {} KiB per second",
+            RATE_BYTES_MIN >> 10
+        )));
+    }
+    errors::catch_up(member).await?;
+    errors::require_level(member, FeatureLevel::V5).await?;
+    let key = Key::new(&bytes);
+    let target = BackupTarget {
+        credentials: seal_credentials(&key, &credentials(&add)?),
+        url: add
+            .url
+            .strip_suffix('/')
+            .filter(|it| !it.ends_with('/'))
+            .unwrap_or(&add.url)
+            .to_owned(),
+        endpoint: add.endpoint,
+        region: add.region,
+        ca_certificates: add.ca_certificates,
+        key: match volume_keys::wrap(&member.security, KEY_OWNER, &bytes).await {
+            Err(KeyError::NoSource) => TargetKey::Plain(*bytes),
+            wrapped => TargetKey::Wrapped(wrapped.map_err(cannot_wrap)?),
+        },
+        key_id: key.id(),
+        rate_bytes: add.rate_bytes,
+        grace_s: add.grace_s.unwrap_or(GRACE_S_DEFAULT),
+        read_only: add.read_only,
+    };
+    // A request that the catalogue would refuse must not leave a marker in the store.
+    if member.catalogue().backup_target(&name).is_ok_and(|old| old.url != target.url) {
+        return Err(rejected(member, BackupRejection::TargetExists(name)));
+    }
+    let opened = member.backups.targets.open_record(&target).await;
+    let opened = opened.map_err(|error| invalid(error.to_string()))?;
+    if target.read_only { opened.check().await } else { opened.initialize().await }
+        .map_err(failed)?;
+    store(member, &name, &target).await?;
+    member.events.record(format!("backup target {name}: set to {}", target.url));
+    Ok(describe(&name, &target))
+}
+
+fn credentials(add: &AddBackupTarget) -> Result<Credentials, ErrorBody> {
+    let (id, secret, token) =
+        (add.access_key_id.clone(), add.secret_access_key.clone(), add.session_token.clone());
+    match (id, secret, token, add.node_credentials) {
+        (None, None, None, false) => Ok(Credentials::None),
+        _ if !add.url.starts_with("s3://") => {
+            Err(invalid("only an s3:// target takes credentials"))
+        }
+        (None, None, None, true) => Ok(Credentials::Environment),
+        (Some(id), Some(secret), token, false) => Ok(Credentials::AccessKey { id, secret, token }),
+        _ => Err(invalid("give either an access key's id and secret, or --node-credentials")),
+    }
+}
+
+fn cannot_wrap(cause: KeyError) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Conflict, format!("cannot wrap the target's key: {cause}"), "")
+}
+
+/// Stores a target, unless a node that answers cannot read it. Any node may get a volume's transfer.
+async fn store(
+    member: &NodeContext,
+    name: &TargetName,
+    target: &BackupTarget,
+) -> Result<(), ErrorBody> {
+    let probe = PeerQuery::Backup(BackupQuery::Probe(Box::new(target.clone())));
+    for (node, answer) in member.query_all(probe, PROBE_MAX).await {
+        if let Err(QueryError::Failed(cause)) = answer {
+            let message = format!("node {} cannot use the target: {cause}", name_of(member, node));
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, ""));
+        }
+    }
+    propose(member, BackupChange::PutTarget(name.clone(), Box::new(target.clone()))).await
+}
+
+/// Wraps the wrapped keys of all targets with this node's first wrapping key.
+pub(in crate::api) async fn rewrap(member: &NodeContext) -> Vec<Rewrapped> {
+    let (catalogue, mut all) = (member.catalogue(), Vec::new());
+    for (name, target) in catalogue.backup_targets() {
+        let TargetKey::Wrapped(old) = &target.key else { continue };
+        let rewrapped = async {
+            let key =
+                volume_keys::unwrap(&member.security, KEY_OWNER, old).await.map_err(cannot_wrap)?;
+            let new =
+                volume_keys::wrap(&member.security, KEY_OWNER, &key).await.map_err(cannot_wrap)?;
+            let key = TargetKey::Wrapped(new.clone());
+            store(member, name, &BackupTarget { key, ..target.clone() }).await.map(|()| new)
+        };
+        let new = rewrapped.await;
+        all.push(Rewrapped {
+            volume: format!("backup target {name}"),
+            wrapped_by: holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old)),
+            failure: new.err().map(|error| error.to_string()),
+        });
+    }
+    all
+}

@@ -1,0 +1,108 @@
+//! Describes transfers, from the catalogue and from the nodes that run them.
+
+use crate::{
+    api::snapshots::latest,
+    cluster::{REPORT_MAX, name_of},
+    context::NodeContext,
+    peer::{BackupQuery, PeerQuery, PeerResponse, TransferReport, TransferRole},
+};
+use holdfast_api::types::{Transfer, TransferKind, VolumeBackups};
+use holdfast_meta::{InflowStage, TargetName, Volume};
+use holdfast_types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the catalogue records about a volume's backups.
+pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
+    let results = || volume.backup_results.iter().map(|(target, it)| (target.to_string(), it));
+    VolumeBackups {
+        last_ms: results().filter_map(|(target, it)| Some((target, it.last_ms?))).collect(),
+        errors: results().filter_map(|(target, it)| Some((target, it.error.clone()?))).collect(),
+        protected_to: volume.protection.as_ref().map(|it| it.target.to_string()),
+        restoring: volume.inflow.is_some() && !volume.is_standby(),
+        standby: volume.is_standby(),
+        restored_from: volume.restored_from.clone(),
+    }
+}
+
+async fn ask(member: &NodeContext, node: NodeId, query: BackupQuery) -> Vec<TransferReport> {
+    match member.query(node, PeerQuery::Backup(query), REPORT_MAX).await {
+        Ok(PeerResponse::Transfers(reports)) => reports,
+        _ => Vec::new(),
+    }
+}
+
+/// Sends `query` to the volume's engine's node, and returns its report of one transfer.
+pub(super) async fn report(
+    member: &NodeContext,
+    volume: &Volume,
+    role: TransferRole,
+    query: BackupQuery,
+) -> Option<TransferReport> {
+    let node = member.catalogue().engine_node(volume)?;
+    ask(member, node, query).await.into_iter().find(|report| report.role == role)
+}
+
+pub(super) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transfer> {
+    let catalogue = latest(member).await;
+    let mut wanted = Vec::new();
+    for volume in catalogue.volumes_with_backups() {
+        let (id, name) =
+            volume.exported().map_or((volume.id, &volume.name), |it| (it.volume, &it.volume_name));
+        if only.is_some_and(|only| only != name.as_str() && only != id.to_string()) {
+            continue;
+        }
+        let node = catalogue.engine_node(volume);
+        let new = |kind, target: &TargetName| Transfer {
+            kind,
+            volume: name.to_string(),
+            target: target.to_string(),
+            backup: None,
+            node: node.map(|node| name_of(member, node)),
+            done_bytes: 0,
+            total_bytes: None,
+            lag_ms: None,
+            error: None,
+        };
+        let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer));
+        for job in &volume.backup_jobs {
+            let backup = Some(job.name.to_string());
+            add(
+                TransferRole::Job(job.id),
+                Transfer { backup, ..new(TransferKind::Backup, &job.target) },
+            );
+        }
+        if let Some(inflow) = &volume.inflow {
+            add(
+                TransferRole::Inflow,
+                match inflow.stage {
+                    InflowStage::Restore { done_bytes, .. } => {
+                        Transfer { done_bytes, ..new(TransferKind::Restore, &inflow.target) }
+                    }
+                    InflowStage::Standby { .. } => new(TransferKind::Standby, &inflow.target),
+                },
+            );
+        } else if let Some(protection) = &volume.protection {
+            add(TransferRole::Shipper, new(TransferKind::Protection, &protection.target));
+        }
+    }
+    let nodes: BTreeSet<_> = wanted.iter().filter_map(|(node, ..)| *node).collect();
+    let ask_node =
+        |node| async move { (node, ask(member, node, BackupQuery::Transfers(None)).await) };
+    let mut reports = BTreeMap::new();
+    for (node, answer) in futures_util::future::join_all(nodes.into_iter().map(ask_node)).await {
+        reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
+    }
+    let complete = |(node, key, transfer): (_, _, Transfer)| match reports.remove(&(node, key)) {
+        Some(TransferReport { done_bytes, total_bytes, lag_ms, error, .. }) => Transfer {
+            done_bytes: done_bytes.max(transfer.done_bytes),
+            total_bytes,
+            lag_ms,
+            error,
+            ..transfer
+        },
+        None => transfer,
+    };
+    let mut all: Vec<_> = wanted.into_iter().map(complete).collect();
+    all.sort_by(|a, b| (&a.volume, &a.backup).cmp(&(&b.volume, &b.backup)));
+    all
+}

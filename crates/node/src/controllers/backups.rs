@@ -1,0 +1,198 @@
+//! Runs the transfers between this node's engines and backup targets (ADR 0054).
+
+mod blocks;
+pub(crate) mod collector;
+mod inflow;
+mod protect;
+mod registry;
+mod settings;
+pub(crate) mod start;
+pub(crate) mod targets;
+mod upload;
+
+pub(crate) use settings::stored_settings;
+
+use crate::{
+    cluster::Cluster,
+    frontends::restore_gate::GateLink,
+    peer::{BackupQuery, TransferReport},
+    security::Security,
+};
+use holdfast_backup::{Batch, Error, Owner, ShippingBudget};
+use holdfast_meta::{BackupChange, Command, ProposeError, Volume};
+use holdfast_types::{Epoch, VolumeId};
+use registry::Registry;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use targets::Targets;
+use tokio::{
+    sync::{Semaphore, mpsc, watch},
+    task::JoinSet,
+};
+
+/// The backups that a node uploads at the same time. Each holds up to 200 MiB.
+const UPLOADS_MAX: usize = 2;
+/// The restores and standbys that a node copies in bulk at the same time. Each holds up to 200 MiB.
+/// What clients ask for is not limited.
+const DOWNLOADS_MAX: usize = 4;
+/// The memory for changes that wait for an unreachable store, on the node and for one volume.
+const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);
+/// The first and the longest pause after a transfer has failed.
+const RETRY_FIRST: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+/// How long a stopping node waits for the last changes of its engines to be shipped.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+/// The node's transfers. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Backups {
+    pub(crate) cluster: Cluster,
+    pub(crate) targets: Targets,
+    pub(crate) registry: Registry,
+    uploads: Arc<Semaphore>,
+    downloads: Arc<Semaphore>,
+    budget: ShippingBudget,
+    /// Shippers outlive their engines, until their last changes are uploaded.
+    shippers: Arc<Mutex<JoinSet<()>>>,
+}
+
+/// The transfers of one engine.
+pub(crate) struct EngineTransfers {
+    engine: Engine,
+    /// Whether the engine has the volume's key, and accepts the writes of its inflow.
+    has_data: bool,
+    feed: Option<mpsc::Receiver<Batch>>,
+    restore: Option<inflow::Demands>,
+}
+
+/// An engine on this node.
+#[derive(Clone)]
+struct Engine {
+    backups: Backups,
+    volume: VolumeId,
+    epoch: Epoch,
+}
+
+impl Backups {
+    pub(crate) fn new(cluster: Cluster, security: Arc<Security>) -> Self {
+        Self {
+            targets: Targets::new(cluster.clone(), security),
+            cluster,
+            registry: Registry::default(),
+            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
+            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            budget: ShippingBudget::new(SHIPPING_BYTES.0, SHIPPING_BYTES.1),
+            shippers: Arc::default(),
+        }
+    }
+
+    /// Prepares the transfers of an engine that has just started, before it gets any request. `volume`
+    /// is the catalogue's record after the epoch's grant.
+    pub(crate) async fn prepare(&self, volume: &Volume, has_data: bool) -> EngineTransfers {
+        let engine = Engine { backups: self.clone(), volume: volume.id, epoch: volume.epoch };
+        let feed = match protect::wanted(volume) {
+            Some(_) => Some(protect::open_feed(&engine, true).await),
+            None => None,
+        };
+        EngineTransfers { engine, has_data, feed, restore: inflow::Demands::of(volume) }
+    }
+
+    /// Waits a little for the shippers of stopped engines, and then ends them.
+    pub(crate) async fn drain(&self) {
+        let mut shippers = std::mem::take(&mut *lock(&self.shippers));
+        let all = async { while shippers.join_next().await.is_some() {} };
+        if tokio::time::timeout(DRAIN_MAX, all).await.is_err() {
+            tracing::warn!("stopping before the last writes of protected volumes are shipped");
+        }
+        shippers.shutdown().await;
+    }
+
+    /// Answers another node's query, or this one's.
+    pub(crate) async fn answer(&self, query: BackupQuery) -> Result<Vec<TransferReport>, Error> {
+        match query {
+            BackupQuery::Transfers(volume) => Ok(self.registry.reports(volume)),
+            BackupQuery::Flush(volume) => {
+                self.registry.flush(volume);
+                Ok(self.registry.reports(Some(volume)))
+            }
+            BackupQuery::Probe(target) => {
+                self.targets.open_record(&target).await?.check().await.map(|()| Vec::new())
+            }
+        }
+    }
+
+    /// This cluster's `volume` as the owner of a repository.
+    pub(crate) fn owner(&self, volume: VolumeId) -> Owner {
+        Owner { cluster: self.cluster.meta.cluster().unwrap_or_default(), volume }
+    }
+
+    pub(crate) async fn propose(&self, change: BackupChange) -> Result<(), ProposeError> {
+        self.cluster.propose(Command::Backup(change)).await.map(drop)
+    }
+}
+
+impl EngineTransfers {
+    /// The link for the gate that clients must pass, while the volume is being restored.
+    pub(crate) fn gate(&self) -> Option<GateLink> {
+        self.restore.as_ref().map(inflow::Demands::link)
+    }
+
+    /// Runs the transfers, and returns only if the engine has to be replaced. `touched` signals a
+    /// change of the volume.
+    pub(crate) async fn run(self, touched: watch::Receiver<()>) {
+        let Self { engine, has_data, feed, restore } = self;
+        let transfers = async {
+            if !has_data {
+                engine.wait_for(&mut touched.clone(), |it| it.has_transfer().then_some(())).await;
+                return;
+            }
+            tokio::select! {
+                () = upload::follow(&engine, touched.clone()) => {}
+                () = inflow::follow(&engine, restore, touched.clone()) => {}
+            }
+        };
+        tokio::select! {
+            () = transfers => {}
+            () = protect::follow(&engine, feed, touched.clone()) => {}
+        }
+    }
+}
+
+impl Engine {
+    /// Waits until `found` returns something for the volume's record.
+    async fn wait_for<T>(
+        &self,
+        touched: &mut watch::Receiver<()>,
+        found: impl Fn(&Volume) -> Option<T>,
+    ) -> T {
+        loop {
+            touched.mark_unchanged();
+            if let Some(found) =
+                self.backups.cluster.catalogue().volume(self.volume).and_then(&found)
+            {
+                return found;
+            }
+            if touched.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    async fn propose(&self, change: BackupChange) -> Result<(), Error> {
+        let proposed = self.backups.propose(change).await;
+        proposed.map_err(|error| Error::Volume(format!("cannot update the catalogue: {error}")))
+    }
+
+    /// Records an event about the volume.
+    fn note(&self, what: impl std::fmt::Display) {
+        if let Some(volume) = self.backups.cluster.volume(self.volume) {
+            self.backups.cluster.events.record(format!("volume {}: {what}", volume.name));
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

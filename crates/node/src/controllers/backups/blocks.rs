@@ -1,0 +1,94 @@
+//! Reads and writes a volume through its engine on this node's shard.
+
+use super::Engine;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use holdfast_backup::{Blocks, Error, Result};
+use holdfast_block::{BlockDevice as _, BlockError, Context, Op, Payload, Reply, Request};
+use holdfast_io::BufPool;
+use std::{future::poll_fn, ops::Range, time::Instant};
+
+impl Engine {
+    /// Executes one request in a session of its own. Buffers cannot leave the shard, so both closures
+    /// run there.
+    async fn request<T: Send + 'static>(
+        &self,
+        op: impl FnOnce(&BufPool) -> Op + Send + 'static,
+        finish: fn(Reply) -> T,
+    ) -> Result<T> {
+        let (volume, epoch) = (self.volume, self.epoch);
+        let run = self.backups.cluster.shard.run(move |shard| async move {
+            let device = shard.volume_at(volume, epoch).ok_or(BlockError::Stopped)?;
+            let context = Context { arrived: Instant::now(), io_timeout: None };
+            let session = device.open();
+            device.submit(&session, Request { tag: 0, context, op: op(&shard.pool()) });
+            poll_fn(|cx| session.poll_ready(cx)).await;
+            session.try_next().ok_or(BlockError::Stopped)?.result.map(finish)
+        });
+        run.await.unwrap_or(Err(BlockError::Stopped)).map_err(failed)
+    }
+}
+
+fn failed(error: BlockError) -> Error {
+    match error {
+        BlockError::NoSpace => Error::NoSpace,
+        error => Error::Volume(format!("the volume's engine failed a request: {error}")),
+    }
+}
+
+impl Blocks for Engine {
+    fn size_bytes(&self) -> BoxFuture<'_, Result<u64>> {
+        let (volume, epoch) = (self.volume, self.epoch);
+        let size = self.backups.cluster.shard.run(move |shard| async move {
+            shard.volume_at(volume, epoch).map(|device| device.geometry().size_bytes)
+        });
+        Box::pin(async { size.await.ok().flatten().ok_or_else(|| failed(BlockError::Stopped)) })
+    }
+
+    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        let read = move |_: &BufPool| Op::Read {
+            offset: range.start,
+            len: (range.end - range.start) as u32,
+        };
+        Box::pin(self.request(read, |reply| match reply {
+            Reply::Data(segments) => segments.iter().map(|it| &it[..]).collect::<Vec<_>>().concat(),
+            Reply::Done | Reply::Status(_) => unreachable!("a read is answered with data"),
+        }))
+    }
+
+    fn write(&self, offset: u64, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        let write = move |pool: &BufPool| {
+            let (mut data, mut rest) = (Payload::alloc(pool, offset, bytes.len()), bytes);
+            data.parts_mut().for_each(|part| part.copy_from_slice(&rest.split_to(part.len())));
+            Op::Write { offset, data }
+        };
+        Box::pin(self.request(write, drop))
+    }
+
+    fn discard(&self, range: Range<u64>) -> BoxFuture<'_, Result<()>> {
+        let discard =
+            move |_: &BufPool| Op::Discard { offset: range.start, len: range.end - range.start };
+        Box::pin(self.request(discard, drop))
+    }
+
+    fn allocated(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>> {
+        Box::pin(async move {
+            let (mut offset, mut allocated) = (range.start, Vec::new());
+            while offset < range.end {
+                let status =
+                    move |_: &BufPool| Op::Status { offset, len: range.end - offset, one: false };
+                let extents = self.request(status, |reply| match reply {
+                    Reply::Status(extents) => extents,
+                    Reply::Done | Reply::Data(_) => {
+                        unreachable!("a status is answered with extents")
+                    }
+                });
+                for extent in extents.await? {
+                    allocated.extend(extent.allocated.then_some(offset..offset + extent.len));
+                    offset += extent.len;
+                }
+            }
+            Ok(allocated)
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! Collects the garbage of targets: on request, and daily on the metadata leader.
+
+use super::Backups;
+use holdfast_api::types::GarbageCollected;
+use holdfast_backup::{Collection, Error, Repository, Result, collect};
+use holdfast_meta::TargetName;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often a node checks whether it is the leader and a collection is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The time between collections. Each reads the index of every backup of a volume that has garbage.
+const INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// Runs until it is dropped.
+pub(crate) async fn run(backups: Backups) {
+    let (cluster, mut last) = (&backups.cluster, None::<Instant>);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let leads = cluster.meta.status().leader == Some(cluster.me.id);
+        if !leads || last.is_some_and(|last| last.elapsed() < INTERVAL) {
+            continue;
+        }
+        last = Some(Instant::now());
+        let targets: Vec<_> = {
+            let catalogue = cluster.catalogue();
+            let writable = catalogue.backup_targets().filter(|(_, target)| !target.read_only);
+            writable.map(|(name, target)| (name.clone(), target.grace_s)).collect()
+        };
+        for (name, grace_s) in targets {
+            let collected = collect_target(&backups, &name, grace_s, false).await;
+            let problems = collected.map_or_else(|error| vec![error.to_string()], |it| it.problems);
+            if let Some(first) = problems.first() {
+                cluster.events.record(format!(
+                    "backup target {name}: garbage collection is incomplete: {first}"
+                ));
+            }
+        }
+    }
+}
+
+/// Collects this cluster's volumes in a target, or with `all` those of every cluster.
+pub(crate) async fn collect_target(
+    backups: &Backups,
+    name: &TargetName,
+    grace_s: u64,
+    all: bool,
+) -> Result<GarbageCollected> {
+    let target = backups.targets.open(name).await?;
+    target.check().await?;
+    let mut total = GarbageCollected::default();
+    for id in target.repositories().await? {
+        let repository = target.repository(id);
+        let collected = async {
+            match collection(backups, name, &repository, grace_s, all).await? {
+                Some(collection) => collect(&repository, collection).await,
+                None => Ok(Default::default()),
+            }
+        };
+        match collected.await {
+            Ok(it) => {
+                (total.objects, total.bytes) = (total.objects + it.objects, total.bytes + it.bytes)
+            }
+            Err(error) => total.problems.push(format!("volume {id}: {error}")),
+        }
+    }
+    Ok(total)
+}
+
+async fn collection(
+    backups: &Backups,
+    name: &TargetName,
+    repository: &Repository,
+    grace_s: u64,
+    all: bool,
+) -> Result<Option<Collection>> {
+    let Some(owner) = repository.root().await?.owner else { return Ok(None) };
+    let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
+    let reads = |volume: &&holdfast_meta::Volume| {
+        !volume.is_standby()
+            && volume.inflow.as_ref().is_some_and(|it| it.repository == repository.id())
+    };
+    if let Some(volume) = catalogue.volumes_with_backups().find(reads) {
+        return Err(Error::Volume(format!(
+            "it is skipped while volume {} is restored from it",
+            volume.name
+        )));
+    }
+    let protection = catalogue.volume(owner.volume).and_then(|it| it.protection.as_ref());
+    // Only the owner's cluster knows that a volume is no longer protected.
+    let protected = !is_ours || protection.is_some_and(|it| it.target == *name);
+    let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
+    Ok((all || is_ours).then_some(collection))
+}

@@ -1,0 +1,256 @@
+//! Connects the engine of a protected volume to its shipper.
+
+use super::{
+    Engine, lock,
+    registry::Transfer,
+    start::{self, BackupRequest},
+};
+use crate::{clock::now_ms, peer::TransferRole};
+use futures_util::future::BoxFuture;
+use holdfast_backup::{
+    Batch, Change, Error, Protected, Repository, Result, Shipment, SystemHost, ship,
+};
+use holdfast_engine::runtime::CommitBatch;
+use holdfast_meta::{BackupChange, BackupKind, Catalogue, TargetName, Volume};
+use holdfast_types::{BLOCK_BYTES, VolumeId};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::sync::{OnceCell, mpsc, watch};
+
+/// The interval of the feed, which the shipper relies on.
+const FEED_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the shipper's state is checked for an event. Shorter failures get none.
+const EVENT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The target that the volume's changes are to be shipped to now.
+pub(super) fn wanted(volume: &Volume) -> Option<&TargetName> {
+    volume.protection.as_ref().filter(|_| volume.inflow.is_none()).map(|it| &it.target)
+}
+
+/// Starts to copy the engine's commits. The feed ends with the engine, or when the protection does.
+pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receiver<Batch> {
+    let (batches, receiver) = mpsc::channel(1);
+    let Engine { volume, epoch, .. } = *engine;
+    let cluster = &engine.backups.cluster;
+    let catalogues = cluster.meta.catalogue();
+    let target = cluster.volume(volume).and_then(|it| wanted(&it).cloned());
+    let is_wanted = move || catalogues.borrow().volume(volume).and_then(wanted) == target.as_ref();
+    let started = cluster.shard.run(move |shard| async move {
+        let Some(feed) = shard.commit_feed(volume, epoch, unchanged) else { return };
+        tokio::task::spawn_local(async move {
+            // While the channel is full, the engine's bounded buffer fills instead.
+            while let Ok(permit) = batches.reserve().await {
+                let taken = feed.take();
+                let is_last = taken.is_last || !is_wanted();
+                permit.send(batch(taken));
+                if is_last {
+                    return;
+                }
+                feed.wait(FEED_INTERVAL).await;
+            }
+        });
+    });
+    // Without a shard, the feed is simply empty.
+    let _ = started.await;
+    receiver
+}
+
+fn batch(taken: CommitBatch) -> Batch {
+    let CommitBatch { commits, blocks, now_ms: taken_ms, until_ms, is_last } = taken;
+    let now_ms = now_ms();
+    let wall_ms = |boot_ms: u64| now_ms.saturating_sub(taken_ms.saturating_sub(boot_ms));
+    let changes = commits.changes.iter().map(|change| Change {
+        lsn: change.lsn.get(),
+        time_ms: wall_ms(change.boot_ms),
+        blocks: change.range.start.get()..change.range.end().get(),
+        data: change.data.map(|offset| (offset / BLOCK_BYTES) as u32),
+    });
+    Batch {
+        after_lsn: commits.after.get(),
+        last_lsn: commits.last.get(),
+        changes: changes.collect(),
+        data: commits.data,
+        until_ms: until_ms.map_or(0, wall_ms),
+        size_bytes: blocks * BLOCK_BYTES as u64,
+        stopped: is_last && until_ms.is_some(),
+    }
+}
+
+/// Keeps a shipper running while the volume is protected, until it is dropped. `feed` covers the
+/// engine's whole epoch.
+pub(super) async fn follow(
+    engine: &Engine,
+    mut feed: Option<mpsc::Receiver<Batch>>,
+    mut touched: watch::Receiver<()>,
+) {
+    let backups = &engine.backups;
+    loop {
+        if !backups.cluster.volume(engine.volume).is_some_and(|it| wanted(&it).is_some()) {
+            feed = None;
+        }
+        let found = |it: &Volume| {
+            wanted(it).map(|target| (target.clone(), it.repository(target), it.history))
+        };
+        let (target, id, history) = engine.wait_for(&mut touched, found).await;
+        let feed = match feed.take() {
+            Some(feed) => feed,
+            None => open_feed(engine, false).await,
+        };
+        let (owner, host) = (backups.owner(engine.volume), Arc::new(SystemHost));
+        let shipment =
+            Shipment::new(owner, history, engine.epoch.get(), host, backups.budget.clone());
+        let transfer = backups.registry.add(
+            engine.volume,
+            TransferRole::Shipper,
+            Transfer::shipping(shipment),
+        );
+        let (repository, keep_ms) = (OnceCell::new(), AtomicU64::new(u64::MAX));
+        let shipper =
+            Shipper { engine: engine.clone(), target: target.clone(), id, repository, keep_ms };
+        shipper.keep_ms();
+        let (running, mut ended) = watch::channel(());
+        {
+            let (mut shippers, transfer) = (lock(&backups.shippers), transfer.clone());
+            while shippers.try_join_next().is_some() {}
+            shippers.spawn(async move {
+                shipper.run(&transfer, feed).await;
+                drop(running);
+            });
+        }
+        // A superseded shipper stays listed, and is not started again for this engine.
+        let _ = ended.changed().await;
+        if lock(&transfer.time_ms).is_some() {
+            engine.wait_for(&mut touched, |it| (wanted(it) != Some(&target)).then_some(())).await;
+        } else {
+            tokio::time::sleep(FEED_INTERVAL).await;
+        }
+    }
+}
+
+struct Shipper {
+    engine: Engine,
+    target: TargetName,
+    id: VolumeId,
+    repository: OnceCell<Repository>,
+    /// The last known retention, for a volume that is no longer protected.
+    keep_ms: AtomicU64,
+}
+
+impl Shipper {
+    async fn run(&self, transfer: &Transfer, feed: mpsc::Receiver<Batch>) {
+        let Some(shipment) = &transfer.shipment else { return };
+        tokio::select! {
+            shipped = ship(shipment, self, feed) => if let Err(error @ Error::NotOwner(_)) = shipped {
+                *lock(&transfer.time_ms) = Some(now_ms());
+                self.engine.note(format!("its protection has stopped: {error}"));
+                // The volume then keeps an idle maintenance engine if this fails.
+                let _ = self.set_needs_base(false).await;
+            },
+            () = self.watch(shipment) => {}
+        }
+    }
+
+    /// Records events, and returns when the backlog has become useless.
+    async fn watch(&self, shipment: &Shipment) {
+        let (cluster, mut failures) = (&self.engine.backups.cluster, 0_u32);
+        loop {
+            tokio::time::sleep(EVENT_INTERVAL).await;
+            let Some(error) = shipment.status().error else {
+                if std::mem::take(&mut failures) >= 2 {
+                    self.engine.note(format!("its writes are shipped to {} again", self.target));
+                }
+                continue;
+            };
+            failures += 1;
+            if failures == 2 {
+                tracing::warn!(volume = %self.engine.volume, error, "protection is falling behind");
+                self.engine.note(format!("its protection is falling behind: {error}"));
+            }
+            let catalogue = cluster.catalogue();
+            if catalogue.volume(self.engine.volume).and_then(wanted) != Some(&self.target) {
+                return;
+            }
+        }
+    }
+
+    /// The id of a running base at or above `lsn`.
+    fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
+        let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
+        let is_enough = |export: &Volume| {
+            let snapshot = export.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot));
+            snapshot.and_then(|it| it.lsn()).is_some_and(|at| at.get() >= lsn)
+        };
+        jobs.filter(|(export, job)| job.kind == BackupKind::Base && is_enough(export))
+            .map(|(_, job)| job.id)
+            .next()
+    }
+}
+
+impl Protected for Shipper {
+    fn repository(&self) -> BoxFuture<'_, Result<Repository>> {
+        Box::pin(async {
+            let target = self.engine.backups.targets.open(&self.target).await?;
+            Ok(self.repository.get_or_init(|| async { target.repository(self.id) }).await.clone())
+        })
+    }
+
+    fn keep_ms(&self) -> u64 {
+        let catalogue = self.engine.backups.cluster.catalogue();
+        if let Some(protection) =
+            catalogue.volume(self.engine.volume).and_then(|it| it.protection.as_ref())
+        {
+            self.keep_ms.store(protection.keep_s * 1000, Relaxed);
+        }
+        self.keep_ms.load(Relaxed)
+    }
+
+    fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let cluster = self.engine.backups.cluster.clone();
+            if self.running_base(&cluster.catalogue(), lsn).is_none() {
+                let name = format!("base-{:016x}", start::random()).parse();
+                let name = name.map_err(|bad: holdfast_meta::BadSnapshotName| {
+                    Error::Volume(bad.to_string())
+                })?;
+                let request = BackupRequest {
+                    target: self.target.clone(),
+                    name,
+                    kind: BackupKind::Base,
+                    full: false,
+                };
+                let (cluster, volume) = (cluster.clone(), self.engine.volume);
+                // In a task of its own, a snapshot gets its job even if the engine stops meanwhile.
+                let started = tokio::spawn(async move {
+                    start::from_volumes(&cluster, &[volume], &request).await
+                });
+                let started = started.await.map_err(|error| Error::Volume(error.to_string()))?;
+                started.map_err(|error| {
+                    Error::Volume(format!("cannot start a base backup: {error}"))
+                })?;
+            }
+            let _ =
+                cluster.meta.catalogue().wait_for(|it| self.running_base(it, lsn).is_none()).await;
+            Ok(())
+        })
+    }
+
+    fn set_needs_base(&self, needs_base: bool) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Engine { volume, epoch, .. } = self.engine;
+            let stored = self.engine.backups.cluster.volume(volume).and_then(|it| it.protection);
+            match stored.is_some_and(|it| it.needs_base != needs_base) {
+                true => {
+                    self.engine
+                        .propose(BackupChange::SetNeedsBase { volume, epoch, needs_base })
+                        .await
+                }
+                false => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,92 @@
+//! The state of the node's running transfers, for the API and the metrics.
+
+use super::lock;
+use crate::{
+    clock::now_ms,
+    peer::{TransferReport, TransferRole},
+};
+use holdfast_backup::{Error, Progress, Shipment};
+use holdfast_types::VolumeId;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Weak},
+};
+
+/// Lists each transfer for as long as its task holds it.
+#[derive(Clone, Default)]
+pub(crate) struct Registry(Arc<Mutex<BTreeMap<(VolumeId, TransferRole), Weak<Transfer>>>>);
+
+#[derive(Default)]
+pub(super) struct Transfer {
+    pub(super) progress: Progress,
+    pub(super) shipment: Option<Shipment>,
+    /// The time of a standby's state, or the time at which a shipper was superseded.
+    pub(super) time_ms: Mutex<Option<u64>>,
+    /// The last error, and the progress at that time.
+    error: Mutex<Option<(String, u64)>>,
+}
+
+impl Transfer {
+    pub(super) fn shipping(shipment: Shipment) -> Self {
+        Self { shipment: Some(shipment), ..Self::default() }
+    }
+
+    /// Notes the result of an attempt. Returns whether it differs from the last one in having failed.
+    pub(super) fn attempted(&self, error: Option<&Error>) -> bool {
+        let new = error.map(|error| (error.to_string(), self.progress.get().0));
+        std::mem::replace(&mut *lock(&self.error), new).is_some() != error.is_some()
+    }
+
+    fn report(&self, volume: VolumeId, role: TransferRole) -> TransferReport {
+        let (done_bytes, total_bytes) = self.progress.get();
+        let status = self.shipment.as_ref().map(Shipment::status);
+        let shipping_ms = status.as_ref().map(|it| it.behind_since_ms.unwrap_or(u64::MAX));
+        let since_ms = lock(&self.time_ms).iter().copied().chain(shipping_ms).min();
+        let status = status.unwrap_or_default();
+        // An attempt that has got further than the failed one is doing well.
+        let error = lock(&self.error).clone().filter(|(_, at_bytes)| done_bytes <= *at_bytes);
+        TransferReport {
+            volume,
+            role,
+            done_bytes,
+            total_bytes,
+            lag_ms: since_ms.map(|since_ms| now_ms().saturating_sub(since_ms)),
+            until_ms: status.until_ms,
+            needs_base: status.needs_base,
+            superseded: status.superseded,
+            error: status.error.or(error.map(|(text, _)| text)),
+        }
+    }
+}
+
+impl Registry {
+    pub(super) fn add(
+        &self,
+        volume: VolumeId,
+        role: TransferRole,
+        transfer: Transfer,
+    ) -> Arc<Transfer> {
+        let (transfer, mut all) = (Arc::new(transfer), lock(&self.0));
+        // Sweeping at every power of two keeps the cost of an insertion constant.
+        if all.len().is_power_of_two() {
+            all.retain(|_, transfer| transfer.strong_count() > 0);
+        }
+        all.insert((volume, role), Arc::downgrade(&transfer));
+        transfer
+    }
+
+    /// Describes the transfers of one volume or export, or all.
+    pub(crate) fn reports(&self, only: Option<VolumeId>) -> Vec<TransferReport> {
+        let all = lock(&self.0);
+        let wanted = all.iter().filter(|((volume, _), _)| only.is_none_or(|only| only == *volume));
+        wanted
+            .filter_map(|(&(volume, role), it)| Some(it.upgrade()?.report(volume, role)))
+            .collect()
+    }
+
+    /// Has the volume's shipper upload what it holds.
+    pub(crate) fn flush(&self, volume: VolumeId) {
+        let shipper = lock(&self.0).get(&(volume, TransferRole::Shipper)).and_then(Weak::upgrade);
+        shipper.iter().flat_map(|it| &it.shipment).for_each(Shipment::flush);
+    }
+}

@@ -1,0 +1,145 @@
+//! Opens the catalogue's backup targets.
+
+use super::lock;
+use crate::{
+    cluster::Cluster,
+    security::{Security, volume_keys},
+};
+use bytes::Bytes;
+use holdfast_backup::{
+    Credentials, Error, Host as _, Key, Location, PutMode, Result, Store, StoreError, StoreFuture,
+    SystemHost, Target, Throttle,
+};
+use holdfast_meta::{BackupTarget, TargetKey, TargetName};
+use holdfast_types::VolumeId;
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, Mutex},
+};
+
+/// The id to which the wrapped keys of targets are bound. No volume has it.
+pub(crate) const KEY_OWNER: VolumeId = VolumeId::from_u128(0);
+/// The name under which a target's credentials are sealed.
+const CREDENTIALS: &str = "credentials";
+
+/// The targets that this node has opened. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Targets {
+    cluster: Cluster,
+    security: Arc<Security>,
+    opened: Arc<Mutex<BTreeMap<TargetName, Arc<Opened>>>>,
+}
+
+struct Opened {
+    record: BackupTarget,
+    key: Key,
+    store: Arc<dyn Store>,
+    throttle: Arc<Throttle>,
+}
+
+/// Encrypts credentials for the catalogue.
+pub(crate) fn seal_credentials(key: &Key, credentials: &Credentials) -> Vec<u8> {
+    let json = zeroize::Zeroizing::new(serde_json::to_vec(credentials).unwrap_or_default());
+    key.seal(CREDENTIALS, SystemHost.random(), &json)
+}
+
+impl Targets {
+    pub(super) fn new(cluster: Cluster, security: Arc<Security>) -> Self {
+        Self { cluster, security, opened: Arc::default() }
+    }
+
+    /// Opens a target of the catalogue. It follows later changes of its credentials.
+    pub(crate) async fn open(&self, name: &TargetName) -> Result<Target> {
+        let opened = self.current(name).await?;
+        let store = Arc::new(CurrentStore { targets: self.clone(), name: name.clone() });
+        Ok(Target::new(&opened.record.url, store, opened.key.clone(), Arc::new(SystemHost)))
+    }
+
+    /// Opens a target that need not be in the catalogue.
+    pub(crate) async fn open_record(&self, record: &BackupTarget) -> Result<Target> {
+        let (key, store) = self.connect(record).await?;
+        Ok(Target::new(&record.url, store, key, Arc::new(SystemHost)))
+    }
+
+    /// The rate limit that this node's uploads to a target share.
+    pub(super) async fn throttle(&self, name: &TargetName) -> Result<Arc<Throttle>> {
+        self.current(name).await.map(|opened| opened.throttle.clone())
+    }
+
+    async fn current(&self, name: &TargetName) -> Result<Arc<Opened>> {
+        let catalogue = self.cluster.catalogue();
+        let record = catalogue.backup_target(name).map_err(|no| Error::Unusable(no.to_string()))?;
+        let old = lock(&self.opened).get(name).cloned();
+        if let Some(opened) = old.clone().filter(|opened| opened.record == *record) {
+            return Ok(opened);
+        }
+        let (key, store) = self.connect(record).await?;
+        let throttle = old.map(|old| old.throttle.clone()).unwrap_or_default();
+        throttle.set_rate(record.rate_bytes);
+        let opened = Arc::new(Opened { record: record.clone(), key, store, throttle });
+        let mut all = lock(&self.opened);
+        all.retain(|name, _| catalogue.backup_target(name).is_ok());
+        all.insert(name.clone(), opened.clone());
+        Ok(opened)
+    }
+
+    async fn connect(&self, record: &BackupTarget) -> Result<(Key, Arc<dyn Store>)> {
+        let key = match &record.key {
+            TargetKey::Plain(bytes) => Key::new(bytes),
+            TargetKey::Wrapped(wrapped) => {
+                let unwrapped = volume_keys::unwrap(&self.security, KEY_OWNER, wrapped).await;
+                let locked =
+                    |cause| Error::Unusable(format!("cannot unwrap the target's key: {cause}"));
+                Key::new(&*unwrapped.map_err(locked)?)
+            }
+        };
+        let json = key.unseal(CREDENTIALS, &record.credentials).map(zeroize::Zeroizing::new);
+        let credentials =
+            json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
+                Error::Unusable(
+                    "the target's stored credentials cannot be read; add the target again".into(),
+                )
+            })?;
+        let BackupTarget { url, endpoint, region, ca_certificates, .. } = record.clone();
+        let location = Location { url, endpoint, region, ca_certificates };
+        // Opening reads the system's certificates, or a directory that may be on NFS.
+        let opened = tokio::task::spawn_blocking(move || location.open(&credentials)).await;
+        Ok((key, opened.map_err(|error| Error::Unusable(error.to_string()))??))
+    }
+}
+
+/// Sends each request with the credentials that the catalogue has at that time.
+struct CurrentStore {
+    targets: Targets,
+    name: TargetName,
+}
+
+impl CurrentStore {
+    async fn store(&self) -> std::result::Result<Arc<dyn Store>, StoreError> {
+        let opened = self.targets.current(&self.name).await;
+        opened.map(|it| it.store.clone()).map_err(|error| StoreError::Failed(error.to_string()))
+    }
+}
+
+impl Store for CurrentStore {
+    fn put(&self, name: String, parts: Vec<Bytes>, mode: PutMode) -> StoreFuture<'_, ()> {
+        Box::pin(async move { self.store().await?.put(name, parts, mode).await })
+    }
+
+    fn get(&self, name: String, range: Range<u64>) -> StoreFuture<'_, Bytes> {
+        Box::pin(async move { self.store().await?.get(name, range).await })
+    }
+
+    fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>> {
+        Box::pin(async move { self.store().await?.list(directory, after).await })
+    }
+
+    fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>> {
+        Box::pin(async move { self.store().await?.directories(directory).await })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        Box::pin(async move { self.store().await?.delete(names).await })
+    }
+}

@@ -1,0 +1,68 @@
+//! The age of backups, from the metadata leader, and the lag of protection, from the engine's node.
+
+use super::text::{MetricKind::Gauge, MetricsPage};
+use crate::{context::NodeContext, peer::TransferRole};
+use holdfast_meta::{TargetName, Volume};
+use std::collections::BTreeSet;
+
+pub(super) fn write(member: &NodeContext, page: &mut MetricsPage) {
+    let catalogue = member.catalogue();
+    let leads = member.meta.status().leader == Some(member.me.id);
+    type Value<'a> = &'a dyn Fn(&Volume, &TargetName) -> Option<u64>;
+    let each: [(&str, &str, Value<'_>); 3] = [
+        (
+            "holdfast_backup_last_success_timestamp_seconds",
+            "Time of the data in a volume's newest backup. Before the first one, the time at which \
+             its schedule was set.",
+            &|volume, target| {
+                let last_ms = volume.backup_results.get(target).and_then(|it| it.last_ms);
+                last_ms
+                    .map(|ms| ms / 1000)
+                    .or(schedules(volume, target).map(|it| it.created_s).min())
+            },
+        ),
+        (
+            "holdfast_backup_schedule_interval_seconds",
+            "Shortest interval among a volume's backup schedules.",
+            &|volume, target| schedules(volume, target).map(|it| it.schedule.interval_s).min(),
+        ),
+        (
+            "holdfast_backup_failing",
+            "1 if the last attempt at a backup of a volume has failed, else 0.",
+            &|volume, target| {
+                Some(volume.backup_results.get(target).is_some_and(|it| it.error.is_some()).into())
+            },
+        ),
+    ];
+    for (metric, help, value) in each {
+        let mut family = page.family(metric, Gauge, help);
+        // A standby makes no backups until it is promoted.
+        let is_reported = |it: &&Volume| leads && !it.retained && !it.is_standby();
+        for volume in catalogue.volumes_with_backups().filter(is_reported) {
+            let scheduled = volume.backup_schedules.values().map(|it| &it.target);
+            for target in volume.backup_results.keys().chain(scheduled).collect::<BTreeSet<_>>() {
+                let labels = [("volume", volume.name.as_str()), ("target", target.as_str())];
+                value(volume, target).into_iter().for_each(|value| family.add(&labels, value));
+            }
+        }
+    }
+    let help = "Age of the oldest write to a protected volume that cannot be restored yet.";
+    let mut family = page.family("holdfast_protection_lag_seconds", Gauge, help);
+    for report in member.backups.registry.reports(None) {
+        let volume =
+            catalogue.volume(report.volume).filter(|_| report.role == TransferRole::Shipper);
+        if let Some((volume, protection)) =
+            volume.and_then(|it| Some((it, it.protection.as_ref()?)))
+        {
+            let labels = [("volume", volume.name.as_str()), ("target", protection.target.as_str())];
+            family.add(&labels, report.lag_ms.unwrap_or(0) as f64 / 1e3);
+        }
+    }
+}
+
+fn schedules<'a>(
+    volume: &'a Volume,
+    target: &'a TargetName,
+) -> impl Iterator<Item = &'a holdfast_meta::BackupSchedule> {
+    volume.backup_schedules.values().filter(move |it| it.target == *target)
+}

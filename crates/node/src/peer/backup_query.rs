@@ -1,0 +1,46 @@
+//! The queries about backups, which need feature level 5. Their encoding is positional, so a released
+//! variant never changes.
+
+use holdfast_meta::BackupTarget;
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+
+/// A query to a node about its transfers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BackupQuery {
+    /// Reports the node's transfers, of all volumes or of the one volume or export.
+    Transfers(Option<VolumeId>),
+    /// Has the volume's shipper upload what it holds, and reports like [`Self::Transfers`].
+    Flush(VolumeId),
+    /// Checks that the node can read a target.
+    Probe(Box<BackupTarget>),
+}
+
+/// Which of an engine's transfers a report describes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum TransferRole {
+    /// The backup job with this id.
+    Job(u64),
+    /// The restore or the standby.
+    Inflow,
+    /// Continuous protection.
+    Shipper,
+}
+
+/// The state of a transfer on its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransferReport {
+    /// The volume or export whose engine it uses.
+    pub(crate) volume: VolumeId,
+    pub(crate) role: TransferRole,
+    pub(crate) done_bytes: u64,
+    pub(crate) total_bytes: Option<u64>,
+    /// For a shipper, the age of the oldest write that cannot be restored yet. For a standby, the age
+    /// of its state.
+    pub(crate) lag_ms: Option<u64>,
+    /// The Unix time that a shipper's log has reached.
+    pub(crate) until_ms: u64,
+    pub(crate) needs_base: bool,
+    pub(crate) superseded: bool,
+    pub(crate) error: Option<String>,
+}
