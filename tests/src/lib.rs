@@ -9,6 +9,7 @@
 //! - [`daemon`]: starts, stops and kills the daemon under test;
 //! - [`chaos`]: everything that can happen to a cluster, at random and at once;
 //! - [`cluster`]: clusters of node processes; [`netns`]: networks that can be cut;
+//! - [`proxy`]: connections with added latency or limited bandwidth;
 //! - [`processes`]: the daemon's children, as the kernel knows them;
 //! - [`fixture`]: a daemon with a directory of its own;
 //! - [`power_cut_fs`]: a file system that forgets what was not synced;
@@ -32,6 +33,7 @@ pub mod nbd;
 pub mod netns;
 pub mod power_cut_fs;
 pub mod processes;
+pub mod proxy;
 mod released;
 pub mod small_disk;
 pub mod tools;

@@ -44,7 +44,7 @@ pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
 pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
 
-use crate::commands::{DiskCommand, VolumeCommand};
+use crate::commands::{DiskCommand, TopArgs, VolumeCommand};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
@@ -127,6 +127,20 @@ pub(crate) enum Command {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Explain why a volume or the cluster is slow, degraded or unavailable.
+    ///
+    /// The nodes are measured for about two seconds, so run it while the problem is occurring. It
+    /// names the cause, shows the figures behind it, and says what to do.
+    Explain {
+        /// The volume [default: the whole cluster]
+        volume: Option<String>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Watch the load of volumes, nodes and disks live.
+    Top(TopArgs),
     /// Show cluster events, such as node failures, rebuilds and failovers.
     Events {
         /// Number of recent events to show.

@@ -161,6 +161,10 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Replica(ReplicaCommand::Inspect { disk, deep, output }) => {
             Ok(inspect::run(&disk, deep, output)?)
         }
+        Command::Explain { volume, output, api } => {
+            commands::explain(volume.as_deref(), &api, output.output).await
+        }
+        Command::Top(args) => commands::top(&args).await,
         Command::Events { last, follow, output, api } => {
             commands::events(last, follow, &api, output).await
         }

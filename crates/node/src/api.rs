@@ -65,6 +65,7 @@ pub(crate) struct ApiService {
     /// For disks that are added.
     store: StoreConfig,
     metrics: Metrics,
+    diagnostics: diagnostics::SharedResults,
 }
 
 impl ApiService {
@@ -75,7 +76,8 @@ impl ApiService {
         seeds: watch::Sender<Vec<String>>,
         store: StoreConfig,
     ) -> Self {
-        Self { member, listeners, registered, seeds, store, metrics: Metrics::default() }
+        let (metrics, diagnostics) = (Metrics::default(), diagnostics::SharedResults::default());
+        Self { member, listeners, registered, seeds, store, metrics, diagnostics }
     }
 
     async fn metrics_page(&self, detail: Detail) -> Result<String, ErrorBody> {

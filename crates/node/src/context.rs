@@ -5,6 +5,7 @@ use crate::{
     cluster::Cluster,
     config::PlacementConfig,
     controllers::{backups::Backups, data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
+    diagnostics::Diagnostics,
     frontends::{
         attach_failures::AttachFailures, clients::ClientRegistry, exports::ExportList,
         partition_check::SectorSizeMismatches, portals::Portals,
@@ -33,6 +34,7 @@ pub(crate) struct NodeHandles {
     pub(crate) data_dir_fault: DataDirFault,
     pub(crate) added_disks: AddedDisks,
     pub(crate) known_disks: KnownDisks,
+    pub(crate) diagnostics: Diagnostics,
     pub(crate) scrubs: ScrubSchedule,
     /// The policy for placing and replacing replicas.
     pub(crate) rules: RepairPolicy,

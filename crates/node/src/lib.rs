@@ -18,7 +18,7 @@
 //!
 //! The modules are layers, and each imports only from those before it (`tests/layers.rs`): `clock`,
 //! `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`, `controllers`,
-//! `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
+//! `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
 
 // Mutants are for tests: a daemon that has them compiles only where assertions are on.
 const _: () = assert!(
@@ -32,6 +32,7 @@ mod cluster;
 mod config;
 mod context;
 mod controllers;
+mod diagnostics;
 mod error;
 mod frontends;
 mod metrics;

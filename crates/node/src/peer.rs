@@ -3,6 +3,7 @@
 //! the management API, stay on the control plane; the data plane's move to the shard.
 
 mod backup_query;
+mod diagnostics_query;
 mod error;
 #[cfg(test)]
 mod golden;
@@ -15,6 +16,10 @@ mod snapshot_query;
 mod tests;
 
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole};
+pub(crate) use diagnostics_query::{
+    CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
+    LoadSample, MemberTrace, ProbeReport, RebuildSample, Trend, VolumeSample, VolumeTrace,
+};
 pub(crate) use error::QueryError;
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use pool::PeerPool;

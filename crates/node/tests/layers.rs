@@ -3,7 +3,7 @@
 use std::{fs, io, path::Path};
 
 /// From the lowest layer to the highest.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "clock",
     "config",
     "error",
@@ -14,6 +14,7 @@ const LAYERS: [&str; 16] = [
     "security",
     "frontends",
     "controllers",
+    "diagnostics",
     "context",
     "metrics",
     "api",

@@ -1,6 +1,9 @@
 //! Read-only views of an engine's state and of its members.
 
-use super::{EngineCore, Latencies, LinkState, MemberId, StateName, VolumeCounters};
+use super::{
+    EngineCore, Latencies, LinkState, MemberId, MemberSet, StateName, VolumeCounters,
+    write::NextRecord,
+};
 use holdfast_types::{Epoch, Generation, Lsn, VolumeId};
 use holdfast_wire::Refusal;
 
@@ -62,6 +65,25 @@ impl EngineCore {
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.set.quorums().commits(self.members.streaming())
+    }
+
+    /// Returns the streaming members that lack WAL credits for the next write, if that keeps the
+    /// write from reaching a commit quorum.
+    #[must_use]
+    pub fn members_blocking_writes(&self) -> MemberSet {
+        let next = self.requests.next_ready().and_then(|at| self.requests.queues.ready.get(at));
+        let write = next.and_then(|id| self.requests.ops.write(*id));
+        let Some(write) = write.filter(|write| write.next != write.end() && self.has_quorum())
+        else {
+            return MemberSet::EMPTY;
+        };
+        let cost = NextRecord::next(write, self.encryption.discard_slots()).cost();
+        let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
+        let short = self.members.which(|it| it.limit.less(spent).wal_bytes < cost.wal_bytes);
+        match self.set.quorums().commits(streaming.without(short)) {
+            true => MemberSet::EMPTY,
+            false => streaming.and(short).and(self.set.quorums().voters()),
+        }
     }
 
     /// Returns whether a commit quorum's leases, as last reported to the engine, are valid at

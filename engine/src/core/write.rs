@@ -33,7 +33,7 @@ enum SequenceOutcome {
 }
 
 /// A write's next record, and where its data comes from.
-struct NextRecord {
+pub(super) struct NextRecord {
     range: BlockRange,
     data: RecordSource,
 }
@@ -48,7 +48,7 @@ enum RecordSource {
 }
 
 impl NextRecord {
-    fn next(write: &Write, discard_slots: u64) -> Self {
+    pub(super) fn next(write: &Write, discard_slots: u64) -> Self {
         let (next, end) = (write.next, write.end());
         let one = BlockRange::new(next, 1);
         match &write.body {
@@ -79,7 +79,7 @@ impl NextRecord {
     }
 
     /// Returns the space credits that the record consumes on a replica.
-    fn cost(&self) -> Credits {
+    pub(super) fn cost(&self) -> Credits {
         match self.data {
             RecordSource::None => Credits::of_discard(self.range),
             RecordSource::Payload

@@ -1,6 +1,6 @@
 //! The runtime's view of an attached volume.
 
-use super::{MemberStatus, VolumeStatus, remote::RemoteMember};
+use super::{IoTotals, MemberStatus, VolumeStatus, remote::RemoteMember};
 use crate::{
     core::{EngineCore, MemberId, StopReason},
     shard::{AttachedVolumeNo, ReplicaList, RequestQueue, ShardCore},
@@ -8,7 +8,10 @@ use crate::{
 use holdfast_link::Link;
 use holdfast_types::{Epoch, VolumeId};
 use holdfast_wire::Frame;
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 use tokio::sync::Notify;
 
 /// The streams to a volume's remote members, and the state changes that tasks wait for.
@@ -22,13 +25,23 @@ pub(super) struct VolumeRuntime {
     stopped: RefCell<Option<StopReason>>,
     /// Notified when the volume starts serving, is resized, drops a member or stops.
     pub(super) changed: Notify,
+    /// The engine's totals at the last [`super::Shard::take_volume_loads`].
+    pub(super) sampled: Cell<IoTotals>,
 }
 
 impl VolumeRuntime {
     pub(super) fn new(request_queue: Rc<RequestQueue>, epoch: Epoch) -> Self {
         let (remotes, replicas, stopped) =
             (RefCell::default(), RefCell::default(), RefCell::default());
-        Self { request_queue, epoch, remotes, replicas, stopped, changed: Notify::new() }
+        Self {
+            request_queue,
+            epoch,
+            remotes,
+            replicas,
+            stopped,
+            changed: Notify::new(),
+            sampled: Cell::default(),
+        }
     }
 
     pub(super) fn id(&self) -> VolumeId {

@@ -43,6 +43,8 @@ pub(super) struct ShardState {
     pub(super) node: NodeId,
     pub(super) lease_ms: u64,
     poll_us: u64,
+    /// The total time spent busy polling.
+    pub(super) polling_time: Cell<Duration>,
     pub(super) proposals: mpsc::Sender<SetProposal>,
     pub(super) pool: BufPool,
     pub(super) run_queue: Rc<RunQueue>,
@@ -89,6 +91,7 @@ impl ShardState {
             node,
             lease_ms,
             poll_us,
+            polling_time: Cell::default(),
             proposals,
             pool,
             run_queue: core.run_queue().clone(),
@@ -183,12 +186,18 @@ impl ShardState {
 
     /// Busy-polls disks and sockets until a turn is due or the polling period ends.
     async fn poll_until_due(&self, busy_poll: &mut BusyPoll) {
-        let mut looks = busy_poll.should_start(Instant::now());
+        let mut polled = Instant::now();
+        let mut looks = busy_poll.should_start(polled);
         while looks && !self.run_queue.is_awake() {
             // The thread that the shard is waiting for may need this CPU.
             std::thread::yield_now();
             let now = Instant::now();
             looks = busy_poll.should_continue(now);
+            // The last, longer look may include a time slice that another thread has used.
+            if looks {
+                self.polling_time.set(self.polling_time.get() + (now - polled));
+            }
+            polled = now;
             if self.take_completions(now) {
                 return self.run_queue.wake();
             }

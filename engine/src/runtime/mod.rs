@@ -15,6 +15,7 @@ mod driver;
 mod handle;
 mod inbound;
 mod inspect;
+mod load;
 mod local;
 mod peers;
 mod proposal;
@@ -29,7 +30,7 @@ mod wake;
 
 pub use crate::{
     core::{
-        BOUNDS_US, Histogram, Latencies, PAUSE_MS_MAX, REQUEST_BYTES_MAX, SnapshotAction,
+        BOUNDS_US, Histogram, Latencies, OPS_MAX, PAUSE_MS_MAX, REQUEST_BYTES_MAX, SnapshotAction,
         SnapshotError, SnapshotPoint, StateName, StopReason, VolumeCounters,
     },
     error::{
@@ -40,6 +41,7 @@ pub use crate::{
 pub use commit_feed::{CommitBatch, CommitFeed};
 pub use handle::ShardHandle;
 pub use inbound::INBOUND_MAX;
+pub use load::{Census, IoTotals, VolumeLoad};
 pub use proposal::SetProposal;
 pub use shard::Shard;
 pub use status::{

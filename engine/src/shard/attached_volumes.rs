@@ -20,6 +20,8 @@ pub(super) struct AttachedVolumes {
     last: u16,
     /// The volumes that are not idle. Frequent events visit only these.
     active: Vec<AttachedVolumeNo>,
+    /// The volumes that have become idle since the last [`Self::take_recently_active`].
+    were_active: BTreeSet<AttachedVolumeNo>,
     /// The volumes that may have a local member whose replica has not been found on a disk.
     searching: BTreeSet<AttachedVolumeNo>,
 }
@@ -49,6 +51,7 @@ impl AttachedVolumes {
 
     pub(super) fn remove(&mut self, no: AttachedVolumeNo) -> Option<Box<AttachedVolume>> {
         let attached_volume = self.by_no.remove(&no)?;
+        self.were_active.remove(&no);
         self.by_id.remove(&attached_volume.request_queue.volume());
         Some(attached_volume)
     }
@@ -90,7 +93,21 @@ impl AttachedVolumes {
 
     /// Drops the idle and the removed volumes from [`Self::active`].
     pub(super) fn prune_active(&mut self) {
-        self.active.retain(|no| self.by_no.get(no).is_some_and(|it| !it.is_idle.get()));
+        self.active.retain(|no| {
+            let Some(attached_volume) = self.by_no.get(no) else { return false };
+            let is_idle = attached_volume.is_idle.get();
+            if is_idle {
+                self.were_active.insert(*no);
+            }
+            !is_idle
+        });
+    }
+
+    /// Returns the volumes that have been active at any time since the previous call.
+    pub(super) fn take_recently_active(&mut self) -> BTreeSet<AttachedVolumeNo> {
+        let mut all = std::mem::take(&mut self.were_active);
+        all.extend(&self.active);
+        all
     }
 
     /// Includes a volume in the next [`Self::find_copies`], because its members have changed.

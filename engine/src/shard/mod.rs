@@ -51,7 +51,7 @@ use holdfast_io::{BufPool, IoQueue};
 use holdfast_replica::{self as replica, DiskStore, PullReport, ReplicaServer, ServerOutput};
 use holdfast_types::{NodeId, VolumeId};
 use inbound::ServerConnections;
-use std::{rc::Rc, time::Instant};
+use std::{collections::BTreeSet, rc::Rc, time::Instant};
 
 /// The time of a turn. It must be read after the turn's input was received.
 #[derive(Clone, Copy, Debug)]
@@ -158,6 +158,12 @@ impl ShardCore {
     pub fn into_disk_stores(mut self) -> Vec<(DiskIndex, DiskStore)> {
         let places: Vec<DiskIndex> = self.disk_stores().map(|(place, _)| place).collect();
         places.into_iter().filter_map(|place| Some((place, self.disks.take(place)?))).collect()
+    }
+
+    /// Returns the volumes whose engine has run since the previous call. Only measurements depend
+    /// on this.
+    pub fn take_recently_active(&mut self) -> BTreeSet<AttachedVolumeNo> {
+        self.attached_volumes.take_recently_active()
     }
 
     /// Replicas here that are catching up.

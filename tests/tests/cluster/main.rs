@@ -8,6 +8,7 @@ mod clients;
 mod corrupt;
 mod disk_takeover;
 mod drain;
+mod explain;
 mod heal;
 mod last_copy;
 mod late;
@@ -24,6 +25,7 @@ mod relays;
 mod returned_replica;
 mod scrub;
 mod stale;
+mod top;
 mod upgrade;
 mod visible;
 

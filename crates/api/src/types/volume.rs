@@ -146,7 +146,7 @@ pub struct Attachment {
 }
 
 /// A replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(remote = "Self")]
 pub struct ReplicaStatus {
     /// Its id.

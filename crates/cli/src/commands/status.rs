@@ -12,6 +12,9 @@ use std::{fmt::Write, process::ExitCode};
 /// The most names that the verdict lists for one kind of problem.
 const NAMED_MAX: usize = 5;
 
+/// Follows a verdict that is not healthy.
+const EXPLAIN_HINT: &str = "Run `holdfast explain [VOLUME]` for the cause and what to do.";
+
 /// Asks for everything and shows it.
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
     let status = api.client().await?.status().await?;
@@ -84,7 +87,7 @@ fn verdict(status: &Status) -> String {
         problems.push(format!("{kind}: {}", listed(&names)));
     }
     if !problems.is_empty() {
-        return format!("NOT HEALTHY: {}", problems.join("; "));
+        return format!("NOT HEALTHY: {}\n{EXPLAIN_HINT}", problems.join("; "));
     }
     format!(
         "healthy: {}, {}, {}",

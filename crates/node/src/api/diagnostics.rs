@@ -1,6 +1,111 @@
-//! Live figures, the health summary and diagnoses.
+//! Live figures, the health summary and diagnoses (ADR 0055).
 
-use super::ApiService;
-use holdfast_api::DiagnosticsApi;
+mod activity;
+mod evidence;
+mod health_summary;
 
-impl DiagnosticsApi for ApiService {}
+use super::{ApiService, errors};
+use crate::{
+    cluster::REPORT_MAX,
+    context::NodeContext,
+    diagnostics::{Shared, diagnosis},
+    peer::{
+        DiagnosticsQuery, DiagnosticsResponse, LoadSample, PeerQuery, PeerResponse, QueryError,
+    },
+};
+use activity::ClusterLoad;
+use futures_util::future::join_all;
+use health_summary::ClusterHealth;
+use holdfast_api::{
+    DiagnosticsApi, ServiceFuture,
+    types::{Activity, ActivityFilter, Explanation, HealthSummary},
+};
+use holdfast_types::NodeId;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// Callers share a load sample for this long. One that polls every second always gets a new one.
+const LOAD_AGE_MAX: Duration = Duration::from_millis(700);
+/// Callers share a health summary for this long, because it visits every volume in the catalogue.
+const HEALTH_AGE_MAX: Duration = Duration::from_secs(4);
+
+/// The results that all callers of this node's API share.
+#[derive(Default)]
+pub(super) struct SharedResults {
+    load: Shared<ClusterLoad>,
+    health: Shared<ClusterHealth>,
+    /// Only callers that ask at the same time share the explanation of the cluster.
+    explanation: Shared<Explanation>,
+}
+
+impl ApiService {
+    async fn cluster_load(&self) -> Arc<ClusterLoad> {
+        self.diagnostics.load.get(LOAD_AGE_MAX, ClusterLoad::collect(&self.member)).await
+    }
+
+    async fn cluster_health(&self, age_max: Duration) -> Arc<ClusterHealth> {
+        self.diagnostics.health.get(age_max, ClusterHealth::collect(&self.member)).await
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl DiagnosticsApi for ApiService {
+    fn activity(&self, filter: ActivityFilter) -> ServiceFuture<'_, Activity> {
+        Box::pin(async move {
+            let only = filter.volume.as_ref().map(|name| errors::volume(&self.member, name));
+            let only = only.transpose()?.map(|volume| volume.id);
+            let (load, health) =
+                tokio::join!(self.cluster_load(), self.cluster_health(HEALTH_AGE_MAX));
+            Ok(load.activity(&self.member, &health, only, &filter))
+        })
+    }
+
+    fn health_summary(&self) -> ServiceFuture<'_, HealthSummary> {
+        Box::pin(async { Ok(self.cluster_health(HEALTH_AGE_MAX).await.summary.clone()) })
+    }
+
+    fn explain_cluster(&self) -> ServiceFuture<'_, Explanation> {
+        Box::pin(async {
+            let explain = async {
+                let (load, health) =
+                    tokio::join!(self.cluster_load(), self.cluster_health(Duration::ZERO));
+                diagnosis::diagnose(&evidence::of_cluster(&self.member, &load, &health).await)
+            };
+            let shared = self.diagnostics.explanation.get(Duration::from_millis(100), explain);
+            Ok(shared.await.as_ref().clone())
+        })
+    }
+
+    fn explain_volume(&self, name: String) -> ServiceFuture<'_, Explanation> {
+        Box::pin(async move {
+            let volume = errors::volume(&self.member, &name)?;
+            Ok(diagnosis::diagnose(&evidence::of_volume(&self.member, &volume).await))
+        })
+    }
+}
+
+async fn ask(
+    member: &NodeContext,
+    node: NodeId,
+    query: DiagnosticsQuery,
+    within: Duration,
+) -> Result<DiagnosticsResponse, QueryError> {
+    match member.query(node, PeerQuery::Diagnostics(query), within).await? {
+        PeerResponse::Diagnostics(response) => Ok(response),
+        _ => Err(QueryError::Unexpected),
+    }
+}
+
+/// The load samples of `nodes`.
+async fn loads(
+    member: &NodeContext,
+    nodes: Vec<NodeId>,
+) -> BTreeMap<NodeId, Result<LoadSample, QueryError>> {
+    let load = |node| async move {
+        match ask(member, node, DiagnosticsQuery::Load, REPORT_MAX).await {
+            Ok(DiagnosticsResponse::Load(sample)) => (node, Ok(sample)),
+            Ok(_) => (node, Err(QueryError::Unexpected)),
+            Err(error) => (node, Err(error)),
+        }
+    };
+    join_all(nodes.into_iter().map(load)).await.into_iter().collect()
+}

@@ -2,6 +2,37 @@
 
 use holdfast_api::types::{Health, HealthState, ReplicaStatus};
 
+/// What the catalogue, a replica's node and the volume's engine report about the replica.
+pub(super) struct ReplicaFacts<'a> {
+    pub(super) node_answered: bool,
+    pub(super) on_failed_disk: bool,
+    /// The catalogue knows that the replica was created.
+    pub(super) ready: bool,
+    /// Its node has it.
+    pub(super) held: bool,
+    pub(super) suspect: bool,
+    pub(super) deleting: bool,
+    /// Its state according to a serving engine.
+    pub(super) engine_state: Option<&'a str>,
+}
+
+impl<'a> ReplicaFacts<'a> {
+    /// The value of [`ReplicaStatus::state`].
+    pub(super) fn state(&self) -> &'a str {
+        match (self.engine_state, self.held) {
+            (_, false) if self.node_answered && self.ready => "lost",
+            (Some("streaming"), _) if self.on_failed_disk => "at-risk",
+            (None, true) if self.on_failed_disk => "lost",
+            (Some(state), _) => state,
+            (None, true) if self.suspect => "suspect",
+            (None, true) if self.deleting => "deleting",
+            (None, true) => "idle",
+            (None, false) if self.node_answered => "creating",
+            (None, false) => "unreachable",
+        }
+    }
+}
+
 /// Assesses the volume `name`, which should have `wanted` replicas. `failed_disks` has the ids of
 /// those of its disks that their nodes report as failed.
 pub(super) fn assess(

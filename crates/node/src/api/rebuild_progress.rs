@@ -26,7 +26,7 @@ fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
 }
 
 /// None while records are all that is needed: that takes a moment.
-fn to_api(fill: RebuildReport) -> Option<FillStatus> {
+pub(super) fn to_api(fill: RebuildReport) -> Option<FillStatus> {
     let RebuildReport { slots_done: passed, slots_total: of, bytes, elapsed_ms: for_ms } = fill;
     let percent = passed.min(of).saturating_mul(100).checked_div(of)?;
     let left_ms = for_ms.saturating_mul(of.saturating_sub(passed)).checked_div(passed);

@@ -151,22 +151,11 @@ impl ClusterView {
 
     /// The cluster as a whole.
     pub(super) fn cluster(&self) -> Cluster {
-        let stale = if self.meta.cluster.is_none() {
-            Some("this node is not part of a cluster yet".to_owned())
-        } else if let Some(failed) = &self.meta.failed {
-            Some(format!("the metadata group on this node has failed: {failed}"))
-        } else if self.meta.leader.is_none() {
-            Some("this node knows of no leader of the metadata group".to_owned())
-        } else {
-            let silent = self.meta.quorum_silent_ms.filter(|ms| *ms > QUORUM_SILENT_MS_MAX);
-            silent
-                .map(|ms| format!("a majority of the metadata group has not responded for {ms} ms"))
-        };
         Cluster {
             id: self.meta.cluster.map(|id| id.to_string()),
             leader: self.meta.leader.map(|node| self.name(node)),
             term: self.meta.term,
-            stale,
+            stale: stale_reason(&self.meta),
         }
     }
 
@@ -456,22 +445,14 @@ impl ClusterView {
             let member = engine.members.iter().find(|member| member.replica == copy.replica)?;
             Some((engine, member))
         });
-        let answered = self.report(copy.node).is_some();
-        let has_failed = self.is_on_failed_disk(copy);
-        let state = match (seen, held) {
-            (_, None) if answered && copy.ready => "lost".to_owned(),
-            (Some((_, member)), _) if has_failed && member.state == "streaming" => {
-                "at-risk".to_owned()
-            }
-            (None, Some(_)) if has_failed => "lost".to_owned(),
-            (Some((_, member)), _) => member.state.clone(),
-            (None, Some(held)) if held.suspect => "suspect".to_owned(),
-            (None, Some(_)) => match volume.phase {
-                LifecyclePhase::Active => "idle".to_owned(),
-                LifecyclePhase::Deleting => "deleting".to_owned(),
-            },
-            (None, None) if answered => "creating".to_owned(),
-            (None, None) => "unreachable".to_owned(),
+        let facts = health::ReplicaFacts {
+            node_answered: self.report(copy.node).is_some(),
+            on_failed_disk: self.is_on_failed_disk(copy),
+            ready: copy.ready,
+            held: held.is_some(),
+            suspect: held.is_some_and(|held| held.suspect),
+            deleting: volume.phase == LifecyclePhase::Deleting,
+            engine_state: seen.map(|(_, member)| member.state.as_str()),
         };
         ReplicaStatus {
             id: copy.replica.to_string(),
@@ -479,7 +460,7 @@ impl ClusterView {
             disk: copy.disk.to_string(),
             voter,
             ready: copy.ready,
-            state,
+            state: facts.state().to_owned(),
             lag: seen
                 .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
             last_lsn: held.map(|held| held.last.get()),
@@ -501,4 +482,18 @@ impl ClusterView {
 /// The nodes in the catalogue, and this node even before it has registered.
 fn all_nodes(member: &NodeContext) -> impl Iterator<Item = NodeId> {
     member.node_ids().into_iter().chain([member.me.id])
+}
+
+/// Why this node's catalogue may be out of date and changes are refused, if that is so.
+pub(super) fn stale_reason(meta: &MetaStatus) -> Option<String> {
+    if meta.cluster.is_none() {
+        Some("this node is not part of a cluster yet".to_owned())
+    } else if let Some(failed) = &meta.failed {
+        Some(format!("the metadata group on this node has failed: {failed}"))
+    } else if meta.leader.is_none() {
+        Some("this node knows of no leader of the metadata group".to_owned())
+    } else {
+        let silent = meta.quorum_silent_ms.filter(|ms| *ms > QUORUM_SILENT_MS_MAX);
+        silent.map(|ms| format!("a majority of the metadata group has not responded for {ms} ms"))
+    }
 }

@@ -92,6 +92,12 @@ impl ConnectionLimiter {
         self.capacity.client_bytes
     }
 
+    /// Returns the limit and the remedy if all connections are in use.
+    pub(crate) fn exhausted(&self) -> Option<(u64, String)> {
+        let limit = self.capacity.connections as u64;
+        (self.slots.available_permits() == 0).then(|| (limit, self.capacity.remedy()))
+    }
+
     pub(crate) async fn enter(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         let entered = timeout(CONNECTION_WAIT, self.slots.clone().acquire_owned()).await;
         // The semaphore is never closed.

@@ -90,7 +90,13 @@ impl ClientLimits {
 
     /// Why a client is refused that comes when all connections are taken.
     pub(crate) fn limit_reached_reason(&self) -> String {
-        let remedy = match self.bound {
+        let remedy = self.remedy();
+        format!("all {} connections that this node allows are in use; {remedy}", self.connections)
+    }
+
+    /// How to make more connections available.
+    pub(crate) fn remedy(&self) -> String {
+        match self.bound {
             LimitingResource::Memory => {
                 "disconnect clients, or raise the memory budget for clients (--client-memory-mib)"
                     .to_owned()
@@ -101,8 +107,7 @@ impl ClientLimits {
             LimitingResource::Nothing => {
                 "disconnect clients, or attach volumes to other nodes".to_owned()
             }
-        };
-        format!("all {} connections that this node allows are in use; {remedy}", self.connections)
+        }
     }
 }
 

@@ -15,6 +15,7 @@ const VOLUME: VolumeId = VolumeId::from_u128(0x11);
 const REPLICA: ReplicaId = ReplicaId::from_u128(0x22);
 const DISK: DiskId = DiskId::from_u128(0x33);
 const HISTORY: HistoryId = HistoryId::from_u128(0x44);
+const PEER: NodeId = NodeId::from_u128(0x77);
 const SNAPSHOT: SnapshotId = SnapshotId::from_u128(0x66);
 
 fn queries() -> Vec<PeerQuery> {
@@ -232,18 +233,85 @@ fn responses() -> Vec<PeerResponse> {
     ]
 }
 
+fn diagnostics_queries() -> [DiagnosticsQuery; 3] {
+    let probe = DiagnosticsQuery::Probe { volumes: vec![VOLUME], peers: vec![PEER] };
+    [DiagnosticsQuery::Load, DiagnosticsQuery::Exceptions, probe]
+}
+
+fn diagnostics_responses() -> [DiagnosticsResponse; 3] {
+    let (volume, disk) = (VOLUME, DISK);
+    let (cpu, work) = (CpuTime { run_us: 1, wait_us: 2 }, DiskWork { operations: 3, took_us: 4 });
+    let io = IoSample {
+        reads: 1,
+        read_bytes: 2,
+        read_us: 3,
+        writes: 4,
+        write_bytes: 5,
+        write_us: 6,
+        errors: 7,
+    };
+    let progress = RebuildReport { slots_done: 1, slots_total: 2, bytes: 3, elapsed_ms: 4 };
+    let load = LoadSample {
+        interval_us: 9,
+        cpu: Some(cpu),
+        volumes: vec![VolumeSample { volume, io, in_flight: 8 }],
+        disks: vec![DiskSample {
+            disk,
+            failure: Some("a".into()),
+            work,
+            in_flight: 5,
+            space: Some((6, 7)),
+            log_percent: 8,
+            trend: Some(Trend { bytes_per_day: -1, window_s: 2 }),
+        }],
+        rebuilds: vec![RebuildSample { volume, source: Some(PEER), progress }],
+    };
+    let exceptions = Exceptions {
+        disks: vec![(disk, true)],
+        absent: vec![REPLICA],
+        suspect: Vec::new(),
+        lagging: vec![(REPLICA, "a".into())],
+        not_serving: vec![volume],
+    };
+    let member =
+        MemberTrace { node: PEER, disk, ack_us: Some(1), backlog_percent: 2, log_wait_percent: 3 };
+    let probe = ProbeReport {
+        window_us: 9,
+        cpu: Some(cpu),
+        loop_delay_us: 8,
+        disks: vec![(disk, vec![work])],
+        volumes: vec![VolumeTrace {
+            volume,
+            io,
+            in_flight_min: 8,
+            sessions: 9,
+            members: vec![member],
+        }],
+        round_trips: vec![(PEER, 1)],
+        reachable: vec![PEER],
+        unreachable: vec![(PEER, "a".into())],
+        connection_limit: Some((1, "b".into())),
+    };
+    [
+        DiagnosticsResponse::Load(load),
+        DiagnosticsResponse::Exceptions(exceptions),
+        DiagnosticsResponse::Probe(probe),
+    ]
+}
+
 #[test]
 fn the_bytes_of_queries_and_responses_are_pinned() {
     let mut text = String::new();
     let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME, query };
-    for query in queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots)) {
+    let all = queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots));
+    for query in all.chain(diagnostics_queries().map(PeerQuery::Diagnostics)) {
         let mut request = encode_query(&query);
         let bytes = request.copy_to_bytes(request.remaining());
         text += &format!("query level {} {}\n", query.minimum_level(), hex::encode(bytes));
     }
-    for response in
-        responses().into_iter().chain(snapshot_responses().into_iter().map(PeerResponse::Snapshot))
-    {
+    let snapshots = snapshot_responses().into_iter().map(PeerResponse::Snapshot);
+    let diagnostics = diagnostics_responses().map(PeerResponse::Diagnostics);
+    for response in responses().into_iter().chain(snapshots).chain(diagnostics) {
         let bytes = encode_response(&response);
         if !matches!(response, PeerResponse::Failed(_)) {
             assert_eq!(decode_response(&bytes), Ok(response));

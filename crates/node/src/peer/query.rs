@@ -4,7 +4,10 @@
 //! The encoding is positional, so a released type never changes: a new field needs a new request.
 //! For the same reason, no type of the management API may appear here.
 
-use super::{AuditRecord, IoCounters, QueryError, RecoveryReport, SnapshotQuery, SnapshotResponse};
+use super::{
+    AuditRecord, DiagnosticsQuery, DiagnosticsResponse, IoCounters, QueryError, RecoveryReport,
+    SnapshotQuery, SnapshotResponse,
+};
 use crate::storage::space::SpaceReport;
 use bytes::{Buf, Bytes};
 use holdfast_meta::{FeatureLevel, LabelReport};
@@ -75,6 +78,8 @@ pub(crate) enum PeerQuery {
     SnapshotSpace,
     /// Queries the node about its transfers, or about a backup target.
     Backup(super::BackupQuery),
+    /// Measures the node's load or health.
+    Diagnostics(DiagnosticsQuery),
 }
 
 impl PeerQuery {
@@ -103,7 +108,7 @@ impl PeerQuery {
             | Self::ReportOf { .. }
             | Self::SpaceOf { .. } => FeatureLevel::V3,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
-            Self::Backup(_) => FeatureLevel::V5,
+            Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
         }
     }
 }
@@ -153,6 +158,8 @@ pub(crate) enum PeerResponse {
     SnapshotSpace(Vec<(DiskId, u64)>),
     /// To [`PeerQuery::Backup`].
     Transfers(Vec<super::TransferReport>),
+    /// To [`PeerQuery::Diagnostics`].
+    Diagnostics(DiagnosticsResponse),
 }
 
 /// A replica of a volume that the catalogue does not know.

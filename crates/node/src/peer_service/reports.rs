@@ -70,6 +70,9 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         PeerQuery::Backup(query) => {
             Ok(PeerResponse::Transfers(member.backups.answer(query).await?))
         }
+        PeerQuery::Diagnostics(query) => {
+            Ok(PeerResponse::Diagnostics(member.diagnostics.answer(member, query).await?))
+        }
         PeerQuery::Usage { volume } => Ok(PeerResponse::Usage(usage(member, volume))),
         PeerQuery::Events { since_ms } => Ok(PeerResponse::Events(member.events.since(since_ms))),
         PeerQuery::RebuildProgress { volume } => {

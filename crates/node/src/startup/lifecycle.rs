@@ -14,6 +14,7 @@ use crate::{
         scrub::{self, ScrubSchedule},
         set_proposals::{self, PROPOSALS_MAX},
     },
+    diagnostics::Diagnostics,
     frontends::{
         acceptor::{Acceptor, ClientProtocol},
         admission::{AdmissionControl, ConnectionLimiter},
@@ -240,6 +241,7 @@ impl RunningNode {
         let exposure = Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice()], config);
         let security =
             Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
+        let connections = ConnectionLimiter::new(capacity);
         let member = NodeContext::new(NodeHandles {
             backups: Backups::new(cluster.clone(), security.clone()),
             cluster,
@@ -249,6 +251,7 @@ impl RunningNode {
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
             attachments: AttachFailures::default(),
+            diagnostics: Diagnostics::new(inventory.clone(), connections.clone()),
             disks: inventory,
             data_dir_fault: Arc::default(),
             added_disks: added,
@@ -259,7 +262,6 @@ impl RunningNode {
             placement: config.placement.clone(),
             seed_count: config.seeds.iter().collect::<std::collections::BTreeSet<_>>().len(),
         });
-        let connections = ConnectionLimiter::new(capacity);
         let peer_handler: Arc<dyn PeerHandler> =
             Arc::new(NodePeerHandler { member: member.clone(), connections: connections.clone() });
         member.set_local_handler(&peer_handler);

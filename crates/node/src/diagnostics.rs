@@ -1,0 +1,73 @@
+//! Measures this node for live figures and diagnoses (ADR 0055). Except for one reading of the disk
+//! usage per minute, nothing is measured until a caller asks.
+
+pub(crate) mod diagnosis;
+mod exceptions;
+mod forecast;
+mod probe;
+mod sampler;
+mod shared;
+
+pub(crate) use exceptions::from_report as exceptions_from_report;
+pub(crate) use forecast::full_in_s;
+pub(crate) use probe::WINDOW as PROBE_WINDOW;
+pub(crate) use shared::Shared;
+
+use crate::{
+    cluster::Cluster,
+    frontends::admission::ConnectionLimiter,
+    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions},
+    storage::disks::DiskInventory,
+};
+use holdfast_engine::runtime::{DiskStatus, ShardGone};
+use std::{sync::Arc, time::Duration};
+
+/// Nodes that ask within this time share one census.
+const EXCEPTIONS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The measuring instruments of a node.
+pub(crate) struct Diagnostics {
+    disks: DiskInventory,
+    connections: ConnectionLimiter,
+    sampler: sampler::Sampler,
+    exceptions: Shared<Result<Exceptions, ShardGone>>,
+    /// [`forecast::UsageHistory::record`] must run as a task.
+    pub(crate) usage: Arc<forecast::UsageHistory>,
+}
+
+impl Diagnostics {
+    pub(crate) fn new(disks: DiskInventory, connections: ConnectionLimiter) -> Self {
+        Self {
+            disks,
+            connections,
+            sampler: sampler::Sampler::default(),
+            exceptions: Shared::default(),
+            usage: Arc::default(),
+        }
+    }
+
+    /// Answers a query about this node.
+    pub(crate) async fn answer(
+        &self,
+        cluster: &Cluster,
+        query: DiagnosticsQuery,
+    ) -> Result<DiagnosticsResponse, ShardGone> {
+        Ok(match query {
+            DiagnosticsQuery::Load => DiagnosticsResponse::Load(self.load(cluster).await?),
+            DiagnosticsQuery::Exceptions => {
+                let found = self.exceptions.get(EXCEPTIONS_AGE_MAX, self.find_exceptions(cluster));
+                DiagnosticsResponse::Exceptions(found.await.as_ref().clone()?)
+            }
+            DiagnosticsQuery::Probe { volumes, peers } => {
+                let mut report = probe::run(cluster, volumes, peers).await?;
+                report.connection_limit = self.connections.exhausted();
+                DiagnosticsResponse::Probe(report)
+            }
+        })
+    }
+
+    fn failure(&self, disk: &DiskStatus) -> Option<String> {
+        let known = || self.disks.fault(disk.disk).or_else(|| self.disks.unregistered(disk.disk));
+        disk.failure.clone().or_else(known)
+    }
+}

@@ -1,0 +1,171 @@
+//! The input of a diagnosis.
+
+use super::Place;
+use crate::peer::{ProbeReport, VolumeTrace};
+use holdfast_api::types::{FillStatus, Health, HealthCounts};
+use holdfast_types::{DiskId, NodeId, VolumeId};
+use std::collections::BTreeMap;
+
+/// What is to be explained.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Subject {
+    /// The first of [`Evidence::volumes`].
+    #[default]
+    Volume,
+    /// The cluster, which has these volumes.
+    Cluster(HealthCounts),
+}
+
+/// Everything that is known about the subject.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Evidence {
+    pub(crate) subject: Subject,
+    /// The node that gathered the evidence.
+    pub(crate) me: NodeId,
+    /// Why that node has no working metadata group.
+    pub(crate) stale: Option<String>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
+    pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
+    /// For the cluster, the least healthy, the slowest and the busiest volumes.
+    pub(crate) volumes: Vec<VolumeEvidence>,
+    /// The rebuilds on the probed nodes.
+    pub(crate) rebuilds: Vec<RebuildEvidence>,
+    /// The active volumes whose engines run on the probed nodes.
+    pub(crate) neighbours: Vec<Neighbour>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeEvidence {
+    pub(crate) name: String,
+    /// Whether it votes in the metadata group.
+    pub(crate) is_voter: bool,
+    /// Why it did not respond to the node that gathered the evidence.
+    pub(crate) down: Option<String>,
+    pub(crate) silent_ms: Option<u64>,
+    pub(crate) metadata_fault: Option<String>,
+    pub(crate) probe: Option<ProbeReport>,
+    /// Why its probe failed.
+    pub(crate) not_probed: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskEvidence {
+    pub(crate) node: NodeId,
+    pub(crate) path: String,
+    pub(crate) failure: Option<String>,
+    pub(crate) used_percent: Option<u8>,
+    pub(crate) available_bytes: Option<u64>,
+    /// It has reached the threshold at which it accepts no new replicas.
+    pub(crate) is_nearly_full: bool,
+    /// Set if snapshots are a cause of that.
+    pub(crate) snapshot_warning: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct VolumeEvidence {
+    pub(crate) id: VolumeId,
+    pub(crate) name: String,
+    /// The node that it is attached to.
+    pub(crate) engine: Option<NodeId>,
+    pub(crate) relays: Vec<NodeId>,
+    /// Its state, if it is attached and not served, or if it is detached and cannot be attached.
+    pub(crate) not_serving: Option<String>,
+    pub(crate) health: Health,
+    pub(crate) replicas_wanted: usize,
+    pub(crate) replicas: Vec<ReplicaEvidence>,
+    pub(crate) placement_problem: Option<String>,
+    /// The nodes that were asked to unwrap its key, each with its error if it could not.
+    pub(crate) keys: Vec<(NodeId, Option<String>)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaEvidence {
+    pub(crate) node: NodeId,
+    pub(crate) disk: DiskId,
+    pub(crate) voter: bool,
+    /// As in [`holdfast_api::types::ReplicaStatus::state`].
+    pub(crate) state: String,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RebuildEvidence {
+    pub(crate) volume: VolumeId,
+    pub(crate) node: NodeId,
+    pub(crate) source: Option<NodeId>,
+    pub(crate) progress: FillStatus,
+}
+
+/// The load of a volume that may compete with the subject.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Neighbour {
+    pub(crate) volume: VolumeId,
+    pub(crate) name: String,
+    pub(crate) engine: NodeId,
+    pub(crate) iops: u64,
+    pub(crate) bytes_per_s: u64,
+}
+
+impl VolumeEvidence {
+    /// The nodes that its I/O passes through, with repetitions.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        let replicas = self.replicas.iter().map(|replica| replica.node);
+        self.engine.into_iter().chain(self.relays.iter().copied()).chain(replicas)
+    }
+
+    pub(super) fn uses(&self, place: Place) -> bool {
+        match place {
+            Place::Cluster => false,
+            Place::Node(node) => self.nodes().any(|used| used == node),
+            Place::Disk(disk) => self.replicas.iter().any(|replica| replica.disk == disk),
+        }
+    }
+}
+
+impl Evidence {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.down.is_none())
+    }
+
+    pub(super) fn subject_volume(&self) -> Option<&VolumeEvidence> {
+        self.volumes.first().filter(|_| matches!(self.subject, Subject::Volume))
+    }
+
+    /// Whether a problem at `place` would affect the subject.
+    pub(super) fn concerns(&self, place: Place) -> bool {
+        self.subject_volume().is_none_or(|volume| volume.uses(place))
+    }
+
+    pub(super) fn name(&self, node: NodeId) -> String {
+        self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
+    }
+
+    /// The names of `nodes`, sorted, such as `a, b and c`.
+    pub(super) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
+        let mut names: Vec<String> = nodes.into_iter().map(|node| self.name(node)).collect();
+        names.sort();
+        names.dedup();
+        let last = names.pop().unwrap_or_default();
+        if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
+    }
+
+    /// A disk as people know it, such as `/srv/disk on node2`.
+    pub(super) fn disk_name(&self, id: DiskId) -> String {
+        let name = |disk: &DiskEvidence| format!("{} on {}", disk.path, self.name(disk.node));
+        self.disks.get(&id).map_or_else(|| id.to_string(), name)
+    }
+
+    pub(super) fn probe(&self, node: NodeId) -> Option<&ProbeReport> {
+        self.nodes.get(&node)?.probe.as_ref()
+    }
+
+    /// The nodes' probes, in the order of their names.
+    pub(super) fn probes(&self) -> impl Iterator<Item = (NodeId, &ProbeReport)> {
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
+        nodes.sort_by_key(|(_, node)| &node.name);
+        nodes.into_iter().filter_map(|(id, node)| Some((*id, node.probe.as_ref()?)))
+    }
+
+    pub(super) fn trace(&self, volume: &VolumeEvidence) -> Option<&VolumeTrace> {
+        self.probe(volume.engine?)?.volumes.iter().find(|trace| trace.volume == volume.id)
+    }
+}

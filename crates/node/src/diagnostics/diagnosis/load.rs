@@ -1,0 +1,174 @@
+//! Rules for full logs, limits, competing work and the client's own behaviour.
+
+use super::{
+    Draft, Place, Report, VolumeEvidence,
+    latency::{CpuShares, SATURATED, disk_timings},
+    measurement,
+    measurements::{self, bytes, mean_depth},
+};
+use holdfast_api::types::{Cause, Severity};
+use holdfast_engine::runtime::OPS_MAX;
+use holdfast_types::BLOCK_BYTES;
+
+/// Writes that wait for log space for this percentage of the time are limited by the log.
+const LOG_WAIT_PERCENT_MIN: u8 = 50;
+/// Other volumes crowd a volume out if they do this many times its work.
+const NEIGHBOUR_FACTOR: u64 = 4;
+/// A saturated shard that runs for a smaller share of the time is held up by other programs, not by
+/// its volumes.
+const OWN_WORK_MIN: f64 = 0.2;
+/// A client that keeps fewer requests in flight leaves the volume's parallelism unused.
+const SHALLOW_DEPTH: f64 = 2.0;
+
+/// Finds why the requests of a volume wait inside its engine.
+pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let (evidence, name) = (report.evidence, &volume.name);
+    let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
+    let blocking = || trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
+    if let Some(worst) = blocking().max_by_key(|member| member.log_wait_percent) {
+        let nodes = evidence.names(blocking().map(|member| member.node));
+        let summary =
+            format!("Writes to volume {name} wait because the write-ahead log is full on {nodes}.");
+        let waits = blocking().map(|member| {
+            let label = format!("waiting for the log of {}", evidence.disk_name(member.disk));
+            measurement(label, format!("{} % of the time", member.log_wait_percent))
+        });
+        let draft = Draft::new(Cause::LogFull, Severity::Warning, Place::Disk(worst.disk), summary)
+            .facts(waits)
+            .facts(measurements::requests(evidence, volume))
+            .remedy(
+                "Clients write faster than the disks apply their logs. A larger log absorbs longer \
+                 bursts (`--wal-segments`, `--unapplied-mib`). A sustained load needs faster or \
+                 more disks.",
+            );
+        report.add_for(volume, draft);
+    }
+    let place = Place::Node(engine);
+    let is_stuck = trace.in_flight_min > 0 && trace.io.requests() == 0 && trace.io.errors == 0;
+    if is_stuck && report.problems().next().is_none() {
+        let summary = format!("Volume {name} has requests in flight, but none has completed.");
+        let draft = Draft::new(Cause::NotServing, Severity::Warning, place, summary)
+            .fact("requests in flight", trace.in_flight_min)
+            .remedy("Run `holdfast explain` again. If this persists, read `holdfast events`.");
+        report.add_for(volume, draft);
+    } else if trace.in_flight_min >= OPS_MAX as u64 && !is_stuck {
+        let summary =
+            format!("Volume {name} has reached its limit of {OPS_MAX} requests in flight.");
+        let draft = Draft::new(Cause::Limit, Severity::Warning, place, summary)
+            .fact("requests in flight or queued", trace.in_flight_min)
+            .remedy("Lower the clients' queue depth. Further requests only add latency.");
+        report.add_for(volume, draft);
+    }
+}
+
+/// Finds nodes that refuse further clients.
+pub(super) fn connections(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    for (node, probe) in evidence.probes() {
+        let Some((limit, remedy)) = &probe.connection_limit else { continue };
+        let serves = |it: &VolumeEvidence| it.engine == Some(node) || it.relays.contains(&node);
+        if evidence.subject_volume().is_none_or(serves) {
+            let name = evidence.name(node);
+            let summary =
+                format!("Node {name} refuses new clients: it has reached its connection limit.");
+            let draft = Draft::new(Cause::Limit, Severity::Warning, Place::Node(node), summary)
+                .fact("connections in use", format!("{limit} of {limit}"))
+                .remedy(format!("On {name}, {remedy}."));
+            report.add(draft);
+        }
+    }
+}
+
+/// Finds other volumes and their rebuilds that compete with `volume` for its nodes.
+pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let evidence = report.evidence;
+    let Some(trace) = evidence.trace(volume).filter(|it| it.io.requests() > 0) else { return };
+    let mut others = evidence.rebuilds.iter().filter(|it| it.volume != volume.id);
+    if let Some(rebuild) = others.find(|it| volume.uses(Place::Node(it.node))) {
+        let node = evidence.name(rebuild.node);
+        let summary = format!("A replica of another volume is being rebuilt on {node}.");
+        let draft = Draft::new(Cause::Rebuild, Severity::Info, Place::Node(rebuild.node), summary)
+            .fact("rate", format!("{}/s", bytes(rebuild.progress.bytes_per_s)))
+            .remedy("No action is needed. Latency may be higher until the rebuild ends.");
+        report.add(draft);
+    }
+    let timings = disk_timings(evidence);
+    let window_us = volume.engine.and_then(|it| evidence.probe(it)).map_or(1, |it| it.window_us);
+    let rate = |count: u64| count.saturating_mul(1_000_000) / window_us.max(1);
+    let (own_iops, own_bytes) = (rate(trace.io.requests()), rate(trace.io.bytes()));
+    for (node, probe) in evidence.probes().filter(|(node, _)| volume.uses(Place::Node(*node))) {
+        let has_busy_cpu = CpuShares::of(probe)
+            .is_some_and(|it| it.demand() >= SATURATED && it.run >= OWN_WORK_MIN);
+        let has_busy_disk = timings.iter().any(|(disk, timing, _)| {
+            let is_own = volume.replicas.iter().any(|it| (it.node, it.disk) == (node, *disk));
+            is_own && timing.is_queueing(probe)
+        });
+        let here =
+            || evidence.neighbours.iter().filter(|it| it.engine == node && it.volume != volume.id);
+        let iops = here().map(|it| it.iops).fold(0, u64::saturating_add);
+        let throughput = here().map(|it| it.bytes_per_s).fold(0, u64::saturating_add);
+        // Many small requests do not crowd out a volume that moves more data.
+        let crowds = (iops / NEIGHBOUR_FACTOR > own_iops && throughput >= own_bytes)
+            || throughput / NEIGHBOUR_FACTOR > own_bytes;
+        let Some(busiest) = here().max_by_key(|it| it.bytes_per_s) else { continue };
+        if !(crowds && (has_busy_cpu || has_busy_disk)) {
+            continue;
+        }
+        let (name, other) = (evidence.name(node), &busiest.name);
+        let summary = format!("Other volumes saturate node {name}, above all volume {other}.");
+        let load = |iops: u64, throughput: u64| format!("{iops} IOPS, {}/s", bytes(throughput));
+        let draft =
+            Draft::new(Cause::NoisyNeighbour, Severity::Warning, Place::Node(node), summary)
+                .fact(format!("volume {}", volume.name), load(own_iops, own_bytes))
+                .fact(format!("volume {other}"), load(busiest.iops, busiest.bytes_per_s))
+                .fact(format!("all other volumes on {name}"), load(iops, throughput))
+                .facts(measurements::cpus(evidence))
+                .remedy(format!(
+                    "Move one of the engines with `holdfast volume move {other} NODE`, separate \
+                 the replicas with placement tags, or limit the rate of that volume's client."
+                ));
+        report.add(draft);
+    }
+}
+
+/// Describes how the client limits the volume, if nothing in the cluster does.
+pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let evidence = report.evidence;
+    let Some(trace) = evidence.trace(volume) else { return };
+    if report.problems().next().is_some() {
+        return;
+    }
+    let io = trace.io;
+    let depth = mean_depth(evidence, volume);
+    let write_bytes = io.write_bytes.checked_div(io.writes);
+    let (severity, summary, remedy) = if io.errors > 0 {
+        (
+            Severity::Warning,
+            format!(
+                "The client's requests fail ({} of them), although the cluster is healthy.",
+                io.errors
+            ),
+            "Check the client's log. A request fails if it writes to a read-only attachment, lies \
+             beyond the end of the volume, or is not aligned to its sector size.",
+        )
+    } else if let Some(size) = write_bytes.filter(|size| *size < BLOCK_BYTES as u64) {
+        (
+            Severity::Info,
+            format!("The client writes {size} bytes at a time, so each write needs a read first."),
+            "Align writes to 4 KiB, and give the file system or database a block size of at least \
+             4 KiB.",
+        )
+    } else if io.requests() > 0 && depth < SHALLOW_DEPTH && report.findings.is_empty() {
+        (
+            Severity::Info,
+            format!("The client limits the throughput: it keeps {depth:.1} requests in flight."),
+            "For more throughput, raise the application's queue depth or parallelism, or send \
+             larger requests. If the application sees a much higher latency than this, check the \
+             client's machine and its network.",
+        )
+    } else {
+        return;
+    };
+    let draft = Draft::new(Cause::Client, severity, Place::Cluster, summary);
+    report.add(draft.facts(measurements::requests(evidence, volume)).remedy(remedy));
+}

@@ -1,0 +1,179 @@
+//! Queries for live figures and diagnoses. The encoding is positional, so a released type never
+//! changes.
+
+use super::RebuildReport;
+use holdfast_engine::runtime::IoTotals;
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A query about a node's load or health.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DiagnosticsQuery {
+    /// Returns the node's current load sample.
+    Load,
+    /// Lists where the node's engines and replicas deviate from the catalogue.
+    Exceptions,
+    /// Observes the node and its engines of `volumes` for a moment, and pings `peers` meanwhile.
+    Probe { volumes: Vec<VolumeId>, peers: Vec<NodeId> },
+}
+
+/// The response to the [`DiagnosticsQuery`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DiagnosticsResponse {
+    Load(LoadSample),
+    Exceptions(Exceptions),
+    Probe(ProbeReport),
+}
+
+/// The work that a node has done in a short interval.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LoadSample {
+    pub(crate) interval_us: u64,
+    /// Absent if the kernel has no scheduler statistics.
+    pub(crate) cpu: Option<CpuTime>,
+    /// Only the volumes that are not idle.
+    pub(crate) volumes: Vec<VolumeSample>,
+    pub(crate) disks: Vec<DiskSample>,
+    pub(crate) rebuilds: Vec<RebuildSample>,
+}
+
+/// The scheduler's account of the shard's thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CpuTime {
+    /// The time on a core, without busy polling.
+    pub(crate) run_us: u64,
+    /// The time for which the thread was runnable but had no core.
+    pub(crate) wait_us: u64,
+}
+
+/// The requests that were completed in an interval. See [`IoTotals`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IoSample {
+    pub(crate) reads: u64,
+    pub(crate) read_bytes: u64,
+    pub(crate) read_us: u64,
+    pub(crate) writes: u64,
+    pub(crate) write_bytes: u64,
+    pub(crate) write_us: u64,
+    pub(crate) errors: u64,
+}
+
+impl From<IoTotals> for IoSample {
+    fn from(totals: IoTotals) -> Self {
+        let IoTotals { reads, read_bytes, read_us, writes, write_bytes, write_us, errors } = totals;
+        Self { reads, read_bytes, read_us, writes, write_bytes, write_us, errors }
+    }
+}
+
+impl IoSample {
+    pub(crate) fn requests(&self) -> u64 {
+        self.reads.saturating_add(self.writes)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.read_bytes.saturating_add(self.write_bytes)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VolumeSample {
+    pub(crate) volume: VolumeId,
+    pub(crate) io: IoSample,
+    pub(crate) in_flight: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskSample {
+    pub(crate) disk: DiskId,
+    pub(crate) failure: Option<String>,
+    pub(crate) work: DiskWork,
+    pub(crate) in_flight: u64,
+    /// The used and the available bytes; absent for a failed disk.
+    pub(crate) space: Option<(u64, u64)>,
+    pub(crate) log_percent: u8,
+    pub(crate) trend: Option<Trend>,
+}
+
+/// The operations that a disk has completed in an interval.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskWork {
+    pub(crate) operations: u64,
+    /// The time that operations spent in flight during the interval, including unfinished ones.
+    pub(crate) took_us: u64,
+}
+
+/// The growth of a disk's used space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Trend {
+    pub(crate) bytes_per_day: i64,
+    /// The length of the history.
+    pub(crate) window_s: u64,
+}
+
+/// A local replica that is being rebuilt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RebuildSample {
+    pub(crate) volume: VolumeId,
+    pub(crate) source: Option<NodeId>,
+    pub(crate) progress: RebuildReport,
+}
+
+/// Where a node deviates from the catalogue. A healthy node lists only its disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Exceptions {
+    /// The open disks, each with whether it has failed.
+    pub(crate) disks: Vec<(DiskId, bool)>,
+    /// The replicas that the catalogue places on the node and that it does not have.
+    pub(crate) absent: Vec<ReplicaId>,
+    /// Local replicas that may have lost acknowledged records.
+    pub(crate) suspect: Vec<ReplicaId>,
+    /// The replicas that the node's engines do not stream to, with the name of their state.
+    pub(crate) lagging: Vec<(ReplicaId, String)>,
+    /// The volumes that are attached to the node and have no serving engine.
+    pub(crate) not_serving: Vec<VolumeId>,
+}
+
+/// What a node has observed during a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProbeReport {
+    pub(crate) window_us: u64,
+    pub(crate) cpu: Option<CpuTime>,
+    /// The mean time that the shard took to answer a call. Latencies that the node measures include
+    /// delays of this order, which are the fault of neither a disk nor the network.
+    pub(crate) loop_delay_us: u64,
+    /// Each disk's work, in consecutive slices of the window.
+    pub(crate) disks: Vec<(DiskId, Vec<DiskWork>)>,
+    pub(crate) volumes: Vec<VolumeTrace>,
+    /// The shortest round trip to each peer that answered a ping, in microseconds.
+    pub(crate) round_trips: Vec<(NodeId, u64)>,
+    /// The peers that renewed their leases at some time in the window.
+    pub(crate) reachable: Vec<NodeId>,
+    /// The other peers, with the error of the last connection.
+    pub(crate) unreachable: Vec<(NodeId, String)>,
+    /// The number of client connections that the node allows and the remedy, if all are in use.
+    pub(crate) connection_limit: Option<(u64, String)>,
+}
+
+/// What an engine has done during a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VolumeTrace {
+    pub(crate) volume: VolumeId,
+    pub(crate) io: IoSample,
+    /// The lowest number of requests in flight that was seen.
+    pub(crate) in_flight_min: u64,
+    pub(crate) sessions: u64,
+    pub(crate) members: Vec<MemberTrace>,
+}
+
+/// How a replica has kept up with its engine during a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberTrace {
+    pub(crate) node: NodeId,
+    pub(crate) disk: DiskId,
+    /// The mean time from sequencing a record to its acknowledgement, if it could be estimated.
+    pub(crate) ack_us: Option<u64>,
+    /// The percentage of time for which the connection could not take all data for the replica.
+    pub(crate) backlog_percent: u8,
+    /// The percentage of time for which writes waited for space in the replica's write-ahead log.
+    pub(crate) log_wait_percent: u8,
+}

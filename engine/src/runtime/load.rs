@@ -1,0 +1,140 @@
+//! Measurements for live figures and diagnoses. They read counters that the engines keep anyway, so
+//! they add nothing to the path of a request.
+
+use super::{CatchUpStatus, Latencies, MemberState, Shard, StateName, VolumeCounters};
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use std::time::Duration;
+
+/// The client requests that a volume has completed, and the time that they took.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IoTotals {
+    /// Completed reads.
+    pub reads: u64,
+    /// The bytes of those reads.
+    pub read_bytes: u64,
+    /// The sum of their latencies in microseconds.
+    pub read_us: u64,
+    /// Completed writes.
+    pub writes: u64,
+    /// The bytes of those writes.
+    pub write_bytes: u64,
+    /// The sum of their latencies in microseconds.
+    pub write_us: u64,
+    /// Requests that failed.
+    pub errors: u64,
+}
+
+impl IoTotals {
+    /// Returns the totals since the engine started.
+    #[must_use]
+    pub fn new(counters: VolumeCounters, latencies: &Latencies) -> Self {
+        let VolumeCounters { reads, read_bytes, writes, write_bytes, errors, .. } = counters;
+        let (read_us, write_us) = (latencies.reads.sum_us, latencies.writes.sum_us);
+        Self { reads, read_bytes, read_us, writes, write_bytes, write_us, errors }
+    }
+
+    /// Returns the increase since `earlier`.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        Self {
+            reads: self.reads.saturating_sub(earlier.reads),
+            read_bytes: self.read_bytes.saturating_sub(earlier.read_bytes),
+            read_us: self.read_us.saturating_sub(earlier.read_us),
+            writes: self.writes.saturating_sub(earlier.writes),
+            write_bytes: self.write_bytes.saturating_sub(earlier.write_bytes),
+            write_us: self.write_us.saturating_sub(earlier.write_us),
+            errors: self.errors.saturating_sub(earlier.errors),
+        }
+    }
+}
+
+/// The load of a volume that is not idle.
+#[derive(Clone, Copy, Debug)]
+pub struct VolumeLoad {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The requests that it has completed since the previous [`Shard::take_volume_loads`].
+    pub io: IoTotals,
+    /// The requests in flight.
+    pub in_flight: usize,
+}
+
+/// The engines and replicas of a shard, reduced to what decides the health of their volumes.
+#[derive(Clone, Debug, Default)]
+pub struct Census {
+    /// The volumes whose engine is serving, sorted.
+    pub serving: Vec<VolumeId>,
+    /// The replicas of those volumes that are not streaming, with the name of their state.
+    pub lagging: Vec<(ReplicaId, String)>,
+    /// The replicas on the shard's disks, sorted.
+    pub held: Vec<ReplicaId>,
+    /// Those of them that may have lost acknowledged records.
+    pub suspect: Vec<ReplicaId>,
+}
+
+impl Shard {
+    /// Returns the load of each volume that has had requests since the previous call, without
+    /// visiting idle volumes. Each call starts a new interval, so a node must have only one caller.
+    #[must_use]
+    pub fn take_volume_loads(&self) -> Vec<VolumeLoad> {
+        let (mut core, attached) = (self.inner.core.borrow_mut(), self.inner.attached.borrow());
+        let loads = core.take_recently_active().into_iter().filter_map(|no| {
+            let (engine, runtime) = (core.engine(no)?, attached.get(&no)?);
+            let totals = IoTotals::new(engine.counters(), engine.latencies());
+            let io = totals.since(runtime.sampled.replace(totals));
+            let load = VolumeLoad { volume: runtime.id(), io, in_flight: engine.in_flight() };
+            (io != IoTotals::default() || load.in_flight > 0).then_some(load)
+        });
+        loads.collect()
+    }
+
+    /// Returns the total time for which the shard has busy-polled. That time counts as CPU time,
+    /// but is available for work.
+    #[must_use]
+    pub fn polling_time(&self) -> Duration {
+        self.inner.polling_time.get()
+    }
+
+    /// Lists the local replicas that are catching up.
+    #[must_use]
+    pub fn catch_ups(&self) -> Vec<CatchUpStatus> {
+        let (pulls, now_ms) = (self.inner.core.borrow().pulls(), self.inner.clock.now_ms());
+        pulls.into_iter().map(|pull| CatchUpStatus::new(pull, now_ms)).collect()
+    }
+
+    /// Lists the disks whose lack of write-ahead log space currently blocks the volume's writes.
+    #[must_use]
+    pub fn disks_blocking_writes(&self, volume: VolumeId) -> Vec<DiskId> {
+        let core = self.inner.core.borrow();
+        let Some(no) = core.attached_volume_of(volume) else { return Vec::new() };
+        let members =
+            core.engine(no).into_iter().flat_map(|it| it.members_blocking_writes().iter());
+        members.filter_map(|member| Some(core.member(no, member)?.disk)).collect()
+    }
+
+    /// Takes a census. Unlike [`Self::status`], it builds no report for a healthy engine.
+    #[must_use]
+    pub fn census(&self) -> Census {
+        let (core, mut census) = (self.inner.core.borrow(), Census::default());
+        for (volume, no) in core.volumes() {
+            let serving = core.engine(no).filter(|engine| engine.state() == StateName::Serving);
+            let Some(engine) = serving else { continue };
+            census.serving.push(volume);
+            for view in engine.status() {
+                let state = MemberState::from(&view);
+                if state != MemberState::Streaming
+                    && let Some(member) = core.member(no, view.member)
+                {
+                    census.lagging.push((member.replica, state.to_string()));
+                }
+            }
+        }
+        for held in core.disk_stores().flat_map(|(_, disk_store)| disk_store.volumes()) {
+            census.held.push(held.replica);
+            census.suspect.extend(held.suspect.then_some(held.replica));
+        }
+        census.serving.sort_unstable();
+        census.held.sort_unstable();
+        census
+    }
+}

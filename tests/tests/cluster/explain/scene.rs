@@ -1,0 +1,138 @@
+//! A cluster with clients and the tools that inject faults, all of which end with it.
+
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, PEER_PORT, Setup, VOLUME};
+use holdfast_tests::proxy::Proxy;
+use holdfast_tests::{command, tools};
+use serde_json::Value;
+use std::any::Any;
+use std::ffi::OsString;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// fio's arguments for a light, steady load.
+pub(super) const LIGHT: &[&str] = &["--rw=randwrite", "--bs=4k", "--iodepth=4", "--rate_iops=200"];
+/// fio's arguments for all the load that the cluster takes.
+pub(super) const HEAVY: &[&str] = &["--rw=randrw", "--bs=4k", "--iodepth=64"];
+
+/// The fields are dropped in order.
+pub(super) struct Scene {
+    props: Vec<Box<dyn Any>>,
+    pub(super) cluster: Cluster,
+    /// The node that is asked for the explanation.
+    pub(super) asked: usize,
+    _dir: tempfile::TempDir,
+}
+
+struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Scene {
+    /// A cluster without a volume.
+    pub(super) fn empty(setup: Setup) -> Self {
+        let dir = tempfile::Builder::new().prefix("holdfast-explain-").tempdir().unwrap();
+        let cluster = Cluster::prepare(dir.path(), setup).unwrap();
+        cluster.bootstrap(|index| cluster.start(index)).unwrap();
+        Self { props: Vec::new(), cluster, asked: 0, _dir: dir }
+    }
+
+    /// A cluster whose volume has three replicas and is attached to the first node.
+    pub(super) fn new(setup: Setup) -> Self {
+        let scene = Self::empty(setup);
+        scene.add_volume();
+        scene
+    }
+
+    pub(super) fn add_volume(&self) {
+        self.cluster.create_volume(&["--size", "256MiB"]).unwrap();
+        self.wait_for_health("healthy");
+    }
+
+    /// Three nodes with a log that is quick to format and large enough not to limit the tests.
+    pub(super) fn setup() -> Setup {
+        Setup::with_defaults().with(["--wal-segment-mib", "8", "--wal-segments", "16"])
+    }
+
+    /// A healthy volume under a light load.
+    pub(super) fn in_use() -> Self {
+        let mut scene = Self::new(Self::setup());
+        scene.load(VOLUME, LIGHT);
+        scene
+    }
+
+    /// Keeps `prop` alive until the scene ends.
+    pub(super) fn keep(&mut self, prop: impl Any) {
+        self.props.push(Box::new(prop));
+    }
+
+    /// Runs a program until the scene ends.
+    pub(super) fn spawn(&mut self, command: &mut Command) {
+        self.keep(Background(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()));
+    }
+
+    /// fio as a single process, on a volume of the first node.
+    fn fio(&self, volume: &str, args: &[&str]) -> Command {
+        let socket = self.cluster.dir(0).join("nbd.sock");
+        let uri = format!("--uri=nbd+unix:///{volume}?socket={}", socket.display());
+        let mut fio = command!("fio", "--name=load", "--thread", "--ioengine=nbd", uri);
+        fio.args(args);
+        fio
+    }
+
+    /// Starts a client, and waits until the volume has served it.
+    pub(super) fn load(&mut self, volume: &str, args: &[&str]) {
+        self.spawn(self.fio(volume, args).args(["--time_based", "--runtime=300"]));
+        self.wait(volume, "a client", |it| it["sessions"] != 0 && it["counters"]["writes"] != 0);
+    }
+
+    /// Writes the whole volume, or as much of it as fits.
+    pub(super) fn fill(&self) {
+        tools::run(&mut self.fio(VOLUME, &["--rw=write", "--bs=1m", "--iodepth=4"])).unwrap();
+    }
+
+    /// Restarts a node with further arguments.
+    pub(super) fn restart(&self, index: usize, args: &[&str]) {
+        self.cluster.stop(index).unwrap();
+        self.cluster
+            .start_with(index, &args.iter().map(OsString::from).collect::<Vec<_>>())
+            .unwrap();
+        self.cluster.wait_formed().unwrap();
+    }
+
+    /// Routes the connections that other nodes open to the third node through a proxy. Call it
+    /// before the volume exists, because an open stream would keep the old address.
+    pub(super) fn proxy_to_node3(&self) -> Proxy {
+        let proxy = Proxy::to(self.cluster.at(2, PEER_PORT).parse().unwrap()).unwrap();
+        let address = proxy.address().to_string();
+        self.restart(2, &["--advertise", &address]);
+        let is_advertised = |status: &Value| status["nodes"][2]["peer"] == address.as_str();
+        self.cluster.wait(0, &["status"], COME_UP_MAX, "the new address", is_advertised).unwrap();
+        proxy
+    }
+
+    /// Waits until `volume show` satisfies `done`.
+    pub(super) fn wait(&self, volume: &str, what: &str, done: impl Fn(&Value) -> bool) {
+        self.cluster
+            .wait(self.asked, &["volume", "show", volume], COME_UP_MAX, what, done)
+            .unwrap();
+    }
+
+    pub(super) fn wait_for_health(&self, state: &str) {
+        self.wait(VOLUME, state, |volume| volume["health"]["state"] == state);
+    }
+
+    /// Lets a fault act for a while.
+    pub(super) fn after(self, seconds: u64) -> Self {
+        std::thread::sleep(Duration::from_secs(seconds));
+        self
+    }
+
+    pub(super) fn explain(&self, volume: &[&str]) -> Value {
+        self.cluster.json(self.asked, &[&["explain"], volume].concat()).unwrap()
+    }
+}
