@@ -5,6 +5,7 @@
 //! variable `HOLDFAST_WAL_SEGMENTS` and the key `wal_segments` of a configuration
 //! file. `docs/configuration.md` is printed from the declarations below.
 
+mod backup;
 mod client;
 mod clients;
 mod cluster;
@@ -16,12 +17,18 @@ mod kubernetes;
 mod node;
 mod placement;
 mod quick_start;
+mod restore;
 mod security;
 mod snapshot;
 mod store;
+pub(crate) mod time;
 pub(crate) mod values;
 mod volume_size;
 
+pub(crate) use backup::{
+    BackupCommand, BackupCreateArgs, BackupExportArgs, BackupRef, BackupScheduleCommand, FromArg,
+    OneBackupArgs, S3Args, TargetAddArgs, TargetCommand, ToArg,
+};
 pub(crate) use client::{ApiArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
 pub(crate) use cluster::{ClusterCommand, KeysCommand};
@@ -35,12 +42,14 @@ pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
 };
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
+pub(crate) use restore::{ProtectArgs, RestoreArgs, StandbyCommand};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
 pub(crate) use snapshot::{
     DataSource, ScheduleCommand, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs,
     SnapshotRef,
 };
 pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
+pub(crate) use time::AtArgs;
 pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
 
@@ -105,12 +114,18 @@ pub(crate) enum Command {
     /// A setting comes from its flag, then the environment, then the --config file, then its
     /// default.
     Node(Box<NodeArgs>),
-    /// Create, clone, import, change, attach and delete volumes.
+    /// Create, clone, import, restore, change, attach and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Create, schedule, attach, compare and revert to snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Back volumes up to S3 or a directory, and list, verify and export backups.
+    #[command(subcommand, after_help = backup::EXAMPLES)]
+    Backup(BackupCommand),
+    /// Follow another cluster's volumes through a backup target, and take over.
+    #[command(subcommand)]
+    Standby(StandbyCommand),
     /// Use volumes as block devices or file systems on this machine.
     #[command(subcommand)]
     Device(DeviceCommand),
@@ -322,6 +337,16 @@ mod tests {
             &["snapshot", "delete", "db@monday", "--group", "monday"],
             &["snapshot", "attach", "db@monday", "--node", "node2", "--mount", "/mnt"],
             &["snapshot", "schedule", "set", "db", "hourly", "--keep", "0"],
+            &["backup", "create"],
+            &["backup", "create", "db", "--group", "monday"],
+            &["backup", "delete", "db"],
+            &["backup", "list", "--url", "file:///backups"],
+            &["backup", "target", "add", "vault", "file:///backups"],
+            &["volume", "restore"],
+            &["volume", "restore", "db", "--all"],
+            &["volume", "restore", "db", "--dry-run"],
+            &["volume", "restore", "db", "--time-zone", "UTC"],
+            &["volume", "protect", "db", "--keep", "never"],
             &["node", "--lease-ms", "0"],
             &["node", "remove"],
             &["status", "-o", "yaml"],

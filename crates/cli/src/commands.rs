@@ -1,6 +1,7 @@
 //! Commands that ask a running node: one question, one answer printed.
 
 mod audit;
+mod backup;
 mod bundle;
 mod cluster;
 mod device;
@@ -23,6 +24,7 @@ mod volume;
 mod volume_tables;
 
 pub(crate) use audit::run as audit;
+pub(crate) use backup::{run as backup, standby};
 pub(crate) use bundle::run as bundle;
 pub(crate) use cluster::{export, raise_level};
 pub(crate) use device::run as device;
@@ -103,7 +105,7 @@ async fn name_absent(client: &Client, so: &str) {
 }
 
 /// A time, in the unit that fits.
-fn duration(seconds: u64) -> String {
+pub(crate) fn duration(seconds: u64) -> String {
     match seconds {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7200 => format!("{} min", seconds / 60),

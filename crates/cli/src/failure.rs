@@ -52,3 +52,9 @@ impl From<ClientError> for Failure {
         printable(&error.to_string()).into_owned().into()
     }
 }
+
+impl From<holdfast_backup::Error> for Failure {
+    fn from(error: holdfast_backup::Error) -> Self {
+        printable(&error.to_string()).into_owned().into()
+    }
+}

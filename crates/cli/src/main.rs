@@ -53,8 +53,8 @@ const CONTROL_THREADS: usize = 1;
 /// work, and a member that is down is an error to it five times a second; who is there is in
 /// `holdfast status`, and `holdfast_meta` says when the group itself has stopped. rustls would
 /// say something of every stranger. kube would log each failed request without its cause, which
-/// `holdfast_kubernetes` logs once.
-const LOG_DEFAULT: &str = "info,openraft=off,rustls=off,kube_client=off";
+/// `holdfast_kubernetes` logs once. object_store would log each retry, with the store's whole answer.
+const LOG_DEFAULT: &str = "info,openraft=off,rustls=off,kube_client=off,object_store=off";
 /// The default of the quick start and its nodes, so that log lines do not bury its summary.
 const LOG_QUICK_START: &str = "warn,openraft=off,rustls=off";
 /// The variable that overrides both defaults.
@@ -150,6 +150,8 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         },
         Command::Volume(command) => commands::volume(&command).await,
         Command::Snapshot(command) => commands::snapshot(&command).await,
+        Command::Backup(command) => commands::backup(&command).await,
+        Command::Standby(command) => commands::standby(&command).await,
         Command::Device(command) => commands::device(&command).await,
         Command::Disk(command) => commands::disk(&command).await,
         Command::Doctor(args) => doctor::run(*args).await,

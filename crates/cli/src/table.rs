@@ -7,13 +7,16 @@ use std::fmt;
 #[derive(Debug)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
-    right: &'static [usize],
+    right: Vec<usize>,
 }
 
 impl Table {
     /// With its headings; the columns of the indices `right` hold numbers.
-    pub(crate) fn new(headings: &[&str], right: &'static [usize]) -> Self {
-        Self { rows: vec![headings.iter().map(|&heading| heading.to_owned()).collect()], right }
+    pub(crate) fn new(headings: &[&str], right: &[usize]) -> Self {
+        Self {
+            rows: vec![headings.iter().map(|&heading| heading.to_owned()).collect()],
+            right: right.to_vec(),
+        }
     }
 
     /// Adds a row, which has as many cells as there are headings.
@@ -22,6 +25,17 @@ impl Table {
         let shown =
             |cell: String| if cell.is_empty() { "-".into() } else { printable(&cell).into() };
         self.rows.push(cells.map(shown).into());
+    }
+
+    /// Removes the column with this heading if no row has a value in it. Call it last.
+    pub(crate) fn drop_if_empty(&mut self, heading: &str) {
+        let column = self.rows[0].iter().position(|it| it == heading);
+        let is_empty = |column: &usize| self.rows[1..].iter().all(|row| row[*column] == "-");
+        if let Some(column) = column.filter(is_empty) {
+            self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            self.right.retain(|it| *it != column);
+            self.right.iter_mut().for_each(|it| *it -= usize::from(*it > column));
+        }
     }
 
     /// Removes the last `count` columns. Call it after all rows are added.

@@ -30,6 +30,8 @@ mod verify;
 mod view;
 pub(crate) mod volumes;
 
+pub use backups::stored_volume;
+
 use crate::{
     StoreConfig,
     clock::now_s,

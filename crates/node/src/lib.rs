@@ -44,6 +44,7 @@ mod startup;
 mod storage;
 pub mod uri;
 
+pub use api::stored_volume;
 pub use config::{
     Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, PlacementConfig, ScrubConfig,
     SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,

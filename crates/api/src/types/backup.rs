@@ -4,7 +4,7 @@
 use super::{ErrorBody, SetSchedule, TimeSpan, ZoneRule, snapshot::query};
 use crate::operation::{Call, Description, Query, encode_query};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt};
+use std::{cmp::Reverse, collections::BTreeMap, fmt};
 use utoipa::{IntoParams, ToSchema};
 
 /// A backup target and its secrets. No operation returns the secrets.
@@ -158,6 +158,42 @@ pub struct StoredVolume {
     pub restorable: Vec<TimeSpan>,
     /// Why this entry is incomplete, if an object could not be read.
     pub error: Option<String>,
+}
+
+impl StoredVolume {
+    /// The time of its newest backup, or of the end of its log if that is later.
+    #[must_use]
+    pub fn newest_ms(&self) -> Option<u64> {
+        let backups = self.backups.iter().map(|backup| backup.taken_ms);
+        backups.chain(self.restorable.iter().map(|span| span.until_ms)).max()
+    }
+
+    /// Whether it has the backup and the time, as far as they are given.
+    #[must_use]
+    pub fn has(&self, backup: Option<&str>, at_ms: Option<u64>) -> bool {
+        let covers =
+            |at_ms| self.restorable.iter().any(|it| (it.from_ms..=it.until_ms).contains(&at_ms));
+        backup.is_none_or(|name| self.backups.iter().any(|it| it.name == name))
+            && at_ms.is_none_or(covers)
+    }
+
+    /// Chooses what a restore of a whole target restores, sorted by name: for each name, the newest
+    /// volume that [`has`](Self::has) the backup or the time, or the newest if none does. Entries
+    /// with an [`error`](Self::error) have no name, and are all kept for the caller to report.
+    #[must_use]
+    pub fn one_of_each_name(
+        mut all: Vec<Self>,
+        backup: Option<&str>,
+        at_ms: Option<u64>,
+    ) -> Vec<Self> {
+        all.sort_by_cached_key(|it| {
+            (it.settings.name.clone(), Reverse((it.has(backup, at_ms), it.newest_ms())))
+        });
+        all.dedup_by(|a, b| {
+            a.error.is_none() && b.error.is_none() && a.settings.name == b.settings.name
+        });
+        all
+    }
 }
 
 /// The settings that are stored with a volume's backups.

@@ -84,6 +84,11 @@ pub struct ProtectionStatus {
     pub gaps: Vec<TimeSpan>,
 }
 
+impl ProtectionStatus {
+    /// The lag up to which protection is current.
+    pub const CURRENT_LAG_MS: u64 = 10_000;
+}
+
 /// A request to promote a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]

@@ -268,7 +268,7 @@ impl FromStr for DataSource {
 }
 
 /// A snapshot's name follows the rules for volumes, but `VOLUME@NUMBER` names an attachment.
-fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> Result<String, String> {
     if text.parse::<VolumeName>().is_err() || text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!(
             "{text:?} is not a valid snapshot name; use 1 to 63 of a-z, 0-9 and '-', beginning \
@@ -285,7 +285,7 @@ fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn finite(text: &str) -> Result<Duration, String> {
+pub(super) fn finite(text: &str) -> Result<Duration, String> {
     match text.parse() {
         Ok(DurationArg(ms)) if ms != u64::MAX => Ok(Duration::from_millis(ms)),
         _ => Err(format!("{text:?} is not a finite duration; write 90s, 10m, 2h or 1d")),

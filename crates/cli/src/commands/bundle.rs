@@ -2,7 +2,7 @@
 
 use super::cluster::keep;
 use crate::{args::ApiArgs, failure::Failure};
-use holdfast_api::{GrantKind, client::ClientError};
+use holdfast_api::{GrantKind, client::ClientError, types::VolumeFilter};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{path::Path, process::ExitCode};
@@ -22,6 +22,9 @@ pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, 
         "orphans": orphans,
         "events": part(client.events(0).await),
         "audit": part(client.audit(0).await),
+        "backup_targets": part(client.backup_targets().await),
+        "backup_schedules": part(client.backup_schedules().await),
+        "transfers": part(client.transfers(VolumeFilter::default()).await),
         "tokens": part(client.grants(GrantKind::Token).await),
         "clients": part(client.grants(GrantKind::Client).await),
     });

@@ -20,7 +20,7 @@ use holdfast_api::{
         SnapshotStatus,
     },
 };
-use std::{process::ExitCode, slice};
+use std::{process::ExitCode, slice, time::Duration};
 
 /// The refusals that mean that a snapshot or a schedule does not exist.
 const GONE: &[Reason] = &[Reason::NoSnapshot, Reason::NoVolume];
@@ -173,13 +173,7 @@ async fn detach(client: &Client, name: &str) -> Result<(), Failure> {
 async fn schedule(command: &ScheduleCommand) -> Result<(), Failure> {
     match command {
         ScheduleCommand::Set { volume, name, keep, every, output, api } => {
-            let named = SetSchedule::NAMED_INTERVALS.iter().find(|(known, _)| known == name);
-            let interval_s = every.map(|it| it.as_secs()).or(named.map(|(_, seconds)| *seconds));
-            let interval_s = interval_s.ok_or_else(|| {
-                Failure::usage(format!(
-                    "schedule {name:?} needs --every, because it is not hourly, daily or weekly"
-                ))
-            })?;
+            let interval_s = interval_s(name, *every)?;
             let set = SetSchedule { name: name.clone(), interval_s, keep: *keep };
             let schedule = api.client().await?.set_schedule(volume.as_str(), &set).await?;
             show(&schedule, output.output, |it| tables::schedules(slice::from_ref(it)))
@@ -194,4 +188,14 @@ async fn schedule(command: &ScheduleCommand) -> Result<(), Failure> {
             unless_gone(removed, GONE).map(drop)
         }
     }
+}
+
+/// A schedule's interval: `every`, or else what its name implies.
+pub(super) fn interval_s(name: &str, every: Option<Duration>) -> Result<u64, Failure> {
+    let named = SetSchedule::NAMED_INTERVALS.iter().find(|(known, _)| *known == name);
+    every.map(|it| it.as_secs()).or(named.map(|(_, seconds)| *seconds)).ok_or_else(|| {
+        Failure::usage(format!(
+            "schedule {name:?} needs --every, because it is not hourly, daily or weekly"
+        ))
+    })
 }

@@ -1,11 +1,11 @@
 //! `holdfast status`
 
-use super::{counted, disk::disks, node::nodes, show, volume_tables::volumes};
+use super::{backup::summary, counted, disk::disks, node::nodes, show, volume_tables::volumes};
 use crate::{
     args::{ApiArgs, Output},
     failure::Failure,
 };
-use holdfast_api::types::{DiskFullness, HealthState, Status, VolumePhase};
+use holdfast_api::types::{DiskFullness, HealthState, Status, Transfer, VolumePhase};
 use holdfast_types::text::printable;
 use std::{fmt::Write, process::ExitCode};
 
@@ -17,16 +17,18 @@ const EXPLAIN_HINT: &str = "Run `holdfast explain [VOLUME]` for the cause and wh
 
 /// Asks for everything and shows it.
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
-    let status = api.client().await?.status().await?;
-    show(&status, output, table)?;
+    let client = api.client().await?;
+    let status = client.status().await?;
+    let transfers = summary::transfers(&client, &status.volumes, output).await;
+    show(&status, output, |status| table(status, &transfers))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn table(status: &Status) -> String {
+fn table(status: &Status, transfers: &[Transfer]) -> String {
     let cluster = &status.cluster;
     let mut out = match &cluster.id {
-        Some(id) => format!("{}\n\ncluster {id}", verdict(status)),
-        None => format!("{}\n\nno cluster yet", verdict(status)),
+        Some(id) => format!("{}\n\ncluster {id}", verdict(status, transfers)),
+        None => format!("{}\n\nno cluster yet", verdict(status, transfers)),
     };
     // Writing to a String cannot fail.
     let _ = match &cluster.leader {
@@ -73,17 +75,17 @@ fn table(status: &Status) -> String {
             );
         }
     }
-    let _ = write!(out, "\n{}", volumes(&status.volumes, false));
+    let _ = write!(out, "\n{}", volumes(&status.volumes, transfers, false));
     out
 }
 
 /// One line that says that the cluster is healthy, or what is wrong with it.
-fn verdict(status: &Status) -> String {
+fn verdict(status: &Status, transfers: &[Transfer]) -> String {
     let mut problems = Vec::new();
     if status.cluster.stale.is_some() {
         problems.push("this node has no working metadata group".to_owned());
     }
-    for (kind, names) in affected(status) {
+    for (kind, names) in affected(status, transfers) {
         problems.push(format!("{kind}: {}", listed(&names)));
     }
     if !problems.is_empty() {
@@ -98,7 +100,7 @@ fn verdict(status: &Status) -> String {
 }
 
 /// The names of the nodes, disks and volumes that have a problem, grouped by problem.
-fn affected(status: &Status) -> Vec<(&'static str, Vec<String>)> {
+fn affected(status: &Status, transfers: &[Transfer]) -> Vec<(&'static str, Vec<String>)> {
     let mut groups: Vec<(&'static str, Vec<String>)> = Vec::new();
     let mut add =
         |kind: &'static str, name: String| match groups.iter().position(|group| group.0 == kind) {
@@ -133,6 +135,9 @@ fn affected(status: &Status) -> Vec<(&'static str, Vec<String>)> {
             (_, HealthState::Healthy) => continue,
         };
         add(kind, volume.name.clone());
+    }
+    for volume in &status.volumes {
+        summary::problems(volume, transfers).iter().for_each(|kind| add(kind, volume.name.clone()));
     }
     groups
 }

@@ -1,6 +1,7 @@
 //! `holdfast volume …`
 
 use super::{
+    backup::{self, summary},
     nothing_to_do,
     placement::moves,
     recover, show, text_of,
@@ -10,8 +11,8 @@ use super::{
 };
 use crate::{
     args::{
-        ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, RebalanceArgs,
-        RequiredTags, VolumeSize, ZonesArg, values::block_size,
+        ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, ProtectArgs,
+        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, values::block_size,
     },
     failure::Failure,
     print::{print_more, remark},
@@ -51,6 +52,31 @@ pub(crate) enum VolumeCommand {
     ///
     /// A volume is exported from a temporary snapshot, so it can stay in use.
     Export(ExportArgs),
+    /// Create a volume from a backup, or as it was at a time. It is usable at once.
+    ///
+    /// The data arrives in the background, and what clients ask for is fetched first. The volume
+    /// starts out detached.
+    Restore(RestoreArgs),
+    /// Ship a volume's writes to a backup target continuously, so that any second can be restored.
+    ///
+    /// Clients never wait for the target. Running the command again changes the retention.
+    Protect(ProtectArgs),
+    /// Show a volume's protection: its lag, and the times that can and cannot be restored.
+    Protection {
+        /// The volume.
+        name: VolumeName,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Stop shipping a volume's writes. Shipped times stay restorable until their retention ends.
+    Unprotect {
+        /// The volume.
+        name: VolumeName,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// List all volumes.
     ///
     /// USED estimates the disk space of one replica. It leaves out data that is only in the
@@ -353,9 +379,17 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Import(args) => transfer::import(args).await?,
         VolumeCommand::Export(args) => transfer::export(args).await?,
+        VolumeCommand::Restore(args) => return backup::restore(args).await,
+        VolumeCommand::Protect(args) => backup::protect(args).await?,
+        VolumeCommand::Protection { name, output, api } => {
+            backup::protection(name.as_str(), api, output.output).await?;
+        }
+        VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
         VolumeCommand::List { wide, api, output } => {
-            let found = api.client().await?.volumes().await?;
-            show(&found, output.output, |found| volumes(found, *wide))?;
+            let client = api.client().await?;
+            let found = client.volumes().await?;
+            let transfers = summary::transfers(&client, &found, output.output).await;
+            show(&found, output.output, |found| volumes(found, &transfers, *wide))?;
         }
         VolumeCommand::Show { name, watch, wide, api, output } => {
             let client = api.client().await?;
@@ -364,8 +398,10 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let anew = if anew { "\x1b[H\x1b[J" } else { "" };
             loop {
                 let found = client.volume(name.as_str()).await?;
-                let text =
-                    anew.to_owned() + &text_of(&found, output.output, |it| volume(it, *wide))?;
+                let one = std::slice::from_ref(&found);
+                let transfers = summary::transfers(&client, one, output.output).await;
+                let text = anew.to_owned()
+                    + &text_of(&found, output.output, |it| volume(it, &transfers, *wide))?;
                 let read = print_more(|out| out.write_all(text.as_bytes()))?;
                 if !watch || read.is_break() {
                     break;
@@ -473,7 +509,7 @@ pub(super) fn changed(changed: Changed, output: &OutputArg) -> Result<(), Failur
     if let Some(notice) = &changed.notice {
         remark(notice);
     }
-    show(&changed.volume, output.output, |it| volume(it, false))
+    show(&changed.volume, output.output, |it| volume(it, &[], false))
 }
 
 /// Fails if the volume exists. Creating a volume is idempotent, so it would succeed with old data.

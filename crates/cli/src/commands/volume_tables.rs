@@ -1,10 +1,10 @@
 //! Formats volumes and their replicas for a terminal.
 
-use super::{counted, duration};
+use super::{backup::summary, counted, duration};
 use crate::{size, table::Table};
 use holdfast_api::types::{
-    FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, VolumePhase, VolumeStatus,
-    ZoneRule,
+    FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, Transfer, VolumePhase,
+    VolumeStatus, ZoneRule,
 };
 use std::fmt::Write;
 
@@ -24,7 +24,7 @@ pub(super) fn orphans_table(strays: &[StrayVolume]) -> String {
 }
 
 /// A row for each volume; `wide` adds its epoch and LSNs.
-pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
+pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bool) -> String {
     let headings = [
         "VOLUME",
         "SIZE",
@@ -34,11 +34,12 @@ pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
         "IN SYNC",
         "CONNECTIONS",
         "HEALTH",
+        "BACKUPS",
         "EPOCH",
         "COMMITTED",
         "APPLIED",
     ];
-    let mut table = Table::new(&headings, &[1, 2, 5, 6, 8, 9, 10]);
+    let mut table = Table::new(&headings, &[1, 2, 5, 6, 9, 10, 11]);
     for volume in volumes {
         table.row([
             volume.name.clone(),
@@ -49,6 +50,7 @@ pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
             format!("{}/{}", in_sync(volume), volume.replicas_wanted),
             volume.sessions.to_string(),
             volume.health.state.as_str().to_owned(),
+            summary::cell(volume, transfers),
             volume.epoch.to_string(),
             volume.commit_lsn.to_string(),
             volume.applied_lsn.to_string(),
@@ -57,6 +59,7 @@ pub(super) fn volumes(volumes: &[VolumeStatus], wide: bool) -> String {
     if !wide {
         table.drop_last_columns(3);
     }
+    table.drop_if_empty("BACKUPS");
     table.to_string()
 }
 
@@ -123,7 +126,7 @@ fn describe_placement(placement: &Placement) -> Option<String> {
 }
 
 /// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
-pub(super) fn volume(volume: &VolumeStatus, wide: bool) -> String {
+pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) -> String {
     let mut out = String::new();
     let attached = match &volume.attached {
         None => "nowhere".to_owned(),
@@ -152,6 +155,7 @@ pub(super) fn volume(volume: &VolumeStatus, wide: bool) -> String {
     if volume.snapshots > 0 {
         let _ = writeln!(out, "snapshots  {}", volume.snapshots);
     }
+    out += &summary::lines(volume, transfers);
     if let Some(key) = &volume.wrapped_by {
         let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
     }
@@ -262,7 +266,7 @@ mod tests {
             "replicas": [replica("streaming"), replica("unreachable"), replica("lost")],
         }))
         .unwrap();
-        let (one, list) = (volume(&status, false), volumes(&[status], false));
+        let (one, list) = (volume(&status, &[], false), volumes(&[status], &[], false));
         assert!(list.contains(" 1/3 ") && one.contains("1 of 3 in sync"), "{list}{one}");
         assert!(one.contains("node2 relays over one connection"), "{one}");
     }

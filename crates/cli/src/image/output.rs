@@ -6,7 +6,7 @@ use holdfast_io::crashsafe;
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::FileTypeExt as _,
+    os::unix::fs::{FileExt as _, FileTypeExt as _},
     path::{Path, PathBuf, absolute},
 };
 use tempfile::TempPath;
@@ -61,6 +61,19 @@ impl OutputImage {
         qemu_img::export(volume, &self.file, self.format, is_device).await
     }
 
+    /// Prepares a raw image of `size_bytes` for this process to write.
+    pub(crate) fn writer(&self, size_bytes: u64) -> io::Result<RawWriter<'_>> {
+        let is_device = self.names.is_none();
+        let available = length(&self.file)?;
+        if !is_device {
+            self.file.set_len(size_bytes)?;
+        } else if available < size_bytes {
+            let message = format!("the device has {available} bytes, and needs {size_bytes}");
+            return Err(io::Error::other(message));
+        }
+        Ok(RawWriter { file: &self.file, is_device, end: 0 })
+    }
+
     /// Makes the image durable, and then gives it its name.
     pub(crate) fn finish(self) -> io::Result<()> {
         self.file.sync_all()?;
@@ -70,6 +83,27 @@ impl OutputImage {
             false => temporary.persist_noclobber(&path)?,
         }
         crashsafe::sync_dir(directory(&path))
+    }
+}
+
+/// Writes a raw image in address order.
+pub(crate) struct RawWriter<'a> {
+    file: &'a File,
+    is_device: bool,
+    end: u64,
+}
+
+impl RawWriter<'_> {
+    /// Writes `data`. The range since the previous write stays a hole, or is zeroed on a device.
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        static ZEROES: [u8; 1 << 16] = [0; 1 << 16];
+        while self.is_device && self.end < offset {
+            let count = (offset - self.end).min(ZEROES.len() as u64);
+            self.file.write_all_at(&ZEROES[..count as usize], self.end)?;
+            self.end += count;
+        }
+        self.end = offset + data.len() as u64;
+        self.file.write_all_at(data, offset)
     }
 }
 

@@ -8,6 +8,8 @@ mod stored;
 pub(super) mod targets;
 pub(super) mod transfers;
 
+pub use stored::stored_volume;
+
 use super::{ApiService, errors};
 use crate::{context::NodeContext, controllers::backups::collector};
 use holdfast_api::{

@@ -16,8 +16,6 @@ use holdfast_types::VolumeId;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The lag up to which protection is current.
-const CURRENT_MS: u64 = 10_000;
 /// The wait for the target when a status is read. The client waits ten seconds in all.
 const READ_MAX: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -97,7 +95,7 @@ pub(super) async fn status(
         {
             "starting"
         }
-        Some(report) if report.lag_ms > Some(CURRENT_MS) => "behind",
+        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => "behind",
         Some(_) => "current",
         None if member.catalogue().engine_node(&volume).is_none() => "idle",
         None => "unknown",

@@ -160,10 +160,14 @@ pub(super) fn running(
 }
 
 pub(super) fn describe(target: &TargetName, stored: &Stored, backup: &Backup) -> BackupStatus {
+    backup_status(target.as_str(), stored.repository.id(), &stored.timeline, backup)
+}
+
+fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backup) -> BackupStatus {
     BackupStatus {
-        target: target.to_string(),
-        volume: stored.timeline.root.settings["name"].as_str().unwrap_or_default().to_owned(),
-        volume_id: stored.repository.id().to_string(),
+        target: target.to_owned(),
+        volume: timeline.root.settings["name"].as_str().unwrap_or_default().to_owned(),
+        volume_id: id.to_string(),
         name: backup.name.clone(),
         complete: true,
         taken_ms: backup.taken_ms,
@@ -187,41 +191,43 @@ pub(super) fn spans(timeline: &Timeline) -> Vec<TimeSpan> {
         .collect()
 }
 
+/// Describes the repository `id` of a target, or the failure to read it, without regard to a cluster.
+#[must_use]
+pub fn stored_volume(
+    target: &str,
+    id: VolumeId,
+    timeline: Result<&Timeline, &Error>,
+) -> StoredVolume {
+    let empty = StoredVolume { id: id.to_string(), ..StoredVolume::default() };
+    let timeline = match timeline {
+        Ok(timeline) => timeline,
+        Err(error) => return StoredVolume { error: Some(error.to_string()), ..empty },
+    };
+    let root = &timeline.root;
+    StoredVolume {
+        owner: root.owner.map(|owner| owner.cluster.to_string()).unwrap_or_default(),
+        settings: stored_settings(root),
+        backups: root.listed().iter().map(|it| backup_status(target, id, timeline, it)).collect(),
+        restorable: spans(timeline),
+        ..empty
+    }
+}
+
 pub(super) async fn list(
     opened: &Opened<'_>,
     volume: Option<String>,
 ) -> Result<Vec<StoredVolume>, ErrorBody> {
     let (mut all, catalogue) = (Vec::new(), opened.member.catalogue());
     for (id, stored) in opened.read_all(volume.as_deref()).await? {
-        let id = id.to_string();
-        let stored = match stored {
-            Ok(stored) => stored,
-            Err(error) => {
-                all.push(StoredVolume {
-                    id,
-                    error: Some(error.to_string()),
-                    ..StoredVolume::default()
-                });
-                continue;
-            }
-        };
-        let root = &stored.timeline.root;
-        let ours = root.owner.filter(|owner| *owner == opened.member.backups.owner(owner.volume));
+        let timeline = stored.as_ref().map(|it| &it.timeline);
+        let owner = timeline.ok().and_then(|it| it.root.owner);
+        let ours = owner.filter(|owner| *owner == opened.member.backups.owner(owner.volume));
         let local = ours.and_then(|owner| catalogue.volume(owner.volume));
         let is_live =
             |it: &&Volume| catalogue.by_name(&it.name).is_some_and(|named| named.id == it.id);
         all.push(StoredVolume {
-            id,
-            owner: root.owner.map(|owner| owner.cluster.to_string()).unwrap_or_default(),
             local_volume: local.filter(is_live).map(|it| it.name.to_string()),
-            settings: stored_settings(root),
-            backups: root
-                .listed()
-                .into_iter()
-                .map(|it| describe(&opened.name, &stored, it))
-                .collect(),
-            restorable: spans(&stored.timeline),
-            error: None,
+            ..stored_volume(opened.name.as_str(), id, timeline)
         });
     }
     all.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));

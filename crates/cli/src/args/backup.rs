@@ -1,0 +1,342 @@
+//! `holdfast backup …`
+
+use super::{
+    ApiArgs, AtArgs, DataSource, OutputArg,
+    snapshot::{finite, name},
+    values::size,
+};
+use clap::{ArgAction, Args, Subcommand, value_parser};
+use holdfast_meta::VolumeName;
+use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
+
+/// The text below the options in `holdfast backup --help`.
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  openssl rand -base64 32 > backup.key          Make a key, and keep a copy outside the cluster
+  holdfast backup target add vault s3://bucket/holdfast --key-file backup.key
+  holdfast backup create db                     Back up what has changed since the last backup
+  holdfast backup schedule set db daily --keep 14
+  holdfast volume restore db --as db2           Restore the newest state to a new volume
+  holdfast volume protect db --keep 7d          Keep every second of the last week restorable";
+
+/// `holdfast backup …`
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Add, list and remove the buckets and directories that hold backups.
+    #[command(subcommand)]
+    Target(TargetCommand),
+    /// Back up a volume, several volumes at one instant, a snapshot or a snapshot group.
+    ///
+    /// Only data that the target lacks is read and uploaded, but each backup is complete by itself.
+    /// The cluster does the work, so the backup continues if this command is interrupted.
+    Create(BackupCreateArgs),
+    /// List backups and restorable times, including those of other clusters.
+    ///
+    /// With --url, this reads the store directly and needs no cluster.
+    List {
+        /// Only the backups of the stored volumes with this name or id.
+        volume: Option<VolumeName>,
+        /// The target [default: all targets]
+        #[arg(long, alias = "target", value_name = "TARGET", conflicts_with = "url")]
+        from: Option<String>,
+        /// Read this s3://BUCKET[/PREFIX] or file:///DIRECTORY without a cluster.
+        #[arg(long, requires = "key_file")]
+        url: Option<String>,
+        /// The file with the key of --url.
+        #[arg(long, value_name = "FILE", requires = "url")]
+        key_file: Option<PathBuf>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        store: S3Args,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Show one backup.
+    Show(OneBackupArgs),
+    /// Show the progress of all backups, restores, standbys and protections.
+    Status {
+        /// Only the transfers of this volume.
+        volume: Option<VolumeName>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Download a backup and check all its data. The exit code is 1 if an object is missing or
+    /// damaged.
+    Verify(OneBackupArgs),
+    /// Delete backups or cancel running ones, without asking for confirmation.
+    ///
+    /// All other backups stay complete. Space is reclaimed after the target's grace period.
+    Delete {
+        /// The backups.
+        #[arg(value_name = "VOLUME@BACKUP", required = true, value_parser = one_backup)]
+        backups: Vec<BackupRef>,
+        #[command(flatten)]
+        from: FromArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Delete the objects that nothing needs. The cluster also does this once a day.
+    Collect {
+        #[command(flatten)]
+        from: FromArg,
+        /// Keep the data of backups that were deleted less than this long ago. A restore of such a
+        /// backup in another cluster fails if its data goes [default: the target's grace period]
+        #[arg(long, value_name = "TIME", value_parser = grace)]
+        grace: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Make backups regularly, and keep a fixed number of them.
+    #[command(subcommand)]
+    Schedule(BackupScheduleCommand),
+    /// Write a sparse raw image from a bucket or directory, without a cluster.
+    Export(BackupExportArgs),
+}
+
+/// `holdfast backup target …`
+#[derive(Debug, Subcommand)]
+pub(crate) enum TargetCommand {
+    /// Add a target, after testing its credentials, key and conditional writes.
+    ///
+    /// Adding a name again with the same URL replaces its credentials and all its settings.
+    Add(TargetAddArgs),
+    /// List the targets.
+    List {
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove a target from the cluster. The backups in it stay.
+    Remove {
+        /// The target.
+        name: String,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+/// `holdfast backup target add`
+#[derive(Debug, Args)]
+pub(crate) struct TargetAddArgs {
+    /// The target's name: 1 to 63 characters of a-z, 0-9 and '-'.
+    pub(crate) name: String,
+    /// s3://BUCKET[/PREFIX], or file:///DIRECTORY for a directory that every node has mounted.
+    pub(crate) url: String,
+    /// A file with 32 random bytes in base64 or hex, such as from `openssl rand -base64 32`. The key
+    /// encrypts everything in the target, and nothing can be restored without it.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: PathBuf,
+    /// Limit each node's backup uploads to this many bytes per second, such as 50MiB [default: no
+    /// limit]
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub(crate) rate: Option<u64>,
+    /// Keep the data of deleted backups this long, so that running restores can finish [default: 1d]
+    #[arg(long, value_name = "TIME", value_parser = grace)]
+    pub(crate) grace: Option<Duration>,
+    /// Only restore from the target. The credentials then need no write permission.
+    #[arg(long)]
+    pub(crate) read_only: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) store: S3Args,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// How to reach an S3 store.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "S3")]
+pub(crate) struct S3Args {
+    /// The address of an S3-compatible store, such as https://s3.example.com [default:
+    /// AWS_ENDPOINT_URL, or Amazon S3]
+    #[arg(long, value_name = "URL")]
+    pub(crate) endpoint: Option<String>,
+    /// The bucket's region [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]
+    #[arg(long)]
+    pub(crate) region: Option<String>,
+    /// A PEM file with further certificate authorities to trust for the endpoint.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// The id of the access key [default: AWS_ACCESS_KEY_ID]
+    #[arg(long, value_name = "ID")]
+    pub(crate) access_key_id: Option<String>,
+    /// A file with the access key's secret [default: AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_access_key_file: Option<PathBuf>,
+    /// Store no credentials. Each node uses its own AWS_* variables or its instance profile.
+    #[arg(long, conflicts_with_all = ["access_key_id", "secret_access_key_file"])]
+    pub(crate) node_credentials: bool,
+}
+
+/// `holdfast backup create`
+#[derive(Debug, Args)]
+pub(crate) struct BackupCreateArgs {
+    /// A volume, a snapshot as VOLUME@SNAPSHOT, or volumes separated by commas, which are backed up
+    /// at one instant.
+    #[arg(value_name = "SOURCE", required_unless_present = "group", num_args = 1, action = ArgAction::Set, value_delimiter = ',')]
+    pub(crate) sources: Vec<DataSource>,
+    /// Back up this snapshot group instead.
+    #[arg(long, value_name = "NAME", conflicts_with = "sources", value_parser = name)]
+    pub(crate) group: Option<String>,
+    #[command(flatten)]
+    pub(crate) to: ToArg,
+    /// The backup's name. If it exists, no new backup is made [default: the name of the snapshot or
+    /// group, or YYYYMMDD-HHMMSS in UTC]
+    #[arg(long, value_parser = name)]
+    pub(crate) name: Option<String>,
+    /// Upload all data again instead of sharing it with earlier backups.
+    #[arg(long)]
+    pub(crate) full: bool,
+    /// Return as soon as the backup has started.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// The arguments of a command on one backup.
+#[derive(Debug, Args)]
+pub(crate) struct OneBackupArgs {
+    /// The backup. VOLUME is the name or the id of a stored volume.
+    #[arg(value_name = "VOLUME@BACKUP", value_parser = one_backup)]
+    pub(crate) backup: BackupRef,
+    #[command(flatten)]
+    pub(crate) from: FromArg,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// `holdfast backup schedule …`
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupScheduleCommand {
+    /// Add a backup schedule to a volume, or change it.
+    Set {
+        /// The volume.
+        volume: VolumeName,
+        /// The schedule: hourly, daily, weekly, or any other name together with --every.
+        name: String,
+        #[command(flatten)]
+        to: ToArg,
+        /// The number of backups to keep. The schedule deletes its older ones.
+        #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+        keep: u32,
+        /// The time between backups, such as 6h. Intervals start on Mondays at 00:00 UTC.
+        #[arg(long, value_name = "TIME", value_parser = finite)]
+        every: Option<Duration>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// List backup schedules.
+    List {
+        /// Only the schedules of this volume.
+        volume: Option<VolumeName>,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Remove a backup schedule. Its backups stay.
+    Remove {
+        /// The volume.
+        volume: VolumeName,
+        /// The schedule.
+        name: String,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+/// `holdfast backup export`
+#[derive(Debug, Args)]
+pub(crate) struct BackupExportArgs {
+    /// A backup, or the name or id of a stored volume for its newest state.
+    #[arg(value_name = "VOLUME[@BACKUP]")]
+    pub(crate) source: BackupRef,
+    /// The raw image to create, or a block device that is not mounted. The image is not encrypted.
+    #[arg(value_name = "FILE")]
+    pub(crate) image: PathBuf,
+    /// The target's s3://BUCKET[/PREFIX] or file:///DIRECTORY.
+    #[arg(long)]
+    pub(crate) url: String,
+    /// The file with the target's key.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: PathBuf,
+    #[command(flatten)]
+    pub(crate) at: AtArgs,
+    /// Replace an existing file, or write over a block device.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    #[command(flatten)]
+    pub(crate) output: OutputArg,
+    #[command(flatten)]
+    pub(crate) store: S3Args,
+}
+
+/// The target to write to.
+#[derive(Debug, Args)]
+pub(crate) struct ToArg {
+    /// The backup target [default: the cluster's only target]
+    #[arg(long, alias = "target", value_name = "TARGET")]
+    pub(crate) to: Option<String>,
+}
+
+/// The target to read from.
+#[derive(Debug, Args)]
+pub(crate) struct FromArg {
+    /// The backup target [default: the cluster's only target]
+    #[arg(long, alias = "target", value_name = "TARGET")]
+    pub(crate) from: Option<String>,
+}
+
+/// A valid `VOLUME[@BACKUP]`, where `VOLUME` is the name or the id of a stored volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupRef {
+    pub(crate) volume: String,
+    pub(crate) backup: Option<String>,
+}
+
+impl fmt::Display for BackupRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.volume)?;
+        self.backup.iter().try_for_each(|backup| write!(f, "@{backup}"))
+    }
+}
+
+impl FromStr for BackupRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (volume, backup) = text.split_once('@').map_or((text, None), |(a, b)| (a, Some(b)));
+        volume.parse::<VolumeName>().map_err(|error| error.to_string())?;
+        let backup = backup.map(name).transpose().map_err(|it| it.replace("snapshot", "backup"))?;
+        Ok(Self { volume: volume.to_owned(), backup })
+    }
+}
+
+fn one_backup(text: &str) -> Result<BackupRef, String> {
+    match text.contains('@') {
+        true => text.parse(),
+        false => Err(format!("{text:?} is not a backup; write VOLUME@BACKUP, such as db@monday")),
+    }
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    size(text.strip_suffix("/s").unwrap_or(text))
+}
+
+fn grace(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { finite(text) }
+}

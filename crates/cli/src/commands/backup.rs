@@ -1,0 +1,261 @@
+//! `holdfast backup …`, and the commands that restore, protect and follow volumes.
+
+mod access;
+mod offline;
+mod protection;
+mod restore;
+pub(super) mod summary;
+mod tables;
+mod wait;
+
+pub(crate) use protection::standby;
+pub(super) use protection::{protect, protection, unprotect};
+pub(super) use restore::restore;
+
+use super::{counted, show, snapshot::interval_s, unless_gone};
+use crate::{
+    args::{
+        ApiArgs, BackupCommand, BackupCreateArgs, BackupScheduleCommand, OneBackupArgs, Output,
+        TargetAddArgs, TargetCommand, time,
+    },
+    failure::Failure,
+    print::remark,
+    size,
+};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{
+        AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, Reason, SetBackupSchedule,
+        StoredVolume, Transfer, TransferKind, VolumeFilter,
+    },
+};
+use serde::Serialize;
+use std::{process::ExitCode, slice};
+
+/// A stored volume and the name of its target, or the target's URL if there is no cluster.
+#[derive(Serialize)]
+struct Listed {
+    target: String,
+    #[serde(flatten)]
+    volume: StoredVolume,
+}
+
+/// Runs a subcommand.
+pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
+    match command {
+        BackupCommand::Target(command) => target(command).await?,
+        BackupCommand::Create(args) => create(args).await?,
+        BackupCommand::List { volume, from, url, key_file, output, store, api } => {
+            let volume = volume.as_ref().map(ToString::to_string);
+            let found = match url.as_ref().zip(key_file.as_ref()) {
+                Some((url, key_file)) => offline::list(url, key_file, store, volume).await?,
+                None => return list(api, from.as_deref(), volume, output.output).await,
+            };
+            return show_listing(&found, Vec::new(), output.output);
+        }
+        BackupCommand::Show(args) => {
+            let (client, target) = connect(&args.api, args.from.from.as_deref()).await?;
+            let found = client.backup(&target, &args.backup.to_string()).await?;
+            show(&found, args.output.output, tables::backup)?;
+        }
+        BackupCommand::Status { volume, output, api } => {
+            let filter = VolumeFilter { volume: volume.as_ref().map(ToString::to_string) };
+            let found = api.client().await?.transfers(filter).await?;
+            show(&found, output.output, |found| tables::transfers(found))?;
+        }
+        BackupCommand::Verify(args) => return verify(args).await,
+        BackupCommand::Delete { backups, from, api } => {
+            let (client, target) = connect(api, from.from.as_deref()).await?;
+            for backup in backups {
+                let deleted = client.delete_backup(&target, &backup.to_string()).await;
+                unless_gone(deleted, &[Reason::NoBackup])?;
+            }
+        }
+        BackupCommand::Collect { from, grace, output, api } => {
+            let (client, target) = connect(api, from.from.as_deref()).await?;
+            let collect = CollectGarbage { grace_s: grace.map(|it| it.as_secs()) };
+            let done = client.collect_garbage(&target, &collect).await?;
+            show(&done, output.output, |it| {
+                format!("deleted {} ({})\n", counted(it.objects, "object"), size::show(it.bytes))
+            })?;
+            return Ok(report(&done.problems));
+        }
+        BackupCommand::Schedule(command) => schedule(command).await?,
+        BackupCommand::Export(args) => offline::export(args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a client, and the name of the given target or else of the cluster's only one.
+async fn connect(api: &ApiArgs, given: Option<&str>) -> Result<(Client, String), Failure> {
+    let client = api.client().await?;
+    let mut names = targets(&client, given).await?;
+    if names.len() > 1 {
+        let names = names.join(", ");
+        return Err(Failure::usage(format!(
+            "the cluster has several backup targets ({names}); name one with --to or --from"
+        )));
+    }
+    Ok((client, names.remove(0)))
+}
+
+/// The given target, or else all of them. The result is not empty.
+async fn targets(client: &Client, given: Option<&str>) -> Result<Vec<String>, Failure> {
+    if let Some(name) = given {
+        return Ok(vec![name.to_owned()]);
+    }
+    let names: Vec<_> = client.backup_targets().await?.into_iter().map(|it| it.name).collect();
+    if names.is_empty() {
+        let message = "the cluster has no backup target; add one with `holdfast backup target add`";
+        return Err(message.to_owned().into());
+    }
+    Ok(names)
+}
+
+/// Prints each problem, and returns the exit code.
+fn report(problems: &[String]) -> ExitCode {
+    problems.iter().for_each(|problem| remark(problem));
+    if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn target(command: &TargetCommand) -> Result<(), Failure> {
+    match command {
+        TargetCommand::Add(args) => add_target(args).await,
+        TargetCommand::List { output, api } => {
+            let found = api.client().await?.backup_targets().await?;
+            show(&found, output.output, |found| tables::targets(found))
+        }
+        TargetCommand::Remove { name, api } => {
+            let removed = api.client().await?.remove_backup_target(name).await;
+            unless_gone(removed, &[Reason::NoTarget]).map(drop)
+        }
+    }
+}
+
+async fn add_target(args: &TargetAddArgs) -> Result<(), Failure> {
+    let add = AddBackupTarget {
+        name: args.name.clone(),
+        rate_bytes: args.rate,
+        grace_s: args.grace.map(|it| it.as_secs()),
+        read_only: args.read_only,
+        ..access::read(&args.url, &args.key_file, &args.store)?
+    };
+    let added = args.api.client().await?.add_backup_target(&add).await?;
+    let file = args.key_file.display();
+    remark(&format!("keep a copy of {file} outside the cluster; no restore works without it"));
+    show(&added, args.output.output, |it| tables::targets(slice::from_ref(it)))
+}
+
+async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
+    let (mut client, target) = connect(&args.api, args.to.to.as_deref()).await?;
+    let create = CreateBackup {
+        sources: args.sources.iter().map(ToString::to_string).collect(),
+        group: args.group.clone(),
+        name: args.name.clone(),
+        full: args.full,
+    };
+    let asked_ms = summary::now_ms();
+    let mut backups = client.create_backup(&target, &create).await?;
+    let is_old = |it: &&BackupStatus| it.completed_ms.is_some_and(|ms| ms < asked_ms);
+    for old in backups.iter().filter(is_old) {
+        let (name, taken) = (tables::full_name(old), time::show(old.taken_ms));
+        remark(&format!("backup {name} exists since {taken}, so no new one was made"));
+    }
+    if !args.no_wait && backups.iter().any(|it| !it.complete) {
+        let names: Vec<_> = backups.iter().map(tables::full_name).collect();
+        let is_ours = |it: &Transfer| {
+            let is = |backup: &BackupStatus| {
+                it.volume == backup.volume && it.backup.as_ref() == Some(&backup.name)
+            };
+            it.kind == TransferKind::Backup && it.target == target && backups.iter().any(is)
+        };
+        let outlook = format!(
+            "the backup continues in the background, and is retried after errors; see `holdfast \
+             backup status`, or cancel it with `holdfast backup delete {} --from {target}`",
+            names.join(" ")
+        );
+        wait::until_done(&args.api, &mut client, "backup", is_ours, &outlook).await?;
+        for backup in &mut backups {
+            *backup = completed(&client, backup).await?;
+        }
+    }
+    show(&backups, args.output.output, |it| tables::backups(it.iter()))
+}
+
+/// Fetches a backup whose transfer has ended, or explains why there is none.
+async fn completed(client: &Client, started: &BackupStatus) -> Result<BackupStatus, Failure> {
+    let (id, target) = (format!("{}@{}", started.volume_id, started.name), &started.target);
+    match client.backup(target, &id).await {
+        Err(ClientError::Refused(error)) if error.reason == Reason::NoBackup => {
+            let volume = client.volume(&started.volume).await.ok();
+            let cause = volume.and_then(|mut it| it.backups.errors.remove(target));
+            let cause = cause.unwrap_or_else(|| "it was cancelled".to_owned());
+            Err(format!("backup {} was not completed: {cause}", tables::full_name(started)).into())
+        }
+        found => Ok(found?),
+    }
+}
+
+/// Lists the targets that answer, and reports those that do not.
+async fn list(
+    api: &ApiArgs,
+    from: Option<&str>,
+    volume: Option<String>,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let client = api.client().await?;
+    let (mut found, mut problems) = (Vec::new(), Vec::new());
+    for target in targets(&client, from).await? {
+        match client.stored_volumes(&target, VolumeFilter { volume: volume.clone() }).await {
+            Ok(all) => found
+                .extend(all.into_iter().map(|volume| Listed { target: target.clone(), volume })),
+            Err(error) if from.is_some() => return Err(error.into()),
+            Err(error) => problems.push(format!("target {target}: {error}")),
+        }
+    }
+    show_listing(&found, problems, output)
+}
+
+fn show_listing(
+    found: &[Listed],
+    mut problems: Vec<String>,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    show(&found, output, |found| tables::listing(found))?;
+    problems.extend(found.iter().filter_map(|it| it.volume.error.clone()));
+    Ok(report(&problems))
+}
+
+async fn verify(args: &OneBackupArgs) -> Result<ExitCode, Failure> {
+    let (client, target) = connect(&args.api, args.from.from.as_deref()).await?;
+    let verified = client.verify_backup(&target, &args.backup.to_string()).await?;
+    show(&verified, args.output.output, |it| {
+        let verdict = match it.problems.len() as u64 {
+            0 => "is intact".to_owned(),
+            count => format!("is DAMAGED, with {}", counted(count, "problem")),
+        };
+        format!("backup {} {verdict}; {} verified\n", args.backup, size::show(it.data_bytes))
+    })?;
+    Ok(report(&verified.problems))
+}
+
+async fn schedule(command: &BackupScheduleCommand) -> Result<(), Failure> {
+    match command {
+        BackupScheduleCommand::Set { volume, name, to, keep, every, output, api } => {
+            let interval_s = interval_s(name, *every)?;
+            let (client, target) = connect(api, to.to.as_deref()).await?;
+            let set = SetBackupSchedule { name: name.clone(), target, interval_s, keep: *keep };
+            let schedule = client.set_backup_schedule(volume.as_str(), &set).await?;
+            show(&schedule, output.output, |it| tables::schedules(slice::from_ref(it)))
+        }
+        BackupScheduleCommand::List { volume, output, api } => {
+            let mut found = api.client().await?.backup_schedules().await?;
+            found.retain(|it| volume.as_ref().is_none_or(|volume| it.volume == volume.as_str()));
+            show(&found, output.output, |found| tables::schedules(found))
+        }
+        BackupScheduleCommand::Remove { volume, name, api } => {
+            let removed = api.client().await?.delete_backup_schedule(volume.as_str(), name).await;
+            unless_gone(removed, &[Reason::NoBackup, Reason::NoVolume]).map(drop)
+        }
+    }
+}

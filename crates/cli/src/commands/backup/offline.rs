@@ -1,0 +1,156 @@
+//! Lists and exports backups without a cluster.
+
+use super::{Listed, access, restore::resolve_time, tables};
+use crate::{
+    args::{BackupExportArgs, BackupRef, S3Args, time},
+    commands::show,
+    failure::Failure,
+    image::{Format, OutputImage},
+    progress::Progress,
+    size,
+    stop::Interrupts,
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_api::types::{AddBackupTarget, StoredVolume};
+use holdfast_backup::{Credentials, Image, Key, Location, Point, SystemHost, Target, Timeline};
+use holdfast_types::{VolumeId, text::printable};
+use serde::Serialize;
+use std::{path::Path, sync::Arc};
+
+/// The repositories that are read at the same time.
+const READS_MAX: usize = 32;
+
+/// The result of an export.
+#[derive(Serialize)]
+struct Exported {
+    source: String,
+    image: String,
+    size_bytes: u64,
+    time_ms: u64,
+}
+
+/// A repository, and its timeline unless that cannot be read.
+struct Found {
+    id: VolumeId,
+    timeline: Option<Timeline>,
+    volume: StoredVolume,
+}
+
+async fn open(url: &str, key_file: &Path, store: &S3Args) -> Result<Target, Failure> {
+    let given = access::read(url, key_file, store)?;
+    let key = holdfast_keys::single_key(&given.key)
+        .map_err(|cause| format!("the key file {} is invalid: {cause}", key_file.display()))?;
+    let credentials = match given.access_key_id.zip(given.secret_access_key) {
+        Some((id, secret)) => Credentials::AccessKey { id, secret, token: given.session_token },
+        None if given.node_credentials => Credentials::Environment,
+        None => Credentials::None,
+    };
+    let AddBackupTarget { endpoint, region, ca_certificates, .. } = given;
+    let location = Location { url: url.to_owned(), endpoint, region, ca_certificates };
+    let store = location.open(&credentials)?;
+    let target = Target::new(url, store, Key::new(&key), Arc::new(SystemHost));
+    target.check().await?;
+    Ok(target)
+}
+
+/// Reads the repositories that have the name or id `volume`, or all. One that cannot be read may have
+/// any name, so it is always included.
+async fn read(target: &Target, url: &str, volume: Option<&str>) -> Result<Vec<Found>, Failure> {
+    let (ids, name) = match volume.map(str::parse) {
+        Some(Ok(id)) => (vec![id], None),
+        _ => (target.repositories().await?, volume),
+    };
+    let read = stream::iter(ids).map(|id| async move {
+        let timeline = target.repository(id).timeline().await;
+        let volume = holdfast_node::stored_volume(url, id, timeline.as_ref());
+        Found { id, timeline: timeline.ok(), volume }
+    });
+    let mut all: Vec<_> = read.buffered(READS_MAX).collect().await;
+    all.retain(|found| {
+        let is_named = name.is_none_or(|name| found.volume.settings.name == name);
+        found.timeline.as_ref().is_none_or(|it| is_named && !it.root.is_empty())
+    });
+    all.sort_by(|a, b| a.volume.settings.name.cmp(&b.volume.settings.name));
+    Ok(all)
+}
+
+pub(super) async fn list(
+    url: &str,
+    key_file: &Path,
+    store: &S3Args,
+    volume: Option<String>,
+) -> Result<Vec<Listed>, Failure> {
+    let all = read(&open(url, key_file, store).await?, url, volume.as_deref()).await?;
+    Ok(all.into_iter().map(|it| Listed { target: url.to_owned(), volume: it.volume }).collect())
+}
+
+/// Chooses the only repository that has the backup or the time.
+async fn choose(
+    all: &[Found],
+    source: &BackupRef,
+    at_ms: Option<u64>,
+) -> Result<(VolumeId, Point), Failure> {
+    let matching = all.iter().filter(|it| it.volume.has(source.backup.as_deref(), at_ms));
+    let matching: Vec<_> = matching.filter_map(|it| Some((it.id, it.timeline.as_ref()?))).collect();
+    if let [(id, timeline)] = matching[..] {
+        let backup = source.backup.as_ref().and_then(|name| timeline.root.backup(name));
+        let point = match (backup, at_ms) {
+            (Some(backup), _) => backup.into(),
+            (None, Some(at_ms)) => timeline.at(at_ms).await?,
+            (None, None) => timeline.latest().await?,
+        };
+        return Ok((id, point));
+    }
+    let ids: Vec<_> = matching.iter().map(|(id, _)| id.to_string()).collect();
+    let unreadable = all.iter().find_map(|it| it.volume.error.clone());
+    let spans: Vec<_> = all.iter().flat_map(|it| &it.volume.restorable).map(tables::span).collect();
+    Err(Failure::from(match (unreadable, at_ms) {
+        _ if !ids.is_empty() => format!(
+            "the target has several volumes named {}: {}; give one of these ids instead",
+            source.volume,
+            ids.join(", ")
+        ),
+        (Some(error), _) => error,
+        (None, Some(at_ms)) if !spans.is_empty() => format!(
+            "volume {source} cannot be restored to {}; the restorable times are {}",
+            time::show_exact(at_ms),
+            spans.join(", and ")
+        ),
+        (None, Some(_)) if !all.is_empty() => {
+            format!("volume {source} has no log; export one of its backups")
+        }
+        (None, _) => format!("the target has no {source}; see `holdfast backup list --url`"),
+    }))
+}
+
+pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
+    let BackupExportArgs { source, url, .. } = args;
+    let at_ms = resolve_time(&args.at, Some(source))?;
+    let cannot = |error| format!("cannot export to {}: {error}", args.image.display());
+    let target = open(url, &args.key_file, &args.store).await?;
+    let all = read(&target, url, Some(&source.volume)).await?;
+    let (id, point) = choose(&all, source, at_ms).await?;
+    let Point { size_bytes, time_ms, .. } = point;
+    let mut interrupts = Interrupts::new()?;
+    let file =
+        OutputImage::create(&args.image, Some(Format::Raw), args.overwrite).map_err(cannot)?;
+    let copy = async {
+        let mut writer = file.writer(size_bytes).map_err(cannot)?;
+        let image = Image::open(&target.repository(id), point).await?;
+        let (counted, mut bar) = (holdfast_backup::Progress::default(), Progress::new("export"));
+        let mut pieces = image.read_all(&counted);
+        while let Some((offset, data)) = pieces.try_next().await? {
+            writer.write(offset, &data).map_err(cannot)?;
+            let (done, total) = counted.get();
+            bar.set_bytes(done, total);
+        }
+        Ok(writer.write(size_bytes, &[]).map_err(cannot)?)
+    };
+    interrupts.run(copy).await?;
+    file.finish().map_err(cannot)?;
+    let (source, image) = (source.to_string(), args.image.display().to_string());
+    show(&Exported { source, image, size_bytes, time_ms }, args.output.output, |it| {
+        let (size, time) = (size::show(size_bytes), time::show_exact(time_ms));
+        format!("exported {} ({size}) as of {time} to {}\n", it.source, printable(&it.image))
+    })
+}

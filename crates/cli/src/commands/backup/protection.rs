@@ -1,0 +1,59 @@
+//! `holdfast volume protect|protection|unprotect` and `holdfast standby …`
+
+use super::{connect, tables};
+use crate::{
+    args::{ApiArgs, Output, ProtectArgs, StandbyCommand},
+    commands::{show, unless_gone, volume::changed},
+    failure::Failure,
+};
+use holdfast_api::types::{
+    PromoteStandby, ProtectVolume, Reason, RestoreVolume, TransferKind, VolumeFilter,
+};
+use std::process::ExitCode;
+
+pub(crate) async fn protect(args: &ProtectArgs) -> Result<(), Failure> {
+    let (client, target) = connect(&args.api, args.to.to.as_deref()).await?;
+    let protect = ProtectVolume { target, keep_s: args.keep.as_secs() };
+    let status = client.protect_volume(args.name.as_str(), &protect).await?;
+    show(&status, args.output.output, tables::protection)
+}
+
+pub(crate) async fn protection(name: &str, api: &ApiArgs, output: Output) -> Result<(), Failure> {
+    show(&api.client().await?.protection(name).await?, output, tables::protection)
+}
+
+pub(crate) async fn unprotect(name: &str, api: &ApiArgs) -> Result<(), Failure> {
+    unless_gone(api.client().await?.unprotect_volume(name).await, &[Reason::NoVolume]).map(drop)
+}
+
+/// Runs a subcommand of `holdfast standby`.
+pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failure> {
+    match command {
+        StandbyCommand::Create { volume, from, name, overwrite, output, overrides, api } => {
+            let (client, target) = connect(api, from.from.as_deref()).await?;
+            let request = RestoreVolume {
+                source: volume.to_string(),
+                name: name.as_ref().map(ToString::to_string),
+                standby: true,
+                overwrite: *overwrite,
+                with_schedules: true,
+                ..overrides.request()
+            };
+            changed(client.restore_volume(&target, &request).await?, output)?;
+        }
+        StandbyCommand::List { output, api } => {
+            let mut found = api.client().await?.transfers(VolumeFilter::default()).await?;
+            found.retain(|it| it.kind == TransferKind::Standby);
+            show(&found, output.output, |found| tables::transfers(found))?;
+        }
+        StandbyCommand::Promote { volume, dry_run, accept_data_loss, output, api } => {
+            let promote = PromoteStandby { dry_run: *dry_run, accept_data_loss: *accept_data_loss };
+            let done = api.client().await?.promote_standby(volume.as_str(), &promote).await?;
+            show(&done, output.output, |it| match it.promoted {
+                true => format!("volume {volume} is promoted: {}\n", it.summary),
+                false => format!("volume {volume} is still a standby: {}\n", it.summary),
+            })?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,143 @@
+//! `holdfast volume restore`
+
+use super::{connect, report, wait};
+use crate::{
+    args::{AtArgs, BackupRef, RestoreArgs, VolumeSize, time},
+    commands::{show, volume::changed},
+    failure::Failure,
+    print::remark,
+    table::Table,
+};
+use holdfast_api::{
+    client::Client,
+    types::{RestoreVolume, StoredVolume, Transfer, TransferKind, VolumeFilter},
+};
+use serde::Serialize;
+use std::process::ExitCode;
+
+/// What `--all` did with one stored volume.
+#[derive(Serialize)]
+struct Outcome {
+    volume: String,
+    id: String,
+    /// `restoring`, `restored`, `would restore`, `skipped` or `failed`.
+    result: &'static str,
+    /// The time of the state that the volume gets.
+    time_ms: Option<u64>,
+    /// Why it was skipped or has failed.
+    reason: Option<String>,
+}
+
+/// Reads `--at`, and tells the user how.
+pub(super) fn resolve_time(
+    at: &AtArgs,
+    source: Option<&BackupRef>,
+) -> Result<Option<u64>, Failure> {
+    if at.at.is_some() && source.is_some_and(|it| it.backup.is_some()) {
+        return Err(Failure::usage("give either VOLUME@BACKUP or --at, not both".to_owned()));
+    }
+    let resolved = at.resolve().map_err(Failure::usage)?;
+    Ok(resolved.inspect(|(_, how)| remark(how)).map(|(at_ms, _)| at_ms))
+}
+
+pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
+    let at_ms = resolve_time(&args.at, args.source.as_ref())?;
+    args.size.iter().filter_map(VolumeSize::notice).for_each(|notice| remark(&notice));
+    let (mut client, target) = connect(&args.api, args.from.from.as_deref()).await?;
+    let request = RestoreVolume {
+        name: args.name.as_ref().map(ToString::to_string),
+        backup: args.backup.clone(),
+        at_ms,
+        with_schedules: args.with_schedules || args.all,
+        size_bytes: args.size.as_ref().map(|size| size.bytes),
+        ..args.overrides.request()
+    };
+    let Some(BackupRef { volume: source, backup }) = args.source.clone() else {
+        return restore_all(args, &mut client, &target, request).await;
+    };
+    let request = RestoreVolume { source, backup, ..request };
+    let mut restored = client.restore_volume(&target, &request).await?;
+    if args.wait {
+        restored.notice.take().iter().for_each(|notice| remark(notice));
+        wait_for(args, &mut client, &[&restored.volume.name]).await?;
+        restored.volume = client.volume(&restored.volume.name).await?;
+    }
+    changed(restored, &args.output)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn wait_for(args: &RestoreArgs, client: &mut Client, names: &[&str]) -> Result<(), Failure> {
+    let is_ours = |it: &Transfer| it.kind == TransferKind::Restore && names.contains(&&*it.volume);
+    let outlook = "the restore continues in the background, and is retried after errors; see \
+                   `holdfast backup status`, or cancel it with `holdfast volume delete`";
+    wait::until_done(&args.api, client, "restore", is_ours, outlook).await
+}
+
+async fn restore_all(
+    args: &RestoreArgs,
+    client: &mut Client,
+    target: &str,
+    request: RestoreVolume,
+) -> Result<ExitCode, Failure> {
+    let (backup, at_ms) = (request.backup.as_deref(), request.at_ms);
+    let stored = client.stored_volumes(target, VolumeFilter::default()).await?;
+    let existing = client.volumes().await?;
+    let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
+    for stored in StoredVolume::one_of_each_name(stored, backup, at_ms) {
+        let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
+        let (result, reason) = match backup {
+            _ if stored.error.is_some() => ("failed", stored.error.clone()),
+            _ if existing.iter().any(|it| it.name == *name) => {
+                ("skipped", Some("a volume of that name exists".to_owned()))
+            }
+            Some(backup) if !has_state => ("skipped", Some(format!("it has no backup {backup}"))),
+            _ if args.dry_run && has_state => ("would restore", None),
+            _ if args.dry_run => ("failed", Some("its log does not cover that time".to_owned())),
+            _ => {
+                let request = RestoreVolume { source: stored.id.clone(), ..request.clone() };
+                match client.restore_volume(target, &request).await {
+                    Ok(_) => ("restoring", None),
+                    Err(error) => ("failed", Some(error.to_string())),
+                }
+            }
+        };
+        if let ("failed", Some(reason)) = (result, &reason) {
+            let name = if name.is_empty() { &stored.id } else { name };
+            problems.push(format!("volume {name}: {reason}"));
+        }
+        let taken = stored.backups.iter().find(|it| Some(&*it.name) == backup);
+        let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms());
+        let time_ms = time_ms.filter(|_| reason.is_none());
+        outcomes.push(Outcome { volume: name.clone(), id: stored.id, result, time_ms, reason });
+    }
+    if outcomes.iter().all(|it| it.result == "skipped")
+        && let Some(backup) = backup.filter(|_| existing.is_empty())
+    {
+        problems.push(format!("target {target} has no backup named {backup}"));
+    } else if outcomes.is_empty() {
+        problems.push(format!("target {target} has no volumes; check its URL"));
+    }
+    if args.wait {
+        let started = outcomes.iter().filter(|it| it.result == "restoring");
+        match wait_for(args, client, &started.map(|it| &*it.volume).collect::<Vec<_>>()).await {
+            Ok(()) => (outcomes.iter_mut().filter(|it| it.result == "restoring"))
+                .for_each(|it| it.result = "restored"),
+            Err(failure) => problems.push(failure.to_string()),
+        }
+    }
+    show(&outcomes, args.output.output, |it| table(it))?;
+    Ok(report(&problems))
+}
+
+fn table(outcomes: &[Outcome]) -> String {
+    let mut table = Table::new(&["VOLUME", "STORED ID", "AS OF", "RESULT"], &[]);
+    for it in outcomes {
+        let result = match &it.reason {
+            Some(reason) if it.result == "skipped" => format!("skipped: {reason}"),
+            _ => it.result.to_owned(),
+        };
+        let time = it.time_ms.map(time::show).unwrap_or_default();
+        table.row([it.volume.clone(), it.id.clone(), time, result]);
+    }
+    table.to_string()
+}

@@ -1,0 +1,110 @@
+//! What `status`, `volume list` and `volume show` say about backups.
+
+use super::tables::{lag, progress};
+use crate::{
+    args::{Output, time},
+    commands::duration,
+};
+use holdfast_api::{
+    client::Client,
+    types::{ProtectionStatus, Transfer, TransferKind, VolumeBackups, VolumeFilter, VolumeStatus},
+};
+use holdfast_types::text::printable;
+
+pub(super) fn now_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
+}
+
+/// The transfers that a table of `volumes` shows. A caller whose role cannot list them gets none.
+pub(crate) async fn transfers(
+    client: &Client,
+    volumes: &[VolumeStatus],
+    output: Output,
+) -> Vec<Transfer> {
+    if output == Output::Json || volumes.iter().all(|it| it.backups == VolumeBackups::default()) {
+        return Vec::new();
+    }
+    client.transfers(VolumeFilter::default()).await.unwrap_or_default()
+}
+
+fn find<'a>(
+    all: &'a [Transfer],
+    volume: &VolumeStatus,
+    kind: TransferKind,
+) -> Option<&'a Transfer> {
+    all.iter().find(|it| it.volume == volume.name && it.kind == kind)
+}
+
+fn is_behind(transfer: &Transfer) -> bool {
+    transfer.error.is_some() || transfer.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS)
+}
+
+fn age(at_ms: u64) -> String {
+    duration(now_ms().saturating_sub(at_ms) / 1000)
+}
+
+/// The headings under which `status` names the volume.
+pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static str> {
+    let fails = |kind| find(all, volume, kind).is_some_and(|it| it.error.is_some());
+    let checks = [
+        (!volume.backups.errors.is_empty(), "volumes whose backups fail"),
+        (
+            find(all, volume, TransferKind::Protection).is_some_and(is_behind),
+            "volumes whose protection is behind",
+        ),
+        (fails(TransferKind::Restore), "stalled restores"),
+        (fails(TransferKind::Standby), "stalled standbys"),
+    ];
+    checks.into_iter().filter_map(|(applies, heading)| applies.then_some(heading)).collect()
+}
+
+/// A few words for a table.
+pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
+    let (backups, mut parts) = (&volume.backups, Vec::new());
+    let with_lag = |word: &str, kind| match find(all, volume, kind).and_then(|it| it.lag_ms) {
+        Some(lag_ms) => format!("{word} (lag {})", lag(lag_ms)),
+        None => word.to_owned(),
+    };
+    if backups.restoring {
+        parts.push("restoring".to_owned());
+    } else if backups.standby {
+        parts.push(with_lag("standby", TransferKind::Standby));
+    } else if backups.protected_to.is_some() {
+        parts.push(with_lag("protected", TransferKind::Protection));
+    }
+    parts.extend(backups.last_ms.values().max().map(|last_ms| format!("{} ago", age(*last_ms))));
+    if !problems(volume, all).is_empty() {
+        parts.push("FAILING".to_owned());
+    }
+    parts.join(", ")
+}
+
+/// The lines of `volume show`.
+pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
+    let (backups, mut lines) = (&volume.backups, Vec::new());
+    let state = |kind| find(all, volume, kind).map(|it| format!(": {}", progress(it)));
+    let state = |kind| state(kind).unwrap_or_default();
+    let source = backups.restored_from.as_deref().unwrap_or("a backup target");
+    if backups.restoring {
+        lines.push(("restoring", format!("from {source}{}", state(TransferKind::Restore))));
+    } else if backups.standby {
+        lines.push(("standby", format!("of {source}{}", state(TransferKind::Standby))));
+    } else if backups.restored_from.is_some() {
+        lines.push(("restored", format!("from {source}")));
+    }
+    if let Some(target) = &backups.protected_to {
+        lines.push(("protected", format!("to {target}{}", state(TransferKind::Protection))));
+    }
+    for (target, &at_ms) in &backups.last_ms {
+        let (time, age) = (time::show(at_ms), age(at_ms));
+        lines.push(("backup", format!("the newest in {target} is of {time}, {age} ago")));
+    }
+    for (target, error) in &backups.errors {
+        lines.push(("backup", format!("FAILING in {target}: {error}")));
+    }
+    for transfer in all.iter().filter(|it| it.volume == volume.name) {
+        let error = transfer.error.as_ref().filter(|it| backups.errors.values().all(|e| e != *it));
+        lines.extend(error.map(|error| ("error", error.clone())));
+    }
+    lines.iter().map(|(name, value)| format!("{name:<10} {}\n", printable(value))).collect()
+}
