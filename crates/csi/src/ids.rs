@@ -1,6 +1,6 @@
 //! The names and ids of volumes and snapshots, in CSI and in Holdfast.
 
-use holdfast_api::types::VolumeStatus;
+use holdfast_api::types::{BackupStatus, VolumeStatus};
 use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
 
@@ -47,8 +47,35 @@ impl VolumeHandle {
     }
 }
 
+/// A backup as a CSI snapshot: `TARGET/ID@NAME`, with the id of the stored volume. It is valid in
+/// every cluster that knows the target by that name, and equals a restored volume's `restored_from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BackupHandle<'a> {
+    pub(crate) target: &'a str,
+    pub(crate) volume_id: &'a str,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> BackupHandle<'a> {
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        let (target, rest) = text.split_once('/')?;
+        let (volume_id, name) = rest.split_once('@')?;
+        let is_valid = [target, volume_id, name].into_iter().all(is_name);
+        is_valid.then_some(Self { target, volume_id, name })
+    }
+
+    pub(crate) fn of(backup: &BackupStatus) -> String {
+        format!("{}/{}@{}", backup.target, backup.volume_id, backup.name)
+    }
+
+    /// The backup as the node's API names it within its target.
+    pub(crate) fn path(self) -> String {
+        format!("{}@{}", self.volume_id, self.name)
+    }
+}
+
 /// Whether `text` is a valid volume name: `[a-z0-9][a-z0-9-]{0,62}`.
-fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     text.len() <= NAME_MAX
         && text.bytes().next().is_some_and(plain)

@@ -14,6 +14,7 @@
 //!
 //! [Container Storage Interface]: https://github.com/container-storage-interface/spec
 
+mod backup_policy;
 mod capability;
 mod controller;
 mod identity;

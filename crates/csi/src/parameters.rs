@@ -1,5 +1,9 @@
 //! The parameters of storage classes and snapshot classes.
 
+use crate::{
+    backup_policy::{self, BackupPolicy},
+    ids::is_name,
+};
 use holdfast_api::types::{VolumeStatus, ZoneRule};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
@@ -7,7 +11,8 @@ use tonic::Status;
 /// The orchestrator's own, which it may add.
 const FOREIGN: &str = "csi.storage.k8s.io/";
 /// What a class may say, and what may be changed later.
-const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption";
+const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
+                     backupTarget, backupSchedules, protectionRetention";
 const MUTABLE: &str = "replicas, minReplicas, tags, zones, local";
 /// Where options for the program that makes a file system wait for it.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
@@ -23,6 +28,7 @@ pub(crate) struct Parameters {
     pub(crate) zones: Option<ZoneRule>,
     pub(crate) block_bytes: Option<u32>,
     pub(crate) local: Option<bool>,
+    pub(crate) backups: Option<BackupPolicy>,
     /// What the orchestrator keeps with the volume, for the machines that stage it.
     pub(crate) context: HashMap<String, String>,
 }
@@ -33,13 +39,14 @@ impl Parameters {
         fixed: &HashMap<String, String>,
         changeable: &HashMap<String, String>,
     ) -> Result<Self, Status> {
-        let mut found = Self::default();
+        let mut found = Self { backups: BackupPolicy::of(fixed)?, ..Self::default() };
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(FOREIGN)) {
             match name.as_str() {
                 "blockSize" => found.block_bytes = Some(number(name, value)?),
                 MAKE_OPTIONS | ENCRYPTION => {
                     drop(found.context.insert(name.clone(), value.clone()))
                 }
+                _ if backup_policy::NAMES.contains(&name.as_str()) => {}
                 _ if found.change(name, value)? => {}
                 _ => return Err(unknown(name, KNOWN)),
             }
@@ -90,13 +97,13 @@ impl Parameters {
     pub(crate) fn differs(&self, volume: &VolumeStatus) -> Option<&'static str> {
         let tags = || volume.placement.tags.iter().cloned().collect::<BTreeSet<_>>();
         let differs = |is: bool, what| is.then_some(what);
+        // A volume starts with a lower minimum in a cluster that is too small for the requested one.
+        let is_other_minimum = |it: u8| {
+            it < volume.min_replicas
+                || it > volume.min_replicas && volume.replicas.len() >= usize::from(it)
+        };
         differs(self.replicas.is_some_and(|it| it != volume.replicas_wanted), "number of replicas")
-            .or_else(|| {
-                differs(
-                    self.min_replicas.is_some_and(|it| it != volume.min_replicas),
-                    "minReplicas",
-                )
-            })
+            .or_else(|| differs(self.min_replicas.is_some_and(is_other_minimum), "minReplicas"))
             .or_else(|| differs(self.tags.as_ref().is_some_and(|it| *it != tags()), "tags"))
             .or_else(|| differs(self.zones.is_some_and(|it| it != volume.placement.zones), "zones"))
             .or_else(|| {
@@ -108,25 +115,43 @@ impl Parameters {
     }
 }
 
-/// Returns labels that name the Kubernetes object of a snapshot or group, which the sidecar passes as
-/// parameters. A snapshot class has no parameters of its own.
-pub(crate) fn snapshot_labels(
-    parameters: &HashMap<String, String>,
-) -> Result<BTreeMap<String, String>, Status> {
-    let mut labels = BTreeMap::new();
-    for (name, value) in parameters {
-        let Some(field) = name.strip_prefix(FOREIGN) else {
-            return Err(Status::invalid_argument(format!(
-                "unknown parameter {name:?}; a snapshot class takes no parameters"
-            )));
-        };
-        if let Some(("volumesnapshot" | "volumegroupsnapshot", key @ ("name" | "namespace"))) =
-            field.split_once('/')
-        {
-            labels.insert(format!("kubernetes-{key}"), value.clone());
+/// The parameters of a snapshot class or a group snapshot class.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotParameters {
+    /// The backup target, if the class's snapshots are backups.
+    pub(crate) target: Option<String>,
+    /// Name the Kubernetes object of a snapshot or group, which the sidecar passes as parameters.
+    pub(crate) labels: BTreeMap<String, String>,
+}
+
+impl SnapshotParameters {
+    pub(crate) fn of(parameters: &HashMap<String, String>) -> Result<Self, Status> {
+        let (mut found, mut is_backup) = (Self::default(), false);
+        for (name, value) in parameters {
+            match (name.as_str(), value.as_str()) {
+                ("type", "snapshot" | "backup") => is_backup = value == "backup",
+                ("type", _) => return Err(refused(name, value, "snapshot or backup")),
+                ("target", _) if is_name(value) => found.target = Some(value.clone()),
+                ("target", _) => return Err(refused(name, value, "a backup target's name")),
+                _ => {
+                    let field = name.strip_prefix(FOREIGN);
+                    if let Some((
+                        "volumesnapshot" | "volumegroupsnapshot",
+                        key @ ("name" | "namespace"),
+                    )) = field.ok_or_else(|| unknown(name, "type, target"))?.split_once('/')
+                    {
+                        found.labels.insert(format!("kubernetes-{key}"), value.clone());
+                    }
+                }
+            }
         }
+        if is_backup != found.target.is_some() {
+            return Err(Status::invalid_argument(
+                "a class of backups needs both parameters `type: backup` and `target: NAME`",
+            ));
+        }
+        Ok(found)
     }
-    Ok(labels)
 }
 
 /// By a volume's context. People write that, too, and no slip of theirs may leave it in plain text.
@@ -142,7 +167,7 @@ fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
     value.trim().parse().map_err(|_| refused(name, value, "a number"))
 }
 
-fn refused(name: &str, value: &str, wanted: &str) -> Status {
+pub(crate) fn refused(name: &str, value: &str, wanted: &str) -> Status {
     Status::invalid_argument(format!(
         "parameter {name} has the invalid value {value:?}; expected {wanted}"
     ))

@@ -16,6 +16,8 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
             (Reason::NoPlace | Reason::NoSpace | Reason::LimitReached, _) => {
                 Code::ResourceExhausted
             }
+            // NotFound would tell the caller that its volume or snapshot is gone.
+            (Reason::NoTarget, _) => Code::FailedPrecondition,
             (Reason::WouldShrink | Reason::SmallerThanSource, _) => Code::OutOfRange,
             (Reason::Overtaken | Reason::Deleting | Reason::InProgress, _) => Code::Aborted,
             // During an upgrade, this machine's node can be older than the driver.
@@ -56,6 +58,11 @@ pub(crate) fn is_gone(error: &ClientError) -> bool {
 /// Whether the snapshot or group does not exist.
 pub(crate) fn is_no_snapshot(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.reason == Reason::NoSnapshot)
+}
+
+/// Whether the target has no such backup.
+pub(crate) fn is_no_backup(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(body) if body.reason == Reason::NoBackup)
 }
 
 /// Something that every call has to say.

@@ -112,7 +112,7 @@ impl VolumeRequest {
     /// Checks that an existing volume of the requested name satisfies the request.
     fn check_existing(&self, volume: &VolumeStatus) -> Result<(), Status> {
         let size = volume.size_bytes;
-        let differs = if !source::matches(self.source.as_ref(), volume.origin.as_ref()) {
+        let differs = if !source::matches(self.source.as_ref(), volume) {
             Some("content source")
         } else if size < self.size.least || self.size.check(size).is_err() {
             Some("size")
@@ -132,6 +132,10 @@ impl ControllerService {
     /// Has a volume there. One of that name that is already what is asked for is it.
     pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
+        let policy = asked.parameters.backups.as_ref();
+        if let Some(policy) = policy {
+            self.check_policy(policy).await?;
+        }
         let volume = match self.provision(asked).await {
             Ok(volume) => volume,
             // A retry must also succeed if the source has been deleted or expanded since.
@@ -141,18 +145,19 @@ impl ControllerService {
                     Code::AlreadyExists | Code::NotFound | Code::OutOfRange
                 ) =>
             {
-                let existing = match self.find(name).await {
-                    Err(absent) if absent.code() == Code::NotFound => return Err(error),
-                    existing => existing?,
-                };
-                asked.check_existing(&existing)?;
-                existing
+                self.existing(asked).await?.ok_or(error)?
             }
             Err(error) => return Err(error),
         };
-        if asked.parameters.local == Some(true) {
-            let set = SetPlacement { local: Some(true), ..SetPlacement::default() };
+        // A volume from a backup starts with its source's setting.
+        let is_restored = volume.backups.restored_from.is_some();
+        let local = asked.parameters.local == Some(true);
+        if local || is_restored && volume.placement.local {
+            let set = SetPlacement { local: Some(local), ..SetPlacement::default() };
             self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
+        }
+        if let Some(policy) = policy {
+            self.apply_policy(name, policy).await?;
         }
         let mut volume_context = asked.parameters.context.clone();
         let pending = asked.create.min_replicas.filter(|least| *least > volume.min_replicas);
@@ -161,17 +166,36 @@ impl ControllerService {
         Ok(proto::Volume { volume_context, content_source, ..describe::volume(&volume) })
     }
 
-    /// Asks the node for the volume. A clone is at least as large as its source.
+    /// Returns the volume of the requested name if there is one, which must satisfy the request.
+    async fn existing(&self, asked: &VolumeRequest) -> Result<Option<VolumeStatus>, Status> {
+        match self.find(&asked.create.name).await {
+            Ok(volume) => asked.check_existing(&volume).map(|()| Some(volume)),
+            Err(absent) if absent.code() == Code::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Asks the node for the volume. A copy is at least as large as its source.
     async fn provision(&self, asked: &VolumeRequest) -> Result<VolumeStatus, Status> {
         let mut create = asked.create.clone();
-        if let Some(source) = &asked.source {
+        let backup = asked.source.as_ref().and_then(source::backup);
+        if let Some(handle) = backup {
+            // The node would return an existing volume without comparing its size and settings.
+            if let Some(existing) = self.existing(asked).await? {
+                return Ok(existing);
+            }
+            create.size_bytes = create.size_bytes.max(self.restorable_size(handle, &create).await?);
+        } else if let Some(source) = &asked.source {
             let (source, size_bytes) = self.find_source(source).await?;
             create.source = Some(source);
             create.size_bytes = create.size_bytes.max(size_bytes);
-            asked.size.check(create.size_bytes)?;
         }
-        let Changed { volume, notice } =
-            self.create_on_any_release(&create).await.map_err(|error| of_api(&error))?;
+        asked.size.check(create.size_bytes)?;
+        let created = match backup {
+            Some(handle) => self.restore(handle, create).await,
+            None => self.create_on_any_release(&create).await,
+        };
+        let Changed { volume, notice } = created.map_err(|error| of_api(&error))?;
         if let Some(notice) = notice {
             tracing::warn!(volume = volume.name, "{notice}");
         }

@@ -1,9 +1,13 @@
 //! Volumes and snapshots as CSI messages.
 
 use super::source;
-use crate::{ids::VolumeHandle, proto, topology};
+use crate::{
+    ids::{BackupHandle, VolumeHandle},
+    proto, topology,
+};
 use holdfast_api::types::{
-    HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus, VolumePhase, VolumeStatus,
+    BackupStatus, HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus, VolumePhase,
+    VolumeStatus,
 };
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
 use std::time::{Duration, UNIX_EPOCH};
@@ -33,6 +37,18 @@ pub(super) fn snapshot(snapshot: &SnapshotStatus) -> proto::Snapshot {
         ready_to_use: snapshot.state == SnapshotState::Ready,
         group_snapshot_id: snapshot.group_id.clone().unwrap_or_default(),
         accessible_topology: Vec::new(),
+    }
+}
+
+/// A backup, which is ready when its upload is complete.
+pub(super) fn backup(backup: &BackupStatus) -> proto::Snapshot {
+    proto::Snapshot {
+        size_bytes: backup.size_bytes.cast_signed(),
+        snapshot_id: BackupHandle::of(backup),
+        source_volume_id: VolumeHandle::format(&backup.volume, &backup.volume_id),
+        creation_time: Some(timestamp(backup.taken_ms)),
+        ready_to_use: backup.complete,
+        ..proto::Snapshot::default()
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{ControllerService, describe, snapshot::is_of};
 use crate::{
     ids::{is_snapshot_handle, snapshot_name},
-    parameters::snapshot_labels,
+    parameters::SnapshotParameters,
     proto::{self, group_controller_server::GroupController},
     status::{is_no_snapshot, missing, of_api},
 };
@@ -108,7 +108,13 @@ impl GroupController for ControllerService {
             return Err(missing("source volume ids"));
         }
         let (this, name) = (self.clone(), snapshot_name(&request.name));
-        let labels = snapshot_labels(&request.parameters)?;
+        let SnapshotParameters { target, labels } = SnapshotParameters::of(&request.parameters)?;
+        if target.is_some() {
+            return Err(Status::invalid_argument(
+                "a group snapshot cannot be a backup; use a class without `type: backup`, and back \
+                 the group up with `holdfast backup create`",
+            ));
+        }
         let create = CreateSnapshotGroup { name: name.clone(), volumes: Vec::new(), labels };
         let volume_ids = request.source_volume_ids.into_iter().collect();
         let work = async move { this.ensure_group(&volume_ids, create).await };

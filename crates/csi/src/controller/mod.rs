@@ -5,6 +5,7 @@
 //! out then, whether it is dead or only cut off: what it sends for its old attachment is refused, so nothing has to be
 //! known about it.
 
+mod backup;
 mod capacity;
 mod create;
 mod describe;
@@ -344,9 +345,8 @@ impl Controller for ControllerService {
         request: Request<proto::ListSnapshotsRequest>,
     ) -> Result<Response<proto::ListSnapshotsResponse>, Status> {
         let (snapshots, next_token) = self.snapshot_page(&request.into_inner()).await?;
-        let entry =
-            |it| proto::list_snapshots_response::Entry { snapshot: Some(describe::snapshot(it)) };
-        let entries = snapshots.iter().map(entry).collect();
+        let entry = |it| proto::list_snapshots_response::Entry { snapshot: Some(it) };
+        let entries = snapshots.into_iter().map(entry).collect();
         Ok(Response::new(proto::ListSnapshotsResponse { entries, next_token }))
     }
 
@@ -354,7 +354,8 @@ impl Controller for ControllerService {
         &self,
         request: Request<proto::GetSnapshotRequest>,
     ) -> Result<Response<proto::GetSnapshotResponse>, Status> {
-        let found = self.find_snapshot(&request.into_inner().snapshot_id).await?;
-        Ok(Response::new(proto::GetSnapshotResponse { snapshot: Some(describe::snapshot(&found)) }))
+        let id = request.into_inner().snapshot_id;
+        let found = self.describe_snapshot(&id).await?.ok_or_else(|| snapshot::not_found(&id))?;
+        Ok(Response::new(proto::GetSnapshotResponse { snapshot: Some(found) }))
     }
 }

@@ -1,15 +1,16 @@
 //! Snapshots of single volumes.
 //!
 //! A snapshot's CSI id is its Holdfast id, which is never reused. Calls also accept `VOLUME@NAME`,
-//! so that an administrator can register an existing snapshot by name.
+//! so that an administrator can register an existing snapshot by name. The id of a backup is a
+//! [`BackupHandle`]. Listings show a backup only when they ask for its id.
 
 use super::{
     ControllerService,
     describe::{self, Page},
 };
 use crate::{
-    ids::{VolumeHandle, is_snapshot_handle, snapshot_name},
-    parameters::snapshot_labels,
+    ids::{BackupHandle, VolumeHandle, is_snapshot_handle, snapshot_name},
+    parameters::SnapshotParameters,
     proto,
     status::{is_no_snapshot, missing, of_api},
 };
@@ -42,7 +43,18 @@ impl ControllerService {
 
     pub(super) async fn find_snapshot(&self, id: &str) -> Result<SnapshotStatus, Status> {
         let found = self.lookup_snapshot(id).await?;
-        found.ok_or_else(|| Status::not_found(format!("there is no snapshot {id}")))
+        found.ok_or_else(|| not_found(id))
+    }
+
+    /// Returns the snapshot or the backup that has this id.
+    pub(super) async fn describe_snapshot(
+        &self,
+        id: &str,
+    ) -> Result<Option<proto::Snapshot>, Status> {
+        Ok(match BackupHandle::parse(id) {
+            Some(handle) => self.lookup_backup(handle).await?.as_ref().map(describe::backup),
+            None => self.lookup_snapshot(id).await?.as_ref().map(describe::snapshot),
+        })
     }
 
     pub(super) async fn take_snapshot(
@@ -55,11 +67,21 @@ impl ControllerService {
         if request.source_volume_id.is_empty() {
             return Err(missing("source volume id"));
         }
-        let labels = snapshot_labels(&request.parameters)?;
+        let SnapshotParameters { target, labels } = SnapshotParameters::of(&request.parameters)?;
         let create = CreateSnapshot { name: snapshot_name(&request.name), labels };
         let (this, name) = (self.clone(), create.name.clone());
-        let work = async move { this.ensure_snapshot(&request.source_volume_id, &create).await };
-        Ok(describe::snapshot(&self.snapshot_turns.take(&name, work).await?))
+        let work = async move {
+            let source_volume_id = request.source_volume_id;
+            let Some(target) = target else {
+                return Ok(describe::snapshot(
+                    &this.ensure_snapshot(&source_volume_id, &create).await?,
+                ));
+            };
+            let backup = this.ensure_backup(&source_volume_id, &target, &create.name).await?;
+            // A promoted standby has another id than the stored volume that it writes to.
+            Ok(proto::Snapshot { source_volume_id, ..describe::backup(&backup) })
+        };
+        self.snapshot_turns.take(&name, work).await
     }
 
     async fn ensure_snapshot(
@@ -87,6 +109,9 @@ impl ControllerService {
     }
 
     pub(super) async fn remove_snapshot(&self, id: &str) -> Result<(), Status> {
+        if let Some(handle) = BackupHandle::parse(id) {
+            return self.remove_backup(handle).await;
+        }
         if let Some(group) = self.lookup_snapshot(id).await?.and_then(|it| it.group_id) {
             return Err(Status::invalid_argument(format!(
                 "snapshot {id} is part of group snapshot {group}; delete the group instead"
@@ -106,14 +131,18 @@ impl ControllerService {
     pub(super) async fn snapshot_page(
         &self,
         request: &proto::ListSnapshotsRequest,
-    ) -> Result<(Vec<SnapshotStatus>, String), Status> {
+    ) -> Result<(Vec<proto::Snapshot>, String), Status> {
         let Page { after, most } = Page::of(request.max_entries, &request.starting_token)?;
         let source = request.source_volume_id.as_str();
         let selected =
             |it: &SnapshotStatus| is_ready(it) && (source.is_empty() || is_of(it, source));
         if !request.snapshot_id.is_empty() {
-            let found = self.lookup_snapshot(&request.snapshot_id).await?;
-            return Ok((found.into_iter().filter(selected).collect(), String::new()));
+            let is_selected = |it: &proto::Snapshot| {
+                let (name, id) = it.source_volume_id.split_once('.').unwrap_or_default();
+                source.is_empty() || VolumeHandle::names(source, name, id)
+            };
+            let found = self.describe_snapshot(&request.snapshot_id).await?;
+            return Ok((found.into_iter().filter(is_selected).collect(), String::new()));
         }
         let volume = VolumeHandle::parse(source).map(|handle| handle.name);
         if volume.is_none() && !source.is_empty() {
@@ -131,7 +160,7 @@ impl ControllerService {
                     }
                     error => of_api(&error),
                 })?;
-            found.extend(page.snapshots.into_iter().filter(selected));
+            found.extend(page.snapshots.iter().filter(|it| selected(it)).map(describe::snapshot));
             filter.after = page.next;
             if filter.after.is_none() {
                 break;
@@ -139,6 +168,10 @@ impl ControllerService {
         }
         Ok((found, Page::token(filter.after.as_deref())))
     }
+}
+
+pub(super) fn not_found(id: &str) -> Status {
+    Status::not_found(format!("there is no snapshot {id}"))
 }
 
 fn is_ready(snapshot: &SnapshotStatus) -> bool {

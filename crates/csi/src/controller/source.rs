@@ -1,15 +1,15 @@
-//! The content source of a new volume: a snapshot to restore, or a volume to clone.
+//! The content source of a new volume: a snapshot or a backup to restore, or a volume to clone.
 
 use super::ControllerService;
 use crate::{
-    ids::VolumeHandle,
+    ids::{BackupHandle, VolumeHandle},
     proto::{
         VolumeContentSource,
         volume_content_source::{self, SnapshotSource, Type},
     },
     status::missing,
 };
-use holdfast_api::types::{CloneOrigin, VolumeSource};
+use holdfast_api::types::{CloneOrigin, VolumeSource, VolumeStatus};
 use tonic::Status;
 
 impl ControllerService {
@@ -32,10 +32,20 @@ impl ControllerService {
     }
 }
 
-/// Whether a volume with this origin was created from this source. An empty volume has neither.
-pub(super) fn matches(source: Option<&VolumeContentSource>, origin: Option<&CloneOrigin>) -> bool {
-    match (source.and_then(|source| source.r#type.as_ref()), origin) {
-        (None, None) => true,
+/// The backup that a source names, if it names one.
+pub(super) fn backup(source: &VolumeContentSource) -> Option<BackupHandle<'_>> {
+    match &source.r#type {
+        Some(Type::Snapshot(source)) => BackupHandle::parse(&source.snapshot_id),
+        _ => None,
+    }
+}
+
+/// Whether the volume was created from this source. An empty volume has none.
+pub(super) fn matches(source: Option<&VolumeContentSource>, volume: &VolumeStatus) -> bool {
+    let restored_from = volume.backups.restored_from.as_ref();
+    match (source.and_then(|source| source.r#type.as_ref()), &volume.origin) {
+        (None, None) => restored_from.is_none(),
+        (Some(Type::Snapshot(source)), None) => restored_from == Some(&source.snapshot_id),
         (Some(Type::Snapshot(SnapshotSource { snapshot_id })), Some(origin)) => {
             let full_name = origin.snapshot.as_ref().map(|it| format!("{}@{it}", origin.volume));
             [&origin.snapshot_id, &full_name].into_iter().flatten().any(|id| id == snapshot_id)

@@ -1,0 +1,118 @@
+//! The parameters of a storage class that give its volumes backups and continuous protection.
+
+use crate::{ids::is_name, parameters::refused};
+use holdfast_api::types::{ProtectVolume, SetBackupSchedule};
+use std::collections::{BTreeSet, HashMap};
+use tonic::Status;
+
+const TARGET: &str = "backupTarget";
+const SCHEDULES: &str = "backupSchedules";
+const RETENTION: &str = "protectionRetention";
+/// The names of these parameters.
+pub(crate) const NAMES: [&str; 3] = [TARGET, SCHEDULES, RETENTION];
+
+// The catalogue has the same limits, but could apply them only after the volume has been created.
+const DURATION_S_MAX: u64 = 366 * 86_400;
+const SCHEDULES_MAX: usize = 8;
+const SCHEDULE_NAME_MAX: usize = 47;
+const KEEP_MAX: u64 = 2000;
+
+/// How the volumes of a class are backed up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupPolicy {
+    pub(crate) target: String,
+    pub(crate) schedules: Vec<SetBackupSchedule>,
+    pub(crate) protection: Option<ProtectVolume>,
+}
+
+impl BackupPolicy {
+    /// Returns the policy among a class's parameters, if there is one.
+    pub(crate) fn of(parameters: &HashMap<String, String>) -> Result<Option<Self>, Status> {
+        let [target, schedules, retention] = NAMES.map(|name| parameters.get(name));
+        let target = match (target, schedules.or(retention)) {
+            (None, None) => return Ok(None),
+            (Some(target), Some(_)) if is_name(target) => target,
+            (Some(target), Some(_)) => return Err(refused(TARGET, target, "a target's name")),
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "backups need the parameter {TARGET} together with {SCHEDULES}, {RETENTION} or \
+                     both"
+                )));
+            }
+        };
+        let protect = |text: &String| match seconds(text) {
+            Some(keep_s) => Ok(ProtectVolume { target: target.clone(), keep_s }),
+            None => Err(refused(RETENTION, text, "a duration of up to a year, such as 7d")),
+        };
+        Ok(Some(Self {
+            target: target.clone(),
+            schedules: schedules.map_or(Ok(Vec::new()), |text| parse_schedules(target, text))?,
+            protection: retention.map(protect).transpose()?,
+        }))
+    }
+}
+
+fn parse_schedules(target: &str, text: &str) -> Result<Vec<SetBackupSchedule>, Status> {
+    let parse = |entry: &str| {
+        let (name, rest) = entry.trim().split_once('=')?;
+        let (interval, keep) = rest.split_once('/')?;
+        (is_name(name) && name.len() <= SCHEDULE_NAME_MAX).then_some(SetBackupSchedule {
+            name: name.to_owned(),
+            target: target.to_owned(),
+            interval_s: seconds(interval)?,
+            keep: keep.parse().ok().filter(|keep| *keep > 0)?,
+        })
+    };
+    let all: Vec<_> = text.split(',').map(parse).collect::<Option<_>>().ok_or_else(|| {
+        refused(SCHEDULES, text, "a list of NAME=INTERVAL/KEEP, such as hourly=1h/24,daily=1d/30")
+    })?;
+    let names: BTreeSet<_> = all.iter().map(|it| &it.name).collect();
+    let kept: u64 = all.iter().map(|it| u64::from(it.keep)).sum();
+    if names.len() < all.len() || all.len() > SCHEDULES_MAX || kept > KEEP_MAX {
+        let wanted = format!(
+            "at most {SCHEDULES_MAX} schedules with different names, which together keep at most \
+             {KEEP_MAX} backups"
+        );
+        return Err(refused(SCHEDULES, text, &wanted));
+    }
+    Ok(all)
+}
+
+/// `M` means months to humantime, but is more likely a typo for minutes.
+fn seconds(text: &str) -> Option<u64> {
+    let duration = humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))?;
+    let is_valid =
+        duration.subsec_nanos() == 0 && (1..=DURATION_S_MAX).contains(&duration.as_secs());
+    is_valid.then_some(duration.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy(pairs: &[(&str, &str)]) -> Result<Option<BackupPolicy>, Status> {
+        BackupPolicy::of(&pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect())
+    }
+
+    #[test]
+    fn a_policy_is_parsed_or_refused_by_name() {
+        let target = (TARGET, "offsite");
+        let full = [target, (SCHEDULES, "hourly=1h/24, daily=1d/30"), (RETENTION, "7d")];
+        let found = policy(&full).unwrap().unwrap();
+        let shown: Vec<_> =
+            found.schedules.iter().map(|it| (&*it.name, it.interval_s, it.keep)).collect();
+        assert_eq!(shown, [("hourly", 3600, 24), ("daily", 86_400, 30)]);
+        assert_eq!(found.protection.unwrap().keep_s, 7 * 86_400);
+        assert_eq!(policy(&[]).unwrap(), None);
+
+        let schedules = ["", "1h/2", "a=1h", "a=1h/0", "A=1h/2", "a=1h/2,a=1d/2", "a=1h/2001"];
+        let retentions = ["7", "0s", "10M", "400d", "1500ms"];
+        let bad = schedules.map(|it| (SCHEDULES, it)).into_iter();
+        for bad in bad.chain(retentions.map(|it| (RETENTION, it))) {
+            assert!(policy(&[target, bad]).unwrap_err().message().contains(bad.0), "{bad:?}");
+        }
+        for incomplete in [&full[..1], &full[1..]] {
+            assert!(policy(incomplete).unwrap_err().message().contains(TARGET));
+        }
+    }
+}
