@@ -4,7 +4,7 @@
 //! never deleted, because a stale writer could otherwise create one again and believe it had
 //! committed.
 
-use crate::{Error, Result, Root, Target, crypto, error::Invalid, lock};
+use crate::{Error, Owner, Result, Root, Target, crypto, error::Invalid, lock};
 use holdfast_types::VolumeId;
 use std::sync::{Arc, Mutex};
 
@@ -122,6 +122,20 @@ impl Repository {
         }
         let cause = "other writers keep changing it, or its listing is stale".to_owned();
         Err(Error::Unreachable(self.directory("roots"), cause))
+    }
+
+    /// Replaces the volume's settings, unless the repository is not `owner`'s.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn store_settings(&self, owner: Owner, settings: &serde_json::Value) -> Result<()> {
+        self.update(|root| {
+            if root.owner == Some(owner) {
+                root.settings = settings.clone();
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Deletes the backup with this id, whether it is complete or still being uploaded. Its data

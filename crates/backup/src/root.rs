@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Root {
     /// The only volume that may add backups and log objects.
     pub owner: Option<Owner>,
-    /// The volume's settings at its last backup. This crate does not interpret them.
+    /// The volume's latest settings. This crate does not interpret them.
     pub settings: serde_json::Value,
     /// The time of the state that the last promoted standby started from, and whether the engine
     /// before it had stopped in that state.

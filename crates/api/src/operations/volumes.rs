@@ -249,7 +249,7 @@ pub struct Changed {
     pub notice: Option<String>,
 }
 
-/// A change of a volume's labels. A volume has at most 16, with 1024 bytes of keys and values.
+/// A change of a volume's labels. A volume has at most 16, with 4096 bytes of keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeLabels {

@@ -149,7 +149,7 @@ pub struct StoredVolume {
     pub owner: String,
     /// The volume of this cluster that writes to it, if one does.
     pub local_volume: Option<String>,
-    /// The volume's settings at its last backup.
+    /// The volume's latest settings.
     pub settings: VolumeSettings,
     /// Its complete backups, oldest first.
     pub backups: Vec<BackupStatus>,

@@ -82,8 +82,8 @@ pub struct VolumeStatus {
     /// The number of its snapshots.
     #[serde(default)]
     pub snapshots: u32,
-    /// Its labels. A volume from Kubernetes has `kubernetes-namespace`, `kubernetes-claim` and,
-    /// while pods use it, `kubernetes-pods`.
+    /// Its labels. A volume from Kubernetes has `kubernetes-namespace`, `kubernetes-claim`,
+    /// `kubernetes-objects` and, while pods use it, `kubernetes-pods`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// Its backups, its protection, and whether it is being restored or is a standby.

@@ -6,8 +6,8 @@ use holdfast_types::VolumeId;
 use std::collections::BTreeMap;
 
 const LABELS_MAX: usize = 16;
-/// The total size of keys and values. The longest names of a Kubernetes namespace, claim and pod fit.
-const LABELS_BYTES_MAX: usize = 1024;
+/// The total size of keys and values. The description of a Kubernetes volume and its claim fits.
+const LABELS_BYTES_MAX: usize = 4096;
 
 impl Catalogue {
     pub(super) fn label_volume(

@@ -5,7 +5,7 @@ pub(crate) mod collector;
 mod inflow;
 mod protect;
 mod registry;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod targets;
 mod upload;

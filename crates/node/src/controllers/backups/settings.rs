@@ -1,8 +1,81 @@
 //! The settings that are stored with a volume's backups.
 
+use super::Backups;
 use holdfast_api::types::{StoredSchedule, VolumeSettings, ZoneRule};
 use holdfast_backup::Root;
-use holdfast_meta::{Schedule, SnapshotName, TargetName, Volume, ZonePolicy};
+use holdfast_meta::{
+    Catalogue, LifecyclePhase, Schedule, SnapshotName, TargetName, Volume, ZonePolicy,
+};
+use holdfast_types::VolumeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+/// How often the leader looks for changed settings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// This label is not stored, because it changes with every pod and means nothing after a restore.
+const PODS_LABEL: &str = "kubernetes-pods";
+
+/// The settings that each target is known to have.
+type Stored = BTreeMap<(VolumeId, TargetName), serde_json::Value>;
+
+/// On the leader, writes changed settings to the targets, until it is dropped. A restore would
+/// otherwise get those of the last backup, which for a protected volume can be from its creation.
+pub(crate) async fn run(backups: Backups) {
+    let (cluster, mut stored, mut done) = (&backups.cluster, Stored::new(), Weak::new());
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let catalogue = cluster.catalogue();
+        if cluster.meta.status().leader != Some(cluster.me.id) {
+            (stored, done) = Default::default();
+        } else if !done.ptr_eq(&Arc::downgrade(&catalogue))
+            && store_changes(&backups, &catalogue, &mut stored).await
+        {
+            done = Arc::downgrade(&catalogue);
+        }
+    }
+}
+
+/// Returns whether all targets were reachable.
+async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut Stored) -> bool {
+    let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
+    // A deleted volume keeps the settings that it had in use.
+    let is_live =
+        |it: &&Volume| it.phase == LifecyclePhase::Active && !it.retained && it.inflow.is_none();
+    for volume in catalogue.volumes_with_backups().filter(is_live) {
+        for target in volume.backup_results.keys() {
+            // A running backup ends by storing the settings from its start.
+            if catalogue.writable_target(target).is_err()
+                || !catalogue.backup_jobs(volume.id, target).is_empty()
+            {
+                continue;
+            }
+            let (key, wanted) = ((volume.id, target.clone()), settings(volume, target));
+            if before.remove(&key).as_ref() != Some(&wanted) {
+                if unreachable.contains(target) {
+                    continue;
+                }
+                let written = async {
+                    let opened = backups.targets.open(target).await?;
+                    let repository = opened.repository(volume.repository(target));
+                    repository.store_settings(backups.owner(volume.id), &wanted).await
+                };
+                if let Err(error) = written.await {
+                    tracing::debug!(volume = %volume.id, %error, "cannot store the settings");
+                    // One damaged repository must not hold up the others.
+                    if !error.is_data_loss() {
+                        unreachable.insert(target);
+                        continue;
+                    }
+                }
+            }
+            stored.insert(key, wanted);
+        }
+    }
+    unreachable.is_empty()
+}
 
 /// What a restore from `target` needs to recreate `volume`.
 pub(super) fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
@@ -13,6 +86,8 @@ pub(super) fn settings(volume: &Volume, target: &TargetName) -> serde_json::Valu
     };
     let schedules = volume.backup_schedules.iter().filter(|(_, it)| it.target == *target);
     let protection = volume.protection.as_ref().filter(|it| it.target == *target);
+    let mut labels = volume.labels.clone();
+    labels.remove(PODS_LABEL);
     serde_json::json!(VolumeSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
@@ -28,7 +103,7 @@ pub(super) fn settings(volume: &Volume, target: &TargetName) -> serde_json::Valu
         snapshot_schedules: volume.schedules.iter().map(stored).collect(),
         backup_schedules: schedules.map(|(name, it)| stored((name, &it.schedule))).collect(),
         protection_keep_s: protection.map(|it| it.keep_s),
-        labels: volume.labels.clone(),
+        labels,
     })
 }
 
