@@ -1,5 +1,6 @@
 //! Snapshots and groups: intents, names, limits, reverts and retained volumes.
 
+mod backups;
 mod clones;
 mod maintenance;
 mod recovery;
