@@ -17,6 +17,7 @@
 //! - [`faulty_server`]: an NBD server that lies on request, to prove that the verifier
 //!   notices;
 //! - [`loop_device`]: raw block devices; [`small_disk`]: file systems that fill up;
+//! - [`seaweedfs`]: a real S3 server; [`s3`]: one that fails on request;
 //! - [`vault`]: a small server with the API of Vault;
 //! - [`tools`]: runs other people's programs and keeps what they said.
 
@@ -35,6 +36,8 @@ pub mod power_cut_fs;
 pub mod processes;
 pub mod proxy;
 mod released;
+pub mod s3;
+pub mod seaweedfs;
 pub mod small_disk;
 pub mod tools;
 pub mod vault;
