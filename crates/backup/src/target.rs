@@ -61,12 +61,14 @@ impl Target {
                 self.url
             )));
         }
-        if !self.list("probes", "").await?.iter().any(|(listed, _)| listed == probe) {
-            return Err(Error::Unusable(format!(
-                "the store at {} does not list an object that it has just stored; use a store \
-                 with strong consistency",
-                self.url
-            )));
+        for after in ["", &probe[..probe.len() - 1]] {
+            if !self.list("probes", after).await?.iter().any(|(listed, _)| listed == probe) {
+                return Err(Error::Unusable(format!(
+                    "the store at {} does not list an object that it has just stored; use a store \
+                     with strong consistency",
+                    self.url
+                )));
+            }
         }
         Ok(())
     }

@@ -191,13 +191,27 @@ impl Adapter {
         }
     }
 
+    async fn delete_batch(&self, names: &[String]) -> std::result::Result<(), StoreError> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
+        loop {
+            match self.within(0, deleted.try_next()).await {
+                Ok(Some(_)) | Err(StoreError::NotFound) => {}
+                Ok(None) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     fn classify(&self, error: &object_store::Error) -> StoreError {
         use object_store::Error as E;
         let text = causes(error);
         let has = |marks: &[&str]| marks.iter().any(|mark| text.contains(mark));
         let cause = self.secrets.iter().fold(summarize(&text), |text, it| text.replace(it, "…"));
         match error {
-            _ if has(&["<Code>NoSuchBucket<"]) => StoreError::Failed(cause),
+            _ if has(&["<Code>NoSuchBucket<"]) => {
+                StoreError::Failed(format!("{cause}; create the bucket, or correct the URL"))
+            }
             _ if has(&["QuotaExceeded", "StorageFull", "507 Insufficient Storage"])
                 || has(&["(os error 28)", "(os error 122)"]) =>
             {
@@ -277,23 +291,45 @@ impl Store for Adapter {
 
     fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>> {
         Box::pin(async move {
-            let path = self.path(&directory);
-            let offset = self.path(&format!("{directory}/{after}"));
-            let mut listing = self.store.list_with_offset(Some(&path), &offset);
-            let mut found = Vec::new();
-            while let Some(object) = self.within(0, listing.try_next()).await? {
-                let name = object.location.as_ref().strip_prefix(path.as_ref());
-                let name = name.and_then(|name| name.strip_prefix('/'));
-                found.extend(name.map(|name| (name.to_owned(), object.size)));
+            let (path, mut found) = (self.path(&directory), Vec::<(String, u64)>::new());
+            let list_after = |name: &str| match name {
+                // SeaweedFS lists nothing after an offset that lies outside the prefix.
+                "" => self.store.list(Some(&path)),
+                _ => self
+                    .store
+                    .list_with_offset(Some(&path), &self.path(&format!("{directory}/{name}"))),
+            };
+            let (mut listing, mut cuts) = (list_after(&after), 0);
+            loop {
+                match self.within(0, listing.try_next()).await {
+                    Ok(Some(object)) => {
+                        let name = object.location.as_ref().strip_prefix(path.as_ref());
+                        let name = name.and_then(|name| name.strip_prefix('/'));
+                        // In a versioned bucket, SeaweedFS also lists the offset itself.
+                        let is_new =
+                            |name: &&str| found.last().is_none_or(|(last, _)| last != name);
+                        if let Some(name) = name.filter(is_new) {
+                            found.push((name.to_owned(), object.size));
+                            cuts = 0;
+                        }
+                    }
+                    Ok(None) => return Ok(found),
+                    // Only a bucket's listing can be cut off, and that is sorted.
+                    Err(error) if is_cut_off(&error) && cuts < RETRIES => {
+                        listing = list_after(found.last().map_or(&after, |(name, _)| name));
+                        cuts += 1;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            Ok(found)
         })
     }
 
     fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>> {
         Box::pin(async move {
             let path = self.path(&directory);
-            let listed = self.within(0, self.store.list_with_delimiter(Some(&path))).await?;
+            let list = || self.within(0, self.store.list_with_delimiter(Some(&path)));
+            let listed = repeat_if_cut_off(list).await?;
             Ok(listed.common_prefixes.iter().filter_map(Path::filename).map(Into::into).collect())
         })
     }
@@ -301,19 +337,28 @@ impl Store for Adapter {
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             for batch in names.chunks(DELETE_BATCH) {
-                let paths: Vec<_> = batch.iter().map(|name| Ok(self.path(name))).collect();
-                let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
-                loop {
-                    match self.within(0, deleted.try_next()).await {
-                        Ok(Some(_)) | Err(StoreError::NotFound) => {}
-                        Ok(None) => break,
-                        Err(error) => return Err(error),
-                    }
-                }
+                repeat_if_cut_off(|| self.delete_batch(batch)).await?;
             }
             Ok(())
         })
     }
+}
+
+/// The library resumes an object whose body breaks off, but not the answer to a listing or a deletion.
+fn is_cut_off(error: &StoreError) -> bool {
+    matches!(error, StoreError::Failed(cause) if cause.contains("response body"))
+}
+
+async fn repeat_if_cut_off<T, F: Future<Output = std::result::Result<T, StoreError>>>(
+    request: impl Fn() -> F,
+) -> std::result::Result<T, StoreError> {
+    for _ in 0..RETRIES {
+        match request().await {
+            Err(error) if is_cut_off(&error) => {}
+            result => return result,
+        }
+    }
+    request().await
 }
 
 #[cfg(test)]
