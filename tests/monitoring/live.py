@@ -146,6 +146,7 @@ def start_cluster():
 
 def start_backups():
     os.mkdir("target")
+    Path("backup.key").write_text(os.urandom(32).hex())
     holdfast(f"backup target add vault file://{os.getcwd()}/target --key-file backup.key")
     holdfast("backup schedule set archive often --to vault --every 1m --keep 3")
     holdfast("volume protect db --to vault --keep 7d")
