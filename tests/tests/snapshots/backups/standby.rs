@@ -1,0 +1,67 @@
+//! A standby in a second cluster: promotion, fencing and failback.
+
+use super::{cluster_with_store, has, moment, number, second_cluster};
+use crate::rig::{BYTES, MIB, Rig, nodes};
+use jiff::Timestamp;
+
+/// Waits until the only standby has every write from before `at`.
+#[track_caller]
+fn wait_for_standby(rig: &Rig, at: Timestamp) {
+    let asked = std::cell::Cell::new(Timestamp::now());
+    rig.until("standby list", |all| {
+        let since_ms = asked.replace(Timestamp::now()).duration_since(at).as_millis();
+        all[0]["lag_ms"].as_u64().is_some_and(|lag_ms| i128::from(lag_ms) <= since_ms)
+    });
+}
+
+#[test]
+fn a_standby_takes_over_and_failing_back_copies_only_what_changed() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    let mut model = old.fill();
+    old.run("backup schedule set demo weekly --keep 4");
+    old.protect();
+    new.run("standby create demo");
+    new.refuses("volume attach demo", "promote it first");
+    old.change(0, "demo", &mut model, 1);
+    wait_for_standby(&new, moment());
+    has(&new.run("volume list"), &["standby (lag "]);
+
+    has(&new.run("standby promote demo --dry-run"), &["still a standby", "would be lost"]);
+    new.refuses("standby promote demo", "--accept-data-loss");
+    let promotion = new.show("standby promote demo --accept-data-loss");
+    assert!(promotion["promoted"] == true && promotion["complete"] == false, "{promotion}");
+    new.check_attached("demo", &model);
+    assert_eq!(new.show("backup schedule list demo")[0]["keep"], 4);
+
+    // The old cluster still serves its clients, but none of their writes reaches the target.
+    let mut diverged = model.clone();
+    old.write("demo", &mut diverged, 6 * MIB, MIB / 4);
+    new.change(0, "demo", &mut model, 2);
+    old.protection_is("superseded");
+    old.refuses("backup create demo", "was promoted");
+    new.protection_is("current");
+    new.check_restore(&format!("demo --at {}", moment()), &model);
+
+    old.refuses("standby create demo", "--overwrite");
+    old.refuses("standby create demo --overwrite", "attached");
+    old.run("volume detach demo");
+    store.take_counts();
+    old.run("standby create demo --overwrite");
+    new.change(0, "demo", &mut model, 3);
+    let changed = moment();
+    new.run("volume detach demo");
+    wait_for_standby(&old, changed);
+    old.until("standby promote demo --dry-run", |promotion| promotion["complete"] == true);
+    let promotion = old.show("standby promote demo");
+    assert!(number(&promotion["until_ms"]) as i64 >= changed.as_millisecond(), "{promotion}");
+    let downloaded = store.counts().get_bytes as usize;
+    assert!(downloaded < BYTES / 3, "{downloaded}");
+    old.check_attached("demo", &model);
+    let kept = old.names("snapshot list").into_iter().find(|it| it.starts_with("before-standby-"));
+    old.check_snapshot(0, &format!("demo@{}", kept.unwrap()), &diverged);
+
+    old.protection_is("current");
+    old.change(0, "demo", &mut model, 4);
+    old.check_restore(&format!("demo --at {}", moment()), &model);
+}

@@ -1,0 +1,59 @@
+//! Every kind of transfer on an unreliable store, and on buckets with versioning and object lock.
+
+use super::{access, cluster_with_store, empty_cluster, moment, s3_access};
+use crate::rig::{BYTES, Rig, nodes};
+use holdfast_tests::s3::Faults;
+use holdfast_tests::seaweedfs::SeaweedFs;
+use std::time::Duration;
+
+/// Backs up, protects, deletes, collects, verifies, restores and exports.
+fn exercise(rig: &Rig, access: &str) {
+    let mut model = rig.fill();
+    rig.run("backup create demo --name one");
+    rig.change(0, "demo", &mut model, 1);
+    rig.run("backup create demo --name two --full");
+    let second = model.clone();
+    rig.protect();
+    rig.change(0, "demo", &mut model, 2);
+    let at = moment();
+    rig.run("backup delete demo@one");
+    assert!(rig.show("backup collect --grace 0s")["bytes"].as_u64() > Some(BYTES as u64 / 2));
+    assert_eq!(rig.backups(), ["demo@two"]);
+    rig.run("backup verify demo@two");
+    rig.check_export("demo@two", access, &second);
+    rig.check_restore(&format!("demo --at {at}"), &model);
+}
+
+#[test]
+fn throttling_lost_responses_cut_answers_and_paged_listings_are_survived() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    store.set(|faults| {
+        *faults = Faults {
+            slow_down_every: 13,
+            cut_every: 11,
+            lose_put_every: 3,
+            delay: Duration::from_millis(1),
+            page_keys: Some(2),
+            locked: true,
+            ..Faults::default()
+        }
+    });
+    rig.run(&format!("backup target add vault {}", access(&store)));
+    exercise(&rig, &access(&store));
+    assert!(store.counts().injected >= 10 && store.delete_markers() >= 2, "{:?}", store.counts());
+}
+
+#[test]
+fn seaweedfs_works_with_versioning_and_object_lock() {
+    let rig = empty_cluster(nodes(1));
+    let store = SeaweedFs::start(&rig.root().join("store"), "plain").unwrap();
+    store.create_locked_bucket("locked").unwrap();
+    let access = s3_access(&store.endpoint, "locked");
+    let wrong = access.replace("file secret", "file key");
+    rig.refuses(&format!("backup target add vault {wrong}"), "was denied");
+    rig.run(&format!("backup target add vault {access}"));
+    rig.create_volume(&["--size", &BYTES.to_string()]).unwrap();
+    exercise(&rig, &access);
+    let versions = store.request("GET", "locked?versions=", &[], "").unwrap();
+    assert!(versions.matches("<DeleteMarker>").count() >= 2, "{versions}");
+}
