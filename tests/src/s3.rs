@@ -27,7 +27,7 @@ pub struct Faults {
     pub outage: bool,
     /// Answers with 503 SlowDown.
     pub slow_down_every: u64,
-    /// Closes the connection in the middle of the body of an object or a listing.
+    /// Closes the connection in the middle of the body of any successful answer.
     pub cut_every: u64,
     /// Stores an object, and then closes the connection without an answer.
     pub lose_put_every: u64,
@@ -213,6 +213,7 @@ impl S3Server {
                 counts.get_bytes += response.body.len() as u64;
                 is_cut = is_due(counts.gets, faults.cut_every);
             }
+            ("POST", 200) => is_cut = is_due(counts.requests, faults.cut_every),
             _ => {}
         }
         Some((response, is_cut, faults.delay))

@@ -48,7 +48,8 @@ fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
     let mut volume = demo(catalogue).summary();
     volume.name = catalogue.snapshot(id(n)).unwrap().full_name().unwrap();
     volume.id = export_id(n);
-    volume.set.members = vec![ReplicaMember { replica: replica(100 + n), ready: true, ..member(1) }];
+    volume.set.members =
+        vec![ReplicaMember { replica: replica(100 + n), ready: true, ..member(1) }];
     let job = BackupJob {
         id: n as u64,
         target: target(),
@@ -128,12 +129,19 @@ fn a_standby_is_not_attached_and_only_its_current_engine_reports() {
     catalogue.apply(&grant(1, 0)).unwrap();
     run(&mut catalogue, Change::Promote(VOLUME));
     let stage = |promote| InflowStage::Standby { position: "p".to_owned(), promote };
-    let advance = |epoch| Change::Advance { volume: VOLUME, epoch: Epoch::new(epoch), stage: stage(false) };
-    assert!(matches!(reject(&mut catalogue, &Command::Backup(advance(0))), Rejected::EpochMoved { .. }));
+    let advance =
+        |epoch| Change::Advance { volume: VOLUME, epoch: Epoch::new(epoch), stage: stage(false) };
+    assert!(matches!(
+        reject(&mut catalogue, &Command::Backup(advance(0))),
+        Rejected::EpochMoved { .. }
+    ));
     run(&mut catalogue, advance(1));
     assert_eq!(demo(&catalogue).inflow.as_ref().unwrap().stage, stage(true));
 
-    run(&mut catalogue, Change::EndInflow { volume: VOLUME, epoch: Epoch::new(1), keep_s: Some(60) });
+    run(
+        &mut catalogue,
+        Change::EndInflow { volume: VOLUME, epoch: Epoch::new(1), keep_s: Some(60) },
+    );
     assert_eq!(demo(&catalogue).repository(&target()), repository);
     assert!(demo(&catalogue).protection.as_ref().is_some_and(|it| it.needs_base));
     catalogue.apply(&attach(1)).unwrap();
@@ -144,7 +152,10 @@ fn a_revert_keeps_an_engine_until_the_new_state_has_a_base() {
     let mut catalogue = with_target();
     take(&mut catalogue, 1, named("a"));
     run(&mut catalogue, Change::Protect { volume: VOLUME, protection: Some((target(), 60)) });
-    run(&mut catalogue, Change::SetNeedsBase { volume: VOLUME, epoch: Epoch::ZERO, needs_base: false });
+    run(
+        &mut catalogue,
+        Change::SetNeedsBase { volume: VOLUME, epoch: Epoch::ZERO, needs_base: false },
+    );
     assert!(!catalogue.has_snapshot_work(demo(&catalogue)));
     apply(&mut catalogue, SnapshotChange::Revert { snapshot: id(1), engine: node_id(1) });
     apply(&mut catalogue, end_revert(0, 1, true));
