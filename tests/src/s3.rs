@@ -10,8 +10,10 @@ mod http;
 use crate::{Error, Result};
 use bucket::Bucket;
 use http::{Request, Response};
-use std::io::{BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::io::{BufReader, Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -80,7 +82,7 @@ struct State {
 /// A running server, which serves until the process ends. Clones share it.
 #[derive(Clone, Debug)]
 pub struct S3Server {
-    /// The server's address, `http://127.0.0.1:PORT`.
+    /// The server's address, such as `http://127.0.0.1:PORT`.
     pub endpoint: String,
     state: Arc<Mutex<State>>,
 }
@@ -91,14 +93,36 @@ impl S3Server {
     /// # Errors
     /// There is no free port.
     pub fn start() -> Result<S3Server> {
+        S3Server::listen(None)
+    }
+
+    /// The same with TLS, and a self-signed certificate that is written to `authority`.
+    ///
+    /// # Errors
+    /// There is no free port, or the certificate cannot be written.
+    pub fn start_with_tls(authority: &Path) -> Result<S3Server> {
+        let tls = crate::vault::certify(authority);
+        S3Server::listen(Some(tls.map_err(|error| Error::Server(error.to_string()))?))
+    }
+
+    fn listen(tls: Option<Arc<ServerConfig>>) -> Result<S3Server> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(Error::io("listen"))?;
-        let endpoint = format!("http://{}", listener.local_addr().map_err(Error::io("listen"))?);
+        let address = listener.local_addr().map_err(Error::io("listen"))?;
+        let endpoint = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
         let server = S3Server { endpoint, state: Arc::default() };
         let accepting = server.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let server = accepting.clone();
-                std::thread::spawn(move || server.serve(&stream));
+                let (server, tls) = (accepting.clone(), tls.clone());
+                std::thread::spawn(move || {
+                    stream.set_nodelay(true).ok()?;
+                    match tls {
+                        Some(tls) => {
+                            server.serve(StreamOwned::new(ServerConnection::new(tls).ok()?, stream))
+                        }
+                        None => server.serve(stream),
+                    }
+                });
             }
         });
         Ok(server)
@@ -139,11 +163,11 @@ impl S3Server {
     }
 
     /// Serves a connection until the client or a fault ends it.
-    fn serve(&self, mut stream: &TcpStream) -> Option<()> {
-        stream.set_nodelay(true).ok()?;
+    fn serve(&self, stream: impl Read + Write) -> Option<()> {
         let mut reader = BufReader::new(stream);
         loop {
             let request = Request::read(&mut reader)?;
+            let stream = reader.get_mut();
             self.hold(&request);
             let (response, is_cut, delay) = self.answer(&request)?;
             let (first, second) = response.body.split_at(response.body.len() / 2);
@@ -153,6 +177,7 @@ impl S3Server {
                 std::thread::sleep(delay);
                 stream.write_all(second).ok()?;
             }
+            stream.flush().ok()?;
         }
     }
 

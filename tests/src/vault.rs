@@ -64,7 +64,10 @@ impl Vault {
     }
 }
 
-fn certify(authority: &Path) -> std::result::Result<Arc<ServerConfig>, Box<dyn std::error::Error>> {
+/// Makes a certificate for 127.0.0.1, and writes it to `authority`.
+pub(crate) fn certify(
+    authority: &Path,
+) -> std::result::Result<Arc<ServerConfig>, Box<dyn std::error::Error>> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(authority, made.cert.pem())?;
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());

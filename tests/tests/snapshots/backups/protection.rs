@@ -1,7 +1,8 @@
 //! Restores to a time.
 
 use super::{access, cluster_with_store, has, moment, number};
-use crate::rig::{BYTES, Rig, nodes};
+use crate::rig::{BYTES, KIB, MIB, Rig, WAIT, nodes};
+use holdfast_testkit::nbd::{NO_HOLE, WRITE_ZEROES};
 use holdfast_tests::cluster::Setup;
 use holdfast_tests::tools;
 use jiff::{SignedDuration, Timestamp, tz::Offset};
@@ -48,8 +49,8 @@ fn shipped(rig: &Rig, at: Timestamp) -> Value {
 #[test]
 fn every_second_is_restorable_across_an_engine_move_and_a_detach() {
     let (rig, store) = cluster_with_store(Setup::three(), BYTES);
-    let (mut history, before) = (History::default(), moment());
-    history.model = rig.fill();
+    let before = moment();
+    let mut history = History { model: rig.fill(), ..History::default() };
     rig.protect();
     for _ in 0..3 {
         let changed = history.change(&rig, 0);
@@ -143,5 +144,35 @@ fn clients_continue_during_an_outage_and_protection_catches_up() {
     store.set(|faults| faults.outage = false);
     assert_eq!(shipped(&rig, last)["restorable"].as_array().unwrap().len(), 1);
     rig.until("volume protection demo", |it| it["state"] == "current" && it["lag_ms"] == 0);
+    history.check(&rig, &access(&store));
+}
+
+#[test]
+fn an_encrypted_volume_is_protected_while_it_grows_and_its_node_restarts() {
+    /// The volume ends within a slot.
+    const GROWN: usize = BYTES + 68 * KIB;
+    let (rig, store) = cluster_with_store(Setup { secure: true, ..nodes(1) }, BYTES);
+    let mut history = History { model: rig.fill(), ..History::default() };
+    rig.protect();
+    history.change(&rig, 0);
+    for (flags, offset) in [(0, 5 * MIB - 512), (NO_HOLE, 6 * MIB + 512)] {
+        let zeroed = rig.connect(0, "demo").call(WRITE_ZEROES, flags, offset as u64, 130 << 10);
+        assert_eq!(zeroed.error, 0);
+        history.model[offset..][..130 << 10].fill(0);
+    }
+    shipped(&rig, history.note(moment()));
+
+    rig.run(&format!("volume resize demo --size {GROWN}"));
+    history.model.resize(GROWN, 0);
+    WAIT.until("the new size", || rig.connect(0, "demo").write(BYTES as u64, &[0; 512]) == 0);
+    rig.write("demo", &mut history.model, GROWN - 8 * KIB, 8 * KIB);
+    history.note(moment());
+    rig.stop(0).unwrap();
+    history.note(moment());
+    rig.start_with(0, &[]).unwrap();
+    rig.wait_served(0).unwrap();
+    rig.write("demo", &mut history.model, GROWN - 512, 512);
+    let status = shipped(&rig, history.note(moment()));
+    assert_eq!(status["restorable"].as_array().unwrap().len(), 1, "{status}");
     history.check(&rig, &access(&store));
 }

@@ -65,3 +65,35 @@ fn a_standby_takes_over_and_failing_back_copies_only_what_changed() {
     old.change(0, "demo", &mut model, 4);
     old.check_restore(&format!("demo --at {}", moment()), &model);
 }
+
+#[test]
+fn a_standby_follows_backups_and_growth_across_a_restart() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    let mut model = old.fill();
+    let first = moment();
+    old.run("backup create demo");
+    new.run("standby create demo --as copy");
+    wait_for_standby(&new, first);
+
+    new.kill(0).unwrap();
+    old.change(0, "demo", &mut model, 1);
+    old.run("volume detach demo");
+    old.run("volume resize demo --size 9MiB");
+    old.attach(0).unwrap();
+    model.resize(9 * MIB, 0);
+    old.write("demo", &mut model, BYTES, MIB / 4);
+    let second = moment();
+    old.run("backup create demo");
+    drop(old);
+    store.take_counts();
+    new.start_with(0, &[]).unwrap();
+    wait_for_standby(&new, second);
+    assert!((store.counts().get_bytes as usize) < BYTES / 4, "{:?}", store.counts());
+    new.run("standby promote copy --accept-data-loss");
+    new.check_attached("copy", &model);
+
+    // The promoted volume continues the stored one, so its first backup uploads no data.
+    assert_eq!(new.show("backup create copy")[0]["volume_id"], new.show("backup list")[0]["id"]);
+    assert!(new.backups().len() == 3 && (store.counts().put_bytes as usize) < MIB / 8);
+}

@@ -1,8 +1,9 @@
-//! Every kind of transfer on an unreliable store, and on buckets with versioning and object lock.
+//! Every kind of transfer on an unreliable store, on buckets with versioning and object lock, and
+//! over TLS.
 
 use super::{access, cluster_with_store, empty_cluster, moment, s3_access};
 use crate::rig::{BYTES, Rig, nodes};
-use holdfast_tests::s3::Faults;
+use holdfast_tests::s3::{BUCKET, Faults, S3Server};
 use holdfast_tests::seaweedfs::SeaweedFs;
 use std::time::Duration;
 
@@ -56,4 +57,28 @@ fn seaweedfs_works_with_versioning_and_object_lock() {
     exercise(&rig, &access);
     let versions = store.request("GET", "locked?versions=", &[], "").unwrap();
     assert!(versions.matches("<DeleteMarker>").count() >= 2, "{versions}");
+}
+
+#[test]
+fn a_store_is_reached_over_tls_with_the_credentials_of_the_node() {
+    let rig = empty_cluster(nodes(1));
+    rig.kill(0).unwrap();
+    rig.bootstrap(|node| rig.start_as(node, |it| it.envs(SeaweedFs::credentials()))).unwrap();
+    let store = S3Server::start_with_tls(&rig.root().join("ca.pem")).unwrap();
+    rig.refuses(&format!("backup target add vault {}", access(&store)), "certificate");
+    assert_eq!(store.counts().requests, 0);
+    rig.run(&format!(
+        "backup target add vault s3://{BUCKET}/holdfast --key-file key --endpoint {} --ca-file ca.pem --node-credentials",
+        store.endpoint
+    ));
+    rig.create_volume(&["--size", &BYTES.to_string()]).unwrap();
+    let model = rig.history(1).remove(0);
+    rig.run("backup create demo");
+    let access = format!("{} --ca-file ca.pem", access(&store));
+    rig.check_export("demo", &access, &model);
+
+    store.set(|faults| faults.full = true);
+    rig.run(&format!("backup target add vault {access} --read-only"));
+    rig.refuses("backup create demo", "--read-only");
+    rig.check_restore("demo", &model);
 }
