@@ -12,7 +12,8 @@ pub(crate) enum ClusterCommand {
     /// Export the catalogue of nodes, disks and volumes to a file. It contains no volume data.
     ///
     /// Each node also keeps exports in DIR/catalogue: the latest one, and the last one of each day.
-    /// Keep a copy outside the cluster in case all nodes are lost.
+    /// Keep a copy outside the cluster in case all nodes are lost. Without a wrapping key, it reveals
+    /// the keys and credentials of backup targets.
     Export {
         /// Output file [default: standard output]
         #[arg(value_name = "FILE")]

@@ -143,6 +143,11 @@ async fn add_target(args: &TargetAddArgs) -> Result<(), Failure> {
     let added = args.api.client().await?.add_backup_target(&add).await?;
     let file = args.key_file.display();
     remark(&format!("keep a copy of {file} outside the cluster; no restore works without it"));
+    if added.wrapped_by.is_none() {
+        remark(
+            "the nodes have no --wrapping-key, so the catalogue and its exports reveal this key",
+        );
+    }
     show(&added, args.output.output, |it| tables::targets(slice::from_ref(it)))
 }
 
