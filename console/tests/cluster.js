@@ -49,6 +49,9 @@ async function freePorts(count) {
   return ports;
 }
 
+// A signal would otherwise skip the exit handlers, which stop the nodes.
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1));
+
 export class Cluster {
   dir = mkdtempSync(join(tmpdir(), 'holdfast-console-'));
   /** @type {{ name: string, port: number, args: string[], child?: import('node:child_process').ChildProcess }[]} */

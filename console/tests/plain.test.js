@@ -37,8 +37,9 @@ const dialog = () => page.getByRole('dialog');
  * @param {string} name The button that opens the dialog.
  * @param {Record<string, string>} fields
  * @param {() => Promise<unknown>} isDone
+ * @param {string} [undo] Runs before a command that refuses to be repeated.
  */
-async function act(name, fields, isDone) {
+async function act(name, fields, isDone, undo = 'true') {
   await button(page, name).click();
   for (const [label, value] of Object.entries(fields)) {
     const field = dialog().getByLabel(label, { exact: true });
@@ -50,7 +51,7 @@ async function act(name, fields, isDone) {
   await until(async () => (await dialog().count()) === 0 || (await failure.count()) > 0);
   assert.deepEqual(await failure.allInnerTexts(), []);
   assert.ok(await isDone(), name);
-  await cluster.shell(command);
+  await cluster.shell(`${undo}; ${command}`);
   assert.ok(await isDone(), command);
 }
 
@@ -61,7 +62,9 @@ test('a volume is created by keyboard alone', async () => {
   await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
   await dialog().waitFor();
-  await page.keyboard.type('db\t64MiB');
+  await page.keyboard.type('db');
+  await page.keyboard.press('Tab');
+  await page.keyboard.type('64MiB');
   const command = await dialog().locator('.equivalent code').innerText();
   assert.equal(command, 'holdfast volume create db --size 64MiB');
   await page.keyboard.press('Enter');
@@ -81,7 +84,7 @@ test('an attached volume shows its engine, its zones, its load and a diagnosis',
   await button(page, 'Explain').click();
   await card(page, 'IOPS').locator('.write dd', { hasText: /^[1-9]/ }).waitFor();
   await card(page, 'Latency').locator('.write dd', { hasText: /s$/ }).waitFor();
-  await cluster.shell(await card(page, 'Diagnosis').locator('.copyable code').innerText() + ' --help');
+  assert.equal(await card(page, 'Diagnosis').locator('.copyable code').innerText(), 'holdfast explain db');
   fio.kill('SIGKILL');
 });
 
@@ -89,7 +92,8 @@ test('each action on a volume works, and so does the command that it shows', asy
   const snapshots = async () => (await cluster.api('v1/volumes/db/snapshots')).length;
   await act('Grow', { 'New size': '0.125 GiB' }, async () => (await volume('db')).size_bytes === 128 << 20);
   await act('Move', { Node: 'node1' }, async () => (await volume('db')).attached?.node === 'node1');
-  await act('Snapshot', { Name: 'monday' }, async () => (await snapshots()) === 1);
+  await act('Snapshot', { Name: 'monday' }, async () => (await snapshots()) === 1, 'holdfast snapshot delete db@monday');
+  await page.reload();
   await page.locator('.lane.snapshot .moment').waitFor();
   await act('Clone db@monday', { 'Name of the clone': 'old' }, async () => (await volume('old')).origin?.snapshot === 'monday');
   await page.getByRole('link', { name: 'db@monday' }).click();

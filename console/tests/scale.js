@@ -20,12 +20,14 @@ await Promise.all(Array.from({ length: 32 }, async () => {
 await until(async () => (await cluster.api('v1/health')).volumes.healthy === created, 600_000);
 console.log(`${created} volumes`);
 
-/** Each node's CPU use, in percent of a core. */
+/** Each node's CPU use in percent of a core, and the leader, which uses more than the others. */
 async function cpu() {
   const read = () => cluster.nodes.map((_, index) => cluster.cpuSeconds(index));
   const before = read();
   await sleep(CPU_WINDOW_S * 1000);
-  return read().map((seconds, index) => ((100 * (seconds - before[index])) / CPU_WINDOW_S).toFixed(1)).join(', ');
+  const used = read().map((seconds, index) => ((100 * (seconds - before[index])) / CPU_WINDOW_S).toFixed(1));
+  const nodes = /** @type {Api.NodeStatus[]} */ (await cluster.api('v1/nodes'));
+  return `${used.join(', ')} (leader: ${nodes.find((node) => node.role === 'leader')?.name})`;
 }
 
 /** @param {string} name @param {() => Promise<unknown>} step */

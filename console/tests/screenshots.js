@@ -27,8 +27,8 @@ for (const [volume, namespace, claim, pods] of [
 }
 await once(await cluster.fio('uploads', '--rw=write --bs=1M --size=200M'), 'exit');
 await cluster.shell('holdfast snapshot create orders-db before-upgrade');
-const hasBackups = await cluster.addTarget('offsite').then(() => true, (error) => console.warn(error.message));
-if (hasBackups) await cluster.api('v1/volumes/orders-db/protection', { target: 'offsite', keep_s: 86_400 });
+await cluster.addTarget('offsite');
+await cluster.api('v1/volumes/orders-db/protection', { target: 'offsite', keep_s: 86_400 });
 const steady = '--time_based --runtime=900 --rate_process=poisson';
 await cluster.fio('orders-db', `--rw=randrw --bs=8k --size=24M --rate_iops=160,70 ${steady}`);
 await cluster.fio('search-index', `--rw=randread --bs=16k --size=16M --thinktime=3s --thinktime_blocks=700 --rate_iops=120 ${steady}`);
@@ -59,7 +59,7 @@ async function save(page, name, fullPage = true) {
 }
 
 await sleep(warmUpMs / 2);
-if (hasBackups) await cluster.api('v1/backup-targets/offsite/backups', { sources: ['orders-db'], name: 'nightly' });
+await cluster.api('v1/backup-targets/offsite/backups', { sources: ['orders-db'], name: 'nightly' });
 await sleep(warmUpMs / 4);
 await cluster.shell('holdfast snapshot create orders-db after-upgrade --label release=2.4');
 await sleep(warmUpMs / 4);

@@ -29,7 +29,7 @@ export function createBackup(volume, { data, error }) {
       { name: 'name', label: 'Name', type: 'name', optional: true, hint: 'The default is the time in UTC.' },
     ],
     plan: ({ target, name }) => ({
-      command: command('backup create', [volume.name], { to: target, name }),
+      command: command('backup create', [volume.name], { to: target, name, 'no-wait': true }),
       request: { path: { target }, body: { sources: [volume.name], name: name || undefined } },
       done: `Started a backup of ${volume.name}.`,
     }),

@@ -33,7 +33,7 @@ const MEASURES = [
     title: 'Throughput',
     values: (io) => [io.read_bytes_per_s, io.write_bytes_per_s],
     format: rate,
-    floor: 1 << 20,
+    floor: 64 << 10,
     steps: Array.from({ length: 44 }, (_, power) => 2 ** power),
   },
   {
@@ -110,7 +110,7 @@ function options({ format, floor, steps }, element, hover) {
     width: element.clientWidth,
     height: HEIGHT,
     ms: 1,
-    padding: [8, 4, 0, 0],
+    padding: [8, 14, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false } },
     hooks: { setCursor: [(chart) => hover(chart.cursor.idx ?? null)] },
@@ -124,11 +124,11 @@ function options({ format, floor, steps }, element, hover) {
       y: { range: (_, __, highest) => [0, Math.max(floor, (highest ?? 0) * 1.15)] },
     },
     axes: [
-      { ...axis, size: 24, space: 80, grid: { show: false }, values: (_, all) => all.map(time) },
+      { ...axis, size: 24, space: 56, grid: { show: false }, values: (_, all) => all.map(time) },
       {
         ...axis,
         size: steps ? 66 : 50,
-        space: 28,
+        space: 22,
         incrs: steps,
         grid: { stroke: colour('line'), width: 1 },
         values: (_, all) => all.map((value) => (value ? format(value) : '0')),

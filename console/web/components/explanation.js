@@ -52,7 +52,7 @@ export function Diagnosis({ volume, trouble }) {
       <div class="body stack" aria-live="polite">
         ${error && html`<${Failure} error=${error} />`}
         ${found ? html`
-          ${found.findings[0]?.summary !== found.summary && html`<p>${sentence(found.summary)}</p>`}
+          ${found.findings.length === 0 && html`<p>${sentence(found.summary)}</p>`}
           ${found.findings.map((finding) => html`<${Finding} finding=${finding} />`)}
           ${found.measurements.length > 0 && html`
             <details><summary>All measurements</summary>${facts(found.measurements)}</details>`}

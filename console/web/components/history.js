@@ -25,7 +25,8 @@ export const aboutSnapshot = ({ state, schedule, group, clones, labels }) =>
     schedule && `schedule ${schedule}`,
     group && `group ${group}`,
     clones.length > 0 && `cloned to ${clones.join(', ')}`,
-    ...Object.entries(labels).map(([key, value]) => `${key}=${value}`),
+    ...Object.entries(labels).map(([key, value]) =>
+      key === 'holdfast.io/backup-target' ? `base of the next backup to ${value}` : `${key}=${value}`),
   ].filter(Boolean).join(' · ');
 
 /** @param {{ volume: Api.VolumeStatus }} props */

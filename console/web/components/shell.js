@@ -66,7 +66,7 @@ function Lost({ caller, nodes, sinceMs }) {
         ${' '}This page shows the state at ${time(sinceMs)}, and keeps trying to reconnect.
         ${others.length > 0 && html`
           <div class="buttons">
-            Open the console on another node:
+            Continue on
             ${others.toSorted((a, b) => Number(b.online) - Number(a.online)).slice(0, 8).map(link)}
           </div>`}
       <//>

@@ -50,8 +50,8 @@ const share = (bad, all, state) => [bad > 0 ? 'warn' : 'good', `${count(all - ba
 /** @template T @param {import('../lib/poll.js').Polled<T>} polled */
 const current = ({ data, error }) => (error ? undefined : data);
 
-/** @returns {Check} */
-function useBackupCheck() {
+/** @param {number} total The number of volumes. @returns {Check} */
+function useBackupCheck(total) {
   const targets = current(useTargets());
   const schedules = current(usePoll('GET /v1/backup-schedules', 60_000));
   const transfers = current(usePoll('GET /v1/transfers', 30_000));
@@ -61,17 +61,19 @@ function useBackupCheck() {
   const failing = new Set([...late, ...transfers.filter((it) => it.error)].map((it) => it.volume));
   if (failing.size > 0) return ['warn', `${count(failing.size)} failing`];
   const covered = new Set([...schedules, ...transfers.filter((it) => it.kind === 'protection')].map((it) => it.volume));
-  return covered.size > 0 ? ['good', `${plural(covered.size, 'volume')} covered`] : ['idle', 'None scheduled'];
+  if (covered.size === 0) return ['idle', 'None scheduled'];
+  return [covered.size < total ? 'info' : 'good', `${count(covered.size)} of ${count(total)} covered`];
 }
 
 export function Verdict() {
   const polled = useHealth();
-  const [health, backups] = [current(polled), useBackupCheck()];
+  const health = current(polled);
+  const total = Object.values(health?.volumes ?? {}).reduce((sum, n) => sum + n, 0);
+  const backups = useBackupCheck(total);
   const security = current(usePoll('GET /v1/security', 60_000));
   if (!polled.data && !polled.error) return html`<div class="card verdict loading" role="status" aria-label="Loading" />`;
 
   const [tone, title, detail] = verdict(health);
-  const total = Object.values(health?.volumes ?? {}).reduce((sum, n) => sum + n, 0);
   const warnings = [...(security?.warnings ?? []), ...(security?.expiry_warnings ?? [])];
   /** @type {[string, string, Check | undefined][]} */
   const checks = [

@@ -13,7 +13,7 @@ export function Nodes() {
   const render = (/** @type {Api.NodeStatus[]} */ page) =>
     page.map((node) => html`<${Node} key=${node.id} node=${node} disks=${disks} activity=${activity} />`);
   return html`
-    <${PageHeader} title="Nodes" about="A forecast extends the trend of up to 24 hours." />
+    <${PageHeader} title="Nodes" about="Each disk's forecast extends its trend of the last 24 hours." />
     ${loaded(nodes, (all) => html`<${Paged} rows=${all} size=${20} render=${render} />`)}`;
 }
 
