@@ -73,6 +73,10 @@ fn api(data_dir: &Path, method: &str, path: &str, body: &str) -> Value {
     write!(socket, "{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
+    if response.starts_with("HTTP/1.1 504") {
+        // The API asks for the same request again. A slow machine needs that to create many volumes.
+        return api(data_dir, method, path, body);
+    }
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
 }

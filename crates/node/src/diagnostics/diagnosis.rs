@@ -28,9 +28,9 @@ const VOLUMES_NAMED_MAX: usize = 10;
 pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
     let mut report = Report { evidence, findings: Vec::new() };
     // Later rules leave out the symptoms of what earlier rules have found.
+    latency::cpu(&mut report);
     availability::nodes(&mut report);
     availability::disks(&mut report);
-    latency::cpu(&mut report);
     latency::disks(&mut report);
     latency::round_trips(&mut report);
     for volume in &evidence.volumes {
@@ -44,7 +44,8 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
         load::client(&mut report, volume);
     }
     let mut findings = report.findings;
-    findings.sort_by_key(|finding| (Reverse(finding.severity), finding.cause));
+    // A client that leaves capacity unused matters more than the limits of that capacity.
+    findings.sort_by_key(|it| (Reverse(it.severity), it.cause != Cause::Client, it.cause));
     let windows = evidence.probes().map(|(_, probe)| probe.window_us / 1000);
     Explanation {
         volume: evidence.subject_volume().map(|volume| volume.name.clone()),

@@ -1,5 +1,5 @@
 //! Gathers the evidence for a diagnosis: first the state of nodes, disks and volumes, and then a
-//! probe of the nodes that responded.
+//! probe of the nodes.
 
 use super::{activity::ClusterLoad, health_summary::ClusterHealth};
 use crate::{
@@ -25,6 +25,8 @@ use tokio::time::timeout;
 /// The time that a probe or a key source gets. A starved node answers late, and is the very node
 /// that the diagnosis needs to hear from.
 const PROBE_MAX: Duration = PROBE_WINDOW.saturating_add(Duration::from_secs(3));
+/// A node that has not responded, and has renewed no lease for this long, is not probed.
+const LONG_SILENT_MS: u64 = 3000;
 /// For the cluster, this many volumes are traced by each of two rankings.
 const TRACED_PER_RANKING: usize = 8;
 /// For the cluster, at most this many volumes that are not served are examined.
@@ -37,7 +39,7 @@ const PINGED_NODES: usize = 8;
 pub(super) async fn of_volume(member: &NodeContext, volume: &Volume) -> Evidence {
     let mut evidence = states(member, Subject::Volume, &[volume]).await;
     let involved = evidence.volumes[0].nodes().chain([member.me.id]);
-    let mut nodes: BTreeSet<NodeId> = involved.filter(|node| evidence.is_up(*node)).collect();
+    let mut nodes: BTreeSet<NodeId> = involved.collect();
     for node in evidence.nodes.keys().filter(|node| evidence.is_up(**node)) {
         if nodes.len() < COMPARED_NODES {
             nodes.insert(*node);
@@ -47,9 +49,10 @@ pub(super) async fn of_volume(member: &NodeContext, volume: &Volume) -> Evidence
     let needs_key = volume.attached.is_none() || evidence.volumes[0].not_serving.is_some();
     let key_nodes = match volume.attached {
         _ if !needs_key || volume.wrapped_key.is_none() => Vec::new(),
-        Some(attached) => nodes.iter().copied().filter(|node| *node == attached.node).collect(),
+        Some(attached) => vec![attached.node],
         None => nodes.clone(),
     };
+    let key_nodes: Vec<_> = key_nodes.into_iter().filter(|node| evidence.is_up(*node)).collect();
     let keys = join_all(key_nodes.into_iter().map(|node| key_error(member, node, volume.id)));
     let (keys, ()) = tokio::join!(keys, measure(member, &mut evidence, nodes, &traced));
     evidence.volumes[0].keys = keys;
@@ -68,7 +71,7 @@ pub(super) async fn of_cluster(
     let examined = look_up(&catalogue, traced.clone().chain(troubled).copied().collect());
     let traced = look_up(&catalogue, traced.copied().collect());
     let mut evidence = states(member, Subject::Cluster(health.summary.volumes), &examined).await;
-    let nodes = evidence.nodes.keys().copied().filter(|node| evidence.is_up(*node)).collect();
+    let nodes = evidence.nodes.keys().copied().collect();
     measure(member, &mut evidence, nodes, &traced).await;
     evidence
 }
@@ -159,7 +162,8 @@ fn volume(volume: &Volume, status: VolumeStatus) -> VolumeEvidence {
     }
 }
 
-/// Probes `nodes` and takes their load samples.
+/// Probes `nodes` and takes their load samples. Nodes that have long been silent are only pinged by
+/// the others, which tells a node that is down from one that is cut off from this one.
 async fn measure(
     member: &NodeContext,
     evidence: &mut Evidence,
@@ -167,18 +171,25 @@ async fn measure(
     traced: &[&Volume],
 ) {
     let volumes: Vec<VolumeId> = traced.iter().map(|volume| volume.id).collect();
-    let mut probes = Vec::new();
+    let (mut probed, mut probes) = (Vec::new(), Vec::new());
     for (at, node) in nodes.iter().enumerate() {
+        let Some(state) = evidence.nodes.get(node) else { continue };
+        if state.down.is_some() && state.silent_ms.is_some_and(|ms| ms >= LONG_SILENT_MS) {
+            continue;
+        }
         let others = nodes[at + 1..].iter().chain(&nodes[..at]);
         let peers = others.take(PINGED_NODES).copied().collect();
         let query = DiagnosticsQuery::Probe { volumes: volumes.clone(), peers };
+        probed.push(*node);
         probes.push(super::ask(member, *node, query, PROBE_MAX));
     }
-    let (probes, loads) = tokio::join!(join_all(probes), super::loads(member, nodes.clone()));
-    for (node, probe) in nodes.iter().zip(probes) {
+    let (probes, loads) = tokio::join!(join_all(probes), super::loads(member, probed.clone()));
+    for (node, probe) in probed.iter().zip(probes) {
         let Some(node) = evidence.nodes.get_mut(node) else { continue };
         match probe {
-            Ok(DiagnosticsResponse::Probe(report)) => node.probe = Some(report),
+            Ok(DiagnosticsResponse::Probe(report)) => {
+                (node.probe, node.down) = (Some(report), None)
+            }
             Ok(_) => node.not_probed = Some(QueryError::Unexpected.to_string()),
             Err(error) => node.not_probed = Some(error.to_string()),
         }

@@ -4,6 +4,7 @@ use super::{
     Draft, Evidence, Place, ReplicaEvidence, Report, VolumeEvidence, measurement,
     measurements::{bytes, time},
 };
+use crate::peer::ProbeReport;
 use holdfast_api::types::{Cause, HealthState, Measurement, Severity};
 use holdfast_types::NodeId;
 use std::collections::BTreeSet;
@@ -16,9 +17,9 @@ const WAITING_FOR_KEY: &str = "waiting for its key";
 /// Finds nodes that are down, network partitions, and the loss of the metadata quorum.
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    // A node is running if it has responded, or if it renews the leases of one that has.
+    // A node is running if it has responded, or answers the pings of one that has.
     let is_running = |node: NodeId| {
-        evidence.is_up(node) || evidence.probes().any(|(_, probe)| probe.reachable.contains(&node))
+        evidence.is_up(node) || evidence.probes().any(|(_, probe)| answers(probe, node))
     };
     let voters = || evidence.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id);
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
@@ -31,7 +32,10 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         {
             let severity =
                 if breaks_quorum { Severity::Critical } else { report.severity_of_failure(place) };
-            let summary = format!("Node {name} is down, or no other node can reach it.");
+            let summary = match evidence.probes().any(|(_, probe)| probe.reachable.contains(&id)) {
+                true => format!("Node {name} barely responds; it may be overloaded or swapping."),
+                false => format!("Node {name} is down, or no other node can reach it."),
+            };
             let silence = node.silent_ms.map(|ms| time(ms.saturating_mul(1000)));
             let draft = Draft::new(Cause::NodeDown, severity, place, summary)
                 .fact(format!("query from {}", evidence.name(evidence.me)), error)
@@ -71,12 +75,21 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     }
 }
 
+/// Whether `node` has answered a ping during `probe`.
+fn answers(probe: &ProbeReport, node: NodeId) -> bool {
+    probe.round_trips.iter().any(|(peer, _)| *peer == node)
+}
+
 /// Finds running nodes that cannot reach each other.
 fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
     let evidence = report.evidence;
     let mut cuts = Vec::new();
     for (from, probe) in evidence.probes() {
-        let cut = probe.unreachable.iter().filter(|(to, _)| is_running(*to));
+        // A starved node misses lease renewals although the network works.
+        let is_starved = |node: NodeId| report.blames(Place::Node(node), &[Cause::Cpu]);
+        let cut = probe.unreachable.iter().filter(|(to, _)| {
+            is_running(*to) && !answers(probe, *to) && !is_starved(from) && !is_starved(*to)
+        });
         cuts.extend(cut.map(|(to, error)| (from, *to, error)));
     }
     // A link that the subject does not use still explains why a node has not responded.

@@ -140,6 +140,8 @@ pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
     }
     let io = trace.io;
     let depth = mean_depth(evidence, volume);
+    // Below one request in flight, the volume is idle at times, whatever else is busy.
+    let is_shallow = depth < if report.findings.is_empty() { SHALLOW_DEPTH } else { 0.8 };
     let write_bytes = io.write_bytes.checked_div(io.writes);
     let (severity, summary, remedy) = if io.errors > 0 {
         (
@@ -158,7 +160,7 @@ pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
             "Align writes to 4 KiB, and give the file system or database a block size of at least \
              4 KiB.",
         )
-    } else if io.requests() > 0 && depth < SHALLOW_DEPTH && report.findings.is_empty() {
+    } else if io.requests() > 0 && is_shallow {
         (
             Severity::Info,
             format!("The client limits the throughput: it keeps {depth:.1} requests in flight."),

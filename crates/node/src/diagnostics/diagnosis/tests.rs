@@ -227,6 +227,17 @@ fn a_silent_node_is_down_unless_another_node_reaches_it() {
 }
 
 #[test]
+fn a_node_that_misses_leases_for_lack_of_cpu_is_not_partitioned() {
+    let mut evidence = healthy();
+    cut(&mut evidence, 2, 3);
+    probe(&mut evidence, 3).cpu = Some(CpuTime { run_us: 2000, wait_us: 990_000 });
+    assert_problems(&evidence, &[(Cpu, "node3")]);
+    silence(&mut evidence, 3);
+    probe(&mut evidence, 1).round_trips.retain(|(peer, _)| *peer != node(3));
+    assert!(assert_problems(&evidence, &[(NodeDown, "node3")]).summary.contains("barely"));
+}
+
+#[test]
 fn a_fault_that_the_volume_does_not_depend_on_concerns_only_the_cluster() {
     let mut evidence = healthy();
     evidence.volumes[0].replicas.pop();
