@@ -71,15 +71,16 @@ groups:
         annotations:
           summary: Requests to volume {{ $labels.volume }} have failed.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastvolumeerrors
+      # The threshold is a bucket boundary, so the alert does not depend on interpolation.
       - alert: HoldfastVolumeSlowWrites
         expr: |-
           histogram_quantile(0.99, sum by (job, namespace, volume, le) (
             rate(holdfast_volume_request_duration_seconds_bucket{operation="write"}[5m])
-          )) > 0.5
+          )) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: One write in a hundred to volume {{ $labels.volume }} takes {{ $value | humanizeDuration }} or more.
+          summary: More than one write in a hundred to volume {{ $labels.volume }} takes over a second.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastvolumeslowwrites
   - name: holdfast-disks
     rules:
