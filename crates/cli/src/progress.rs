@@ -81,7 +81,10 @@ fn bytes_line(label: &str, done: u64, total: Option<u64>, bytes_per_s: u64) -> S
         return format!("{label} is starting");
     };
     let bar = "#".repeat((done as f64 * SHORT_BAR_COLUMNS as f64 / total.max(1) as f64) as usize);
-    let eta = (total - done).checked_div(bytes_per_s).map_or_else(|| "unknown".into(), duration);
+    let eta = match bytes_per_s {
+        0 => "unknown".to_owned(),
+        _ => duration((total - done).div_ceil(bytes_per_s)),
+    };
     let (done, total, rate) = (size::show(done), size::show(total), size::show(bytes_per_s));
     format!("{label} [{bar:<SHORT_BAR_COLUMNS$}] {done} of {total}, {rate}/s, ETA {eta}")
 }

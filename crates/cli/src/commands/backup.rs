@@ -166,7 +166,8 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         let (name, taken) = (tables::full_name(old), time::show(old.taken_ms));
         remark(&format!("backup {name} exists since {taken}, so no new one was made"));
     }
-    if !args.no_wait && backups.iter().any(|it| !it.complete) {
+    // A node that is out of date may not list the transfers yet.
+    while !args.no_wait && backups.iter().any(|it| !it.complete) {
         let names: Vec<_> = backups.iter().map(tables::full_name).collect();
         let is_ours = |it: &Transfer| {
             let is = |backup: &BackupStatus| {

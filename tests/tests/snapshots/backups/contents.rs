@@ -1,9 +1,12 @@
 //! What backups hold, what they upload, and what stays when others are deleted.
 
 use super::{access, cluster_with_store, finish, has, is_empty, number, second_cluster};
-use crate::rig::{BYTES, KIB, MIB, Rig, WAIT, nodes};
-use holdfast_testkit::nbd::TRIM;
+use crate::rig::{BYTES, KIB, MIB, Rig, WAIT, assert_same, nodes};
+use holdfast_testkit::nbd::{TRIM, pattern};
+use holdfast_tests::device;
+use holdfast_tests::loop_device::LoopDevice;
 use holdfast_tests::s3::S3Server;
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 /// More than the nodes of a small tree and a few roots.
@@ -121,6 +124,14 @@ fn clones_and_groups_are_backed_up_whole() {
         ("demo", &model),
     ] {
         rig.check_export(source, &access(&store), expected);
+    }
+
+    if device::is_possible() {
+        let disk = LoopDevice::new(&rig.root().join("device"), BYTES as u64).unwrap();
+        fs::write(disk.path(), pattern(1, BYTES)).unwrap();
+        let (path, access) = (disk.path().display(), access(&store));
+        rig.run(&format!("backup export demo {path} --url {access} --overwrite"));
+        assert_same("the device", &fs::read(disk.path()).unwrap(), &model);
     }
 
     // The name now stands for two stored volumes, and means the cluster's own.

@@ -78,6 +78,7 @@ fn every_second_is_restorable_across_an_engine_move_and_a_detach() {
     let mut restore = rig.command("volume restore demo --as local --at");
     let output = tools::run(restore.arg(&local).env("TZ", "Asia/Tokyo")).unwrap();
     has(&output.err, &["Asia/Tokyo", &second.strftime("is %F %T UTC").to_string()]);
+    has(&output.out, &[&second.strftime("as of %F %T.000 UTC").to_string()]);
     rig.check_attached("local", expected);
     let future = last + SignedDuration::from_hours(1);
     rig.refuses(&format!("volume restore demo --as no --at {future}"), "in the future");

@@ -41,6 +41,7 @@ fn one_command_restores_all_volumes_with_their_settings_into_an_empty_cluster() 
     };
     let expected = "demo would restore, fast skipped, logs would restore, taken skipped";
     assert_eq!(results("--dry-run --backup monday", 0), expected);
+    rig.refuses("volume restore --all --backup sunday", "no backup named sunday");
     assert_eq!(rig.names("volume list"), ["taken"]);
     // No disk has the tag that `fast` needs.
     assert_eq!(results("--wait", 1), "demo restored, fast failed, logs restored, taken skipped");

@@ -81,6 +81,10 @@ async fn restore_all(
 ) -> Result<ExitCode, Failure> {
     let (backup, at_ms) = (request.backup.as_deref(), request.at_ms);
     let stored = client.stored_volumes(target, VolumeFilter::default()).await?;
+    if !stored.iter().any(|it| it.has(backup, None) || it.error.is_some()) {
+        let what = backup.map_or("volumes".to_owned(), |name| format!("backup named {name}"));
+        return Err(format!("target {target} has no {what}; see `holdfast backup list`").into());
+    }
     let existing = client.volumes().await?;
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
     for stored in StoredVolume::one_of_each_name(stored, backup, at_ms) {
@@ -109,13 +113,6 @@ async fn restore_all(
         let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms());
         let time_ms = time_ms.filter(|_| reason.is_none());
         outcomes.push(Outcome { volume: name.clone(), id: stored.id, result, time_ms, reason });
-    }
-    if outcomes.iter().all(|it| it.result == "skipped")
-        && let Some(backup) = backup.filter(|_| existing.is_empty())
-    {
-        problems.push(format!("target {target} has no backup named {backup}"));
-    } else if outcomes.is_empty() {
-        problems.push(format!("target {target} has no volumes; check its URL"));
     }
     if args.wait {
         let started = outcomes.iter().filter(|it| it.result == "restoring");

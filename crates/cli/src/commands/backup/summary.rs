@@ -47,7 +47,10 @@ fn age(at_ms: u64) -> String {
 pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static str> {
     let fails = |kind| find(all, volume, kind).is_some_and(|it| it.error.is_some());
     let checks = [
-        (!volume.backups.errors.is_empty(), "volumes whose backups fail"),
+        (
+            !volume.backups.errors.is_empty() && !volume.backups.standby,
+            "volumes whose backups fail",
+        ),
         (
             find(all, volume, TransferKind::Protection).is_some_and(is_behind),
             "volumes whose protection is behind",
@@ -72,7 +75,9 @@ pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
     } else if backups.protected_to.is_some() {
         parts.push(with_lag("protected", TransferKind::Protection));
     }
-    parts.extend(backups.last_ms.values().max().map(|last_ms| format!("{} ago", age(*last_ms))));
+    parts.extend(
+        backups.last_ms.values().max().map(|last_ms| format!("backup {} ago", age(*last_ms))),
+    );
     if !problems(volume, all).is_empty() {
         parts.push("FAILING".to_owned());
     }
@@ -85,6 +90,12 @@ pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
     let state = |kind| find(all, volume, kind).map(|it| format!(": {}", progress(it)));
     let state = |kind| state(kind).unwrap_or_default();
     let source = backups.restored_from.as_deref().unwrap_or("a backup target");
+    // No backup's name is a number.
+    let timed = source.split_once('@').and_then(|(volume, at)| Some((volume, at.parse().ok()?)));
+    let source = match timed {
+        Some((volume, at_ms)) => format!("{volume} as of {}", time::show_exact(at_ms)),
+        None => source.to_owned(),
+    };
     if backups.restoring {
         lines.push(("restoring", format!("from {source}{}", state(TransferKind::Restore))));
     } else if backups.standby {
