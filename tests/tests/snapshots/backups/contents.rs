@@ -184,16 +184,19 @@ fn a_schedule_keeps_its_newest_backups() {
     rig.refuses("backup target remove vault", "demo");
     has(&rig.run("backup schedule list"), &["often", "vault", " UTC"]);
     rig.run("backup schedule remove demo often");
-    rig.until("backup status", is_empty);
-    let kept = rig.backups();
-    assert!(
-        kept.len() == 3 && kept[1..].iter().all(|it| it.starts_with("demo@often-")),
-        "{kept:?}"
-    );
-    rig.check_export(&kept[2], &access(&store), &model);
-    let taken_s = number(&rig.show(&format!("backup show {}", kept[2]))["taken_ms"]) / 1000;
+    WAIT.until("the end of the last backup", || {
+        // One snapshot is the user's, and the other that of the newest backup.
+        rig.names("snapshot list").len() == 2 && is_empty(&rig.show("backup status"))
+    });
+    // A backup that starts its upload after the removal belongs to no schedule, and deletes nothing.
+    let stored = rig.show("backup list");
+    let kept = stored[0]["backups"].as_array().unwrap();
+    let schedules: Vec<_> = kept.iter().map(|it| it["schedule"].as_str()).collect();
+    assert_eq!(schedules[..3], [None, Some("often"), Some("often")]);
+    assert!(schedules[3..].iter().all(Option::is_none), "{schedules:?}");
+    rig.check_export(&rig.backups()[2], &access(&store), &model);
+    let taken_s = number(&kept[kept.len() - 1]["taken_ms"]) / 1000;
     assert_eq!(rig.metric("holdfast_backup_last_success_timestamp_seconds"), taken_s as f64);
-    assert_eq!(rig.names("snapshot list").len(), 2, "the user's, and one of the backups");
     rig.run("backup target remove vault");
     assert_eq!(rig.names("snapshot list"), ["s0"]);
 }
