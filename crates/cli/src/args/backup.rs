@@ -104,7 +104,7 @@ pub(crate) enum TargetCommand {
     /// Add a target, after testing its credentials, key and conditional writes.
     ///
     /// Adding a name again with the same URL replaces its credentials and all its settings.
-    Add(TargetAddArgs),
+    Add(Box<TargetAddArgs>),
     /// List the targets.
     List {
         #[command(flatten)]
