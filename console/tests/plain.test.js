@@ -92,15 +92,20 @@ test('each action on a volume works, and so does the command that it shows', asy
   const snapshots = async () => (await cluster.api('v1/volumes/db/snapshots')).length;
   await act('Grow', { 'New size': '0.125 GiB' }, async () => (await volume('db')).size_bytes === 128 << 20);
   await act('Move', { Node: 'node1' }, async () => (await volume('db')).attached?.node === 'node1');
-  await act('Snapshot', { Name: 'monday' }, async () => (await snapshots()) === 1, 'holdfast snapshot delete db@monday');
+  const isTaken = async () => (await snapshots()) === 1;
+  await act('Snapshot', { Name: 'monday' }, isTaken, 'holdfast snapshot delete db@monday');
   await page.reload();
   await page.locator('.lane.snapshot .moment').waitFor();
-  await act('Clone db@monday', { 'Name of the clone': 'old' }, async () => (await volume('old')).origin?.snapshot === 'monday');
+  const hasOld = async () => (await volume('old')).origin?.snapshot === 'monday';
+  await act('Clone db@monday', { 'Name of the clone': 'old' }, hasOld);
   await page.getByRole('link', { name: 'db@monday' }).click();
   await page.getByRole('heading', { level: 1, name: 'db' }).waitFor();
-  await act('Clone', { 'Name of the clone': 'copy' }, async () => (await volume('copy')).origin?.volume === 'db');
+  const isCloned = async () => (await volume('copy')).origin?.volume === 'db';
+  await act('Clone', { 'Name of the clone': 'copy' }, isCloned, 'holdfast volume delete copy');
+  await page.reload();
   await page.getByRole('heading', { level: 1, name: 'copy' }).waitFor();
-  await act('Delete', { 'Type copy to confirm': 'copy' }, () => volume('copy').then((it) => it.phase === 'deleting', () => true));
+  const isGone = () => volume('copy').then((it) => it.phase === 'deleting', (error) => /no-volume/.test(error));
+  await act('Delete', { 'Type copy to confirm': 'copy' }, isGone);
   await go(page, '#/volumes/db');
   await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
   await button(page, 'Attach').waitFor();
@@ -172,19 +177,20 @@ test('nodes and disks are cordoned and drained', async () => {
 test("claims are searchable, and users' text stays text", async () => {
   const hostile = `<img src=x onerror=alert(1)>"'\${1}</td><script>alert(2)</script>`;
   const labels = { 'kubernetes-namespace': 'Shop', 'kubernetes-claim': hostile, 'kubernetes-pods': 'pg-0', gone: 'x' };
-  await cluster.api('v1/volumes/old/labels', { labels });
-  await cluster.api('v1/volumes/old/labels', { labels: { gone: null } });
-  await assert.rejects(cluster.api('v1/volumes/old/labels', { labels: { big: 'x'.repeat(1024) } }), /1024 bytes/);
-  assert.equal(Object.keys((await volume('old')).labels ?? {}).length, 3);
-  await cluster.api('v1/volumes/old/snapshots', { name: 'odd', labels: { note: hostile } });
+  await cluster.api('v1/volumes', { name: 'pvc-1', size_bytes: 1 << 20 });
+  await cluster.api('v1/volumes/pvc-1/labels', { labels });
+  await cluster.api('v1/volumes/pvc-1/labels', { labels: { gone: null } });
+  await assert.rejects(cluster.api('v1/volumes/pvc-1/labels', { labels: { big: 'x'.repeat(4096) } }), /4096 bytes/);
+  assert.equal(Object.keys((await volume('pvc-1')).labels ?? {}).length, 3);
+  await cluster.api('v1/volumes/pvc-1/snapshots', { name: 'odd', labels: { note: hostile } });
 
   await go(page, '#/volumes');
   await page.getByRole('link', { name: 'db', exact: true }).waitFor();
   await page.keyboard.type('/shop PG');
-  await until(async () => (await page.locator('tbody .name').allInnerTexts()).join() === 'old');
+  await until(async () => (await page.locator('tbody .name').allInnerTexts()).join() === 'pvc-1');
   for (const [fragment, text] of [
-    ['#/volumes?q=old', `Shop/${hostile} · pg-0`],
-    ['#/volumes/old', `note=${hostile}`],
+    ['#/volumes?q=pvc-1', `Shop/${hostile} · pg-0`],
+    ['#/volumes/pvc-1', `note=${hostile}`],
     ['#/protection', `note=${hostile}`],
     ['#/audit?q=onerror', '<img src=x onerror=alert(1)>'],
     [`#/volumes/${encodeURIComponent(hostile)}`, hostile],
@@ -199,7 +205,7 @@ test("claims are searchable, and users' text stays text", async () => {
 
 test('every page fits a phone, and the theme can be switched', async () => {
   await page.setViewportSize({ width: 360, height: 740 });
-  for (const fragment of ['', 'volumes', 'volumes/old', 'nodes', 'protection', 'events', 'audit']) {
+  for (const fragment of ['', 'volumes', 'volumes/pvc-1', 'nodes', 'protection', 'events', 'audit']) {
     await go(page, `#/${fragment}`);
     await until(async () => (await page.title()).toLowerCase().startsWith(fragment.split('/').at(-1) || 'overview'));
     await until(async () => (await page.locator('.loading').count()) === 0);

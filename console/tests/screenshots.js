@@ -96,7 +96,9 @@ cluster.kill(0);
 for (const { layout, overview: { page } } of views) {
   await page.getByText('node1 does not respond.').first().waitFor();
   await save(page, `node-lost-${layout}`, false);
+  await page.close();
 }
+cluster.stop();
 
 const secure = await Cluster.start(['rack-a'], ['--secure', '--form', 'alone']);
 for (const [layout, options] of Object.entries(layouts)) {
