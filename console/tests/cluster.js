@@ -74,8 +74,9 @@ export class Cluster {
     });
     cluster.nodes.forEach((_, index) => cluster.startNode(index));
     await until(async () => {
-      const status = /** @type {Api.Status} */ (await cluster.json('status'));
-      return status.disks.length === zones.length && status.feature_level?.current === status.feature_level?.newest;
+      const { disks, feature_level: level, security } = /** @type {Api.Status} */ (await cluster.json('status'));
+      const isSecuring = settings.includes('--secure') && !security?.secure;
+      return disks.length === zones.length && level?.current === level?.newest && !isSecuring;
     });
     return cluster;
   }

@@ -10,7 +10,8 @@ import { Cluster, until } from './cluster.js';
 const directory = process.argv[2];
 /** The charts need some history. Disk forecasts appear after 300 seconds. */
 const warmUpMs = Number(process.env.WARM_UP_S ?? 60) * 1000;
-const settings = ['--capacity', '2GiB', '--shrink-after-ms', '600000'];
+/** The long timeouts keep a busy machine from changing the leader or the replica sets. */
+const settings = '--capacity 2GiB --shrink-after-ms 600000 --election-min-ms 4000 --election-max-ms 6000'.split(' ');
 const cluster = await Cluster.start(['rack-a', 'rack-b', 'rack-c'], settings);
 await cluster.shell(`
   for volume in orders-db:40 search-index:20 metrics:100 uploads:250 ci-cache:10; do
