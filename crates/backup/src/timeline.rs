@@ -104,9 +104,13 @@ impl Timeline {
         self.runs.last().and_then(|run| self.span(run)).is_some()
     }
 
+    /// The undeleted bases that the log of `run` has reached.
+    fn bases(&self, run: &Run) -> impl Iterator<Item = &Backup> {
+        self.root.live().filter(|it| run.has_base(it) && it.lsn <= run.head.lsn)
+    }
+
     fn span(&self, run: &Run) -> Option<RangeInclusive<u64>> {
-        let bases = self.root.live().filter(|it| run.has_base(it) && it.lsn <= run.head.lsn);
-        let from_ms = bases.map(|base| base.taken_ms).min()?.max(run.start.time_ms);
+        let from_ms = self.bases(run).map(|base| base.taken_ms).min()?.max(run.start.time_ms);
         (from_ms <= run.head.time_ms).then_some(from_ms..=run.head.time_ms)
     }
 
@@ -125,12 +129,18 @@ impl Timeline {
         let covers = |run: &&Run| self.span(run).is_some_and(|span| span.contains(&time_ms));
         let refused = || Error::NotRestorable("the log does not cover that time".to_owned());
         let run = self.runs.iter().rev().find(covers).ok_or_else(refused)?;
+        // A base is dated by another clock than the log, and can follow the log's position at its own
+        // time. Its writes were all sent before that time, so the replay may end there instead.
+        let bases = self.bases(run).filter(|base| base.taken_ms <= time_ms);
+        let base_lsn = bases.map(|base| base.lsn).min().ok_or_else(refused)?;
         // Later objects can start with changes of the same millisecond, which were not acknowledged
         // before it.
-        let mut end = self.repository.search(run, |mark| mark.time_ms >= time_ms).await?;
+        let is_past = |mark: &Mark| mark.time_ms >= time_ms && mark.lsn >= base_lsn;
+        let mut end = self.repository.search(run, is_past).await?;
         if end.next > run.start.next {
             let (_, changes) = self.repository.log_object(end.next - 1).await?;
-            if let Some(later) = changes.iter().find(|change| change.time_ms > time_ms) {
+            if let Some(later) = changes.iter().find(|it| it.time_ms > time_ms && it.lsn > base_lsn)
+            {
                 (end.lsn, end.stopped) = (later.lsn - 1, false);
             }
         }
