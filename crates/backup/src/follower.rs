@@ -296,9 +296,11 @@ impl<'a> Follower<'a> {
             equal.extend(target.host.compute(keep_equal).await);
         }
         self.progress.add(equal.len() as u64 * SLOT);
-        let data = image.data_slots(slots.clone()).await?;
-        let has = |sorted: &[u64], slot: &u64| sorted.binary_search(slot).is_ok();
-        Ok(slots.filter(|it| (has(&allocated, it) || has(&data, it)) && !has(&equal, it)).collect())
+        let mut differing = [allocated, image.data_slots(slots).await?].concat();
+        differing.retain(|slot| equal.binary_search(slot).is_err());
+        differing.sort_unstable();
+        differing.dedup();
+        Ok(differing)
     }
 }
 

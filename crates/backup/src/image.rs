@@ -92,6 +92,9 @@ impl Image {
         }
         let leaf = self.tree.node(LEAF, slots.start / LEAF_SLOTS).await?;
         let changed = self.overlay.changed(slots.clone());
+        if leaf.len() == 0 && changed.is_empty() {
+            return Ok(Vec::new());
+        }
         let has_data = |slot: &u64| {
             let (written, discarded) = changed.get(slot).copied().unwrap_or_default();
             written > 0 || discarded < SLOT_BLOCKS && leaf.get(*slot).is_some()
