@@ -16,7 +16,7 @@ pub struct Root {
     pub taken_over: Option<(u64, bool)>,
     /// For how long the log keeps each moment restorable.
     pub(crate) keep_ms: u64,
-    /// The owner's latest engine that has started a run or taken the repository over.
+    /// The owner's latest engine that has started or continued a run, or taken the repository over.
     pub(crate) epoch: u64,
     /// No new run starts below this log object, so that numbers are not reused after a deletion.
     pub(crate) log_floor: u64,

@@ -194,12 +194,19 @@ impl Uploader<'_> {
         let commit = |root: &mut Root| {
             check(root)?;
             root.keep_ms = keep_ms;
-            if continued.is_some() || root.runs.last().is_some_and(|run| run.id == id) {
+            if root.runs.last().is_some_and(|run| run.id == id) {
                 return Ok(true);
             }
-            // Another shipper may have started a run since, whose head is not known here.
-            if root.runs.last().map(|run| run.id) != timeline.runs.last().map(|run| run.id) {
+            // Another shipper may have started a run since, whose head is not known here, and a
+            // collector may be deleting objects below the floor.
+            let last = |runs: &[Run]| runs.last().map(|run| (run.id, run.closed));
+            if last(&root.runs) != last(&timeline.runs) || root.log_floor > start.next {
                 return Ok(false);
+            }
+            // Appending does not read the root, so no earlier engine may close the run from now on.
+            root.epoch = *epoch;
+            if continued.is_some() {
+                return Ok(true);
             }
             root.claim(*owner)?;
             timeline.runs.last().into_iter().for_each(|run| root.close_run(run));
@@ -211,7 +218,7 @@ impl Uploader<'_> {
                 root.garbage += useless.map(|at| root.runs.remove(at)).iter().count() as u64;
             }
             root.runs.push(Run { id, history: *history, start, head: start, closed: false });
-            (root.epoch, root.log_floor) = (*epoch, start.next);
+            root.log_floor = start.next;
             Ok(true)
         };
         if !repository.update(commit).await? {
