@@ -48,11 +48,12 @@ pub struct Collected {
 /// # Errors
 /// The store fails, or a node of a tree cannot be read. No pack is deleted in that case.
 pub async fn collect(repository: &Repository, collection: Collection) -> Result<Collected> {
-    let (target, mut timeline) = (&repository.target, repository.timeline().await?);
+    // The clock is read first, so that a slow response cannot make the log look older than it is.
+    let (target, now_ms) = (&repository.target, repository.target.host.now_ms());
+    let mut timeline = repository.timeline().await?;
     if timeline.root.owner.is_none() {
         return Ok(Collected::default());
     }
-    let now_ms = target.host.now_ms();
     let expired = |root: &mut Root| {
         expire(root, &timeline.runs, collection, now_ms);
         Ok(root.garbage)
@@ -137,8 +138,9 @@ fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
             })
         };
         let end_ms = run.map_or(0, |run| run.head.time_ms).max(base.taken_ms);
-        run.is_some_and(is_replaced)
-            || end_ms < cutoff_ms && !(collection.protected && Some(base.id) == newest)
+        // An open run can continue at any moment, however old its head is.
+        let is_current = Some(base.id) == newest || run.is_some_and(|run| !run.closed);
+        run.is_some_and(is_replaced) || end_ms < cutoff_ms && !(collection.protected && is_current)
     };
     let expired: BTreeSet<_> =
         root.live().filter(is_base).filter(has_expired).map(|it| it.id).collect();
