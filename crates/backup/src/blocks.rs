@@ -61,3 +61,10 @@ pub(crate) async fn read_slots(
     let read = futures_util::future::try_join_all(runs(slots).into_iter().map(read)).await;
     read.map(|runs| runs.concat())
 }
+
+/// Runs all futures to their end even if one fails, so that no write outlives its caller.
+pub(crate) async fn settle(
+    all: impl IntoIterator<Item = impl Future<Output = Result<()>>>,
+) -> Result<()> {
+    futures_util::future::join_all(all).await.into_iter().collect()
+}

@@ -7,19 +7,19 @@
 use crate::{
     BLOCK, Blocks, Error, Image, LEAF_SLOTS, Owner, Point, Progress, Repository, Result, SLOT,
     Timeline,
-    blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, runs},
+    blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, runs, settle},
     image::PIECES_MAX,
     log::{self, Summary},
     overlay::Overlay,
     tree::LEAF,
 };
 use futures_util::{
-    StreamExt as _, TryStreamExt as _,
-    future::{BoxFuture, try_join_all},
+    StreamExt as _,
+    future::{BoxFuture, ready},
     stream,
 };
 use serde::{Deserialize, Serialize};
-use std::ops::Range;
+use std::{ops::Range, sync::OnceLock};
 
 /// How often the root is read while the log continues or is idle. Listings cost more than reads.
 const ROOT_INTERVAL_MS: u64 = 15_000;
@@ -92,7 +92,7 @@ impl<'a> Follower<'a> {
     /// The store or the volume fails, or an object is missing or damaged.
     pub async fn poll(&mut self, me: Owner) -> Result<bool> {
         let now_ms = self.repository.target.host.now_ms();
-        if now_ms < self.root_ms + ROOT_INTERVAL_MS && self.replay().await? {
+        if now_ms.abs_diff(self.root_ms) < ROOT_INTERVAL_MS && self.replay().await? {
             return Ok(true);
         }
         let timeline = self.repository.timeline().await?;
@@ -145,7 +145,9 @@ impl<'a> Follower<'a> {
 
     /// Brings the volume to the newest state of `timeline`, or beyond it within a run.
     async fn catch_up(&mut self, timeline: &Timeline, exact: bool) -> Result<Point> {
-        self.replay().await?;
+        // A stale shipper can append beyond the end of a closed run. The volume may hold such changes
+        // although the collector has deleted their object, unless another object follows the position.
+        let is_certain = !self.replay().await? || !matches!(self.position, Position::Log { .. });
         let latest = timeline.latest().await?;
         let goal = match &latest.log {
             Some(log) => Position::Log { run: log.run, next: log.objects.end },
@@ -155,15 +157,16 @@ impl<'a> Follower<'a> {
         let is_current = match (self.position, open_run) {
             // A backup can be ahead of the open run for a few seconds, unless its shipper has failed.
             (Position::Log { run, next }, Some(open)) if run == open.id => {
-                next >= open.head.next && latest.time_ms <= open.head.time_ms + 4 * ROOT_INTERVAL_MS
+                next >= open.head.next
+                    && latest.time_ms <= open.head.time_ms.saturating_add(4 * ROOT_INTERVAL_MS)
             }
-            _ => self.position == goal,
+            _ => self.position == goal && (is_certain || !exact),
         };
         if is_current {
             self.time_ms = self.time_ms.max(Some(latest.time_ms));
             return Ok(latest);
         }
-        let held = self.held(timeline).await?;
+        let held = if is_certain { self.held(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;
         (self.position, self.time_ms) = (Position::Unknown, None);
@@ -236,6 +239,8 @@ impl<'a> Follower<'a> {
         let blocks = self.standby.blocks();
         let size_bytes = blocks.size_bytes().await?;
         self.progress.start(0, if held.is_some() { 0 } else { image.data_bytes() });
+        // After an error the requests in flight are awaited, or they could overwrite the next attempt.
+        let failure = &OnceLock::new();
         let next = move |first: u64| async move {
             let leaf = match held {
                 Some(held) => held
@@ -246,7 +251,7 @@ impl<'a> Follower<'a> {
                     .min(),
                 None => Some(first).filter(|leaf| leaf * LEAF_SLOTS * SLOT < size_bytes),
             };
-            let Some(leaf) = leaf else { return Ok(None) };
+            let Some(leaf) = leaf.filter(|_| failure.get().is_none()) else { return Ok(None) };
             let slots = leaf * LEAF_SLOTS..(leaf + 1) * LEAF_SLOTS;
             let mut differing = match held {
                 Some(held) => differences(image, held, slots.clone()).await?,
@@ -260,19 +265,23 @@ impl<'a> Follower<'a> {
             };
             let holes: Vec<_> = differing.iter().copied().filter(is_hole).collect();
             let holes = runs(&holes).into_iter().map(|run| byte_range(&run, size_bytes));
-            try_join_all(holes.map(|range| blocks.discard(range))).await?;
+            settle(holes.map(|range| blocks.discard(range))).await?;
             differing.retain(|slot| data.binary_search(slot).is_ok());
             Ok(Some((differing, leaf + 1)))
         };
-        let write = |piece: crate::image::Fetched| async move {
+        let write = |piece: Result<crate::image::Fetched>| async move {
+            let piece = failure.get().cloned().map_or(piece, Err)?;
             let bytes = piece.bytes();
             let runs = image.decode(piece).await?.into_iter();
-            try_join_all(runs.map(|(slots, data)| blocks.write(slots.start * SLOT, data))).await?;
+            settle(runs.map(|(slots, data)| blocks.write(slots.start * SLOT, data))).await?;
             self.progress.add(bytes);
             Ok(())
         };
         let pieces = image.download(stream::try_unfold(0, next).boxed());
-        pieces.try_for_each_concurrent(PIECES_MAX, write).await
+        let note =
+            |written: Result<()>| ready(written.unwrap_or_else(|error| _ = failure.set(error)));
+        pieces.map(write).buffer_unordered(PIECES_MAX).boxed().for_each(note).await;
+        failure.get().cloned().map_or(Ok(()), Err)
     }
 
     /// The slots of one leaf in which the volume may differ from `image`.

@@ -9,7 +9,7 @@
 
 use crate::{
     Blocks, Image, Progress, Result, SLOT,
-    blocks::{PIECE_SLOTS, allocated_slots, runs},
+    blocks::{PIECE_SLOTS, allocated_slots, runs, settle},
     image::{Fetched, PIECES_MAX},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
@@ -170,9 +170,4 @@ impl Hydrator {
         }
         settle(writes).await
     }
-}
-
-/// Runs all futures to their end even if one fails, so that no write outlives its lock.
-async fn settle(all: impl IntoIterator<Item = impl Future<Output = Result<()>>>) -> Result<()> {
-    futures_util::future::join_all(all).await.into_iter().collect()
 }
