@@ -78,10 +78,11 @@ impl Image {
         Ok(Self { repository: repository.clone(), point, tree, overlay })
     }
 
-    /// The index of the first leaf from `first` on that the tree has or the log has changed.
+    /// The index of the first leaf from `first` on that the tree has or the log has written to.
     pub(crate) async fn next_leaf(&self, first: u64) -> Result<Option<u64>> {
-        let changed = self.overlay.next_slot(first * LEAF_SLOTS).map(|slot| slot / LEAF_SLOTS);
-        Ok(self.tree.next_leaf(first).await?.into_iter().chain(changed).min())
+        let stored = self.tree.next_leaf(first).await?;
+        let before = first * LEAF_SLOTS..stored.unwrap_or(u32::MAX.into()) * LEAF_SLOTS;
+        Ok(self.overlay.first_written(before).map(|slot| slot / LEAF_SLOTS).or(stored))
     }
 
     /// Those of `slots`, which lie in one leaf, that hold data. All others read as zeroes.

@@ -117,9 +117,11 @@ impl Overlay {
         })
     }
 
-    /// The first slot from `slot` on in which a block was changed.
-    pub(crate) fn next_slot(&self, slot: u64) -> Option<u64> {
-        self.within(slot * SLOT_BLOCKS..u64::MAX).next().map(|(start, _)| start / SLOT_BLOCKS)
+    /// The first of `slots` in which a block was written. Discards do not count, because `mkfs`
+    /// discards a whole volume, and readers would then visit each of its leaves.
+    pub(crate) fn first_written(&self, slots: Range<u64>) -> Option<u64> {
+        let mut extents = self.within(slots.start * SLOT_BLOCKS..slots.end * SLOT_BLOCKS);
+        extents.find(|(_, extent)| extent.data.is_some()).map(|(start, _)| start / SLOT_BLOCKS)
     }
 
     /// For each changed slot among `slots`, how many blocks were written and how many discarded.
