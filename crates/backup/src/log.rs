@@ -24,7 +24,7 @@ const CHANGE_BYTES: usize = 36;
 /// The blocks in one frame.
 pub(crate) const FRAME_BLOCKS: u64 = PLAIN_BYTES_MAX as u64 / BLOCK;
 /// The blocks of the largest volume.
-const BLOCKS_MAX: u64 = 1 << 34;
+pub(crate) const BLOCKS_MAX: u64 = 1 << 34;
 /// The first request for an index, which nearly always gets all of it.
 const INDEX_GUESS_BYTES: u64 = 64 << 10;
 /// The position of a discard, which has no data.

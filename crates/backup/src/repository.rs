@@ -174,5 +174,5 @@ fn encode(root: &Root) -> Result<Vec<u8>> {
 pub(crate) fn decode(frame: &[u8]) -> std::result::Result<Root, Invalid> {
     let mut json = Vec::new();
     crypto::decompress(frame, ROOT_BYTES_MAX, &mut json)?;
-    serde_json::from_slice(&json).map_err(|_| Invalid::MALFORMED)
+    serde_json::from_slice(&json).ok().filter(Root::is_valid).ok_or(Invalid::MALFORMED)
 }

@@ -1,6 +1,6 @@
 //! The root of a repository: the only mutable state, stored as a numbered sequence of JSON documents.
 
-use crate::{Error, Result, pack::ChunkRef};
+use crate::{BLOCK, Error, Result, log::BLOCKS_MAX, pack::ChunkRef};
 use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -188,6 +188,15 @@ impl Root {
             Some(owner) if owner != volume => Err(Error::NotOwner(owner.cluster.to_string())),
             _ => Ok(()),
         }
+    }
+
+    /// Whether its numbers are in the ranges that readers can calculate with.
+    pub(crate) fn is_valid(&self) -> bool {
+        let marks = self.runs.iter().flat_map(|run| [run.head.next, run.head.lsn]);
+        let lsns = self.backups.iter().map(|backup| backup.lsn);
+        marks.chain(lsns).chain([self.log_floor, self.garbage]).all(|it| it < u64::MAX / 2)
+            && self.runs.iter().all(|run| run.start.next <= run.head.next)
+            && self.backups.iter().all(|backup| backup.size_bytes <= BLOCKS_MAX * BLOCK)
     }
 
     pub(crate) fn claim(&mut self, volume: Owner) -> Result<()> {
