@@ -18,4 +18,5 @@ mod serve;
 mod sets;
 mod snapshots;
 mod space;
+mod tap;
 mod world;
