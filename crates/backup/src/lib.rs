@@ -27,6 +27,8 @@ mod root;
 mod shipper;
 mod store;
 mod target;
+#[cfg(test)]
+mod tests;
 mod timeline;
 mod tree;
 mod writer;

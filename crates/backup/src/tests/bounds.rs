@@ -1,0 +1,78 @@
+//! Requests and memory stay within their bounds, whatever the volume's size and history.
+
+use super::rig::{Rig, Slots, Snapshot, filled, restore};
+use crate::{Collection, Image, Progress, Purpose, SLOT, collect, tree::LEAF};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use rand::{RngCore as _, SeedableRng as _};
+use std::{collections::BTreeSet, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+
+const MIB: u64 = 1 << 20;
+
+/// Slots are compressed one by one, so one random slot makes a whole volume incompressible.
+fn incompressible(bytes: u64) -> Snapshot {
+    let mut data = vec![0; SLOT as usize];
+    rand_chacha::ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut data);
+    let data = Bytes::from(data);
+    Snapshot::new(&(0..bytes / SLOT).map(|slot| (slot, data.clone())).collect(), &Slots::new())
+}
+
+#[tokio::test]
+async fn a_backup_and_a_restore_take_at_most_100_requests_for_each_gib() {
+    let directory = tempfile::tempdir().unwrap();
+    let (rig, repository) = Rig::initialize(directory.path()).await;
+    let snapshot = incompressible(256 * MIB);
+    rig.requests.store(0, Relaxed);
+    let backup = snapshot.back_up(&repository, Purpose::Manual, 1).await.unwrap();
+    let uploads = rig.requests.swap(0, Relaxed);
+    assert!(restore(&repository, (&backup).into()).await.unwrap() == snapshot.slots);
+    let downloads = rig.requests.load(Relaxed);
+    println!("256 MiB take {uploads} requests to back up and {downloads} to restore");
+    assert!(uploads <= 25 && downloads <= 25);
+
+    rig.downloaded_bytes.store(0, Relaxed);
+    let image = Image::open(&repository, (&backup).into()).await.unwrap();
+    image.read_all(&Progress::default()).next().await.unwrap().unwrap();
+    let ahead = rig.downloaded_bytes.load(Relaxed);
+    assert!(ahead <= 130 * MIB, "a reader that is not polled has downloaded {ahead} bytes");
+}
+
+#[tokio::test]
+async fn a_backup_stops_reading_while_its_uploads_are_stuck() {
+    let directory = tempfile::tempdir().unwrap();
+    let (rig, repository) = Rig::initialize(directory.path()).await;
+    rig.is_stuck.store(true, Relaxed);
+    let snapshot = incompressible(1024 * MIB);
+    let (mut backup, mut read) = (pin!(snapshot.back_up(&repository, Purpose::Manual, 1)), 0);
+    // Once reading has begun, the backup waits for nothing but its uploads.
+    loop {
+        assert!(tokio::time::timeout(Duration::from_millis(50), &mut backup).await.is_err());
+        let before = std::mem::replace(&mut read, snapshot.read_bytes.load(Relaxed));
+        if before == read && read > 0 {
+            break;
+        }
+    }
+    assert!((32 * MIB..=200 * MIB).contains(&read), "it has read {read} bytes");
+}
+
+#[tokio::test]
+async fn a_leaf_refers_to_at_most_17_packs_after_many_incremental_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_, repository) = Rig::initialize(directory.path()).await;
+    let (mut slots, mut most) = (Slots::new(), 0);
+    for lsn in 1..=45 {
+        let previous = slots.clone();
+        slots.insert(lsn * 7, filled(lsn as u8));
+        let purpose = Purpose::Scheduled { schedule: "hourly".to_owned(), keep: 1 };
+        let backup = Snapshot::new(&slots, &previous).back_up(&repository, purpose, lsn).await;
+        let image = Image::open(&repository, (&backup.unwrap()).into()).await.unwrap();
+        let leaf = image.tree.node(LEAF, 0).await.unwrap();
+        most = most.max(leaf.children(0).map(|(_, it)| it.pack).collect::<BTreeSet<_>>().len());
+    }
+    assert_eq!(most, 17);
+    collect(&repository, Collection { grace_ms: 0, protected: false, force: false }).await.unwrap();
+    let packs = repository.target.list(&repository.directory("packs"), "").await.unwrap();
+    assert!(packs.len() <= 17, "{} packs are left", packs.len());
+    let latest = repository.timeline().await.unwrap().latest().await.unwrap();
+    assert!(restore(&repository, latest).await.unwrap() == slots);
+}

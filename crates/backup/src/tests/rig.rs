@@ -1,0 +1,210 @@
+//! A target in a directory that counts its requests, and snapshots to back up.
+
+use crate::{
+    Backup, Blocks, Contents, Credentials, Host, Image, Key, Location, NewBackup, Owner, Point,
+    Progress, Purpose, PutMode, Repository, Result, SLOT, Source, Store, StoreFuture, SystemHost,
+    Target, Throttle, back_up,
+};
+use bytes::Bytes;
+use futures_util::{
+    TryStreamExt as _,
+    future::{self, BoxFuture},
+};
+use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+pub(super) const OWNER: Owner =
+    Owner { cluster: ClusterId::from_u128(1), volume: VolumeId::from_u128(2) };
+pub(super) const HISTORY: HistoryId = HistoryId::from_u128(3);
+
+/// The store, and a host whose clock stands still, so that no checkpoint depends on the load.
+pub(super) struct Rig {
+    store: Arc<dyn Store>,
+    pub(super) requests: AtomicU64,
+    pub(super) downloaded_bytes: AtomicU64,
+    /// Uploads of packs never complete.
+    pub(super) is_stuck: AtomicBool,
+}
+
+impl Rig {
+    pub(super) fn new(directory: &Path) -> Arc<Self> {
+        let url = format!("file://{}", directory.display());
+        let store = Location { url, ..Location::default() }.open(&Credentials::None).unwrap();
+        let (requests, downloaded_bytes, is_stuck) = Default::default();
+        Arc::new(Self { store, requests, downloaded_bytes, is_stuck })
+    }
+
+    pub(super) fn target(self: &Arc<Self>, key: u8) -> Target {
+        Target::new("target:", self.clone(), Key::new(&[key; 32]), self.clone())
+    }
+
+    pub(super) fn repository(self: &Arc<Self>) -> Repository {
+        self.target(1).repository(OWNER.volume)
+    }
+
+    pub(super) async fn initialize(directory: &Path) -> (Arc<Self>, Repository) {
+        let rig = Self::new(directory);
+        rig.target(1).initialize().await.unwrap();
+        (rig.clone(), rig.repository())
+    }
+
+    fn counted(&self) -> &dyn Store {
+        self.requests.fetch_add(1, Relaxed);
+        &*self.store
+    }
+}
+
+impl Store for Rig {
+    fn put(&self, name: String, parts: Vec<Bytes>, mode: PutMode) -> StoreFuture<'_, ()> {
+        if self.is_stuck.load(Relaxed) && name.contains("/packs/") {
+            return Box::pin(future::pending());
+        }
+        self.counted().put(name, parts, mode)
+    }
+
+    fn get(&self, name: String, range: Range<u64>) -> StoreFuture<'_, Bytes> {
+        self.downloaded_bytes.fetch_add(range.end - range.start, Relaxed);
+        self.counted().get(name, range)
+    }
+
+    fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>> {
+        self.counted().list(directory, after)
+    }
+
+    fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>> {
+        self.counted().directories(directory)
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        self.counted().delete(names)
+    }
+}
+
+impl Host for Rig {
+    fn now_ms(&self) -> u64 {
+        1_000
+    }
+
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        SystemHost.sleep(time)
+    }
+
+    fn random(&self) -> [u8; 16] {
+        SystemHost.random()
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+}
+
+/// The slots that hold anything but zeroes.
+pub(super) type Slots = BTreeMap<u64, Bytes>;
+
+pub(super) struct Snapshot {
+    pub(super) slots: Slots,
+    /// The slots that differ from the previous backup's snapshot.
+    pub(super) changed: Vec<u64>,
+    pub(super) read_bytes: AtomicU64,
+}
+
+impl Snapshot {
+    pub(super) fn new(slots: &Slots, previous: &Slots) -> Self {
+        let mut all = previous.clone();
+        all.extend(slots.clone());
+        let changed = all.into_keys().filter(|it| slots.get(it) != previous.get(it)).collect();
+        Self { slots: slots.clone(), changed, read_bytes: 0.into() }
+    }
+
+    /// The backup's name, time and snapshot are all derived from `lsn`.
+    pub(super) async fn back_up(
+        &self,
+        repository: &Repository,
+        purpose: Purpose,
+        lsn: u64,
+    ) -> Result<Backup> {
+        let backup = Backup {
+            id: lsn,
+            name: format!("at-{lsn}"),
+            purpose,
+            group: Vec::new(),
+            snapshot: SnapshotId::from_u128(lsn.into()),
+            history: HISTORY,
+            lsn,
+            taken_ms: lsn * 1000,
+            completed_ms: 0,
+            deleted_ms: None,
+            size_bytes: 1 << 40,
+            contents: Contents::default(),
+        };
+        let settings = serde_json::json!({ "replicas": 3 });
+        let new = NewBackup { backup, owner: OWNER, epoch: 1, settings, full: false };
+        back_up(repository, &new, self, &Throttle::default(), &Progress::default()).await
+    }
+}
+
+impl Source for Snapshot {
+    fn blocks(&self) -> &dyn Blocks {
+        self
+    }
+
+    fn has_snapshot(&self, _: SnapshotId) -> bool {
+        true
+    }
+
+    fn changes(
+        &self,
+        _: Option<SnapshotId>,
+        _: u64,
+    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>> {
+        Box::pin(future::ok((crate::blocks::runs(&self.changed), None)))
+    }
+}
+
+impl Blocks for Snapshot {
+    fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        self.read_bytes.fetch_add(range.end - range.start, Relaxed);
+        let slot = |slot| self.slots.get(&slot).map_or(&[0; SLOT as usize][..], |data| data);
+        let slots: Vec<_> = (range.start / SLOT..range.end / SLOT).map(slot).collect();
+        Box::pin(future::ok(slots.concat()))
+    }
+
+    fn size_bytes(&self) -> BoxFuture<'_, Result<u64>> {
+        unreachable!("a backup only reads")
+    }
+
+    fn write(&self, _: u64, _: Bytes) -> BoxFuture<'_, Result<()>> {
+        unreachable!("a backup only reads")
+    }
+
+    fn discard(&self, _: Range<u64>) -> BoxFuture<'_, Result<()>> {
+        unreachable!("a backup only reads")
+    }
+
+    fn allocated(&self, _: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>> {
+        unreachable!("a backup only reads")
+    }
+}
+
+pub(super) fn filled(fill: u8) -> Bytes {
+    vec![fill; SLOT as usize].into()
+}
+
+pub(super) async fn restore(repository: &Repository, point: Point) -> Result<Slots> {
+    let (image, progress) = (Image::open(repository, point).await?, Progress::default());
+    let (mut runs, mut slots) = (image.read_all(&progress), Slots::new());
+    while let Some((offset, data)) = runs.try_next().await? {
+        let parts = data.chunks(SLOT as usize).map(|part| data.slice_ref(part));
+        slots.extend((offset / SLOT..).zip(parts).filter(|(_, part)| *part != filled(0)));
+    }
+    Ok(slots)
+}
