@@ -25,6 +25,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::FullDisks => FULL_DISKS,
         Scenario::Scrubs => SCRUBS,
         Scenario::Forgery => FORGERY,
+        Scenario::Backups => BACKUPS,
     }
 }
 
@@ -237,6 +238,27 @@ const FORGERY: &[(&str, u64)] = &[
     ("damage_answered", 1_500),
     ("polls", 60_000),
     ("cuts", 2_500),
+];
+
+const BACKUPS: &[(&str, u64)] = &[
+    ("kills", 1_500),
+    ("writes_acked", 80_000),
+    ("reverts", 300),
+    ("store_failures", 12_000),
+    ("posthumous_writes", 400),
+    ("clean_moves", 2_200),
+    ("zombies", 1_700),
+    ("shippers_fenced", 700),
+    ("backups_verified", 3_300),
+    ("backups_cancelled", 80),
+    ("times_verified", 16_000),
+    ("packs_collected", 4_000),
+    ("log_objects_collected", 13_000),
+    ("restores", 600),
+    ("restore_cursors", 250),
+    ("promotions", 450),
+    ("failbacks", 220),
+    ("operations", 4_000),
 ];
 
 /// What `counts` lacks of what `seeds` seeds of `scenario` must have seen; `None`

@@ -37,6 +37,8 @@ pub enum Scenario {
     Scrubs,
     /// An encrypted volume whose replicas are tampered with.
     Forgery,
+    /// Backups, continuous protection, restores and standbys against a faulty object store.
+    Backups,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -46,7 +48,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Log,
         Self::Replica,
         Self::EveryCut,
@@ -56,6 +58,7 @@ impl Scenario {
         Self::FullDisks,
         Self::Scrubs,
         Self::Forgery,
+        Self::Backups,
     ];
 
     /// Runs one seed.
@@ -76,6 +79,7 @@ impl Scenario {
             }
             Self::FullDisks => scenario::cluster::plan(seed, DiskCapacity::Little, trim),
             Self::Forgery => scenario::forgery::plan(trim),
+            Self::Backups => scenario::backup::plan(seed, trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -100,6 +104,7 @@ impl Scenario {
             Self::FullDisks => scenario::cluster::run_seed(seed, DiskCapacity::Little, trim, trace),
             Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
+            Self::Backups => scenario::backup::run_seed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -120,6 +125,7 @@ impl fmt::Display for Scenario {
             Self::FullDisks => "full-disks",
             Self::Scrubs => "scrubs",
             Self::Forgery => "forgery",
+            Self::Backups => "backups",
         })
     }
 }

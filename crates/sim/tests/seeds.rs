@@ -75,6 +75,11 @@ fn forged_blocks_of_an_encrypted_volume_are_noticed() {
     run(Scenario::Forgery, 100);
 }
 
+#[test]
+fn backups_and_restorable_times_survive_crashes_moves_and_collectors() {
+    run(Scenario::Backups, 100);
+}
+
 /// In this seed a log loses the deletion of a replica, and another of its volume is wanted on that disk.
 #[test]
 fn a_replica_that_damage_has_brought_back_makes_room() {

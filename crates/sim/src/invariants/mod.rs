@@ -1,5 +1,6 @@
 //! The design's invariants as checks: one file each. A check takes what the model
-//! knows and what the code under test answered.
+//! knows and what the code under test answered. I16 to I18 are checked where the bucket is
+//! read, in the `audit` module of [`crate::scenario::backup`].
 
 pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
@@ -53,6 +54,12 @@ pub enum Invariant {
     I14SnapshotsAreExact,
     /// Every slot and page is freed exactly once, when no map names it.
     I15SpaceIsFreedOnce,
+    /// Every listed time restores to a state that the volume had at that time.
+    I16RestorableTimesAreExact,
+    /// A published backup names only objects that exist, and equals its snapshot.
+    I17BackupsAreComplete,
+    /// A restored volume and a promoted standby equal the state that they were made from.
+    I18CopiesAreExact,
     /// Once nothing goes wrong any more, every volume is served and whole.
     Liveness,
 }
@@ -75,6 +82,9 @@ impl fmt::Display for Invariant {
             Self::I13LastCopyIsKept => "I13 Last copy is kept",
             Self::I14SnapshotsAreExact => "I14 Snapshots are exact",
             Self::I15SpaceIsFreedOnce => "I15 Space is freed once",
+            Self::I16RestorableTimesAreExact => "I16 Restorable times are exact",
+            Self::I17BackupsAreComplete => "I17 Backups are complete",
+            Self::I18CopiesAreExact => "I18 Copies are exact",
             Self::Liveness => "Liveness",
         })
     }

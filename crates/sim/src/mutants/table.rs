@@ -6,7 +6,8 @@ use crate::{
         I1OneWriter, I2LogMatching, I3CommitIsForever, I4AckedMeansCommitted,
         I5NothingAcknowledgedIsLost, I6ReadsAreLinearizable, I7AppliedIsCommitted,
         I8PersistBeforePromise, I9NoSilentCorruption, I11MovesKeepCopies, I12OnlyCiphertext,
-        I13LastCopyIsKept, I14SnapshotsAreExact, I15SpaceIsFreedOnce, Liveness,
+        I13LastCopyIsKept, I14SnapshotsAreExact, I15SpaceIsFreedOnce, I16RestorableTimesAreExact,
+        I17BackupsAreComplete, Liveness,
     },
     runs::Scenario,
 };
@@ -531,5 +532,26 @@ pub const HUNTS: &[MutantCase] = &[
         places: &["replica/src/disk_store/rebuild/plan.rs"],
         scenario: Scenario::Cluster,
         breaks: I14SnapshotsAreExact,
+    },
+    MutantCase {
+        mutant: Mutant::DiscardNotShipped,
+        what: "the shipper leaves discards out of the log",
+        places: &["crates/backup/src/shipper/gather.rs"],
+        scenario: Scenario::Backups,
+        breaks: I16RestorableTimesAreExact,
+    },
+    MutantCase {
+        mutant: Mutant::NeededPackCollected,
+        what: "the collector deletes the packs of a backup that is still being uploaded",
+        places: &["crates/backup/src/collector.rs"],
+        scenario: Scenario::Backups,
+        breaks: I17BackupsAreComplete,
+    },
+    MutantCase {
+        mutant: Mutant::GapNotReported,
+        what: "the shipper continues a run of the log although changes were lost",
+        places: &["crates/backup/src/shipper/upload.rs"],
+        scenario: Scenario::Backups,
+        breaks: I16RestorableTimesAreExact,
     },
 ];
