@@ -32,6 +32,7 @@ node:
   # Keys of docs/configuration.md, such as `replace_after: 30m`.
   settings: {}
   # No limits anywhere: a node that is throttled or killed holds up every volume that it serves.
+  # Backups and restores need further memory: see docs/kubernetes.md.
   resources:
     requests: {cpu: 500m, memory: 512Mi}
 
@@ -93,6 +94,9 @@ monitoring:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
+# Buckets for backups, by name. deploy/values/backups.yaml is an example, and docs/kubernetes.md lists the fields.
+backupTargets: {}
+
 # By name; `holdfast: null` leaves this one out. Parameters: docs/kubernetes.md.
 storageClasses:
   holdfast:
@@ -110,6 +114,7 @@ snapshots:
   enabled: auto
   groups: auto
   # A VolumeSnapshotClass and a VolumeGroupSnapshotClass of each name. A default applies to Holdfast's volumes only.
+  # With `target: NAME`, a class's snapshots are backups in that target, and it has no group class.
   classes:
     holdfast:
       default: true

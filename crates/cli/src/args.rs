@@ -36,7 +36,9 @@ pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use expect::ExpectArgs;
-pub(crate) use kubernetes::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs};
+pub(crate) use kubernetes::{
+    CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs,
+};
 pub(crate) use node::{NodeArgs, NodeSettings};
 pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,

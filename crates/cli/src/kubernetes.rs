@@ -1,14 +1,19 @@
 //! `holdfast kubernetes …`: what the chart runs beside nodes and driver.
 
 use crate::{
-    args::{CheckArg, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs},
+    args::{
+        CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, time,
+    },
+    commands::connect_to_target,
     failure::Failure,
-    print::print,
+    print::{print, remark},
     stop::StopSignals,
 };
 use holdfast_kubernetes::{
-    Check, Error, EvictionMethod, FailoverConfig, Guards, Prepare, Spread, TokenStore,
+    Check, Error, EvictionMethod, FailoverConfig, Guards, Outcome, Prepare, Restore, Spread,
+    Targets, TokenStore,
 };
+use holdfast_types::text::printable_lines;
 use std::{process::ExitCode, time::Duration};
 
 impl From<Error> for Failure {
@@ -57,6 +62,16 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
                 () = stop.next() => {}
             }
         }
+        KubernetesCommand::Targets { target, secrets, ready_file, api } => {
+            let mut stop = StopSignals::new()?;
+            let targets = Targets { declared: target, secrets, ready_file };
+            let client = api.given_or_found().await?;
+            tokio::select! {
+                never = targets.maintain(&client) => match never {},
+                () = stop.next() => {}
+            }
+        }
+        KubernetesCommand::Restore(args) => return restore(*args).await,
         KubernetesCommand::Check { what, api } => {
             let check = match what {
                 CheckArg::Level => Check::Level,
@@ -68,6 +83,43 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints one object on each line, and the outcomes on standard error. A dry run has no objects, and
+/// prints the outcomes instead.
+async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
+    let at = args.at.resolve().map_err(Failure::usage)?;
+    let at_ms = at.inspect(|(_, how)| remark(how)).map(|(at_ms, _)| at_ms);
+    let (client, target) = connect_to_target(&args.api, args.from.from.as_deref()).await?;
+    let ClaimRestoreArgs { namespace, claim, dry_run, overrides, .. } = args;
+    let restore =
+        Restore { target, at_ms, namespace, claim, dry_run, overrides: overrides.request() };
+    let (claims, mut code) = (restore.run(&client).await?, ExitCode::SUCCESS);
+    for claim in &claims {
+        let verb = if dry_run { "would be restored" } else { "is being restored" };
+        let outcome = match &claim.outcome {
+            Outcome::Restored(time_ms) => format!("{verb} as of {}", time::show(*time_ms)),
+            Outcome::Exists => {
+                "has its volume in this cluster already, which is left as it is".into()
+            }
+            Outcome::NoClaim => "has no recorded claim; see `holdfast volume restore`".into(),
+            Outcome::Failed(cause) => {
+                code = ExitCode::FAILURE;
+                format!("cannot be restored: {cause}")
+            }
+        };
+        let line = format!("{} {outcome}", claim.subject);
+        if dry_run {
+            print(|out| writeln!(out, "{}", printable_lines(&line)))?;
+        } else {
+            remark(&line);
+            print(|out| claim.objects.iter().try_for_each(|object| writeln!(out, "{object}")))?;
+        }
+    }
+    if claims.iter().all(|claim| claim.outcome == Outcome::NoClaim) {
+        return Err(format!("target {} has no volume of a matching claim", restore.target).into());
+    }
+    Ok(code)
 }
 
 fn lost_mounts() -> std::collections::BTreeSet<holdfast_kubernetes::LostMount> {

@@ -1,14 +1,18 @@
-//! Labels each volume with its Kubernetes namespace, claim and pods, for the console and the CLI.
+//! Labels each volume with its Kubernetes namespace, claim and pods, for the console and the CLI,
+//! and with the [`Record`] from which a restore recreates its objects.
 //!
 //! The CSI calls cannot do this: they miss volumes that exist already or are bound again, and no call
 //! reports the pods of a lost node as gone.
 
-use crate::{Error, persist};
+use crate::{
+    DRIVER, Error, persist,
+    record::{self, Record},
+};
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{ChangeLabels, ErrorCode, Expect},
+    types::{ChangeLabels, ErrorCode, Expect, VolumeStatus},
 };
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{Api, ResourceExt as _, api::ListParams};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,13 +23,18 @@ use std::{
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The volumes are listed again after this many rounds, in case someone else has changed a label.
 const ROUNDS_PER_LIST: usize = 20;
-const DRIVER: &str = "csi.holdfast.internal";
-const KEYS: [&str; 3] = ["kubernetes-namespace", "kubernetes-claim", "kubernetes-pods"];
+const KEYS: [&str; 4] =
+    ["kubernetes-namespace", "kubernetes-claim", "kubernetes-pods", record::LABEL];
 /// Further pods are only counted, so that the labels stay within their size limit.
 const PODS_BYTES_MAX: usize = 256;
 
 /// The values of [`KEYS`].
-type Labels = [Option<String>; 3];
+type Labels = [Option<String>; 4];
+
+/// The namespace and the name of the claim that a volume is bound to.
+pub(crate) fn of(volume: &VolumeStatus) -> Option<(&str, &str)> {
+    Some((volume.labels.get(KEYS[0])?, volume.labels.get(KEYS[1])?))
+}
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
     loop {
@@ -54,18 +63,27 @@ async fn reconcile(
 ) -> Result<(), Error> {
     let cached = ListParams::default().match_any();
     let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
-    let claims: Vec<_> = volumes.iter().filter_map(bound_claim).collect();
+    let claims: Vec<_> = volumes.iter().filter_map(|it| Some((bound_claim(it)?, it))).collect();
     let mut wanted = BTreeMap::new();
-    for namespace in claims.iter().map(|claim| claim.namespace).collect::<BTreeSet<_>>() {
+    for namespace in claims.iter().map(|(claim, _)| claim.namespace).collect::<BTreeSet<_>>() {
         let pods = match Api::<Pod>::namespaced(kube.clone(), namespace).list(&cached).await {
             // The chart withholds this permission if `controller.lostNodes` is `leave`.
             Err(kube::Error::Api(refusal)) if refusal.code == 403 => Vec::new(),
             listed => listed?.items,
         };
         let users = pods_by_claim(&pods);
-        for claim in claims.iter().filter(|claim| claim.namespace == namespace) {
+        let objects = Api::<PersistentVolumeClaim>::namespaced(kube.clone(), namespace);
+        let objects = objects.list(&cached).await?;
+        let objects: BTreeMap<_, _> = objects
+            .iter()
+            .filter_map(|it| Some((it.spec.as_ref()?.volume_name.clone()?, it)))
+            .collect();
+        for (claim, volume) in claims.iter().filter(|(claim, _)| claim.namespace == namespace) {
             let pods = users.get(claim.name).map(join);
-            wanted.insert(claim.handle, [Some(namespace.into()), Some(claim.name.into()), pods]);
+            let object = objects.get(&volume.name_any()).filter(|it| it.name_any() == claim.name);
+            let record = object.and_then(|it| Record::of(volume, it)?.to_label());
+            let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record];
+            wanted.insert(claim.handle, labels);
         }
     }
     let handles = stored.keys().cloned().chain(wanted.keys().map(ToString::to_string));
@@ -91,7 +109,10 @@ async fn reconcile(
 async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), ClientError> {
     let (name, id) = handle.split_once('.').map_or((handle, None), |(name, id)| (name, Some(id)));
     let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
-    let change = ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
+    let mut change =
+        ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
+    // The record outlives the claim, which may have been deleted by mistake.
+    change.labels.retain(|key, value| key != record::LABEL || value.is_some());
     match client.expecting(expect).label_volume(name, &change).await {
         // The volume is gone or has too many labels, or the cluster is below feature level 5. The
         // other volumes must not wait, and this one is tried again after the next list.

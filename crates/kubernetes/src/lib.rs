@@ -4,6 +4,8 @@
 //! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
 //! - [`control`]: fails over the pods of lost nodes, guards nodes against drains and scale-downs,
 //!   and labels volumes with their claims and pods.
+//! - [`Targets`]: adds the chart's backup targets from their Secrets.
+//! - [`Restore`]: restores the volumes of claims from a backup target.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
 //! - [`Check`]: what probes and hooks ask.
@@ -17,9 +19,12 @@ mod guards;
 mod lost_devices;
 mod minimums;
 mod prepare;
+mod record;
+mod restore;
 mod scheduling;
 mod spread;
 mod standby;
+mod targets;
 mod tokens;
 mod watch_cache;
 
@@ -28,14 +33,18 @@ pub use failover::{EvictionMethod, FailoverConfig};
 pub use guards::Guards;
 pub use lost_devices::{LostMount, restart_pods};
 pub use prepare::{Prepare, prepare};
+pub use restore::{Outcome, Restore, RestoredClaim};
 pub use spread::Spread;
 pub use standby::{Standby, await_standby};
+pub use targets::Targets;
 pub use tokens::TokenStore;
 
 use holdfast_api::client::{Client, ClientError};
 use std::{convert::Infallible, time::Duration};
 use tokio::time::{sleep, timeout};
 
+/// The name of the CSI driver.
+const DRIVER: &str = "csi.holdfast.internal";
 /// Longest time for one round of work: a server that lost its power never answers.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
 

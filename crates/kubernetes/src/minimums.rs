@@ -17,9 +17,9 @@ use std::{convert::Infallible, time::Duration};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The attribute that `holdfast-csi` sets.
-const PENDING: &str = "pendingMinReplicas";
+pub(crate) const PENDING: &str = "pendingMinReplicas";
 /// Attributes are immutable, so this annotation keeps later changes of the minimum from being undone.
-const RESTORED: &str = "csi.holdfast.internal/min-replicas-restored";
+pub(crate) const RESTORED: &str = "csi.holdfast.internal/min-replicas-restored";
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
     loop {

@@ -7,7 +7,8 @@
 {{- end }}
 {{- range $group, $kind := $kinds }}
 {{- range $name, $class := $.Values.snapshots.classes }}
-{{- if kindIs "map" $class }}
+{{- /* A group snapshot cannot be a backup. */}}
+{{- if and (kindIs "map" $class) (or (eq $group "snapshot") (not $class.target)) }}
 ---
 apiVersion: {{ $group }}.storage.k8s.io/v1
 kind: {{ $kind }}
@@ -17,6 +18,9 @@ metadata:
     {{ $group }}.storage.kubernetes.io/is-default-class: {{ $class.default | default false | quote }}
 driver: csi.holdfast.internal
 deletionPolicy: {{ $class.deletionPolicy | default "Delete" }}
+{{- with $class.target }}
+parameters: {type: backup, target: {{ quote . }}}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -63,7 +63,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
 		{"tokenSecret=mine", "secure=null", "seLinuxType=null", "controller.lostNodes=out-of-service"},
 	}
-	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift"} {
+	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups"} {
 		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})
 	}
 	for _, values := range variants {
@@ -144,6 +144,7 @@ func TestWrongValuesAreRefusedByName(t *testing.T) {
 	for value, name := range map[string]string{
 		"image.repository=": "image.repository", "node.device={/dev/a}": "device", "node.dir=/": "dir", "controller.lostNodes=all": "lostNodes",
 		"storageClasses.a.parameters.encryption=yes": "encryption", "node.settings.form=alone": "form",
+		"backupTargets.a.key=text": "key", "storageClasses.a.parameters.backupSchedules=daily": "backupSchedules",
 	} {
 		if _, err := helm("template", value); err == nil || strings.Count(err.Error(), name) < 2 {
 			t.Errorf("%s: %v", value, err)

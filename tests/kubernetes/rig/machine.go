@@ -1,9 +1,13 @@
 package rig
 
 import (
+	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -64,6 +68,20 @@ func (m *Machine) Ask(answer any, words ...string) error {
 		return err
 	}
 	return json.Unmarshal([]byte(said), answer)
+}
+
+// Post sends JSON to the API of the machine's node, for an operation that has no command.
+func (m *Machine) Post(path string, body []byte) error {
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("unix", m.DataDir()+"/api.sock")
+	}
+	client := http.Client{Transport: &http.Transport{DialContext: dial}}
+	answer, err := client.Post("http://localhost"+path, "application/json", bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	return Unless(answer.StatusCode == http.StatusOK, answer.Status)
 }
 
 // PowerOn starts the machine, and what its cluster runs on each.

@@ -1,10 +1,14 @@
 //! `holdfast kubernetes …`
 
 use super::{
-    ApiArgs,
+    ApiArgs, AtArgs, FromArg,
+    backup::{grace, rate},
+    restore::Overrides,
     values::{DurationArg, label},
 };
 use clap::{Args, Subcommand, ValueEnum};
+use holdfast_api::types::AddBackupTarget;
+use serde::Deserialize;
 use std::{net::IpAddr, path::PathBuf};
 
 /// See [`Command::Kubernetes`](super::Command::Kubernetes).
@@ -42,6 +46,27 @@ pub(crate) enum KubernetesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Add backup targets from mounted Secrets, and again when a Secret changes. Runs until SIGTERM
+    /// or Ctrl-C.
+    Targets {
+        /// A target as in the chart's `backupTargets`, with its `name`; can be repeated.
+        #[arg(long, value_name = "JSON", required = true, value_parser = declared_target)]
+        target: Vec<AddBackupTarget>,
+        /// The directory that has each target's Secret under the target's name.
+        #[arg(long, value_name = "DIR")]
+        secrets: PathBuf,
+        /// A file that exists while all targets have been added.
+        #[arg(long, value_name = "FILE")]
+        ready_file: PathBuf,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Restore the volumes of Kubernetes claims from a backup target, and print their objects.
+    ///
+    /// `kubectl holdfast restore` runs this command, and creates the printed Namespaces,
+    /// PersistentVolumes and claims. Existing volumes are left as they are, so it can be repeated.
+    /// With --at, a volume that was not protected then gets its last earlier state.
+    Restore(Box<ClaimRestoreArgs>),
     /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
         /// The condition to check.
@@ -50,6 +75,55 @@ pub(crate) enum KubernetesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+}
+
+/// See [`KubernetesCommand::Restore`].
+#[derive(Debug, Args)]
+pub(crate) struct ClaimRestoreArgs {
+    #[command(flatten)]
+    pub(crate) from: FromArg,
+    #[command(flatten)]
+    pub(crate) at: AtArgs,
+    /// Restore only the claims of this namespace.
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+    /// Restore only the claim of this name.
+    #[arg(long, value_name = "NAME", requires = "namespace")]
+    pub(crate) claim: Option<String>,
+    /// Only list what would be restored.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) overrides: Overrides,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+fn declared_target(json: &str) -> Result<AddBackupTarget, String> {
+    #[derive(Default, Deserialize)]
+    #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+    struct Declared {
+        name: String,
+        url: String,
+        endpoint: Option<String>,
+        region: Option<String>,
+        rate: Option<String>,
+        grace: Option<String>,
+        read_only: bool,
+        node_credentials: bool,
+    }
+    let it: Declared = serde_json::from_str(json).map_err(|error| error.to_string())?;
+    Ok(AddBackupTarget {
+        name: it.name,
+        url: it.url,
+        endpoint: it.endpoint,
+        region: it.region,
+        rate_bytes: it.rate.as_deref().map(rate).transpose()?,
+        grace_s: it.grace.as_deref().map(grace).transpose()?.map(|grace| grace.as_secs()),
+        read_only: it.read_only,
+        node_credentials: it.node_credentials,
+        ..AddBackupTarget::default()
+    })
 }
 
 /// See [`KubernetesCommand::Control`].

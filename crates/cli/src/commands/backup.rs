@@ -87,7 +87,10 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
 }
 
 /// Returns a client, and the name of the given target or else of the cluster's only one.
-async fn connect(api: &ApiArgs, given: Option<&str>) -> Result<(Client, String), Failure> {
+pub(crate) async fn connect(
+    api: &ApiArgs,
+    given: Option<&str>,
+) -> Result<(Client, String), Failure> {
     let client = api.client().await?;
     let mut names = targets(&client, given).await?;
     if names.len() > 1 {

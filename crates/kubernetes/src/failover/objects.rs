@@ -4,6 +4,7 @@ use super::{
     plan::{FailoverTaint, ObservedNode},
     volumes::Evacuation,
 };
+use crate::DRIVER;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, Pod, Taint},
     storage::v1::VolumeAttachment,
@@ -16,8 +17,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::{collections::BTreeSet, fmt::Debug};
 
-/// As `holdfast-csi` calls itself.
-const DRIVER: &str = "csi.holdfast.internal";
 /// The key of our own taint.
 const LOST: &str = "csi.holdfast.internal/lost";
 /// What a person would put on a node that is off; Kubernetes looks at the key alone.
