@@ -108,7 +108,7 @@ impl Summary {
         is_valid.then_some(summary).ok_or(Invalid::MALFORMED)
     }
 
-    fn cipher(&self, key: &Key) -> Cipher {
+    pub(crate) fn cipher(&self, key: &Key) -> Cipher {
         key.cipher(b"log", &[&self.salt])
     }
 
@@ -117,7 +117,7 @@ impl Summary {
     }
 }
 
-fn nonce(frame: u64) -> [u8; 12] {
+pub(crate) fn nonce(frame: u64) -> [u8; 12] {
     prefix(&u128::from(frame).to_le_bytes())
 }
 

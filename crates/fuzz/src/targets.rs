@@ -1,6 +1,7 @@
 //! All targets, one module each.
 
 mod api;
+mod backup;
 mod catalogue;
 mod credentials;
 mod gate;
@@ -15,7 +16,7 @@ mod wire;
 use crate::Target;
 
 /// Every target.
-pub static TARGETS: [Target; 11] = [
+pub static TARGETS: [Target; 12] = [
     wire::TARGET,
     wal::TARGET,
     store::TARGET,
@@ -27,6 +28,7 @@ pub static TARGETS: [Target; 11] = [
     gate::TARGET,
     credentials::TARGET,
     trust_store::TARGET,
+    backup::TARGET,
 ];
 
 /// The target of this name.
