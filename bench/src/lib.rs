@@ -11,11 +11,13 @@
 //! - [`ceph`]: Ceph as one of them; [`floor`]: what system calls alone would take;
 //! - [`slices`]: ratios where the machine is not quiet;
 //! - [`scale`]: how cost grows with volumes; [`snapshots`]: what snapshots and clones cost;
+//! - [`backups`]: what backups, restores and protection cost;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
 //! - [`machine`], [`work_dir`]: where it runs;
 //! - [`install`]: programs that the bench runs and does not bring.
 
+pub mod backups;
 pub mod ceph;
 pub mod compare;
 pub mod figures;
@@ -26,7 +28,9 @@ pub mod install;
 pub mod job;
 pub mod machine;
 pub mod outcome;
+mod postgres;
 pub mod report;
+mod rig;
 pub mod sampling;
 pub mod scale;
 pub mod slices;

@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 use clap::{Args, Parser, Subcommand};
+use holdfast_bench::backups::{self, BackupOptions};
 use holdfast_bench::compare::{CompareOptions, SyscallCounting, compare};
 use holdfast_bench::floor;
 use holdfast_bench::heal::{RebuildBench, summary};
@@ -65,6 +66,16 @@ enum Command {
         dir: PathBuf,
         #[command(flatten)]
         options: SnapshotOptions,
+    },
+    /// Measure backups and restores beside rclone, and pgbench with and without protection
+    ///
+    /// Takes about ten minutes. Needs what `tests/setup` installs, and root for the row protection.
+    Backups {
+        /// Where the nodes and the S3 server keep their data meanwhile
+        #[arg(long, default_value = "target/bench")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: BackupOptions,
     },
     /// Make one report of the outcomes of several runs
     ///
@@ -237,6 +248,9 @@ fn main() -> ExitCode {
         Command::Heal(args) => run_heal(&args).map_err(|error| error.to_string()),
         Command::Snapshots { dir, options } => WorkDir::take(&dir)
             .and_then(|dir| snapshots::run(dir.path(), &options, &mut |row| println!("{row}")))
+            .map_err(|error| error.to_string()),
+        Command::Backups { dir, options } => WorkDir::take(&dir)
+            .and_then(|dir| backups::run(dir.path(), &options, &mut |row| println!("{row}")))
             .map_err(|error| error.to_string()),
         Command::Report { outcomes, out } => run_report(&outcomes, &out),
         Command::FloorNode(args) => floor::run_node(args).map_err(|error| error.to_string()),

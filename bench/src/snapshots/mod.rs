@@ -2,14 +2,15 @@
 //! The sides take turns to go first, and a ratio is the median of the rounds' ratios.
 
 mod pgbench;
-mod rig;
 mod rows;
 
 use crate::heal::{Round, summary};
+use crate::postgres::Database;
+use crate::rig::Rig;
 use clap::{Args, ValueEnum, value_parser};
 use holdfast_tests::Result;
-use rig::Rig;
 use std::path::Path;
+use std::time::Duration;
 
 /// A measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -89,14 +90,24 @@ impl Row {
 /// # Errors
 /// The cluster does not start, or a command or a load fails.
 pub fn run(dir: &Path, options: &SnapshotOptions, print: &mut dyn FnMut(String)) -> Result<()> {
-    let plain = Rig::start(&dir.join("plain"), 0, options)?;
+    let length = Duration::from_secs(options.seconds.into());
+    let start = |name: &str, first_address: usize| {
+        Rig::start(
+            &dir.join(name),
+            first_address,
+            options.volume_mib,
+            length,
+            &options.holdfast_args,
+        )
+    };
+    let plain = start("plain", 0)?;
     // A second cluster has the many snapshots, so that the two sides can take turns.
     let mut many = None;
     let is_wanted = |row: &&Row| options.rows.is_empty() || options.rows.contains(row);
     for &row in Row::value_variants().iter().filter(is_wanted) {
         let needs_many = matches!(row, Row::Reads | Row::Restart | Row::UnsharedWrites);
         if needs_many && many.is_none() {
-            let rig = Rig::start(&dir.join("many"), plain.cluster.len(), options)?;
+            let rig = start("many", plain.cluster.len())?;
             rows::accumulate(&plain, &rig, options.snapshots)?;
             many = Some(rig);
         }
@@ -107,8 +118,9 @@ pub fn run(dir: &Path, options: &SnapshotOptions, print: &mut dyn FnMut(String))
             Row::Delete => rounds(options, |round| rows::delete(&plain, options.deletions, round)),
             Row::Clone => rounds(options, |_| rows::clone(&plain)),
             Row::Pgbench => {
-                let database = pgbench::Database::start(&plain, options)?;
-                let rounds = rounds(options, |round| database.round(round))?;
+                let database = Database::start(&plain, options.pgbench_scale)?;
+                let rounds =
+                    rounds(options, |round| pgbench::round(&plain, &database, options, round))?;
                 database.remove().map(|()| rounds)
             }
             Row::Reads => rounds(options, |round| rows::reads(sides, round)),
@@ -128,11 +140,4 @@ fn rounds(
     round: impl FnMut(u32) -> Result<Round>,
 ) -> Result<Vec<Round>> {
     (0..options.rounds).map(round).collect()
-}
-
-/// Returns the results without and with snapshots. The side with snapshots goes first in odd rounds.
-fn both<T>(round: u32, mut measure: impl FnMut(bool) -> Result<T>) -> Result<[T; 2]> {
-    let is_odd = round % 2 == 1;
-    let (first, second) = (measure(is_odd)?, measure(!is_odd)?);
-    Ok(if is_odd { [second, first] } else { [first, second] })
 }

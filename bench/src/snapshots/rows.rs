@@ -1,8 +1,7 @@
 //! One round of each row that needs only fio.
 
-use super::both;
-use super::rig::{Measured, Rig, WAIT_MAX};
 use crate::heal::Round;
+use crate::rig::{Measured, Rig, WAIT_MAX, both};
 use holdfast_api::types::{AttachVolume, CreateVolume, VolumeSource};
 use holdfast_tests::cluster::VOLUME;
 use holdfast_tests::{Error, Result};

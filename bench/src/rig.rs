@@ -1,6 +1,5 @@
 //! Three nodes with a full volume, and the loads and API calls that the rows are made of.
 
-use super::SnapshotOptions;
 use crate::figures::fio::{self, JobLength};
 use crate::job;
 use crate::outcome::Job;
@@ -21,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 const LOG: [&str; 4] = ["--wal-segment-mib", "16", "--wal-segments", "16"];
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(600);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(600);
 const BLOCK_BYTES: u32 = 4096;
 /// Nodes that write less than [`QUIET_BYTES`] in this time have finished their background work.
 const QUIET: Duration = Duration::from_millis(300);
@@ -31,21 +30,21 @@ const UNLIMITED_S: f64 = 3600.0;
 
 /// What fio measured.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Measured {
-    pub(super) iops: f64,
-    pub(super) p99_ms: f64,
-    pub(super) max_ms: f64,
+pub(crate) struct Measured {
+    pub(crate) iops: f64,
+    pub(crate) p99_ms: f64,
+    pub(crate) max_ms: f64,
     /// The bytes that a node wrote to its disk for each byte of the client, including the
     /// background work afterwards.
-    pub(super) written_per_byte: f64,
+    pub(crate) written_per_byte: f64,
 }
 
-pub(super) struct Rig {
-    pub(super) cluster: Cluster,
-    pub(super) api: Client,
-    /// The length of a fio job.
-    pub(super) length: Duration,
-    pub(super) volume_bytes: u64,
+pub(crate) struct Rig {
+    pub(crate) cluster: Cluster,
+    pub(crate) api: Client,
+    /// The length of a load.
+    pub(crate) length: Duration,
+    pub(crate) volume_bytes: u64,
     runtime: Runtime,
     /// Numbers the snapshots.
     serial: Cell<u64>,
@@ -54,21 +53,22 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    pub(super) fn start(
+    pub(crate) fn start(
         dir: &Path,
         first_address: usize,
-        options: &SnapshotOptions,
+        volume_mib: u64,
+        length: Duration,
+        holdfast_args: &[String],
     ) -> Result<Rig> {
-        let sets_log = options.holdfast_args.iter().any(|arg| arg.starts_with("--wal-"));
-        let setup =
-            setup().with(if sets_log { &[][..] } else { &LOG }).with(&options.holdfast_args);
-        let volume_bytes = options.volume_mib << 20;
+        let sets_log = holdfast_args.iter().any(|arg| arg.starts_with("--wal-"));
+        let setup = setup().with(if sets_log { &[][..] } else { &LOG }).with(holdfast_args);
+        let volume_bytes = volume_mib << 20;
         let cluster = Cluster::with_volume(dir, Setup { first_address, ..setup }, volume_bytes)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let rig = Rig {
             api: Client::of_dir(cluster.dir(0)),
             cluster,
-            length: Duration::from_secs(options.seconds.into()),
+            length,
             volume_bytes,
             runtime: runtime.map_err(Error::io("start a runtime"))?,
             serial: Cell::new(0),
@@ -79,7 +79,7 @@ impl Rig {
     }
 
     /// Calls the API from this process, so that a timing excludes the start of a command.
-    pub(super) fn call<T>(
+    pub(crate) fn call<T>(
         &self,
         call: impl Future<Output = std::result::Result<T, ClientError>>,
     ) -> Result<T> {
@@ -87,14 +87,14 @@ impl Rig {
     }
 
     /// Takes a snapshot, and returns its id.
-    pub(super) fn snapshot(&self, volume: &str) -> Result<String> {
+    pub(crate) fn snapshot(&self, volume: &str) -> Result<String> {
         let name = format!("s{}", self.serial.replace(self.serial.get() + 1));
         let create = CreateSnapshot { name, ..CreateSnapshot::default() };
         Ok(self.call(self.api.create_snapshot(volume, &create))?.id)
     }
 
     /// Deletes all snapshots, and waits until the disks report that their space is reclaimed.
-    pub(super) fn delete_snapshots(&self) -> Result<()> {
+    pub(crate) fn delete_snapshots(&self) -> Result<()> {
         for snapshot in self.call(self.api.all_snapshots(SnapshotFilter::default()))? {
             self.call(self.api.delete_snapshot(&snapshot.id))?;
         }
@@ -104,7 +104,7 @@ impl Rig {
         })
     }
 
-    fn wait(&self, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
+    pub(crate) fn wait(&self, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
         let deadline = Instant::now() + WAIT_MAX;
         while !done()? {
             if Instant::now() > deadline {
@@ -116,7 +116,7 @@ impl Rig {
     }
 
     /// Writes `count` blocks, spread evenly over a volume and differently in each call.
-    pub(super) fn scatter(&self, volume: &str, count: u32) -> Result<()> {
+    pub(crate) fn scatter(&self, volume: &str, count: u32) -> Result<()> {
         self.runtime.block_on(tokio::task::LocalSet::new().run_until(async {
             let connection = Connection::open(&self.cluster.target(0).endpoints[0], volume).await?;
             let (blocks, data) = (connection.export().bytes / u64::from(BLOCK_BYTES), [0x5a; 4096]);
@@ -134,8 +134,24 @@ impl Rig {
         }))
     }
 
+    /// Connects to a volume, and reads the block at `offset`.
+    pub(crate) fn read(&self, volume: &str, offset: u64) -> Result<()> {
+        self.runtime.block_on(tokio::task::LocalSet::new().run_until(async {
+            let connection = Connection::open(&self.cluster.target(0).endpoints[0], volume).await?;
+            let read =
+                Request { command: wire::CMD_READ, flags: 0, offset, len: BLOCK_BYTES, data: &[] };
+            connection.call(read).await.map(drop)
+        }))
+    }
+
+    /// Detaches and deletes a volume.
+    pub(crate) fn remove(&self, volume: &str) -> Result<()> {
+        self.call(self.api.detach_volume(volume))?;
+        self.call(self.api.delete_volume(volume))
+    }
+
     /// Writes the whole volume, which then shares nothing with its snapshots.
-    pub(super) fn fill(&self) -> Result<()> {
+    pub(crate) fn fill(&self) -> Result<()> {
         fio::run(&job::fill(1), &self.target(), self.volume_bytes, JobLength::Once)?;
         self.settle()
     }
@@ -144,7 +160,7 @@ impl Rig {
         [FioTarget::nbd(VOLUME, &self.cluster.dir(0).join("nbd.sock"))]
     }
 
-    pub(super) fn process(&self, node: usize) -> Result<Process> {
+    pub(crate) fn process(&self, node: usize) -> Result<Process> {
         Ok(Process::new(self.cluster.name(node), self.cluster.pids()?[node]))
     }
 
@@ -153,7 +169,7 @@ impl Rig {
     }
 
     /// Waits until the volume's log is applied and the nodes have stopped writing.
-    pub(super) fn settle(&self) -> Result<()> {
+    pub(crate) fn settle(&self) -> Result<()> {
         self.cluster.wait_applied(0, WAIT_MAX)?;
         self.wait("idle disks", || {
             let before = self.written_bytes()?;
@@ -163,7 +179,7 @@ impl Rig {
     }
 
     /// Runs a job of 4k requests for [`Self::length`].
-    pub(super) fn load(&self, rw: &str, depth: u32) -> Result<Measured> {
+    pub(crate) fn load(&self, rw: &str, depth: u32) -> Result<Measured> {
         self.load_during(rw, depth, || {
             sleep(self.length);
             Ok(())
@@ -171,7 +187,7 @@ impl Rig {
     }
 
     /// Runs a job of 4k requests from before `work` until it returns.
-    pub(super) fn load_during(
+    pub(crate) fn load_during(
         &self,
         rw: &str,
         depth: u32,
@@ -211,4 +227,11 @@ impl Rig {
             written_per_byte: per_node / figures.written_bytes.max(1) as f64,
         })
     }
+}
+
+/// Returns the results of the baseline and of the measured side, which goes first in odd rounds.
+pub(crate) fn both<T>(round: u32, mut measure: impl FnMut(bool) -> Result<T>) -> Result<[T; 2]> {
+    let is_odd = round % 2 == 1;
+    let (first, second) = (measure(is_odd)?, measure(!is_odd)?);
+    Ok(if is_odd { [second, first] } else { [first, second] })
 }

@@ -1,0 +1,143 @@
+//! The timed steps that the rows are made of.
+
+use crate::rig::{Rig, WAIT_MAX};
+use holdfast_api::types::{
+    AddBackupTarget, AttachVolume, CreateBackup, RestoreVolume, VolumeFilter,
+};
+use holdfast_tests::cluster::VOLUME;
+use holdfast_tests::seaweedfs::{self, ACCESS_KEY_ID, SECRET_ACCESS_KEY, SeaweedFs};
+use holdfast_tests::{Error, Result, command, tools};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+pub(super) const TARGET: &str = "store";
+const BUCKET: &str = "bench";
+const RESTORED: &str = "restored";
+
+/// A cluster whose volume has the same random bytes as a file.
+pub(super) struct Session<'a> {
+    pub(super) rig: &'a Rig,
+    dir: &'a Path,
+    pub(super) file: PathBuf,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(rig: &'a Rig, dir: &'a Path) -> Result<Self> {
+        let file = dir.join("data");
+        let random = File::open("/dev/urandom").map(|it| it.take(rig.volume_bytes));
+        random
+            .and_then(|mut random| io::copy(&mut random, &mut File::create(&file)?))
+            .map_err(Error::io("write random data"))?;
+        let session = Self { rig, dir, file };
+        session.load(VOLUME).map(|()| session)
+    }
+
+    /// Copies the file to the start of an attached volume.
+    pub(super) fn load(&self, volume: &str) -> Result<()> {
+        let socket = self.rig.cluster.dir(0).join("nbd.sock");
+        let uri = format!("nbd+unix:///{volume}?socket={}", socket.display());
+        tools::succeed(&mut command!("nbdcopy", &self.file, uri))?;
+        self.settle()
+    }
+
+    /// Waits until neither the nodes nor the page cache have anything left to write.
+    pub(super) fn settle(&self) -> Result<()> {
+        self.rig.settle()?;
+        tools::succeed(&mut command!("sync", "--file-system", self.dir)).map(drop)
+    }
+
+    /// Runs `work` with an empty SeaweedFS server as the target. A server that is used again would
+    /// keep deleted data, and compact it during a measurement.
+    pub(super) fn with_seaweedfs<T>(&self, work: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+        let dir =
+            tempfile::tempdir_in(self.dir).map_err(Error::io("create the store's directory"))?;
+        let server = SeaweedFs::start(dir.path(), BUCKET)?;
+        self.with_target(&server.endpoint, || work(&server.endpoint))
+    }
+
+    pub(super) fn with_target<T>(
+        &self,
+        endpoint: &str,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let (rig, mut key) = (self.rig, [0; 32]);
+        getrandom::fill(&mut key).map_err(|error| Error::Tool(error.to_string()))?;
+        let add = AddBackupTarget {
+            name: TARGET.to_owned(),
+            url: format!("s3://{BUCKET}/holdfast"),
+            key: hex::encode(key),
+            endpoint: Some(endpoint.to_owned()),
+            access_key_id: Some(ACCESS_KEY_ID.to_owned()),
+            secret_access_key: Some(SECRET_ACCESS_KEY.to_owned()),
+            ..AddBackupTarget::default()
+        };
+        rig.call(rig.api.add_backup_target(&add))?;
+        let result = work()?;
+        rig.call(rig.api.remove_backup_target(TARGET))?;
+        rig.delete_snapshots().map(|()| result)
+    }
+
+    /// Returns the seconds that rclone takes to upload the file, or to download it again.
+    pub(super) fn rclone(&self, endpoint: &str, upload: bool) -> Result<f64> {
+        let (remote, copy) = (PathBuf::from(format!(":s3:{BUCKET}/data")), self.dir.join("copy"));
+        let (from, to) = if upload { (&self.file, &remote) } else { (&remote, &copy) };
+        let mut rclone = command!(seaweedfs::program("rclone")?, "copyto", from, to, "--config=");
+        rclone.args(["--s3-provider=SeaweedFS", "--s3-no-check-bucket", "--s3-endpoint", endpoint]);
+        rclone.env("RCLONE_S3_ACCESS_KEY_ID", ACCESS_KEY_ID).env_remove("AWS_CA_BUNDLE");
+        rclone.env("RCLONE_S3_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY);
+        self.settle()?;
+        let began = Instant::now();
+        tools::succeed(&mut rclone)?;
+        let seconds = began.elapsed().as_secs_f64();
+        if !upload {
+            fs::remove_file(copy).map_err(Error::io("remove the downloaded file"))?;
+        }
+        Ok(seconds)
+    }
+
+    /// Returns the seconds from the request until the backup is complete.
+    pub(super) fn back_up(&self, volume: &str) -> Result<f64> {
+        self.settle()?;
+        let (rig, began) = (self.rig, Instant::now());
+        let create = CreateBackup { sources: vec![volume.to_owned()], ..CreateBackup::default() };
+        rig.call(rig.api.create_backup(TARGET, &create))?;
+        self.wait_for_transfers(began)
+    }
+
+    /// Restores a volume, and returns the seconds to the end of its first read and of its transfer.
+    pub(super) fn restore(&self, source: &str, replicas: u8) -> Result<(f64, f64)> {
+        self.settle()?;
+        let (rig, began) = (self.rig, Instant::now());
+        let (source, name) = (source.to_owned(), Some(RESTORED.to_owned()));
+        let near = Some(rig.cluster.name(0).to_string());
+        let restore = RestoreVolume {
+            source,
+            name,
+            near,
+            replicas: Some(replicas),
+            ..RestoreVolume::default()
+        };
+        rig.call(rig.api.restore_volume(TARGET, &restore))?;
+        rig.call(rig.api.attach_volume(RESTORED, &AttachVolume::default()))?;
+        rig.read(RESTORED, rig.volume_bytes / 8 * 7)?;
+        let times = (began.elapsed().as_secs_f64(), self.wait_for_transfers(began)?);
+        rig.remove(RESTORED).map(|()| times)
+    }
+
+    /// Polls more slowly as time passes, so that it adds about 2% and takes little CPU.
+    fn wait_for_transfers(&self, began: Instant) -> Result<f64> {
+        loop {
+            let transfers = self.rig.call(self.rig.api.transfers(VolumeFilter::default()))?;
+            match transfers.first() {
+                None => return Ok(began.elapsed().as_secs_f64()),
+                Some(it) if it.error.is_some() || began.elapsed() > WAIT_MAX => {
+                    return Err(Error::Server(format!("a transfer is failing: {it:?}")));
+                }
+                Some(_) => sleep((began.elapsed() / 30).max(Duration::from_millis(20))),
+            }
+        }
+    }
+}
