@@ -5,6 +5,7 @@
 //! account for the requests' latency, after the delays that a busy CPU causes have been deducted.
 
 mod availability;
+mod backups;
 mod evidence;
 mod latency;
 mod load;
@@ -40,6 +41,7 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
     }
     load::connections(&mut report);
     if let Some(volume) = evidence.subject_volume() {
+        backups::volume(&mut report, volume);
         load::competition(&mut report, volume);
         load::client(&mut report, volume);
     }

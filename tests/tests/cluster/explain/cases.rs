@@ -40,8 +40,8 @@ pub(super) static CASES: &[Case] = &[
     Case::new("node3 is killed", "node-down", || {
         let scene = Scene::in_use();
         scene.cluster.kill(2).unwrap();
-        // The metadata group may need an election.
-        scene.after(3)
+        scene.wait_for_leader_other_than("node3");
+        scene.after(1)
     })
     .on("node3"),
     Case::new("node2 is frozen with SIGSTOP", "node-down", || {

@@ -126,6 +126,12 @@ impl Scene {
         self.wait(VOLUME, state, |volume| volume["health"]["state"] == state);
     }
 
+    /// Waits for the election that the failure of a leader causes.
+    pub(super) fn wait_for_leader_other_than(&self, node: &str) {
+        let has_leader = |it: &Value| it["cluster"]["leader"].as_str().is_some_and(|it| it != node);
+        self.cluster.wait(self.asked, &["status"], COME_UP_MAX, "a leader", has_leader).unwrap();
+    }
+
     /// Lets a fault act for a while.
     pub(super) fn after(self, seconds: u64) -> Self {
         std::thread::sleep(Duration::from_secs(seconds));

@@ -3,7 +3,10 @@
 
 use super::{activity::ClusterLoad, health_summary::ClusterHealth};
 use crate::{
-    api::{rebuild_progress, view::ClusterView},
+    api::{
+        rebuild_progress,
+        view::{ClusterView, stale_reason},
+    },
     context::NodeContext,
     diagnostics::{
         PROBE_WINDOW,
@@ -158,6 +161,7 @@ fn volume(volume: &Volume, status: VolumeStatus) -> VolumeEvidence {
         replicas_wanted: volume.replicas.into(),
         replicas: replicas.collect(),
         placement_problem: status.placement.problem,
+        backups: status.backups,
         keys: Vec::new(),
     }
 }
@@ -194,6 +198,8 @@ async fn measure(
             Err(error) => node.not_probed = Some(error.to_string()),
         }
     }
+    // An election that has ended during the probe was not a loss of the quorum.
+    evidence.stale = evidence.stale.take().and(stale_reason(&member.meta.status()));
     let catalogue = member.catalogue();
     for (node, sample) in loads {
         if let Ok(sample) = sample {

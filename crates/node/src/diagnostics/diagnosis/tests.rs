@@ -132,6 +132,15 @@ fn a_healthy_volume_has_no_finding_whether_busy_idle_or_detached() {
 }
 
 #[test]
+fn a_restore_explains_slow_requests_and_a_standby_why_it_cannot_be_attached() {
+    let mut evidence = healthy();
+    evidence.volumes[0].backups.restoring = true;
+    assert!(assert_problems(&evidence, &[(Restore, "")]).summary.contains("being restored"));
+    (evidence.volumes[0].backups.standby, evidence.volumes[0].engine) = (true, None);
+    assert!(assert_problems(&evidence, &[(Restore, "")]).summary.contains("cannot be attached"));
+}
+
+#[test]
 fn a_loaded_machine_that_delays_all_nodes_is_not_a_fault() {
     let mut evidence = healthy();
     for number in 1..=3 {
