@@ -128,7 +128,14 @@ impl Store for CurrentStore {
     }
 
     fn get(&self, name: String, range: Range<u64>) -> StoreFuture<'_, Bytes> {
-        Box::pin(async move { self.store().await?.get(name, range).await })
+        Box::pin(async move {
+            // A download that is read ahead is not polled while earlier ones are written. In a task of
+            // its own it continues meanwhile, and the set aborts it when this future is dropped.
+            let (store, mut task) = (self.store().await?, tokio::task::JoinSet::new());
+            task.spawn(async move { store.get(name, range).await });
+            let done = task.join_next().await.and_then(std::result::Result::ok);
+            done.unwrap_or_else(|| Err(StoreError::Failed("the node is stopping".to_owned())))
+        })
     }
 
     fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>> {
