@@ -169,7 +169,10 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
     let mut trimmed = Vec::new();
     for run in &timeline.runs {
         let bases = timeline.root.backups.iter().filter(|backup| run.has_base(backup));
-        let Some(lsn) = bases.map(|base| base.lsn).min() else { continue };
+        let oldest = bases.map(|base| (base.lsn, base.taken_ms));
+        let Some((lsn, taken_ms)) = oldest.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))) else {
+            continue;
+        };
         // The object with the base's own record stays, because times are searched from its start.
         let start = async {
             let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;
@@ -180,7 +183,11 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         };
         let start: Result<_> = start.await;
         match start {
-            Ok(start) => trimmed.push(Run { start, ..run.clone() }),
+            Ok(mut start) => {
+                // The log's clock can be ahead of a base's, whose time must stay restorable.
+                start.time_ms = start.time_ms.min(taken_ms.max(run.start.time_ms));
+                trimmed.push(Run { start, ..run.clone() });
+            }
             Err(error) if error.is_data_loss() => tracing::warn!(%error, "cannot trim the log"),
             Err(error) => return Err(error),
         }
