@@ -5,6 +5,7 @@ use holdfast_api::types::{
     AddBackupTarget, AttachVolume, CreateBackup, RestoreVolume, VolumeFilter,
 };
 use holdfast_tests::cluster::VOLUME;
+use holdfast_tests::s3::BUCKET;
 use holdfast_tests::seaweedfs::{self, ACCESS_KEY_ID, SECRET_ACCESS_KEY, SeaweedFs};
 use holdfast_tests::{Error, Result, command, tools};
 use std::fs::{self, File};
@@ -14,7 +15,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 pub(super) const TARGET: &str = "store";
-const BUCKET: &str = "bench";
 const RESTORED: &str = "restored";
 
 /// A cluster whose volume has the same random bytes as a file.
