@@ -49,7 +49,7 @@ pub use store::{Credentials, Location, PutMode, Store, StoreError, StoreFuture};
 pub use target::Target;
 pub use timeline::{Point, Timeline};
 pub use tree::LEAF_SLOTS;
-pub use writer::{NewBackup, Source, back_up};
+pub use writer::{ChangedSlots, NewBackup, Source, back_up};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

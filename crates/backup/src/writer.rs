@@ -36,6 +36,9 @@ const UPLOAD_ATTEMPTS: u32 = 4;
 const CHECKPOINT_FIRST_MS: u64 = 2_000;
 const CHECKPOINT_MAX_MS: u64 = 300_000;
 
+/// One page of changes: ascending runs of slots, and the slot at which the next page starts.
+pub type ChangedSlots = (Vec<Range<u64>>, Option<u64>);
+
 /// The snapshot that is backed up.
 pub trait Source: Send + Sync {
     /// The snapshot's data.
@@ -43,12 +46,8 @@ pub trait Source: Send + Sync {
     /// Whether [`Self::changes`] can compare with this snapshot.
     fn has_snapshot(&self, snapshot: SnapshotId) -> bool;
     /// Lists one page of the slots from `from` on that may differ from the snapshot `since`, or from
-    /// an empty volume. Returns ascending runs, and the slot at which the next page starts.
-    fn changes(
-        &self,
-        since: Option<SnapshotId>,
-        from: u64,
-    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>>;
+    /// an empty volume.
+    fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>>;
 }
 
 /// The parameters of a backup.

@@ -161,11 +161,7 @@ impl Source for Snapshot {
         true
     }
 
-    fn changes(
-        &self,
-        _: Option<SnapshotId>,
-        _: u64,
-    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>> {
+    fn changes(&self, _: Option<SnapshotId>, _: u64) -> BoxFuture<'_, Result<crate::ChangedSlots>> {
         Box::pin(future::ok((crate::blocks::runs(&self.changed), None)))
     }
 }

@@ -4,12 +4,11 @@ use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, settings::settin
 use crate::peer::TransferRole;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
-    Backup, Blocks, Contents, Error, NewBackup, Purpose, Result, Source, back_up,
+    Backup, Blocks, ChangedSlots, Contents, Error, NewBackup, Purpose, Result, Source, back_up,
 };
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, CloneOrigin, Volume};
 use holdfast_types::{Backoff, SlotNo, SnapshotId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
-use std::ops::Range;
 use tokio::sync::watch;
 
 /// Runs the export's jobs, oldest first, until it is dropped.
@@ -163,11 +162,7 @@ impl Source for Upload<'_> {
             .is_some_and(|it| it.volume == self.origin.volume && it.lsn().is_some())
     }
 
-    fn changes(
-        &self,
-        since: Option<SnapshotId>,
-        from: u64,
-    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>> {
+    fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>> {
         Box::pin(async move {
             let (cluster, target) = (&self.engine.backups.cluster, self.origin.snapshot);
             let request = SnapshotRequest::Changes { base: since, target, from: SlotNo::new(from) };

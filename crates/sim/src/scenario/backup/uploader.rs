@@ -10,8 +10,8 @@ use super::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
-    Backup, Blocks, Contents, Error, NewBackup, Progress, Purpose, Result, Source, Throttle,
-    back_up,
+    Backup, Blocks, ChangedSlots, Contents, Error, NewBackup, Progress, Purpose, Result, Source,
+    Throttle, back_up,
 };
 use holdfast_types::SnapshotId;
 use std::ops::Range;
@@ -128,11 +128,7 @@ impl Source for Upload {
         self.snapshot(snapshot).is_some()
     }
 
-    fn changes(
-        &self,
-        since: Option<SnapshotId>,
-        from: u64,
-    ) -> BoxFuture<'_, Result<(Vec<Range<u64>>, Option<u64>)>> {
+    fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>> {
         let Self { sim, job, .. } = self;
         Box::pin(async move {
             let fails = sim.volume_latency().await;
