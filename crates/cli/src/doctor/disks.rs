@@ -113,7 +113,10 @@ fn usable_directory(Place { path, role }: &Place) -> Result<PathBuf, Box<dyn std
         Role::Disk if disk_ids_at(path)?.is_empty() => check_new_disk(path)?,
         Role::Disk => {}
         Role::DataDir | Role::LogDisk if path.exists() => check_mounted(path)?,
-        Role::DataDir | Role::LogDisk => check_path(path).and_then(|()| check_mounted(path))?,
+        Role::DataDir | Role::LogDisk => {
+            check_path(path)?;
+            check_mounted(path)?;
+        }
     }
     Ok(path.ancestors().find(|dir| dir.exists()).unwrap_or(path).to_owned())
 }

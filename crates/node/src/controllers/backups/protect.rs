@@ -90,7 +90,7 @@ pub(super) async fn follow(
 ) {
     let backups = &engine.backups;
     loop {
-        if !backups.cluster.volume(engine.volume).is_some_and(|it| wanted(&it).is_some()) {
+        if backups.cluster.volume(engine.volume).is_none_or(|it| wanted(&it).is_none()) {
             feed = None;
         }
         let found = |it: &Volume| {

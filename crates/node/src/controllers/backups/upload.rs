@@ -62,11 +62,11 @@ impl Upload<'_> {
                 job: job.id,
                 is_complete: error.is_none(),
             };
-            while is_final {
-                if engine.propose(end.clone()).await.is_ok() {
-                    return;
+            if is_final {
+                while engine.propose(end.clone()).await.is_err() {
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
-                tokio::time::sleep(backoff.next_delay()).await;
+                return;
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }

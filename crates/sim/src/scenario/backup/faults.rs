@@ -26,7 +26,7 @@ pub(super) enum Step {
     Outage,
     FullStore,
     TapOverflow,
-    ClockStep,
+    ClockJump,
     Backup,
     Base,
     CancelBackup,
@@ -55,7 +55,7 @@ const STEPS: [(Step, usize); 21] = [
     (Step::Outage, 1),
     (Step::FullStore, 1),
     (Step::TapOverflow, 1),
-    (Step::ClockStep, 1),
+    (Step::ClockJump, 1),
     (Step::Backup, 4),
     (Step::Base, 3),
     (Step::CancelBackup, 1),
@@ -73,7 +73,7 @@ pub(super) fn draw(seed: u64) -> Vec<(u64, Step)> {
     let mut rng = SimRng::of(seed, "backup plan");
     let mut kinds = vec![Step::Collect];
     for (step, weight) in STEPS {
-        if rng.percent(if step == Step::ClockStep { 35 } else { 75 }) {
+        if rng.percent(if step == Step::ClockJump { 35 } else { 75 }) {
             kinds.extend([step].repeat(weight));
         }
     }
@@ -112,7 +112,7 @@ pub(super) fn take(sim: &Sim, step: Step) {
         Step::TapOverflow => sim.with(|world| {
             sim.pick(world.taps.values_mut()).into_iter().for_each(primary::Tap::drop_buffer);
         }),
-        Step::ClockStep => sim.with(|world| {
+        Step::ClockJump => sim.with(|world| {
             let offset_ms = sim.within(0..10_000) as i64 - 5_000;
             world.clock_offsets_ms[sim.within(0..NODES) as usize] = offset_ms;
             world.skew_ms = world.skew_ms.max(offset_ms.unsigned_abs());
