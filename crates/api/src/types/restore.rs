@@ -146,6 +146,9 @@ pub struct Transfer {
     /// For protection, see [`ProtectionStatus::lag_ms`]. For a standby, the age of the state that
     /// it has, which is absent until it has a consistent one.
     pub lag_ms: Option<u64>,
+    /// The Unix time in milliseconds up to which protection has shipped every write, or a standby
+    /// has applied every write.
+    pub until_ms: Option<u64>,
     /// Why the last attempt failed, with the remedy.
     pub error: Option<String>,
 }

@@ -38,7 +38,7 @@ pub(crate) struct TransferReport {
     /// For a shipper, the age of the oldest write that cannot be restored yet. For a standby, the age
     /// of its state.
     pub(crate) lag_ms: Option<u64>,
-    /// The Unix time that a shipper's log has reached.
+    /// The Unix time that a shipper's log or a standby has reached, or 0.
     pub(crate) until_ms: u64,
     pub(crate) needs_base: bool,
     pub(crate) superseded: bool,

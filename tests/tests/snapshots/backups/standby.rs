@@ -1,18 +1,13 @@
 //! A standby in a second cluster: promotion, fencing and failback.
 
 use super::{cluster_with_store, has, moment, number, second_cluster};
-use crate::rig::{BYTES, MIB, Rig, WAIT, nodes};
+use crate::rig::{BYTES, MIB, Rig, nodes};
 use jiff::Timestamp;
 
 /// Waits until the only standby has every write from before `at`.
 #[track_caller]
 fn wait_for_standby(rig: &Rig, at: Timestamp) {
-    WAIT.until("a current standby", || {
-        // The state's time is the node's clock minus the lag, and the node reads its clock after this.
-        let since_ms = Timestamp::now().duration_since(at).as_millis();
-        let lag_ms = rig.show("standby list")[0]["lag_ms"].as_u64();
-        lag_ms.is_some_and(|lag_ms| i128::from(lag_ms) <= since_ms)
-    });
+    rig.until("standby list", |all| all[0]["until_ms"].as_i64() >= Some(at.as_millisecond()));
 }
 
 #[test]

@@ -61,6 +61,7 @@ pub(super) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transf
             done_bytes: 0,
             total_bytes: None,
             lag_ms: None,
+            until_ms: None,
             error: None,
         };
         let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer));
@@ -93,10 +94,11 @@ pub(super) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transf
         reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
     }
     let complete = |(node, key, transfer): (_, _, Transfer)| match reports.remove(&(node, key)) {
-        Some(TransferReport { done_bytes, total_bytes, lag_ms, error, .. }) => Transfer {
+        Some(TransferReport { done_bytes, total_bytes, lag_ms, until_ms, error, .. }) => Transfer {
             done_bytes: done_bytes.max(transfer.done_bytes),
             total_bytes,
             lag_ms,
+            until_ms: Some(until_ms).filter(|ms| *ms > 0),
             error,
             ..transfer
         },

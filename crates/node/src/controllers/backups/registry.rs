@@ -14,7 +14,9 @@ use std::{
 
 /// Lists each transfer for as long as its task holds it.
 #[derive(Clone, Default)]
-pub(crate) struct Registry(Arc<Mutex<BTreeMap<(VolumeId, TransferRole), Weak<Transfer>>>>);
+pub(crate) struct Registry(Arc<Mutex<Transfers>>);
+
+type Transfers = BTreeMap<(VolumeId, TransferRole), Weak<Transfer>>;
 
 #[derive(Default)]
 pub(super) struct Transfer {
@@ -41,7 +43,8 @@ impl Transfer {
         let (done_bytes, total_bytes) = self.progress.get();
         let status = self.shipment.as_ref().map(Shipment::status);
         let shipping_ms = status.as_ref().map(|it| it.behind_since_ms.unwrap_or(u64::MAX));
-        let since_ms = lock(&self.time_ms).iter().copied().chain(shipping_ms).min();
+        let time_ms = *lock(&self.time_ms);
+        let since_ms = time_ms.into_iter().chain(shipping_ms).min();
         let status = status.unwrap_or_default();
         // An attempt that has got further than the failed one is doing well.
         let error = lock(&self.error).clone().filter(|(_, at_bytes)| done_bytes <= *at_bytes);
@@ -51,7 +54,7 @@ impl Transfer {
             done_bytes,
             total_bytes,
             lag_ms: since_ms.map(|since_ms| now_ms().saturating_sub(since_ms)),
-            until_ms: status.until_ms,
+            until_ms: time_ms.filter(|_| role == TransferRole::Inflow).unwrap_or(status.until_ms),
             needs_base: status.needs_base,
             superseded: status.superseded,
             error: status.error.or(error.map(|(text, _)| text)),
