@@ -2,9 +2,8 @@
 
 use super::{ConnId, ReplicaKey};
 use crate::disk_store::{Event, Tag};
-use holdfast_types::{BlockRange, VolumeId};
+use holdfast_types::{BlockRange, IdMap, VolumeId};
 use holdfast_wire::{StreamSession, StreamTag};
-use std::collections::HashMap;
 
 /// The tag bit that marks the server's calls. It is clear in the driver's own tags.
 const OURS: u64 = 1 << 63;
@@ -49,7 +48,7 @@ pub(super) enum PendingCall {
 
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls {
-    open: HashMap<Tag, PendingCall>,
+    open: IdMap<Tag, PendingCall>,
     last: u64,
 }
 

@@ -38,13 +38,12 @@ use self::{
 use crate::catchup::CatchUpProgress;
 use crate::disk_store::{DiskStore, Event};
 use crate::lease::LeaseGranter;
-use holdfast_types::{DiskId, Epoch, Lsn, NodeId, VolumeId};
+use holdfast_types::{DiskId, Epoch, IdMap, Lsn, NodeId, VolumeId};
 use holdfast_wire::{
     FromReplica, Record, StreamSession,
     catchup::{CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource},
     peer::{LeaseGrant, LeaseRenewal},
 };
-use std::collections::HashMap;
 
 /// The driver's id for an inbound replication or catch-up connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -112,10 +111,10 @@ const SPARE_MAX: usize = 64;
 pub struct ReplicaServer {
     node: NodeId,
     leases: LeaseGranter,
-    conns: HashMap<ConnId, AcceptedConn>,
+    conns: IdMap<ConnId, AcceptedConn>,
     /// The stream from which each replica currently accepts requests.
-    owners: HashMap<ReplicaKey, ConnId>,
-    disks: HashMap<DiskId, DiskCredits>,
+    owners: IdMap<ReplicaKey, ConnId>,
+    disks: IdMap<DiskId, DiskCredits>,
     calls: PendingCalls,
     pulls: Pulls,
     /// Fencing outputs, which are delivered before everything in `out`.
@@ -154,9 +153,9 @@ impl ReplicaServer {
         Self {
             node,
             leases: LeaseGranter::new(node, lease_ms, now_ms),
-            conns: HashMap::new(),
-            owners: HashMap::new(),
-            disks: HashMap::new(),
+            conns: IdMap::default(),
+            owners: IdMap::default(),
+            disks: IdMap::default(),
             calls: PendingCalls::default(),
             pulls: Pulls::default(),
             fenced: Vec::new(),
