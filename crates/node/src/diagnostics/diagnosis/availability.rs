@@ -23,7 +23,10 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     };
     let voters = || evidence.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id);
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
-    let has_quorum = evidence.stale.is_none() && lost.len() * 2 < voters().count().max(1);
+    // A node that is cut off from the leader knows of none, although the others have a quorum.
+    let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter));
+    let has_quorum =
+        (evidence.stale.is_none() || is_cut_off) && lost.len() * 2 < voters().count().max(1);
     for (&id, node) in &evidence.nodes {
         let (place, name) = (Place::Node(id), &node.name);
         let breaks_quorum = !has_quorum && node.is_voter;
@@ -112,6 +115,9 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
         let draft =
             Draft::new(Cause::NetworkPartition, report.severity_of_failure(place), place, summary)
                 .facts(errors)
+                .facts(evidence.stale.as_ref().map(|reason| {
+                    measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
+                }))
                 .facts(evidence.subject_volume().map(in_sync))
                 .remedy(format!(
                     "Check the routes, firewalls and network policies between {name} and {others}. \

@@ -223,6 +223,8 @@ fn a_silent_node_is_down_unless_another_node_reaches_it() {
     cut(&mut evidence, 1, 3);
     set_replica(&mut evidence, 3, "down", HealthState::Degraded);
     assert_problems(&evidence, &[(NetworkPartition, "node3")]);
+    let leaderless = Evidence { stale: Some("no leader".to_owned()), ..evidence.clone() };
+    assert_problems(&leaderless, &[(NetworkPartition, "node3")]);
     cut(&mut evidence, 2, 3);
     assert_eq!(
         assert_problems(&evidence, &[(NodeDown, "node3")]).findings[0].severity,
