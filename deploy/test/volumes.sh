@@ -85,6 +85,31 @@ step_luks() {
     remove secret/luks
 }
 
+# has_limit VOLUME TEXT
+has_limit() { [[ $(holdfast volume show "$1") = *"limits     $2"* ]]; }
+
+step_limits() {
+    local volume
+    class limits 'maxIops: "500"'
+    claim limited ReadWriteOnce holdfast-test-limits
+    ready_pod limited "$victim" "$(claimed limited)"
+    volume=$(field pvc/limited .spec.volumeName)
+    has_limit "$volume" "500 IOPS" || fail "the volume lacks the limit of its StorageClass"
+    create_marked <<END
+apiVersion: storage.k8s.io/v1
+kind: VolumeAttributesClass
+metadata: {name: holdfast-test-limits}
+driverName: csi.holdfast.internal
+parameters: {maxIops: "2000", maxBandwidth: 20Mi}
+END
+    k patch pvc/limited -p '{"spec": {"volumeAttributesClassName": "holdfast-test-limits"}}'
+    eventually matches pvc/limited .status.currentVolumeAttributesClassName holdfast-test-limits
+    eventually has_limit "$volume" "2000 IOPS, 20MiB/s"
+    fill limited
+    verify limited
+    remove pod/limited pvc/limited {storageclass,volumeattributesclass}/holdfast-test-limits
+}
+
 step_access_modes() {
     read_write_once_pod
     read_only_many

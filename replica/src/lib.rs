@@ -18,8 +18,7 @@ pub use disk_store::{
     DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreError, DiskStoreOptions, EntryBody, EntryMeta,
     EntryMetaError, Event, Extents, FillError, FillPass, FormatOptions, FreshSlots, HOLD_MS_MAX,
     LogSpace, META_VERSION, MetaOp, NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments,
-    RecoveryReport, SLOTS_BYTES_BESIDE_CLIENTS, SlotDigest, SpareSpace, Tag, VolumeReport,
-    WantedLog,
+    RecoveryReport, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};

@@ -50,6 +50,7 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
         encrypted: false,
         allow_degraded: false,
         source: None,
+        qos: Default::default(),
     };
     assert_eq!(client.create_volume(&create).await.unwrap().volume.name, "pg");
     assert_eq!(code(client.delete_volume("pg").await), ErrorCode::Conflict);

@@ -16,6 +16,7 @@ mod expect;
 mod kubernetes;
 mod node;
 mod placement;
+mod qos;
 mod quick_start;
 mod restore;
 mod security;
@@ -43,6 +44,7 @@ pub(crate) use node::{NodeArgs, NodeSettings};
 pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
 };
+pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
 pub(crate) use restore::{ProtectArgs, RestoreArgs, StandbyCommand};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};

@@ -219,7 +219,7 @@ fn timing(args: &TimingArgs) -> TimingConfig {
         replace_after_ms: args.replace_after.0,
         scrub: ScrubConfig {
             every_ms: args.scrub_every.0,
-            bytes_per_s: u64::from(args.scrub_mib) * MIB,
+            bytes_per_s: args.scrub_mib.map_or(u64::MAX, |mib| u64::from(mib) * MIB),
         },
         io_timeout_ms: args.io_timeout_ms.into(),
         heartbeat_ms: args.heartbeat_ms.into(),

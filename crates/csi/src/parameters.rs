@@ -4,7 +4,7 @@ use crate::{
     backup_policy::{self, BackupPolicy},
     ids::is_name,
 };
-use holdfast_api::types::{VolumeStatus, ZoneRule};
+use holdfast_api::types::{SetQos, VolumeStatus, ZoneRule};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
@@ -12,8 +12,10 @@ use tonic::Status;
 const FOREIGN: &str = "csi.storage.k8s.io/";
 /// What a class may say, and what may be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
-                     backupTarget, backupSchedules, protectionRetention";
-const MUTABLE: &str = "replicas, minReplicas, tags, zones, local";
+                     backupTarget, backupSchedules, protectionRetention, maxIops, maxBandwidth, \
+                     burstSeconds, weight";
+const MUTABLE: &str =
+    "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight";
 /// Where options for the program that makes a file system wait for it.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
 /// Whether the machine that uses a volume encrypts it: `luks`, or `none`.
@@ -28,6 +30,7 @@ pub(crate) struct Parameters {
     pub(crate) zones: Option<ZoneRule>,
     pub(crate) block_bytes: Option<u32>,
     pub(crate) local: Option<bool>,
+    pub(crate) qos: SetQos,
     pub(crate) backups: Option<BackupPolicy>,
     /// What the orchestrator keeps with the volume, for the machines that stage it.
     pub(crate) context: HashMap<String, String>,
@@ -74,6 +77,17 @@ impl Parameters {
         match name {
             "replicas" => self.replicas = Some(number(name, value)?),
             "minReplicas" => self.min_replicas = Some(number(name, value)?),
+            "maxIops" if value == "none" => self.qos.max_iops = Some(0),
+            "maxIops" => self.qos.max_iops = Some(number(name, value)?),
+            "maxBandwidth" if value == "none" => self.qos.max_bytes_per_s = Some(0),
+            "maxBandwidth" => {
+                let size = value.parse::<bytesize::ByteSize>();
+                let size =
+                    size.map_err(|_| refused(name, value, "a size, such as 100Mi, or none"))?;
+                self.qos.max_bytes_per_s = Some(size.as_u64());
+            }
+            "burstSeconds" => self.qos.burst_seconds = Some(number(name, value)?),
+            "weight" => self.qos.weight = Some(number(name, value)?),
             "local" => {
                 self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
             }

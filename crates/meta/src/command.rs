@@ -403,4 +403,11 @@ pub enum Command {
     },
     /// Changes backup targets, backups, protection, restores or standbys.
     Backup(crate::BackupChange),
+    /// Replaces the limits and the weight of a volume.
+    SetQos {
+        /// The volume.
+        volume: VolumeId,
+        /// The new settings.
+        qos: holdfast_types::Qos,
+    },
 }

@@ -100,7 +100,7 @@ impl Command {
             | Self::DrainDisk { .. }
             | Self::MoveWithinNode { .. } => FeatureLevel::V3,
             Self::Snapshot(_) => FeatureLevel::V4,
-            Self::LabelVolume { .. } | Self::Backup(_) => FeatureLevel::V5,
+            Self::LabelVolume { .. } | Self::Backup(_) | Self::SetQos { .. } => FeatureLevel::V5,
             // An ordinary proposal therefore cannot raise the level.
             Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
         }

@@ -21,6 +21,7 @@ pub(crate) mod nodes;
 mod orphans;
 mod placement_rules;
 mod preconditions;
+mod qos;
 mod read_only;
 mod rebuild_progress;
 mod recover;
@@ -49,8 +50,8 @@ use holdfast_api::{
         ClusterExport, CreateVolume, DiskStatus, ErrorBody, ErrorCode, Event, Expect,
         FeatureLevelStatus, JoinCluster, MovePlan, MoveVolume, NodeClock, NodeStatus, RaiseLevel,
         RebalanceCluster, RecoverVolume, Recovery, RelayVolume, ReleaseVolume, ResizeVolume,
-        ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetReplicas, Status, StrayVolume,
-        VerifyReport, Version, VolumePage, VolumeSearch, VolumeStatus,
+        ScrubStatus, SetDiskLimits, SetDuty, SetPlacement, SetQos, SetReplicas, Status,
+        StrayVolume, VerifyReport, Version, VolumePage, VolumeSearch, VolumeStatus,
     },
 };
 use holdfast_types::{DiskId, NodeId};
@@ -248,11 +249,16 @@ impl VolumeApi for ApiService {
     fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
             self.wait_until_registered().await;
-            let name = create.name.clone();
+            let (name, qos) = (create.name.clone(), create.qos);
+            qos::check(&self.member, qos).await?;
             let notice = match create.source.clone() {
                 Some(source) => snapshots::clones::create(&self.member, create, source).await?,
                 None => volumes::create(&self.member, create).await?,
             };
+            // If this fails, repeating the request completes it.
+            if !qos.is_empty() {
+                qos::set(&self.member, &name, &Expect::default(), qos).await?;
+            }
             self.changed(&name, notice).await
         })
     }
@@ -384,6 +390,13 @@ impl VolumeApi for ApiService {
         Box::pin(async move { verify::verify(&self.member, &name).await })
     }
 
+    fn set_qos(&self, name: String, expect: Expect, set: SetQos) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            qos::set(&self.member, &name, &expect, set).await?;
+            self.changed(&name, None).await
+        })
+    }
+
     fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
             placement_rules::set_placement(&self.member, &name, set).await?;
@@ -499,7 +512,9 @@ async fn with_usage(member: &NodeContext, name: &str, mut volume: VolumeStatus) 
     rebuild_progress::add(member, known, &mut volume.replicas).await;
     if let Some(attached) = known.attached {
         let id = known.id;
-        let usage = member.usage(attached.node, id).await;
+        let throttled = qos::throttled(member, attached.node, id);
+        let (usage, throttled) = tokio::join!(member.usage(attached.node, id), throttled);
+        volume.qos.throttled = throttled;
         let shown = |client: ClientReport| ClientStatus {
             machine: client.machine,
             present_s: client.connected_s,

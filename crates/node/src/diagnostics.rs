@@ -16,7 +16,7 @@ pub(crate) use shared::Shared;
 use crate::{
     cluster::Cluster,
     frontends::admission::ConnectionLimiter,
-    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions},
+    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions, ThrottledSample},
     storage::disks::DiskInventory,
 };
 use holdfast_engine::runtime::{DiskStatus, ShardGone};
@@ -62,6 +62,12 @@ impl Diagnostics {
                 let mut report = probe::run(cluster, volumes, peers).await?;
                 report.connection_limit = self.connections.exhausted();
                 DiagnosticsResponse::Probe(report)
+            }
+            DiagnosticsQuery::Throttled(volume) => {
+                let engine = cluster.shard.status_of(vec![volume]).await?.volumes.pop();
+                let time =
+                    engine.map(|it| ThrottledSample::between(Default::default(), it.counters));
+                DiagnosticsResponse::Throttled(time)
             }
         })
     }

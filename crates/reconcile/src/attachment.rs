@@ -2,9 +2,10 @@
 
 use holdfast_engine::{
     Encryption,
+    core::QosConfig,
     shard::{AttachVolume, MemberSpec, ReplicaList},
 };
-use holdfast_meta::{Attachment, Catalogue, Volume, placement};
+use holdfast_meta::{Attachment, Catalogue, FeatureLevel, Volume, placement};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId};
 use std::collections::BTreeSet;
 
@@ -23,6 +24,8 @@ pub struct DesiredAttachment {
     pub size_bytes: u64,
     /// The replicas that the engine should write to.
     pub replicas: ReplicaList,
+    /// The limits that the engine should enforce.
+    pub qos: QosConfig,
 }
 
 /// How a node serves a volume. Any change restarts the engine.
@@ -76,6 +79,10 @@ impl DesiredAttachment {
             history: volume.history,
             size_bytes: volume.size_bytes,
             replicas: replica_list(volume, catalogue),
+            qos: QosConfig {
+                qos: volume.qos,
+                reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
+            },
         })
     }
 

@@ -28,6 +28,10 @@ macro_rules! counts {
 counts! {
     /// Simulated time, in milliseconds.
     simulated_ms,
+    /// Turns after which requests waited for a limit, or background work for its pacer.
+    throttled_turns,
+    /// Shares that limited a volume's depth.
+    shares_limited,
     /// Power cuts.
     cuts,
     /// Power cuts while a log was being recovered.

@@ -141,6 +141,10 @@ kinds! {
     Stamps = 27, FIXED_BODY_MAX, 0;
     /// [`catchup::CatchUpResponse::Opened`] with a list of snapshots.
     OpenedWithMaps = 53, MAPS_BODY_MAX, 0;
+    /// A frame that carries [`ToReplica::Load`].
+    Load = 30, FIXED_BODY_MAX, 0;
+    /// A frame that carries [`FromReplica::Share`].
+    Share = 44, FIXED_BODY_MAX, 0;
 }
 
 /// A set of kinds: what one side of a connection takes.
@@ -172,6 +176,7 @@ impl KindSet {
         Kind::Release,
         Kind::EncryptedFence,
         Kind::Stamps,
+        Kind::Load,
     ]);
     /// What an engine takes.
     pub const FROM_REPLICA: Self = Self::of(&[
@@ -184,6 +189,7 @@ impl KindSet {
         Kind::Reserved,
         Kind::Credits,
         Kind::CaughtUp,
+        Kind::Share,
     ]);
     /// What a source of a catch-up takes.
     pub const QUESTION: Self = Self::of(&[Kind::Question]);
@@ -303,6 +309,7 @@ impl Frame {
                 ToReplica::Unreserve { .. } => Kind::Unreserve,
                 ToReplica::CatchUp(_) => Kind::CatchUp,
                 ToReplica::Release(_) => Kind::Release,
+                ToReplica::Load(_) => Kind::Load,
             },
             Self::FromReplica(message) => match message {
                 FromReplica::Promised(_) => Kind::Promised,
@@ -313,6 +320,7 @@ impl Frame {
                 FromReplica::StatusDone { .. } => Kind::StatusDone,
                 FromReplica::Reserved { .. } => Kind::Reserved,
                 FromReplica::Credits { .. } => Kind::Credits,
+                FromReplica::Share(_) => Kind::Share,
                 FromReplica::CaughtUp(..) => Kind::CaughtUp,
             },
             Self::Question(_) => Kind::Question,

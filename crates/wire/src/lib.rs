@@ -21,6 +21,7 @@ pub mod plain;
 mod receive;
 mod records;
 mod send;
+mod share;
 pub mod snapshot;
 mod stream;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub use credits::Credits;
 pub use frame::{FRAME_VERSION, Frame, FrameError, HEADER_BYTES, Kind, KindSet};
 pub use receive::{Decoder, RECEIVE_BYTES, ReadSlices};
 pub use send::SendQueue;
+pub use share::{ClientLoad, DiskShare, REQUEST_DEPTH};
 pub use stream::{FromReplica, ReadFailure, ReadSegments, StreamTag, ToReplica};
 
 use holdfast_io::Buf;

@@ -124,6 +124,7 @@ fn put_to_replica(message: &ToReplica, into: &mut Vec<u8>, payload: impl FnMut(&
         }
         ToReplica::CatchUp(catch_up) => serde(catch_up, into),
         ToReplica::Release(epoch) => into.number(epoch.get()),
+        ToReplica::Load(load) => serde(load, into),
     }
 }
 
@@ -164,6 +165,7 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
             into.number(*wal_bytes);
         }
         FromReplica::CaughtUp(session, result) => serde(&(session, result), into),
+        FromReplica::Share(share) => serde(share, into),
     }
 }
 
@@ -223,6 +225,8 @@ pub(crate) fn take(
         }
         Kind::Truncate => return Ok(Frame::ToReplica(ToReplica::Truncate(value(body)?))),
         Kind::CatchUp => return Ok(Frame::ToReplica(ToReplica::CatchUp(value(body)?))),
+        Kind::Load => return Ok(Frame::ToReplica(ToReplica::Load(value(body)?))),
+        Kind::Share => return Ok(Frame::FromReplica(FromReplica::Share(value(body)?))),
         Kind::Promised => return Ok(Frame::FromReplica(FromReplica::Promised(value(body)?))),
         Kind::Truncated => return Ok(Frame::FromReplica(FromReplica::Truncated(value(body)?))),
         Kind::Refused => {

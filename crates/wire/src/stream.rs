@@ -75,6 +75,8 @@ pub enum ToReplica {
     CatchUp(CatchUp),
     /// Releases the lease of this epoch's engine, which has finished.
     Release(Epoch),
+    /// Reports the volume's load. Answered by [`FromReplica::Share`].
+    Load(crate::ClientLoad),
 }
 
 /// The result of a successful read.
@@ -157,4 +159,6 @@ pub enum FromReplica {
     },
     /// A catch-up of this session ended: the last record that the replica holds now.
     CaughtUp(StreamSession, Result<Lsn, crate::catchup::CatchUpError>),
+    /// The volume's share of the disk.
+    Share(crate::DiskShare),
 }

@@ -43,7 +43,10 @@ impl Admission<'_> {
             return false;
         }
         self.requests.timeout_timer.note_wait(&request.context);
-        let at_once = self.is_open() && self.requests.ops.len() < OPS_MAX;
+        let at_once = self.is_open()
+            && self.requests.ops.len() < OPS_MAX
+            && !self.requests.throttle.is_holding()
+            && self.requests.throttle.allows(id, &request);
         match self.requests.sessions.offer(id, request, at_once) {
             AdmissionDecision::Starts(request) => {
                 self.start(id, request);
@@ -59,11 +62,13 @@ impl Admission<'_> {
 
     /// Starts queued requests, round-robin across sessions, up to `OPS_MAX` in flight.
     pub(super) fn start_waiting(&mut self) {
+        self.requests.throttle.retry();
         if !self.is_open() {
             return;
         }
         while self.requests.ops.len() < OPS_MAX
-            && let Some((id, request)) = self.requests.sessions.next_waiting()
+            && let Some((id, request)) =
+                self.requests.sessions.next_waiting(&mut self.requests.throttle)
         {
             self.start(id, request);
         }
@@ -79,7 +84,9 @@ impl Admission<'_> {
         let tag = request.tag;
         let charge_bytes = request.charge_bytes();
         let wait = RequestTimer::from(request.context);
-        let op = |kind| InFlightOp { session, tag, charge_bytes, wait, answered: false, kind };
+        let load = self.requests.throttle.charge(session, &request);
+        let op =
+            |kind| InFlightOp { session, tag, charge_bytes, load, wait, answered: false, kind };
         if let Err(error) = self.check(&request.op) {
             self.responder().refuse(session, tag, error);
             return;
@@ -127,6 +134,7 @@ impl Admission<'_> {
             return;
         }
         self.requests.sessions.started(session, charge_bytes);
+        self.requests.throttle.started(load);
         let id = self.requests.ops.insert(op(kind));
         match self.requests.ops.get(id).map(|op| &op.kind) {
             Some(InFlightKind::Write(_)) => self.admit_write(id),

@@ -89,6 +89,9 @@ impl EngineCore {
             }
             EngineEvent::Tick { now, boot_ms } => self.tick(now, boot_ms)?,
             EngineEvent::Detach { deadline } => self.detach(deadline)?,
+            EngineEvent::Qos(config) => self.requests.throttle.configure(config),
+            EngineEvent::LiftThrottle { until } => self.requests.throttle.lift(until),
+            EngineEvent::Share { member, share } => self.requests.throttle.share(member, share),
         }
         Ok(())
     }
@@ -134,6 +137,7 @@ impl EngineCore {
 
     fn tick(&mut self, now: Instant, boot_ms: u64) -> Result<(), StopReason> {
         self.time = Time { now: Some(now), boot_ms };
+        self.requests.measure_load(now, &self.members, &mut self.out);
         if self.requests.timeout_timer.is_due(now) {
             self.io_timeout().expire(now);
         }

@@ -237,6 +237,20 @@ pub enum EngineEvent {
         /// The time at which the engine stops even if requests remain.
         deadline: Instant,
     },
+    /// Sets the volume's limits and weight.
+    Qos(super::QosConfig),
+    /// Suspends throttling, so that the queued requests are answered before a handover.
+    LiftThrottle {
+        /// The time at which throttling resumes.
+        until: Instant,
+    },
+    /// Answers [`EngineCommand::Load`].
+    Share {
+        /// The member that answered.
+        member: MemberId,
+        /// The volume's share of that member's disk.
+        share: holdfast_wire::DiskShare,
+    },
 }
 
 /// An action that the engine asks its shard to perform.
@@ -345,6 +359,13 @@ pub enum EngineCommand {
         member: MemberId,
         /// The engine's epoch.
         epoch: Epoch,
+    },
+    /// Reports the volume's load on a member's disk. Answered by [`EngineEvent::Share`].
+    Load {
+        /// The member that receives the report.
+        member: MemberId,
+        /// The load since the previous report.
+        load: holdfast_wire::ClientLoad,
     },
     /// Asks the metadata group to change the replica set, with a compare-and-swap on the engine's
     /// epoch and `generation`. It is retried until the outcome is known. Answered by

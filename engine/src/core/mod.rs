@@ -8,7 +8,8 @@
 //! A write passes through these stages:
 //!
 //! 1. `admission` queues it in its session until it may start, and validates it. No single session
-//!    can use up the limit on requests in flight.
+//!    can use up the limit on requests in flight, and `qos` delays what exceeds the volume's limits
+//!    or its share of a disk.
 //! 2. `conflict` makes it wait for an earlier write if one of the two must read a block, for a
 //!    read-modify-write, that the other modifies.
 //! 3. `edge` completes partially covered blocks with the data read from a member.
@@ -54,6 +55,7 @@ mod membership;
 mod message;
 mod ops;
 mod output;
+mod qos;
 mod queues;
 mod quorum;
 mod read;
@@ -91,6 +93,7 @@ pub use member::LinkState;
 pub use membership::{Colocated, MembershipUpdate, ReplicaTarget};
 pub use message::{Attach, CatchUp, EngineCommand, EngineConfig, EngineEvent};
 pub use ops::{OPS_MAX, OpTag};
+pub use qos::{BACKGROUND_SESSION, QosConfig, THROTTLE_WAIT_MAX};
 pub use quorum::{MEMBERS_MAX, MemberSet, Quorums};
 pub use read::STATUS_BYTES_MAX;
 pub use replicate::APPEND_BYTES_MAX;
@@ -207,7 +210,10 @@ impl EngineCore {
             StateName::Serving if active(Mutant::AnswersAfterHandOver) => {
                 self.members.release(self.volume.epoch, &mut self.out)
             }
-            StateName::Serving => self.state.drain(deadline),
+            StateName::Serving => {
+                self.requests.throttle.lift(deadline);
+                self.state.drain(deadline);
+            }
             StateName::Draining | StateName::Stopped => {}
             StateName::Idle | StateName::Fencing | StateName::Recovering | StateName::Starting => {
                 return Err(StopReason::Detached);

@@ -96,6 +96,7 @@ pub(super) struct InFlightOp {
     pub(super) tag: u64,
     /// The bytes charged against the session's limit.
     pub(super) charge_bytes: usize,
+    pub(super) load: super::qos::LoadCharge,
     /// The arrival time and timeout.
     pub(super) wait: RequestTimer,
     /// No reply is due any more. The entry only keeps its blocks locked until the commit.
@@ -358,7 +359,15 @@ mod tests {
         let kind = InFlightKind::Flush(Lsn::ZERO);
         let arrived = std::time::Instant::now();
         let wait = Context { arrived, io_timeout: None }.into();
-        InFlightOp { session: SessionId(1), tag, charge_bytes: 0, wait, answered: false, kind }
+        InFlightOp {
+            session: SessionId(1),
+            tag,
+            charge_bytes: 0,
+            load: Default::default(),
+            wait,
+            answered: false,
+            kind,
+        }
     }
 
     #[test]

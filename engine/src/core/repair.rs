@@ -79,6 +79,7 @@ impl Admission<'_> {
                 session: REPAIR_SESSION,
                 tag: 0,
                 charge_bytes: 0,
+                load: Default::default(),
                 wait: context.into(),
                 answered: true,
                 kind: InFlightKind::Write(write),

@@ -5,12 +5,14 @@ use super::{
     Barrier, CommandBuffer, EngineCommand, conflict::Conflicts, io_timeout::TimeoutTimer,
     repair::RepairQueue,
 };
-use super::{queues::Queues, sessions::SessionQueues, stats::VolumeStats};
+use super::{Members, qos::Throttle, queues::Queues, sessions::SessionQueues, stats::VolumeStats};
 use holdfast_types::BlockRange;
+use std::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     pub(super) sessions: SessionQueues,
+    pub(super) throttle: Throttle,
     pub(super) ops: OpTable,
     pub(super) conflicts: Conflicts,
     pub(super) queues: Queues,
@@ -24,6 +26,20 @@ impl Requests {
     /// Returns the number of requests that are started or queued.
     pub(super) fn in_flight(&self) -> usize {
         self.ops.len() + self.sessions.waiting()
+    }
+
+    /// Accounts for the time since the last turn, and reports the load when that is due. An idle
+    /// engine reports nothing.
+    pub(super) fn measure_load(
+        &mut self,
+        now: Instant,
+        members: &Members,
+        out: &mut CommandBuffer,
+    ) {
+        if self.throttle.tick(now, self.sessions.waiting(), &mut self.stats) && self.in_flight() > 0
+        {
+            self.throttle.report(members, now, out);
+        }
     }
 
     /// Returns whether a client waits for a reply. Repairs and timed-out writes do not count.

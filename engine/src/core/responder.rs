@@ -29,6 +29,7 @@ impl Responder<'_> {
     /// closed.
     pub(super) fn finish(&mut self, id: OpId, result: Result<Reply, BlockError>) {
         let Some(op) = self.requests.ops.remove(id) else { return };
+        self.requests.throttle.ended(op.load);
         if let InFlightKind::Write(write) = &op.kind {
             self.requests.conflicts.ended(id, write);
         }

@@ -1,6 +1,6 @@
 //! Per-session limits on requests in flight, and the queues of requests that exceed them.
 
-use super::{OPS_MAX, REQUEST_BYTES_MAX};
+use super::{OPS_MAX, REQUEST_BYTES_MAX, qos::Throttle};
 use holdfast_block::{Request, SessionId};
 use holdfast_types::IdMap;
 use std::collections::VecDeque;
@@ -79,13 +79,17 @@ impl SessionQueues {
         AdmissionDecision::Waits
     }
 
-    /// Dequeues a request from the next session, in round-robin order, that has capacity for it.
-    pub(super) fn next_waiting(&mut self) -> Option<(SessionId, Request)> {
+    /// Dequeues a request from the next session, in round-robin order, that has capacity for it
+    /// and is not throttled.
+    pub(super) fn next_waiting(&mut self, throttle: &mut Throttle) -> Option<(SessionId, Request)> {
         let mut without_progress = 0;
         while without_progress < self.backlog.len() {
             let id = self.backlog.pop_front()?;
             let Some(session) = self.sessions.get_mut(&id) else { continue };
-            let fits = session.queue.front().is_some_and(|request| session.has_capacity(request));
+            let fits = session
+                .queue
+                .front()
+                .is_some_and(|it| session.has_capacity(it) && throttle.allows(id, it));
             let request = if fits { session.queue.pop_front() } else { None };
             if !session.queue.is_empty() {
                 self.backlog.push_back(id);

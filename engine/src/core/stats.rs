@@ -1,7 +1,7 @@
 //! A volume's I/O counters and latency histograms.
 
-use super::Latencies;
 use super::ops::{InFlightKind, WriteBody};
+use super::{Latencies, qos::ThrottleCause};
 use holdfast_block::{BlockError, Reply};
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ pub struct VolumeCounters {
     /// Copies of encrypted blocks that passed their checksum but had a stale version or did not
     /// decrypt.
     pub forged_blocks: u64,
+    /// The time in nanoseconds for which requests have waited for the volume's limits.
+    pub limited_ns: u64,
+    /// The time in nanoseconds for which requests have waited for the volume's share of a disk.
+    pub yielded_ns: u64,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +82,13 @@ impl VolumeStats {
     pub(super) fn flushed(&mut self, took: Duration) {
         self.counters.flushes += 1;
         self.latencies.flushes.note(took);
+    }
+
+    pub(super) fn throttled(&mut self, cause: ThrottleCause, ns: u64) {
+        match cause {
+            ThrottleCause::Limit => self.counters.limited_ns += ns,
+            ThrottleCause::Share => self.counters.yielded_ns += ns,
+        }
     }
 
     pub(super) fn error(&mut self) {

@@ -136,6 +136,12 @@ impl EngineCore {
         self.requests.in_flight()
     }
 
+    /// Returns the time at which throttled requests need a turn, if any do.
+    #[must_use]
+    pub fn throttled_until(&self) -> Option<std::time::Instant> {
+        self.requests.throttle.retry_at().filter(|_| self.state.serves())
+    }
+
     /// Returns the I/O counters since the attach.
     #[must_use]
     pub fn counters(&self) -> VolumeCounters {

@@ -84,6 +84,7 @@ impl DiskBackend {
             },
             space: only.map_or_else(|| disk_store.disk_space(), |_| disk_store.disk_space_of(&[])),
             log: disk_store.log_space(),
+            background_rate: disk_store.background_rate(),
             work: self.work,
         }
     }

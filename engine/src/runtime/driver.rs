@@ -6,6 +6,7 @@
 
 use super::{
     SEND_QUEUE_BYTES_MAX, SetProposal, ShardParts,
+    alarm::Alarm,
     attached::VolumeRuntime,
     busy_poll::BusyPoll,
     devices::{DiskBackend, DiskBackends},
@@ -64,6 +65,7 @@ pub(super) struct ShardState {
     /// Notified at the end of each turn.
     pub(super) turned: Notify,
     pub(super) stopping: Cell<bool>,
+    alarm: Alarm,
     changed: watch::Sender<u64>,
     done: RefCell<Vec<Completion>>,
 }
@@ -106,6 +108,7 @@ impl ShardState {
             snapshot_calls: RefCell::default(),
             turned: Notify::new(),
             stopping: Cell::new(false),
+            alarm: Alarm::default(),
             changed,
             done: RefCell::default(),
         }
@@ -150,6 +153,8 @@ impl ShardState {
 
     /// Runs turns as they become due, until the shard stops.
     pub(super) async fn drive(self: Rc<Self>) {
+        let inner = self.clone();
+        spawn_local(async move { inner.alarm.run(&inner.run_queue).await });
         let mut busy_poll = BusyPoll::new(Duration::from_micros(self.poll_us), Instant::now());
         loop {
             let sleeps = !self.run_queue.is_awake();
@@ -237,6 +242,7 @@ impl ShardState {
         let mut devices = self.devices.borrow_mut();
         let end = core.turn(now, &mut RuntimeIo { inner: self, devices: &mut devices });
         self.outgoing.flush();
+        self.alarm.set(core.next_deadline(now));
         match end {
             TurnEnd::Quiet => {}
             TurnEnd::More => self.run_queue.wake(),

@@ -2,7 +2,7 @@
 //! and outbound catch-up connections of local replicas. Each connection's task only decodes frames
 //! and passes them to the core.
 
-use super::{StreamStatus, driver::ShardState, throttle::RebuildThrottle};
+use super::{StreamStatus, driver::ShardState};
 use crate::shard::{ATTACHED_VOLUMES_MAX, ServerInput};
 use holdfast_io::net::{DetachedStream, Stream};
 use holdfast_link::{
@@ -47,7 +47,6 @@ struct InboundConnection {
 
 /// An outbound connection to a catch-up source.
 pub(super) struct SourceConnection {
-    pub(super) throttle: RebuildThrottle,
     pub(super) link: Option<Rc<Link>>,
     pub(super) task: AbortHandle,
 }
@@ -193,12 +192,7 @@ pub(super) async fn fetch(
                 let Frame::Answer(answer) = frame else {
                     unreachable!("the link takes no other kinds");
                 };
-                let pulls = inner.inbound.pulls.borrow();
-                let mut core = inner.core.borrow_mut();
-                if let Some(asked) = pulls.get(&pull) {
-                    asked.throttle.answered(&answer, core.has_clients(), pulls.len());
-                }
-                core.arrived(ServerInput::Answer(pull, answer));
+                inner.core.borrow_mut().arrived(ServerInput::Answer(pull, answer));
                 Ok(())
             })
             .await

@@ -6,6 +6,7 @@
 //! that runs on the shard thread gets a [`Shard`] instead, from which a frontend obtains a volume
 //! as a [`holdfast_block::BlockDevice`].
 
+mod alarm;
 mod attached;
 mod backoff;
 mod busy_poll;
@@ -19,13 +20,13 @@ mod load;
 mod local;
 mod peers;
 mod proposal;
+mod qos;
 mod remote;
 mod runtime_io;
 mod sets;
 mod shard;
 mod snapshots;
 mod status;
-mod throttle;
 mod wake;
 
 pub use crate::{

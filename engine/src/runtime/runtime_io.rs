@@ -5,7 +5,6 @@ use super::{
     driver::ShardState,
     inbound::{self, SourceConnection},
     sets,
-    throttle::RebuildThrottle,
 };
 use crate::{
     core::{EngineCore, MemberId, SnapshotError, SnapshotPoint, StopReason},
@@ -91,28 +90,14 @@ impl ShardIo for RuntimeIo<'_> {
     fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
         let fetching = inbound::fetch(self.inner.clone(), pull, volume, source);
         let task = spawn_local(fetching).abort_handle();
-        self.inner.inbound.pulls.borrow_mut().insert(
-            pull,
-            SourceConnection { throttle: RebuildThrottle::default(), link: None, task },
-        );
+        self.inner.inbound.pulls.borrow_mut().insert(pull, SourceConnection { link: None, task });
     }
 
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest) {
         let pulls = self.inner.inbound.pulls.borrow();
-        let Some(SourceConnection { link: Some(link), throttle: yielding, .. }) = pulls.get(&pull)
-        else {
-            return;
-        };
-        let (pause, frame) = (yielding.before(&question), Frame::Question(question));
-        if pause.is_zero() {
-            return link.push(&frame);
+        if let Some(SourceConnection { link: Some(link), .. }) = pulls.get(&pull) {
+            link.push(&Frame::Question(question));
         }
-        let (link, run_queue) = (link.clone(), self.inner.run_queue.clone());
-        spawn_local(async move {
-            tokio::time::sleep(pause).await;
-            link.push(&frame);
-            run_queue.wake();
-        });
     }
 
     fn disconnect_source(&mut self, pull: PullId) {

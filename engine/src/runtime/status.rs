@@ -97,6 +97,8 @@ pub struct DiskStatus {
     pub space: DiskSpace,
     /// The space usage of its WAL.
     pub log: LogSpace,
+    /// See [`holdfast_replica::DiskStore::background_rate`].
+    pub background_rate: Option<u64>,
     /// Its I/O counters since it was opened.
     pub work: DiskCounters,
 }

@@ -31,6 +31,11 @@ use std::{
 
 /// Slots that are compared at a time, at most: 64 MiB. Replicas apply nothing meanwhile.
 pub const PART_SLOTS: u64 = 1024;
+/// Parts of a head are halved while they take longer than this, and doubled again when they take
+/// less than a quarter of it. Holds thus stay short while disks pace the scrub.
+const PART_MS: u64 = 400;
+/// A part is not halved below this: 1 MiB.
+const PART_SLOTS_MIN: u64 = 16;
 /// A snapshot's parts are this many times as long, because it needs no hold and owns few slots.
 const SNAPSHOT_PART_FACTOR: u64 = DIGEST_SLOTS / PART_SLOTS;
 /// Before slots are read again; twice as long after each walk that got no further.
@@ -110,6 +115,8 @@ pub struct Scrub {
     snapshots: Vec<ScrubbedSnapshot>,
     slots: u64,
     part_slots: u64,
+    /// The current length of a part of the head, at most `part_slots`.
+    head_part_slots: u64,
     bytes_per_s: u64,
     /// Where the part begins.
     from: Position,
@@ -131,6 +138,7 @@ impl Scrub {
             snapshots: Vec::new(),
             slots: size_bytes.div_ceil((SLOT_BLOCKS * BLOCK_BYTES) as u64),
             part_slots: part_slots.clamp(1, PART_SLOTS),
+            head_part_slots: part_slots.clamp(1, PART_SLOTS),
             bytes_per_s: bytes_per_s.max(1),
             from: Position::default(),
             part: ScrubPart::default(),
@@ -237,7 +245,7 @@ impl Scrub {
         if mends && snapshot.is_none() || waits && walked.behind {
             self.steps.push_back(ScrubStep::Repair(bad));
         }
-        let least_ms = (found.blocks * BLOCK_BYTES as u64 * 1000).div_ceil(self.bytes_per_s);
+        let least_ms = found.blocks * BLOCK_BYTES as u64 * 1000 / self.bytes_per_s;
         let again = waits || mends && !active(Mutant::ScrubTrustsRepair);
         let again_ms = if again { AGAIN_MS << part.futile } else { 0 };
         let pause_ms = least_ms.saturating_sub(took_ms).max(again_ms);
@@ -252,17 +260,23 @@ impl Scrub {
             (Some(first), Some(last)) if again => {
                 part.slots = first / SLOT_BLOCKS as u64..last / SLOT_BLOCKS as u64 + 1;
             }
-            _ => self.end_part(),
+            _ => self.end_part(took_ms),
         }
     }
 
-    fn end_part(&mut self) {
+    fn end_part(&mut self, took_ms: u64) {
         self.totals.blocks += self.part.blocks;
         self.totals.different += self.part.different;
         self.totals.unrepaired += self.part.bad.len() as u64;
         let in_vain = self.makes_up && self.missed.is_some();
         let next =
             Position { slot: self.from.slot + self.part_slots_of(self.from.map), ..self.from };
+        if self.from.map == self.snapshots.len() && took_ms > PART_MS {
+            self.head_part_slots =
+                (self.head_part_slots / 2).max(PART_SLOTS_MIN).min(self.part_slots);
+        } else if took_ms < PART_MS / 4 {
+            self.head_part_slots = (self.head_part_slots * 2).min(self.part_slots);
+        }
         self.go_to(if in_vain { self.end() } else { next });
         if let Some((_, _, why)) = self.missed.as_ref().filter(|_| self.from == self.end()) {
             self.steps.push_back(ScrubStep::Later(why.clone()));
@@ -289,6 +303,9 @@ impl Scrub {
     }
 
     fn part_slots_of(&self, map: usize) -> u64 {
-        self.part_slots * if map < self.snapshots.len() { SNAPSHOT_PART_FACTOR } else { 1 }
+        match map < self.snapshots.len() {
+            true => self.part_slots * SNAPSHOT_PART_FACTOR,
+            false => self.head_part_slots,
+        }
     }
 }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     cipher::{Encryption, Salt},
-    core::{CommitTap, EngineCore, EngineEvent, MemberId},
+    core::{CommitTap, EngineCore, EngineEvent, MemberId, QosConfig},
     error::AttachError,
 };
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -143,6 +143,16 @@ impl ShardCore {
     /// Grows a volume to `blocks` blocks.
     pub fn resize(&mut self, attached_volume: AttachedVolumeNo, blocks: u64) {
         self.queue_event(attached_volume, EngineEvent::Resize { blocks });
+    }
+
+    /// Sets a volume's limits and weight. They apply to the requests that are submitted afterwards.
+    pub fn set_qos(&mut self, attached_volume: AttachedVolumeNo, config: QosConfig) {
+        self.queue_event(attached_volume, EngineEvent::Qos(config));
+    }
+
+    /// Stops throttling a volume until `until`.
+    pub fn lift_throttle(&mut self, attached_volume: AttachedVolumeNo, until: Instant) {
+        self.queue_event(attached_volume, EngineEvent::LiftThrottle { until });
     }
 
     fn queue_event(&mut self, attached_volume: AttachedVolumeNo, event: EngineEvent) {

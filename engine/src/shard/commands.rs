@@ -5,7 +5,7 @@ use super::{
     ShardIo, TurnTime,
     attached_volume::{AttachedVolume, AttachedVolumeMember, Route},
 };
-use crate::core::{EngineCommand, MemberId, OpTag};
+use crate::core::{EngineCommand, EngineEvent, MemberId, OpTag};
 use holdfast_replica::{DiskStore, ReplicaServer, Tag};
 use holdfast_wire::{StreamTag, ToReplica};
 
@@ -33,6 +33,7 @@ pub(super) fn member_of(command: &EngineCommand) -> Option<MemberId> {
         | EngineCommand::Reserve { member, .. }
         | EngineCommand::Unreserve { member, .. }
         | EngineCommand::CatchUp { member, .. }
+        | EngineCommand::Load { member, .. }
         | EngineCommand::Release { member, .. } => Some(*member),
         EngineCommand::ProposeSet { .. }
         | EngineCommand::Dropped { .. }
@@ -86,6 +87,10 @@ impl AttachedVolume {
                 server.local_catch_up(volume, self.locate(catch_up), disk_store, now.boot_ms);
             }
             EngineCommand::Release { epoch, .. } => server.local_release(volume, epoch),
+            EngineCommand::Load { member, load } => {
+                let share = disk_store.report_load(volume, load, now.boot_ms);
+                self.request_queue.queue_event(EngineEvent::Share { member, share });
+            }
             EngineCommand::ProposeSet { .. }
             | EngineCommand::Dropped { .. }
             | EngineCommand::Repairing { .. }
@@ -140,6 +145,7 @@ impl AttachedVolume {
             EngineCommand::Truncate { truncate, .. } => ToReplica::Truncate(truncate),
             EngineCommand::CatchUp { catch_up, .. } => ToReplica::CatchUp(self.locate(catch_up)),
             EngineCommand::Release { epoch, .. } => ToReplica::Release(epoch),
+            EngineCommand::Load { load, .. } => ToReplica::Load(load),
             EngineCommand::ProposeSet { .. }
             | EngineCommand::Dropped { .. }
             | EngineCommand::Repairing { .. }

@@ -30,6 +30,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod tick;
+mod timers;
 mod turn;
 
 pub use attach::{AttachVolume, MemberSpec, ReplicaList};
@@ -94,6 +95,7 @@ pub struct ShardCore {
     ticks: u32,
     /// The work that calls and completions have left for the disk stores since the last turn.
     touched: turn::PendingWork,
+    timers: timers::EngineTimers,
     buffers: ScratchBuffers,
 }
 
@@ -126,6 +128,7 @@ impl ShardCore {
             last_call: 0,
             ticks: 0,
             touched: turn::PendingWork::Nothing,
+            timers: timers::EngineTimers::default(),
             buffers: ScratchBuffers::default(),
         }
     }
@@ -139,12 +142,6 @@ impl ShardCore {
     /// Returns the disk stores with their disk indexes.
     pub fn disk_stores(&self) -> impl Iterator<Item = (DiskIndex, &DiskStore)> {
         self.disks.iter()
-    }
-
-    /// Returns whether clients are using any of the disk stores.
-    #[must_use]
-    pub fn has_clients(&self) -> bool {
-        self.disk_stores().any(|(_, disk_store)| disk_store.has_clients())
     }
 
     /// Returns the disk store at a disk index.

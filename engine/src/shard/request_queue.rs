@@ -6,7 +6,7 @@ use super::{
     run_queue::{AttachedVolumeNo, RunQueue},
     turn::PendingWork,
 };
-use crate::core::{EngineEvent, REQUEST_BYTES_MAX};
+use crate::core::{BACKGROUND_SESSION, EngineEvent, REQUEST_BYTES_MAX};
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Geometry, Op, Reply, Request, Session, SessionGenerations,
     SessionId,
@@ -102,6 +102,25 @@ impl RequestQueue {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.inbox.borrow().len()
+    }
+
+    /// Opens a session whose requests take only what the clients of the disks leave.
+    #[must_use]
+    pub fn open_background(&self) -> Rc<Session> {
+        self.open_marked(BACKGROUND_SESSION)
+    }
+
+    fn open_marked(&self, mark: u64) -> Rc<Session> {
+        self.last_session.set(self.last_session.get() + 1);
+        let id = SessionId(self.last_session.get() | mark);
+        let session = Rc::new(Session::new(id));
+        match self.access.get() {
+            QueueAccess::Everybody => {
+                self.sessions.borrow_mut().insert(id, session.clone());
+            }
+            QueueAccess::NobodyNew | QueueAccess::Nobody => session.close(),
+        }
+        session
     }
 
     /// Records the committed size in blocks.
@@ -225,16 +244,7 @@ impl BlockDevice for RequestQueue {
     }
 
     fn open(&self) -> Rc<Session> {
-        let id = SessionId(self.last_session.get() + 1);
-        self.last_session.set(id.0);
-        let session = Rc::new(Session::new(id));
-        match self.access.get() {
-            QueueAccess::Everybody => {
-                self.sessions.borrow_mut().insert(id, session.clone());
-            }
-            QueueAccess::NobodyNew | QueueAccess::Nobody => session.close(),
-        }
-        session
+        self.open_marked(0)
     }
 
     fn submit(&self, session: &Rc<Session>, request: Request) {

@@ -108,6 +108,7 @@ impl MemberStream {
             FromReplica::Credits { as_of, slots, wal_bytes } => {
                 EngineEvent::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
             }
+            FromReplica::Share(share) => EngineEvent::Share { member, share },
             FromReplica::CaughtUp(session, result) => {
                 EngineEvent::CaughtUp { member, session, result }
             }

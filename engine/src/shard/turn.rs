@@ -89,6 +89,7 @@ impl ShardCore {
     /// Processes all pending input until no work remains, performing I/O through `outlet`.
     pub fn turn(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> TurnEnd {
         let mut moved = std::mem::take(&mut self.touched);
+        moved |= PendingWork::more_if(self.fire_timers(now));
         moved |= PendingWork::more_if(self.take_arrivals(now, outlet));
         for _ in 0..ITERATIONS_MAX {
             moved |= self.route_disk_store_events(now, outlet);
@@ -153,7 +154,7 @@ impl ShardCore {
         now: TurnTime,
         outlet: &mut impl ShardIo,
     ) -> PendingWork {
-        let Self { attached_volumes, disks: places, server, leases, buffers, .. } = self;
+        let Self { attached_volumes, disks: places, server, leases, timers, buffers, .. } = self;
         let Some(attached_volume) = attached_volumes.activate(attached_volume) else {
             return PendingWork::Nothing;
         };
@@ -170,6 +171,9 @@ impl ShardCore {
             attached_volume.request_queue.discarded(attached_volume.engine.discards());
         } else if !attached_volume.engine.only_reads() {
             attached_volume.request_queue.schedule();
+        }
+        if let Some(at) = attached_volume.engine.throttled_until() {
+            timers.set(attached_volume.request_queue.attached_volume(), at);
         }
         let commands = &mut buffers.commands;
         attached_volume.engine.take_commands(commands);

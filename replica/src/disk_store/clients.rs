@@ -1,5 +1,4 @@
-//! Detects client activity on the disk. Catch-up traffic yields to clients: it is then split into
-//! small transfers with pauses, because a client request may have to wait for each transfer.
+//! Detects client activity on the disk. Background work yields to clients.
 
 /// Counts client reads and writes between ticks.
 #[derive(Debug, Default)]

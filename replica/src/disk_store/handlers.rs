@@ -175,7 +175,7 @@ impl DiskStore {
             out: &mut self.out,
             replicas: &self.replicas,
             ring: self.journal.wal.ring(),
-            clock: &self.clock,
+            pacer: &mut self.sharing.background,
             health: &self.health,
         }
     }
@@ -204,6 +204,7 @@ impl DiskStore {
 
     pub(super) fn filler(&mut self) -> FillHandler<'_> {
         FillHandler {
+            pacer: &mut self.sharing.background,
             fills: &mut self.peers.fills,
             jumps: &mut self.peers.jumps,
             passes: &mut self.peers.passes,

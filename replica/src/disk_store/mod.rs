@@ -39,6 +39,7 @@ mod recovery;
 mod replica;
 mod replica_label;
 mod replicas;
+mod sharing;
 mod snapshot;
 mod storage;
 mod token;
@@ -52,7 +53,6 @@ pub use api::{
 };
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
 pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, FillPass, HOLD_MS_MAX, SlotDigest};
-pub use rebuild::copy::SLOTS_BYTES_BESIDE_CLIENTS;
 pub(crate) use recovery::history::is_of;
 pub use replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use usage::{DiskSpace, LogSpace};
@@ -91,6 +91,7 @@ pub struct DiskStore {
     readers: ClientQueries,
     peers: PeerTasks,
     snapshots: snapshot::tasks::SnapshotTasks,
+    sharing: sharing::DiskSharing,
     clock: TickClock,
     health: DiskStoreHealth,
     out: OutputQueues,
@@ -422,12 +423,6 @@ impl DiskStore {
     #[must_use]
     pub fn reads_in_flight(&self) -> usize {
         self.readers.reads.in_flight()
-    }
-
-    /// Whether any client read or wrote between the last two ticks.
-    #[must_use]
-    pub fn has_clients(&self) -> bool {
-        self.clock.clients.are_there()
     }
 }
 

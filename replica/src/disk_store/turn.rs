@@ -50,6 +50,7 @@ impl DiskStore {
     pub fn flush(&mut self, queue: &mut IoQueue) {
         self.logger().empty_outbox();
         self.reserver().retry_reserves(false);
+        self.copier().start_due_copies();
         self.filler().turn_fills(false);
         self.filler().turn_passes();
         self.log_mover().turn_new_log();
@@ -79,6 +80,7 @@ impl DiskStore {
     /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
+        self.sharing.tick(now_ms, self.clock.clients.are_there());
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);
         self.replicas.end_old_holds(now_ms);

@@ -47,7 +47,8 @@ impl ReplicaServer {
                 self.leases.release(volume, of, from);
             }
             // What was on its way when the engine asked for a new promise.
-            ToReplica::Commit(_) | ToReplica::Unreserve { .. } if !promised => {}
+            ToReplica::Commit(_) | ToReplica::Unreserve { .. } | ToReplica::Load(_)
+                if !promised => {}
             _ if !promised => {
                 self.violation(
                     conn,
@@ -58,6 +59,9 @@ impl ReplicaServer {
             }
             ToReplica::Append(append) => self.append(conn, append, disk_store, now_ms),
             ToReplica::Commit(lsn) => disk_store.advance_commit(volume, lsn),
+            ToReplica::Load(load) => {
+                self.send(conn, FromReplica::Share(disk_store.report_load(volume, load, now_ms)))
+            }
             ToReplica::Truncate(truncate) => {
                 if truncate.volume != volume || truncate.epoch != epoch {
                     return self.violation(

@@ -20,6 +20,7 @@ mod network;
 mod node_failures;
 mod overlap;
 mod placement;
+mod qos;
 mod recover;
 mod relays;
 mod returned_replica;

@@ -7,7 +7,7 @@ use crate::{
     types::{
         ErrorBody, Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
-        SetPlacement, StrayVolume, VerifyReport, VolumeSource, VolumeStatus, ZoneRule,
+        SetPlacement, SetQos, StrayVolume, VerifyReport, VolumeSource, VolumeStatus, ZoneRule,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -79,6 +79,10 @@ operations! {
     /// Sets a volume's placement rules. Replicas that violate them are moved online.
     fn set_placement(path name, body set: SetPlacement) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]);
+
+    /// Changes a volume's limits and weight. The change applies to connected clients at once.
+    fn set_qos(path name, context expect: Expect, body set: SetQos) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/qos").roles(&[Operator]);
 
     /// Sets and removes labels of a volume.
     fn label_volume(path name, context expect: Expect, body change: ChangeLabels) -> Null
@@ -174,6 +178,9 @@ pub struct CreateVolume {
     /// clone's own rules require it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<VolumeSource>,
+    /// The volume's limits and weight. A clone does not inherit those of its source.
+    #[serde(default, skip_serializing_if = "SetQos::is_empty")]
+    pub qos: SetQos,
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.

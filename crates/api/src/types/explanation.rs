@@ -102,6 +102,8 @@ pub enum Cause {
     Limit,
     /// Other volumes use most of a saturated node.
     NoisyNeighbour,
+    /// The volume waits for its own limits, or for its fair share of a disk.
+    Throttled,
     /// The client limits the throughput, or its requests fail.
     Client,
     /// A cause that a later release added.

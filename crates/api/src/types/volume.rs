@@ -1,6 +1,6 @@
 //! Volumes and their replicas.
 
-use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus, VolumeBackups};
+use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus, VolumeBackups, VolumeQos};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -89,6 +89,9 @@ pub struct VolumeStatus {
     /// Its backups, its protection, and whether it is being restored or is a standby.
     #[serde(default)]
     pub backups: VolumeBackups,
+    /// Its limits and weight.
+    #[serde(default)]
+    pub qos: VolumeQos,
 }
 
 /// The connections from one machine to a volume.

@@ -90,6 +90,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         origin: None,
         snapshots: 0,
         labels: Default::default(),
+        qos: Default::default(),
         backups: Default::default(),
     }
 }

@@ -111,9 +111,9 @@ pub(crate) struct TimingArgs {
     #[arg(long, value_name = "TIME", default_value = "14d", env = "HOLDFAST_SCRUB_EVERY")]
     pub(crate) scrub_every: DurationArg,
 
-    /// Maximum scrub rate for each replica, in MiB per second.
-    #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = value_parser!(u32).range(1..=100_000), env = "HOLDFAST_SCRUB_MIB")]
-    pub(crate) scrub_mib: u32,
+    /// Maximum scrub rate for each replica, in MiB per second [default: what clients leave]
+    #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(1..=100_000), env = "HOLDFAST_SCRUB_MIB")]
+    pub(crate) scrub_mib: Option<u32>,
 
     /// Fail a request that waits longer than this for unreachable replicas. A write that timed out
     /// may still take effect. 0 waits forever.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     args::{
-        ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, ProtectArgs,
+        ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, ProtectArgs, QosArgs,
         RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, values::block_size,
     },
     failure::Failure,
@@ -139,6 +139,19 @@ pub(crate) enum VolumeCommand {
     /// Replicas that violate the rules move online. The change is refused if too few disks satisfy
     /// the rules.
     Place(PlaceVolumeArgs),
+    /// Set a volume's IOPS and bandwidth limits, its burst allowance and its weight, online.
+    ///
+    /// Settings that are not given stay as they are. Requests beyond a limit wait, and never fail.
+    Qos {
+        /// The volume.
+        name: VolumeName,
+        #[command(flatten)]
+        qos: QosArgs,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Move replicas online from fuller disks to emptier ones.
     ///
     /// A few replicas move at a time, and each is deleted only after its replacement is in sync.
@@ -279,6 +292,8 @@ pub(crate) struct VolumeOptions {
     /// Encrypt the volume on disk and between nodes. Nodes that serve it need --wrapping-key.
     #[arg(long)]
     pub(crate) encrypted: bool,
+    #[command(flatten)]
+    pub(crate) qos: QosArgs,
 }
 
 impl VolumeOptions {
@@ -292,6 +307,7 @@ impl VolumeOptions {
             tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
             zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
             encrypted: self.encrypted,
+            qos: self.qos.into(),
             ..CreateVolume::default()
         }
     }
@@ -310,6 +326,8 @@ pub(crate) struct CloneArgs {
     /// Number of replicas, each on a different node [default: as for the source]
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
     pub(crate) replicas: Option<u8>,
+    #[command(flatten)]
+    pub(crate) qos: QosArgs,
     #[command(flatten)]
     pub(crate) output: OutputArg,
     #[command(flatten)]
@@ -369,6 +387,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 name: args.name.to_string(),
                 size_bytes: args.size.as_ref().map_or(0, |size| size.bytes),
                 replicas: args.replicas,
+                qos: args.qos.into(),
                 source: Some(match &args.source {
                     DataSource::Volume(name) => VolumeSource::Volume(name.to_string()),
                     DataSource::Snapshot(name) => VolumeSource::Snapshot(name.to_string()),
@@ -439,6 +458,9 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let set = SetPlacement { tags, zones: args.zones.map(Into::into), local: args.local };
             let client = args.api.client().await?;
             changed(client.set_placement(args.name.as_str(), &set).await?, &args.output)?;
+        }
+        VolumeCommand::Qos { name, qos, api, output } => {
+            changed(api.client().await?.set_qos(name.as_str(), &(*qos).into()).await?, output)?;
         }
         VolumeCommand::Rebalance(args) => {
             let volume = args.name.as_ref().map(ToString::to_string);

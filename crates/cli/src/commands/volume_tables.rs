@@ -3,7 +3,7 @@
 use super::{backup::summary, counted, duration};
 use crate::{size, table::Table};
 use holdfast_api::types::{
-    FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, Transfer, VolumePhase,
+    FillStatus, HealthState, Placement, ScrubStatus, StrayVolume, Transfer, VolumePhase, VolumeQos,
     VolumeStatus, ZoneRule,
 };
 use std::fmt::Write;
@@ -125,6 +125,25 @@ fn describe_placement(placement: &Placement) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
+/// The lines for a volume's limits, weight and throttled time, where it has any.
+fn qos_lines(qos: &VolumeQos) -> String {
+    let line = |label: &str, parts: &[Option<String>]| {
+        let parts: Vec<&str> = parts.iter().flatten().map(String::as_str).collect();
+        if parts.is_empty() { String::new() } else { format!("{label:<11}{}\n", parts.join(", ")) }
+    };
+    let iops = qos.max_iops.map(|iops| format!("{iops} IOPS"));
+    let bandwidth = qos.max_bytes_per_s.map(|bytes| format!("{}/s", size::show(bytes)));
+    let has_burst = qos.burst_seconds > 0 && (iops.is_some() || bandwidth.is_some());
+    let burst = has_burst.then(|| format!("a burst allowance of {} s", qos.burst_seconds));
+    let time = qos.throttled.unwrap_or_default();
+    let waited = |ms: u64, cause| (ms >= 1000).then(|| format!("{} {cause}", duration(ms / 1000)));
+    let waits =
+        [waited(time.limit_ms, "by its limits"), waited(time.share_ms, "for other volumes")];
+    line("limits", &[iops, bandwidth, burst])
+        + &line("weight", &[qos.weight.map(|weight| weight.to_string())])
+        + &line("throttled", &waits)
+}
+
 /// One volume and its replicas; `wide` adds the epoch, the generation and LSNs.
 pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) -> String {
     let mut out = String::new();
@@ -168,6 +187,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     {
         let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
     }
+    out += &qos_lines(&volume.qos);
     if let Some(places) = describe_placement(&volume.placement) {
         let _ = writeln!(out, "placement  {places}");
     }

@@ -93,6 +93,7 @@ impl NodeClients {
                 encrypted: false,
                 allow_degraded: false,
                 source: None,
+                qos: Default::default(),
             };
             match client.create_volume(&create).await {
                 Ok(changed) => return Ok((changed.volume, true)),

@@ -105,6 +105,7 @@ impl VolumeRequest {
             encrypted: false,
             allow_degraded: true,
             source: None,
+            qos: parameters.qos,
         };
         Ok(Self { create, size, parameters, source })
     }
@@ -155,6 +156,11 @@ impl ControllerService {
         if local || is_restored && volume.placement.local {
             let set = SetPlacement { local: Some(local), ..SetPlacement::default() };
             self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
+        }
+        // A restore does not take these settings, and neither does a volume that exists.
+        if !asked.parameters.qos.is_empty() {
+            let set = self.client.set_qos(name, &asked.parameters.qos).await;
+            set.map_err(|error| of_api(&error))?;
         }
         if let Some(policy) = policy {
             self.apply_policy(name, policy).await?;

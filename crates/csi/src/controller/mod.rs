@@ -129,6 +129,9 @@ impl ControllerService {
     async fn modify(&self, volume_id: &str, to: Parameters) -> Result<(), Status> {
         let volume = self.find(volume_id).await?;
         let failed = |error: ClientError| of_api(&error);
+        if !to.qos.is_empty() {
+            self.only(Some(volume.id)).set_qos(&volume.name, &to.qos).await.map_err(failed)?;
+        }
         if to.tags.is_some() || to.zones.is_some() || to.local.is_some() {
             let tags = to.tags.map(|tags| tags.into_iter().collect());
             let set = SetPlacement { tags, zones: to.zones, local: to.local };

@@ -137,6 +137,10 @@ impl Catalogue {
             Command::Snapshot(change) => self.change_snapshots(change),
             Command::Backup(change) => self.change_backups(change),
             Command::LabelVolume { volume, changes } => self.label_volume(*volume, changes),
+            Command::SetQos { volume, qos } => {
+                qos.check().map_err(Rejected::Text)?;
+                self.update(*volume, |it| it.qos = *qos)
+            }
         }
     }
 

@@ -83,7 +83,7 @@ impl DiagnosticsApi for ApiService {
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     member: &NodeContext,
     node: NodeId,
     query: DiagnosticsQuery,

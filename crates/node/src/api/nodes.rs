@@ -364,6 +364,7 @@ mod tests {
             },
             replicas: Vec::new(),
             space: DiskSpace::default(),
+            background_rate: None,
             log: Default::default(),
             work: Default::default(),
         };

@@ -23,7 +23,7 @@ use crate::{
 };
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
-    core::StopReason,
+    core::{QosConfig, StopReason},
     runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
@@ -66,6 +66,7 @@ struct RunningEngine {
     access: AttachMode,
     /// What the engine was last told.
     replicas: Option<ReplicaList>,
+    qos: QosConfig,
 }
 
 /// Why a volume is not served.
@@ -265,7 +266,9 @@ impl AttachmentTask {
         if for_clients {
             cluster.events.record(format!("volume {}: is served here", granted.name));
         }
-        let serving = RunningEngine { volume: granted, access: wanted.access, replicas: None };
+        let (access, qos) = (wanted.access, wanted.qos);
+        self.set_qos(qos).await?;
+        let serving = RunningEngine { volume: granted, access, replicas: None, qos };
         let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
@@ -297,6 +300,11 @@ impl AttachmentTask {
             let _ = timeout(RETRY_MAX, ready).await;
         }
         has_transfer()
+    }
+
+    async fn set_qos(&self, config: QosConfig) -> Result<(), ShardGone> {
+        let volume = self.volume;
+        self.cluster.shard.run(move |shard| async move { shard.set_qos(volume, config) }).await
     }
 
     fn offer(&self, serving: &RunningEngine) {
@@ -351,6 +359,10 @@ impl AttachmentTask {
                 if self.cluster.shard.set_replicas(self.volume, wanted.replicas).await.is_err() {
                     return;
                 }
+            }
+            let is_new = std::mem::replace(&mut serving.qos, wanted.qos) != wanted.qos;
+            if is_new && self.set_qos(wanted.qos).await.is_err() {
+                return;
             }
             if relays != wanted.relays {
                 relays.clone_from(&wanted.relays);

@@ -73,6 +73,8 @@ struct Engine {
     backups: Backups,
     volume: VolumeId,
     epoch: Epoch,
+    /// Whether its requests take only what the clients of the disks leave.
+    in_background: bool,
 }
 
 impl Backups {
@@ -91,7 +93,12 @@ impl Backups {
     /// Prepares the transfers of an engine that has just started, before it gets any request. `volume`
     /// is the catalogue's record after the epoch's grant.
     pub(crate) async fn prepare(&self, volume: &Volume, has_data: bool) -> EngineTransfers {
-        let engine = Engine { backups: self.clone(), volume: volume.id, epoch: volume.epoch };
+        let engine = Engine {
+            backups: self.clone(),
+            volume: volume.id,
+            epoch: volume.epoch,
+            in_background: false,
+        };
         let feed = match protect::wanted(volume) {
             Some(_) => Some(protect::open_feed(&engine, true).await),
             None => None,
@@ -148,8 +155,9 @@ impl EngineTransfers {
                 engine.wait_for(&mut touched.clone(), |it| it.has_transfer().then_some(())).await;
                 return;
             }
+            let reader = Engine { in_background: true, ..engine.clone() };
             tokio::select! {
-                () = upload::follow(&engine, touched.clone()) => {}
+                () = upload::follow(&reader, touched.clone()) => {}
                 () = inflow::follow(&engine, restore, touched.clone()) => {}
             }
         };

@@ -74,7 +74,8 @@ pub(crate) async fn hand_over(
 
 /// Has clients wait, once what they have asked is answered.
 pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), HandoverError> {
-    let pause = cluster.shard.run(move |_| async move {
+    let pause = cluster.shard.run(move |shard| async move {
+        shard.lift_throttle(volume, PAUSE_MAX);
         let paused = timeout(PAUSE_MAX, shard_exports::pause(volume)).await;
         paused.map_err(|_| HandoverError::PauseTimedOut)
     });

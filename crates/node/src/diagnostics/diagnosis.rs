@@ -12,6 +12,7 @@ mod load;
 mod measurements;
 #[cfg(test)]
 mod tests;
+mod throttling;
 
 pub(crate) use evidence::{
     DiskEvidence, Evidence, Neighbour, NodeEvidence, RebuildEvidence, ReplicaEvidence, Subject,
@@ -38,6 +39,7 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
         latency::bandwidth(&mut report, volume);
         availability::volume(&mut report, volume);
         load::volume(&mut report, volume);
+        throttling::volume(&mut report, volume);
     }
     load::connections(&mut report);
     if let Some(volume) = evidence.subject_volume() {
@@ -46,8 +48,9 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
         load::client(&mut report, volume);
     }
     let mut findings = report.findings;
-    // A client that leaves capacity unused matters more than the limits of that capacity.
-    findings.sort_by_key(|it| (Reverse(it.severity), it.cause != Cause::Client, it.cause));
+    // A limit or a client that leaves capacity unused matters more than the extent of that capacity.
+    let is_of_capacity = |cause| !matches!(cause, Cause::Throttled | Cause::Client);
+    findings.sort_by_key(|it| (Reverse(it.severity), is_of_capacity(it.cause), it.cause));
     let windows = evidence.probes().map(|(_, probe)| probe.window_us / 1000);
     Explanation {
         volume: evidence.subject_volume().map(|volume| volume.name.clone()),

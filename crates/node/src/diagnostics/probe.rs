@@ -4,7 +4,7 @@
 use super::sampler::{Reading, micros};
 use crate::{
     cluster::Cluster,
-    peer::{DiskWork, MemberTrace, PeerQuery, ProbeReport, VolumeTrace},
+    peer::{DiskWork, MemberTrace, PeerQuery, ProbeReport, ThrottledSample, VolumeTrace},
 };
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{IoTotals, MemberStatus, Shard, ShardGone, VolumeStatus};
@@ -147,6 +147,7 @@ fn trace(observed: &[Observation], last: &VolumeStatus) -> VolumeTrace {
         in_flight_min: seen.iter().map(|(_, volume)| volume.in_flight as u64).min().unwrap_or(0),
         sessions: last.sessions as u64,
         members: last.members.iter().map(member).collect(),
+        throttled: ThrottledSample::between(first.counters, last.counters),
     }
 }
 

@@ -14,7 +14,7 @@ impl MetricSources {
         let size = |disk: &DiskStatus| {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
-        let each: [(&str, MetricKind, &str, Value<'_>); 8] = [
+        let each: [(&str, MetricKind, &str, Value<'_>); 9] = [
             (
                 "holdfast_disk_size_bytes",
                 MetricKind::Gauge,
@@ -63,6 +63,12 @@ impl MetricSources {
                 MetricKind::Counter,
                 "Operations that have failed on a disk.",
                 &|disk| disk.work.errors as f64,
+            ),
+            (
+                "holdfast_disk_background_limit_bytes_per_second",
+                MetricKind::Gauge,
+                "Rate that a disk's clients leave to rebuilds, scrubs and backups; 0 if unlimited.",
+                &|disk| disk.background_rate.unwrap_or(0) as f64,
             ),
         ];
         for (metric, kind, help, value) in each {

@@ -61,6 +61,17 @@ impl MetricSources {
                 operations.add(&[("volume", &name), ("operation", operation)], count);
             }
         }
+        let mut throttled = page.family(
+            "holdfast_volume_throttled_seconds_total",
+            MetricKind::Counter,
+            "Time for which requests to a volume have waited for its limits or its share of a disk.",
+        );
+        for (name, volume) in self.detailed_engines() {
+            let counters = volume.counters;
+            for (cause, ns) in [("limit", counters.limited_ns), ("share", counters.yielded_ns)] {
+                throttled.add(&[("volume", &name), ("cause", cause)], ns as f64 / 1e9);
+            }
+        }
         type Value<'a> = &'a dyn Fn(&VolumeStatus) -> u64;
         let each: [(&str, MetricKind, &str, Value<'_>); 3] = [
             (

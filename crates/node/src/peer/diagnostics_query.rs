@@ -2,7 +2,7 @@
 //! changes.
 
 use super::RebuildReport;
-use holdfast_engine::runtime::IoTotals;
+use holdfast_engine::runtime::{IoTotals, VolumeCounters};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,8 @@ pub(crate) enum DiagnosticsQuery {
     Exceptions,
     /// Observes the node and its engines of `volumes` for a moment, and pings `peers` meanwhile.
     Probe { volumes: Vec<VolumeId>, peers: Vec<NodeId> },
+    /// Returns the throttled time of a volume since its engine started, if the node runs that.
+    Throttled(VolumeId),
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -23,6 +25,23 @@ pub(crate) enum DiagnosticsResponse {
     Load(LoadSample),
     Exceptions(Exceptions),
     Probe(ProbeReport),
+    Throttled(Option<ThrottledSample>),
+}
+
+/// The time for which a volume's requests have waited for its limits, and for its share of a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ThrottledSample {
+    pub(crate) limit_us: u64,
+    pub(crate) share_us: u64,
+}
+
+impl ThrottledSample {
+    pub(crate) fn between(earlier: VolumeCounters, later: VolumeCounters) -> Self {
+        Self {
+            limit_us: later.limited_ns.saturating_sub(earlier.limited_ns) / 1000,
+            share_us: later.yielded_ns.saturating_sub(earlier.yielded_ns) / 1000,
+        }
+    }
 }
 
 /// The work that a node has done in a short interval.
@@ -163,6 +182,7 @@ pub(crate) struct VolumeTrace {
     pub(crate) in_flight_min: u64,
     pub(crate) sessions: u64,
     pub(crate) members: Vec<MemberTrace>,
+    pub(crate) throttled: ThrottledSample,
 }
 
 /// How a replica has kept up with its engine during a probe.

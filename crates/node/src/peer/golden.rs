@@ -233,12 +233,17 @@ fn responses() -> Vec<PeerResponse> {
     ]
 }
 
-fn diagnostics_queries() -> [DiagnosticsQuery; 3] {
+fn diagnostics_queries() -> [DiagnosticsQuery; 4] {
     let probe = DiagnosticsQuery::Probe { volumes: vec![VOLUME], peers: vec![PEER] };
-    [DiagnosticsQuery::Load, DiagnosticsQuery::Exceptions, probe]
+    [
+        DiagnosticsQuery::Load,
+        DiagnosticsQuery::Exceptions,
+        probe,
+        DiagnosticsQuery::Throttled(VOLUME),
+    ]
 }
 
-fn diagnostics_responses() -> [DiagnosticsResponse; 3] {
+fn diagnostics_responses() -> [DiagnosticsResponse; 4] {
     let (volume, disk) = (VOLUME, DISK);
     let (cpu, work) = (CpuTime { run_us: 1, wait_us: 2 }, DiskWork { operations: 3, took_us: 4 });
     let io = IoSample {
@@ -275,6 +280,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 3] {
     };
     let member =
         MemberTrace { node: PEER, disk, ack_us: Some(1), backlog_percent: 2, log_wait_percent: 3 };
+    let throttled = super::ThrottledSample { limit_us: 4, share_us: 5 };
     let probe = ProbeReport {
         window_us: 9,
         cpu: Some(cpu),
@@ -286,6 +292,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 3] {
             in_flight_min: 8,
             sessions: 9,
             members: vec![member],
+            throttled,
         }],
         round_trips: vec![(PEER, 1)],
         reachable: vec![PEER],
@@ -296,6 +303,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 3] {
         DiagnosticsResponse::Load(load),
         DiagnosticsResponse::Exceptions(exceptions),
         DiagnosticsResponse::Probe(probe),
+        DiagnosticsResponse::Throttled(Some(throttled)),
     ]
 }
 

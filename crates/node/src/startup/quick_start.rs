@@ -57,6 +57,7 @@ pub(crate) async fn start(
             encrypted: false,
             allow_degraded: false,
             source: None,
+            qos: Default::default(),
         };
         api::volumes::create(member, create).await.map_err(failed)?;
     }

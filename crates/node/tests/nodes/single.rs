@@ -30,6 +30,7 @@ fn create(name: &str, size_bytes: u64) -> CreateVolume {
         encrypted: false,
         allow_degraded: false,
         source: None,
+        qos: Default::default(),
     }
 }
 

@@ -63,6 +63,7 @@ async fn a_volume_on_three_nodes() {
         encrypted: false,
         allow_degraded: false,
         source: None,
+        qos: Default::default(),
     };
     let made = nodes[2].client.create_volume(&create).await.unwrap();
     assert_eq!((made.notice, made.volume.replicas.len()), (None, 3));
@@ -139,6 +140,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
             encrypted: false,
             allow_degraded: false,
             source: None,
+            qos: Default::default(),
         };
         here.create_volume(&create).await.unwrap();
     }
@@ -191,6 +193,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
         encrypted: false,
         allow_degraded: false,
         source: None,
+        qos: Default::default(),
     };
     let made = nodes[0].client.create_volume(&create).await.unwrap().volume;
     let home = made.replicas[0].node.clone();

@@ -19,6 +19,7 @@ pub(super) fn pump(
 ) -> Result<(), Violation> {
     let (mut queue, mut done, mut events) = (IoQueue::new(), Vec::new(), Vec::new());
     for _ in 0..PUMPS_MAX {
+        disk_store.background_due_ms().map(|due_ms| disk_store.pace_background(due_ms));
         disk_store.flush(&mut queue);
         disk.submit(&mut queue);
         disk.wait(&mut done);

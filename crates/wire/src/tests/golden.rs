@@ -86,4 +86,6 @@ Append 44eecca2
 ReadDone 8467d83c
 ReadDone 6b2bcf31
 Slots 05858f8c
+Load a533c7c0
+Share df9a6905
 ";

@@ -11,6 +11,7 @@ mod membership;
 mod model;
 mod network;
 mod overlap;
+mod qos;
 mod random;
 mod repair;
 mod rig;

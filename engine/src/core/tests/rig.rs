@@ -312,6 +312,7 @@ impl Rig {
                 format!("catch up {member}/{session} settle {settle} from {}", sources.join(" "))
             }
             EngineCommand::Release { member, epoch } => format!("release {member} epoch {epoch}"),
+            EngineCommand::Load { member, load } => format!("load {member} depth {}", load.depth),
             EngineCommand::ProposeSet { generation, members } => {
                 format!("propose {} after generation {generation}", show_set(members))
             }

@@ -236,6 +236,7 @@ impl World {
                 | EngineCommand::Reserve { member, .. }
                 | EngineCommand::Unreserve { member, .. }
                 | EngineCommand::CatchUp { member, .. }
+                | EngineCommand::Load { member, .. }
                 | EngineCommand::Release { member, .. } => usize::from(member.0),
                 EngineCommand::Reply { .. } => {
                     self.reply(command);

@@ -7,7 +7,6 @@
 
 use crate::disk_store::{
     Event, ReadError, Tag,
-    clock::TickClock,
     health::DiskStoreHealth,
     output::OutputQueues,
     read::find::BlockLocator,
@@ -16,6 +15,7 @@ use crate::disk_store::{
     rebuild::source::{RecordsTask, SlotsTask},
     replica::VolIx,
     replicas::ReplicaTable,
+    sharing::background::{BackgroundPacer, Grant},
     storage::Storage,
     token::{IoPurpose, token},
 };
@@ -29,9 +29,8 @@ use std::collections::VecDeque;
 
 /// Maximum payload of one reply. A single record may exceed it.
 pub(crate) const COPY_BYTES_MAX: usize = 4 << 20;
-/// Maximum slot data in one reply to a full rebuild while clients use the disk. A client request
-/// that queues behind it waits about as long as its own service time.
-pub const SLOTS_BYTES_BESIDE_CLIENTS: usize = 128 << 10;
+/// A digest of a head is paced only for this long, because its hold keeps the log from being applied.
+const HELD_PACING_MS: u64 = 1000;
 /// Maximum number of requests in progress, which bounds their payload to 64 MiB.
 const COPY_TASKS_MAX: usize = 16;
 /// Maximum number of their disk reads in flight, in addition to up to 256 client reads.
@@ -45,6 +44,9 @@ struct CopyTask {
     tag: Tag,
     volume: VolIx,
     what: CopyKind,
+    began_ms: u64,
+    /// When the current batch may start, and its size.
+    grant: Grant,
     runs: Vec<CopyRun>,
     /// Runs queued or in flight.
     waiting: u32,
@@ -109,13 +111,16 @@ pub(crate) struct Copies {
     /// Runs to be read: task and run.
     queue: VecDeque<(usize, u32)>,
     in_flight: usize,
+    /// The tasks whose grant is not due yet, in the order of their grants.
+    delayed: VecDeque<usize>,
     /// Maximum slot data in one reply. A single slot may exceed it.
     slots_bytes_max: usize,
 }
 
 impl Copies {
     pub(crate) fn new(slots_bytes_max: usize) -> Self {
-        Self { tasks: Slab::default(), queue: VecDeque::new(), in_flight: 0, slots_bytes_max }
+        let (queue, delayed) = (VecDeque::new(), VecDeque::new());
+        Self { tasks: Slab::default(), queue, in_flight: 0, delayed, slots_bytes_max }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -143,7 +148,7 @@ pub(crate) struct Copier<'a> {
     pub(crate) out: &'a mut OutputQueues,
     pub(crate) replicas: &'a ReplicaTable,
     pub(crate) ring: &'a Ring,
-    pub(crate) clock: &'a TickClock,
+    pub(crate) pacer: &'a mut BackgroundPacer,
     pub(crate) health: &'a DiskStoreHealth,
 }
 
@@ -157,11 +162,47 @@ impl Copier<'_> {
         if self.copies.tasks.len() >= COPY_TASKS_MAX {
             return self.out.say(what.answer_error(tag, Refusal::Full.into()));
         }
-        let (runs, before) = (Vec::new(), Vec::new());
-        let task =
-            CopyTask { tag, volume, what, runs, waiting: 0, retries: 0, before, error: None };
-        let number = self.copies.tasks.insert(task);
-        self.resume_copy(number);
+        let number = self.copies.tasks.insert(CopyTask {
+            tag,
+            volume,
+            what,
+            began_ms: self.pacer.now_ms(),
+            grant: Grant::default(),
+            runs: Vec::new(),
+            waiting: 0,
+            retries: 0,
+            before: Vec::new(),
+            error: None,
+        });
+        self.schedule_batch(number);
+    }
+
+    /// Starts a task's next batch, now or when the pacer allows it.
+    fn schedule_batch(&mut self, number: usize) {
+        let task = &mut self.copies.tasks[number];
+        let (is_paced, bytes) = match &task.what {
+            CopyKind::Slots(slots) => (slots.is_bulk(), self.copies.slots_bytes_max),
+            CopyKind::Digest(digest) => {
+                let is_early = self.pacer.now_ms() < task.began_ms + HELD_PACING_MS;
+                (is_early || digest.frozen_map().is_some(), COPY_BYTES_MAX)
+            }
+            CopyKind::Records(_) => (false, COPY_BYTES_MAX),
+        };
+        task.grant = if is_paced { self.pacer.grant(bytes) } else { Grant { start_ms: 0, bytes } };
+        match self.pacer.is_due(task.grant) {
+            true => self.resume_copy(number),
+            false => self.copies.delayed.push_back(number),
+        }
+    }
+
+    /// Starts the delayed batches whose time has come.
+    pub(crate) fn start_due_copies(&mut self) {
+        while let Some(&number) = self.copies.delayed.front()
+            && self.pacer.is_due(self.copies.tasks[number].grant)
+        {
+            self.copies.delayed.pop_front();
+            self.resume_copy(number);
+        }
     }
 
     /// Looks up and reads the next blocks. Suspends if a map leaf must be loaded.
@@ -172,10 +213,8 @@ impl Copier<'_> {
         }
         let (at, runs) = (task.volume, &mut task.runs);
         let looked = match &mut task.what {
-            CopyKind::Slots(slots) => {
-                self.look_up_slots(at, slots, runs, self.copies.slots_bytes_max)
-            }
-            CopyKind::Digest(digest) => self.look_up_digest(at, digest, runs),
+            CopyKind::Slots(slots) => self.look_up_slots(at, slots, runs, task.grant.bytes),
+            CopyKind::Digest(digest) => self.look_up_digest(at, digest, runs, task.grant.bytes),
             CopyKind::Records(records) => Ok(self.look_up_records(at, records, runs)),
         };
         let missing = match looked {
@@ -278,7 +317,7 @@ impl Copier<'_> {
         task.runs.clear();
         let again = self.copies.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
-        self.resume_copy(number);
+        self.schedule_batch(number);
     }
 
     /// Handles a mismatch in a record that is applied or being applied, and so may have been

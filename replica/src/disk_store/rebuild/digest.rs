@@ -5,7 +5,7 @@ use crate::disk_store::{
     Event, ReadError, Tag,
     read::view::{SlotItem, ViewError},
     rebuild::calls::{DIGEST_SLOTS_MAX, SlotDigest},
-    rebuild::copy::{COPY_BYTES_MAX, Copier, CopyKind, CopyRun},
+    rebuild::copy::{Copier, CopyKind, CopyRun},
     rebuild::source::bytes_of,
     replica::VolIx,
 };
@@ -115,6 +115,7 @@ impl Copier<'_> {
         at: VolIx,
         task: &mut DigestTask,
         runs: &mut Vec<CopyRun>,
+        bytes_max: usize,
     ) -> Result<Option<SlotNo>, ReadError> {
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let (id, log) = (volume.id, &volume.log);
@@ -136,7 +137,7 @@ impl Copier<'_> {
         let mut bytes = bytes_of(runs);
         while task.next < task.end {
             let from = SlotNo::new(task.next);
-            if bytes + SLOT_BYTES > COPY_BYTES_MAX {
+            if bytes + SLOT_BYTES > bytes_max {
                 break;
             }
             let mapped = self.storage.store.next_leaf_after(map, from, known);

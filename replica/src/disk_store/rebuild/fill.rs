@@ -26,13 +26,14 @@ use crate::disk_store::{
     rebuild::pass::{FillTarget, Passes},
     replica::VolIx,
     replicas::ReplicaTable,
+    sharing::background::{BackgroundPacer, Grant},
     storage::{RESERVE_CHECKPOINTS, Storage},
     token::{IoPurpose, token},
 };
-use crate::store::{MAP_SLOTS_MAX, MapLookup, MapRecord, PhysSlot};
+use crate::store::{MAP_SLOTS_MAX, MapId, MapLookup, MapRecord, PhysSlot};
 use holdfast_io::{Buf, DiskError, Op};
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, bound_crc,
+    BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId, bound_crc,
     mutant::{self, Mutant},
 };
 use holdfast_wire::{BlockAuth, Refusal, catchup::SlotCopy};
@@ -58,6 +59,8 @@ struct FillTask {
     turned: usize,
     /// Number of writes in flight. Planning and map updates pause until they complete.
     writes: u32,
+    /// When the next writes may start, and how many bytes they may have.
+    grant: Grant,
     /// Waits for a map leaf.
     on_leaf: bool,
     /// Found no free slot.
@@ -122,6 +125,7 @@ pub(crate) struct FillHandler<'a> {
     pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) storage: &'a mut Storage,
     pub(crate) clock: &'a mut TickClock,
+    pub(crate) pacer: &'a mut BackgroundPacer,
     pub(crate) out: &'a mut OutputQueues,
     pub(crate) apply_pass: &'a ApplyPass,
     pub(crate) health: &'a DiskStoreHealth,
@@ -157,6 +161,7 @@ impl FillHandler<'_> {
             slots,
             turned: 0,
             writes: 0,
+            grant: Grant::default(),
             on_leaf: false,
             is_short: false,
             checkpoints: 0,
@@ -188,7 +193,7 @@ impl FillHandler<'_> {
         }
         for number in 0..self.fills.tasks.capacity() {
             let Some(task) = self.fills.tasks.get_mut(number) else { continue };
-            task.checkpoints += u8::from(checkpointed);
+            task.checkpoints = task.checkpoints.saturating_add(u8::from(checkpointed));
             if !task.on_leaf {
                 self.advance_fill(number);
             }
@@ -283,7 +288,13 @@ impl FillHandler<'_> {
     /// loaded first.
     fn allocate_slots(&mut self, number: usize, task: &mut FillTask) -> Option<SlotNo> {
         task.is_short = false;
-        while let Some(copy) = task.slots.get(task.plans.len()) {
+        if task.grant.bytes == 0 && task.plans.len() < task.slots.len() {
+            task.grant = self.next_grant(task);
+        }
+        while let Some(copy) = task.slots.get(task.plans.len())
+            && task.grant.bytes > 0
+            && self.pacer.is_due(task.grant)
+        {
             let here = match self.storage.store.lookup(task.target.map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
                 MapLookup::Absent => None,
@@ -316,10 +327,22 @@ impl FillHandler<'_> {
             };
             if let SlotFillPlan::Move(place) = plan {
                 task.writes += self.write_copy(number, place, copy);
+                task.grant.bytes = task.grant.bytes.saturating_sub(copy.crcs.len() * BLOCK_BYTES);
             }
             task.plans.push(plan);
         }
         None
+    }
+
+    /// Paces the first pass of a rebuild. Later ones must be faster than the clients that write.
+    fn next_grant(&mut self, task: &FillTask) -> Grant {
+        let blocks: usize = task.slots[task.plans.len()..].iter().map(|it| it.crcs.len()).sum();
+        let bytes = (blocks * BLOCK_BYTES).max(SLOT_BYTES);
+        let is_new = self.replicas.get(task.volume).is_some_and(|it| it.log.applied() == Lsn::ZERO);
+        match is_new || matches!(task.target.map, MapId::Frozen(_)) {
+            true => self.pacer.grant(bytes),
+            false => Grant { start_ms: 0, bytes },
+        }
     }
 
     /// Starts writing a slot's blocks, and returns the number of writes.

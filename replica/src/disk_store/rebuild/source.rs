@@ -8,9 +8,7 @@
 use crate::disk_store::{
     Event, ReadError, Tag,
     read::view::{SlotItem, ViewError},
-    rebuild::copy::{
-        COPY_BYTES_MAX, Copier, CopyKind, CopyRun, SLOTS_BYTES_BESIDE_CLIENTS, add_block,
-    },
+    rebuild::copy::{COPY_BYTES_MAX, Copier, CopyKind, CopyRun, add_block},
     record::LogOp,
     replica::VolIx,
 };
@@ -48,6 +46,12 @@ pub(crate) struct SlotsTask {
 }
 
 impl SlotsTask {
+    /// Whether the request may be paced. A pass over what clients have written meanwhile may not,
+    /// because it must be faster than they are.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.above == Lsn::ZERO || matches!(self.wanted, Some(SourceMap::Frozen(_)))
+    }
+
     pub(crate) fn rewind(&mut self) {
         self.next = Some(self.from);
         self.looked = 0;
@@ -225,20 +229,13 @@ impl Copier<'_> {
         bytes_max: usize,
     ) -> Result<Option<SlotNo>, ReadError> {
         let mut bytes = bytes_of(runs);
-        // A new replica has time; one that only lacks what was written meanwhile has to be faster than that.
-        let most = match slots.above {
-            Lsn::ZERO if self.clock.clients.are_there() => {
-                SLOTS_BYTES_BESIDE_CLIENTS.min(bytes_max)
-            }
-            _ => bytes_max,
-        };
         let (map, lsn) = self.map_to_serve(at, slots)?;
         (slots.map, slots.newest) = (map, slots.newest.max(lsn));
         let known = self.storage.store.generation_at(map, slots.above);
         while let Some(from) = slots.next {
             slots.next = self.storage.store.next_leaf_after(map, from, known);
             let Some(slot) = slots.next else { break };
-            if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > most {
+            if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > bytes_max {
                 break;
             }
             let view = match map {

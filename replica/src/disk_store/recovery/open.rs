@@ -75,6 +75,7 @@ impl DiskStore {
             readers: ClientQueries::default(),
             peers: PeerTasks::new(options.slots_bytes_max),
             snapshots: SnapshotTasks::default(),
+            sharing: Default::default(),
             clock: TickClock::default(),
             health: DiskStoreHealth::new(damaged),
             out: OutputQueues::new(pool),

@@ -108,8 +108,9 @@ impl Rig {
         Tag(self.next_tag)
     }
 
-    /// One turn: what has ended, then what can start.
+    /// One turn: what has ended, then what can start. Paced work does not wait.
     pub(super) fn turn(&mut self) {
+        self.disk_store.background_due_ms().map(|due_ms| self.disk_store.pace_background(due_ms));
         let mut done = Vec::new();
         self.disk.poll(&mut done);
         for completion in done {

@@ -176,6 +176,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
         origin: None,
         snapshots: 0,
         labels: volume.labels.clone(),
+        qos: Default::default(),
         backups: Default::default(),
     }
 }

@@ -193,6 +193,12 @@ fn to_replica() -> Vec<ToReplica> {
             }],
         }),
         ToReplica::Release(epoch),
+        ToReplica::Load(holdfast_wire::ClientLoad {
+            weight: 1,
+            depth: u32::MAX,
+            slowdown_percent: 140,
+            has_background: true,
+        }),
     ]
 }
 
@@ -244,6 +250,10 @@ fn from_replica() -> Vec<FromReplica> {
         FromReplica::StatusDone { tag, result: Ok(vec![(4, true), (5, false)]) },
         FromReplica::Reserved { tag, granted: true },
         FromReplica::Credits { as_of: at, slots: 5, wal_bytes: u64::MAX },
+        FromReplica::Share(holdfast_wire::DiskShare {
+            depth: Some(0),
+            background_bytes_per_s: Some(1),
+        }),
         FromReplica::CaughtUp(session, Ok(at)),
         FromReplica::CaughtUp(session, Err(CatchUpError::Full)),
         FromReplica::CaughtUp(session, Err(CatchUpError::NoSource("down".to_owned()))),

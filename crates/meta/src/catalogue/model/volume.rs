@@ -6,7 +6,8 @@ use crate::{
     VolumeReservations, VolumeSummary, record::fields,
 };
 use holdfast_types::{
-    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, SnapshotId, VolumeId,
+    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, Qos, ReplicaId, SnapshotId,
+    VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,8 @@ pub struct Volume {
     pub repositories: BTreeMap<TargetName, VolumeId>,
     /// What the volume was restored from, by which a repeated request is recognised.
     pub restored_from: Option<String>,
+    /// The limits and the weight.
+    pub qos: Qos,
 }
 
 fields!(Volume {
@@ -137,6 +140,7 @@ fields!(Volume {
         36 => inflow,
         37 => repositories,
         38 => restored_from,
+        39 => qos,
     }
 });
 
@@ -183,6 +187,7 @@ impl From<VolumeSummary> for Volume {
             inflow: None,
             repositories: BTreeMap::new(),
             restored_from: None,
+            qos: Qos::default(),
         }
     }
 }

@@ -207,6 +207,7 @@ fn specify(
         encrypted: request.encrypted.unwrap_or(stored.encrypted),
         allow_degraded: true,
         source: None,
+        qos: Default::default(),
     })
 }
 

@@ -162,6 +162,7 @@ fn volume(volume: &Volume, status: VolumeStatus) -> VolumeEvidence {
         replicas: replicas.collect(),
         placement_problem: status.placement.problem,
         backups: status.backups,
+        qos: status.qos,
         keys: Vec::new(),
     }
 }

@@ -8,19 +8,22 @@ use holdfast_block::{BlockDevice as _, BlockError, Context, Op, Payload, Reply, 
 use holdfast_io::BufPool;
 use std::{future::poll_fn, ops::Range, time::Instant};
 
+/// The size of a background read. A client of the same disk may have to wait for a whole one.
+const BACKGROUND_READ_BYTES: u64 = 256 << 10;
+
 impl Engine {
     /// Executes one request in a session of its own. Buffers cannot leave the shard, so both closures
     /// run there.
     async fn request<T: Send + 'static>(
         &self,
         op: impl FnOnce(&BufPool) -> Op + Send + 'static,
-        finish: fn(Reply) -> T,
+        finish: impl FnOnce(Reply) -> T + Send + 'static,
     ) -> Result<T> {
-        let (volume, epoch) = (self.volume, self.epoch);
+        let Self { volume, epoch, in_background, .. } = *self;
         let run = self.backups.cluster.shard.run(move |shard| async move {
             let device = shard.volume_at(volume, epoch).ok_or(BlockError::Stopped)?;
             let context = Context { arrived: Instant::now(), io_timeout: None };
-            let session = device.open();
+            let session = if in_background { device.open_background() } else { device.open() };
             device.submit(&session, Request { tag: 0, context, op: op(&shard.pool()) });
             poll_fn(|cx| session.poll_ready(cx)).await;
             session.try_next().ok_or(BlockError::Stopped)?.result.map(finish)
@@ -46,14 +49,22 @@ impl Blocks for Engine {
     }
 
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<u8>>> {
-        let read = move |_: &BufPool| Op::Read {
-            offset: range.start,
-            len: (range.end - range.start) as u32,
-        };
-        Box::pin(self.request(read, |reply| match reply {
-            Reply::Data(segments) => segments.iter().map(|it| &it[..]).collect::<Vec<_>>().concat(),
-            Reply::Done | Reply::Status(_) => unreachable!("a read is answered with data"),
-        }))
+        let step = if self.in_background { BACKGROUND_READ_BYTES } else { u32::MAX.into() };
+        Box::pin(async move {
+            let mut data = Vec::with_capacity((range.end - range.start) as usize);
+            for offset in range.clone().step_by(step as usize) {
+                let len = step.min(range.end - offset) as u32;
+                let append = move |reply| {
+                    let Reply::Data(segments) = reply else {
+                        unreachable!("a read is answered with data")
+                    };
+                    segments.iter().for_each(|segment| data.extend_from_slice(segment));
+                    data
+                };
+                data = self.request(move |_| Op::Read { offset, len }, append).await?;
+            }
+            Ok(data)
+        })
     }
 
     fn write(&self, offset: u64, bytes: Bytes) -> BoxFuture<'_, Result<()>> {

@@ -2,7 +2,7 @@
 
 use super::Place;
 use crate::peer::{ProbeReport, VolumeTrace};
-use holdfast_api::types::{FillStatus, Health, HealthCounts, VolumeBackups};
+use holdfast_api::types::{FillStatus, Health, HealthCounts, VolumeBackups, VolumeQos};
 use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -75,6 +75,7 @@ pub(crate) struct VolumeEvidence {
     pub(crate) replicas: Vec<ReplicaEvidence>,
     pub(crate) placement_problem: Option<String>,
     pub(crate) backups: VolumeBackups,
+    pub(crate) qos: VolumeQos,
     /// The nodes that were asked to unwrap its key, each with its error if it could not.
     pub(crate) keys: Vec<(NodeId, Option<String>)>,
 }

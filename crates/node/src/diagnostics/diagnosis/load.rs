@@ -44,7 +44,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         report.add_for(volume, draft);
     }
     let place = Place::Node(engine);
-    let is_stuck = trace.in_flight_min > 0 && trace.io.requests() == 0 && trace.io.errors == 0;
+    let is_stuck = trace.in_flight_min > 0
+        && trace.io.requests() == 0
+        && trace.io.errors == 0
+        && trace.throttled.limit_us == 0;
     if is_stuck && report.problems().next().is_none() {
         let summary = format!("Volume {name} has requests in flight, but none has completed.");
         let draft = Draft::new(Cause::NotServing, Severity::Warning, place, summary)
@@ -125,7 +128,7 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
                 .facts(measurements::cpus(evidence))
                 .remedy(format!(
                     "Move one of the engines with `holdfast volume move {other} NODE`, separate \
-                 the replicas with placement tags, or limit the rate of that volume's client."
+                 the replicas with placement tags, or limit it with `holdfast volume qos {other}`."
                 ));
         report.add(draft);
     }
@@ -135,7 +138,8 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
 pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume) else { return };
-    if report.problems().next().is_some() {
+    let is_throttled = report.findings.iter().any(|it| it.cause == Cause::Throttled);
+    if report.problems().next().is_some() || is_throttled && trace.io.errors == 0 {
         return;
     }
     let io = trace.io;

@@ -40,7 +40,7 @@ fn healthy() -> Evidence {
         ..IoSample::default()
     };
     let mut trace =
-        VolumeTrace { volume: DB, io, in_flight_min: 4, sessions: 1, members: Vec::new() };
+        VolumeTrace { volume: DB, io, in_flight_min: 4, sessions: 1, ..VolumeTrace::default() };
     for number in 1..=3 {
         let others = (1..=3).filter(|other| *other != number).map(node);
         let probe = ProbeReport {

@@ -133,6 +133,7 @@ impl Packet {
                 ToReplica::Unreserve { tag, .. } => 10 | tag.0 << 32,
                 ToReplica::CatchUp(catch_up) => 11 | catch_up.settle.get() << 8,
                 ToReplica::Release(epoch) => 12 | epoch.get() << 8,
+                ToReplica::Load(load) => 15 | u64::from(load.depth) << 8,
             },
             Self::FromReplica(message) => match message {
                 FromReplica::Promised(Ok(promise)) => 20 | promise.last_lsn.get() << 8,
@@ -150,6 +151,7 @@ impl Packet {
                 FromReplica::Credits { as_of, slots, .. } => 28 | as_of.get() << 8 | slots << 40,
                 FromReplica::CaughtUp(_, Ok(lsn)) => 29 | lsn.get() << 8,
                 FromReplica::CaughtUp(_, Err(_)) => 30,
+                FromReplica::Share(share) => 31 | u64::from(share.depth.unwrap_or(0)) << 8,
             },
             Self::Renew(renew) => 40 | (renew.confirmed.len() as u64) << 8,
             Self::Grant(grant) => 41 | (grant.fenced.len() as u64) << 8,

@@ -3,7 +3,7 @@
 use super::{DiskCapacity, fault::FaultMix};
 use crate::{disk::DiskOptions, plan::Trim, rng::SimRng, scenario::spare};
 use holdfast_replica::{DiskStoreOptions, FormatOptions};
-use holdfast_types::SLOT_BYTES;
+use holdfast_types::{Qos, SLOT_BYTES};
 
 const MIB: u64 = 1 << 20;
 /// Slots for what a tight disk stores at first: not many more than the least that a disk is
@@ -16,6 +16,8 @@ const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
 const TWO_DISKS_PERCENT: u32 = 60;
 /// Clusters in which nodes relay volumes, among a hundred.
 const RELAYS_PERCENT: u32 = 25;
+/// In this percentage of the runs, volumes have limits and different weights.
+const LIMITED_PERCENT: u32 = 15;
 /// The percentage of those in which clients identify their connections.
 const IDENTIFIED_PERCENT: u32 = 50;
 /// Of so many seeds, one has encrypted volumes.
@@ -72,6 +74,8 @@ pub(super) struct ClusterParams {
     pub(super) disk: DiskOptions,
     pub(super) format: FormatOptions,
     pub(super) disk_store: DiskStoreOptions,
+    /// The settings of engines, by their epoch modulo two. A low weight gets a small share.
+    pub(super) qos: [Qos; 2],
 }
 
 /// How an operator uses snapshots.
@@ -114,6 +118,11 @@ impl ClusterParams {
         shape.identified =
             shape.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
         shape.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
+        let mut rng = SimRng::of(seed, "limits");
+        if rng.percent(LIMITED_PERCENT) {
+            let limited = Qos { max_iops: rng.within(50..400), weight: 10_000, ..Qos::default() };
+            shape.qos = [limited, Qos { max_bytes_per_s: 4 * MIB, weight: 1, ..Qos::default() }];
+        }
         shape.trimmed(trim)
     }
 
@@ -173,6 +182,7 @@ impl ClusterParams {
             relays: false,
             identified: false,
             encrypted: None,
+            qos: Default::default(),
             snapshots,
         };
         // A volume for each, or both on one; what is tight is so for both volumes together.

@@ -73,6 +73,9 @@ impl World {
                 return Ok(());
             }
         };
+        let qos = self.shape.qos[(volume.epoch.get() % 2) as usize];
+        let config = holdfast_engine::core::QosConfig { qos, reports_to_peers: true };
+        process.core.set_qos(attached_volume, config);
         let post = EngineHost {
             volume: volume.id,
             epoch: volume.epoch,

@@ -29,6 +29,9 @@ fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
             of(9, *member, result.as_ref().map_or(u64::MAX, |lsn| lsn.get()))
         }
         EngineEvent::Detach { .. } => [10, 0],
+        EngineEvent::Qos(config) => [31, config.qos.max_iops],
+        EngineEvent::LiftThrottle { .. } => [32, 0],
+        EngineEvent::Share { member, share } => of(33, *member, share.depth.unwrap_or(0).into()),
         EngineEvent::Snapshot { tag, .. } => [30, tag.0],
         EngineEvent::Resize { blocks } => [11, *blocks],
         EngineEvent::Request { session, request } => [12 | session.0 << 8, request.tag],
@@ -91,6 +94,7 @@ fn command_words(command: &EngineCommand) -> [u64; 2] {
         }
         EngineCommand::CatchUp { member, catch_up } => of(9, *member, catch_up.settle.get()),
         EngineCommand::Release { member, epoch } => of(10, *member, epoch.get()),
+        EngineCommand::Load { member, load } => of(33, *member, load.depth.into()),
         EngineCommand::ProposeSet { generation, members } => [
             11,
             members.iter().fold(generation.get(), |word, member| word << 8 | u64::from(member.0)),

@@ -58,7 +58,12 @@ impl World {
         let Some(mut process) = machine.process.take() else { return Ok(()) };
         let result = self.take_turn(node, &mut process);
         let queued = std::mem::take(&mut process.look_again) || !process.inbox.is_empty();
-        let tick_at_ns = process.tick_at_ns;
+        let now = self.time_at(node);
+        let deadline = process.core.next_deadline(now);
+        self.counters.throttled_turns += u64::from(deadline.is_some());
+        let wait = deadline.map(|at| at.saturating_duration_since(now.instant));
+        let deadline_ns = wait.map_or(u64::MAX, |wait| self.now_ns() + wait.as_nanos() as u64);
+        let tick_at_ns = process.tick_at_ns.min(deadline_ns);
         let machine = &mut self.machines[node];
         machine.process = Some(process);
         result?;

@@ -220,6 +220,7 @@ impl World {
                 (member, ToReplica::CatchUp(self.sources_of(catch_up)))
             }
             EngineCommand::Release { member, epoch } => (member, ToReplica::Release(epoch)),
+            EngineCommand::Load { member, load } => (member, ToReplica::Load(load)),
             EngineCommand::ProposeSet { generation, members } => {
                 self.counters.set_proposals += 1;
                 self.engines[number].proposed = Some((generation, members));

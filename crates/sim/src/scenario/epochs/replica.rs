@@ -74,8 +74,11 @@ impl Replica {
     pub(super) fn settle(&mut self, now_ms: u64, outputs: &mut Vec<ServerOutput>) {
         let (mut queue, mut done, mut events) = (IoQueue::new(), Vec::new(), Vec::new());
         loop {
+            // This scenario's time stands still here, so paced work does not wait.
+            let due_ms = self.disk_store.background_due_ms();
+            let mut moved = due_ms.is_some_and(|due_ms| self.disk_store.pace_background(due_ms));
             self.disk_store.flush(&mut queue);
-            let mut moved = !queue.is_empty();
+            moved |= !queue.is_empty();
             self.disk.submit(&mut queue);
             if self.disk.in_flight() > 0 {
                 self.disk.wait(&mut done);

@@ -1,0 +1,70 @@
+//! Sets and shows the limits and the weight of a volume.
+
+use super::{diagnostics::ask, errors, preconditions};
+use crate::{
+    cluster::REPORT_MAX,
+    context::NodeContext,
+    peer::{DiagnosticsQuery, DiagnosticsResponse},
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, SetQos, ThrottledTime, VolumeQos};
+use holdfast_meta::{Command, FeatureLevel};
+use holdfast_types::{NodeId, Qos, VolumeId};
+
+fn changed(held: Qos, set: SetQos) -> Qos {
+    Qos {
+        max_iops: set.max_iops.unwrap_or(held.max_iops),
+        max_bytes_per_s: set.max_bytes_per_s.unwrap_or(held.max_bytes_per_s),
+        burst_seconds: set.burst_seconds.unwrap_or(held.burst_seconds),
+        weight: set.weight.unwrap_or(held.weight),
+    }
+}
+
+/// Refuses the settings of a new volume before it is created.
+pub(super) async fn check(member: &NodeContext, set: SetQos) -> Result<(), ErrorBody> {
+    let qos = changed(Qos::default(), set);
+    qos.check().map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))?;
+    if qos != Qos::default() {
+        errors::require_level(member, FeatureLevel::V5).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn set(
+    member: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    set: SetQos,
+) -> Result<(), ErrorBody> {
+    let volume = preconditions::volume(member, name, expect).await?;
+    preconditions::compare(member, &volume, expect)?;
+    let qos = changed(volume.qos, set);
+    if qos != volume.qos {
+        let command = Command::SetQos { volume: volume.id, qos };
+        member.propose(command).await.map_err(|error| errors::refused(member, error))?;
+    }
+    Ok(())
+}
+
+pub(super) fn to_api(qos: Qos) -> VolumeQos {
+    VolumeQos {
+        max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
+        max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
+        burst_seconds: qos.burst_seconds,
+        weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
+        throttled: None,
+    }
+}
+
+/// Asks the node of a volume's engine for how long the volume has been throttled.
+pub(super) async fn throttled(
+    member: &NodeContext,
+    node: NodeId,
+    volume: VolumeId,
+) -> Option<ThrottledTime> {
+    match ask(member, node, DiagnosticsQuery::Throttled(volume), REPORT_MAX).await {
+        Ok(DiagnosticsResponse::Throttled(Some(time))) => {
+            Some(ThrottledTime { limit_ms: time.limit_us / 1000, share_ms: time.share_us / 1000 })
+        }
+        _ => None,
+    }
+}

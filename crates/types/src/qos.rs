@@ -1,0 +1,56 @@
+//! The quality of service settings of a volume (`docs/qos.md`).
+
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// The limits of a volume, and its weight against the other volumes on its disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Qos {
+    /// The limit on requests per second, or 0 for none.
+    pub max_iops: u64,
+    /// The limit on bytes read and written per second, or 0 for none.
+    pub max_bytes_per_s: u64,
+    /// The volume may save up this many seconds of its limits, and spend them at any speed.
+    pub burst_seconds: u32,
+    /// Busy volumes share a disk in proportion to their weights.
+    pub weight: u32,
+}
+
+impl Qos {
+    /// The weight of a volume that has no settings.
+    pub const WEIGHT_DEFAULT: u32 = 100;
+    /// The valid weights, which are those of Linux's `io.weight`.
+    pub const WEIGHTS: RangeInclusive<u32> = 1..=10_000;
+    /// The lowest IOPS limit. Below it, ordinary queue depths would reach clients' timeouts.
+    pub const IOPS_MIN: u64 = 10;
+    /// The lowest bandwidth limit, for the same reason.
+    pub const BYTES_PER_S_MIN: u64 = 1 << 20;
+    /// The longest burst allowance.
+    pub const BURST_SECONDS_MAX: u32 = 3600;
+
+    /// Checks that every setting is in its range.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message that states the valid range.
+    pub fn check(&self) -> Result<(), String> {
+        if (1..Self::IOPS_MIN).contains(&self.max_iops) {
+            Err(format!("an IOPS limit must be at least {}, or 0 for none", Self::IOPS_MIN))
+        } else if (1..Self::BYTES_PER_S_MIN).contains(&self.max_bytes_per_s) {
+            Err("a bandwidth limit must be at least 1 MiB per second, or 0 for none".to_owned())
+        } else if self.burst_seconds > Self::BURST_SECONDS_MAX {
+            Err(format!("a burst must not exceed {} seconds", Self::BURST_SECONDS_MAX))
+        } else if !Self::WEIGHTS.contains(&self.weight) {
+            let (least, most) = Self::WEIGHTS.into_inner();
+            Err(format!("a weight must be between {least} and {most}"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Default for Qos {
+    fn default() -> Self {
+        Self { max_iops: 0, max_bytes_per_s: 0, burst_seconds: 0, weight: Self::WEIGHT_DEFAULT }
+    }
+}

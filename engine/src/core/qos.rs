@@ -1,0 +1,237 @@
+//! Quality of service: decides whether a request may start yet (ADR 0062).
+//!
+//! A request waits in its session's queue for the volume's limits (`bucket`), or for the volume's
+//! share of its disks. The replicas derive the shares from the load that each engine measures
+//! (`meter`) and reports. Throttling only delays requests, and never those that have started.
+
+mod bucket;
+mod meter;
+
+use super::{
+    CommandBuffer, EngineCommand, LinkState, MEMBERS_MAX, MemberId, Members, stats::VolumeStats,
+};
+use bucket::TokenBucket;
+use holdfast_block::{Op, Request, SessionId};
+use holdfast_types::Qos;
+use holdfast_wire::{ClientLoad, DiskShare, REQUEST_DEPTH};
+use meter::{Direction, LoadMeter};
+use std::time::{Duration, Instant};
+
+/// A request that has waited this long starts regardless of limits and shares. Together with the
+/// longest debt, this stays below the 30 s after which SCSI initiators and guests give up.
+pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
+/// A request costs as much as one more request for each multiple of this size.
+const BYTES_PER_REQUEST: usize = 32 << 10;
+/// A share is dropped unless its replica confirms it within this time.
+const SHARE_LIFETIME: Duration = Duration::from_millis(500);
+
+/// The bit that marks the id of a session whose requests take only what clients leave, such as the
+/// reads of a backup. They are exempt from the volume's limits.
+pub const BACKGROUND_SESSION: u64 = 1 << 62;
+
+/// What an engine needs to know for quality of service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QosConfig {
+    /// The volume's settings.
+    pub qos: Qos,
+    /// Whether every node accepts load reports. Until then, only local replicas receive them.
+    pub reports_to_peers: bool,
+}
+
+/// The reason why requests are waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ThrottleCause {
+    Limit,
+    Share,
+}
+
+/// What a started request adds to the volume's load.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LoadCharge(Option<(Direction, u32)>);
+
+/// The limits, shares and measured load of one volume.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// The engine reports no load until it has this.
+    config: Option<QosConfig>,
+    requests: TokenBucket,
+    bytes: TokenBucket,
+    background_bytes: TokenBucket,
+    /// Each member's latest share, and when it arrived.
+    shares: [Option<(DiskShare, Instant)>; MEMBERS_MAX as usize],
+    /// The lowest depth among those shares.
+    depth_max: Option<u32>,
+    /// Nothing is throttled until then.
+    lifted_until: Option<Instant>,
+    /// Why the last attempt to start the queued client requests stopped.
+    cause: Option<ThrottleCause>,
+    /// When that attempt must be repeated, unless a reply prompts it.
+    retry_at: Option<Instant>,
+    /// Whether a background request has started since the last report.
+    has_background: bool,
+    meter: LoadMeter,
+}
+
+impl Throttle {
+    pub(super) fn configure(&mut self, config: QosConfig) {
+        let Qos { max_iops, max_bytes_per_s, burst_seconds, .. } = config.qos;
+        let burst = Duration::from_secs(burst_seconds.into());
+        self.requests.configure(max_iops, burst);
+        self.bytes.configure(max_bytes_per_s, burst);
+        self.config = Some(config);
+    }
+
+    pub(super) fn lift(&mut self, until: Instant) {
+        self.lifted_until = Some(until);
+    }
+
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Returns whether client requests are waiting, which a new one must not overtake.
+    pub(super) fn is_holding(&self) -> bool {
+        self.cause.is_some()
+    }
+
+    /// Begins a new attempt to start the queued requests.
+    pub(super) fn retry(&mut self) {
+        (self.cause, self.retry_at) = (None, None);
+    }
+
+    /// Returns whether a request may start now. If not, it notes the cause and the time to retry.
+    #[inline]
+    pub(super) fn allows(&mut self, session: SessionId, request: &Request) -> bool {
+        let is_limited = self.requests.is_limited() || self.bytes.is_limited();
+        if !is_limited && self.depth_max.is_none() && !is_background(session) {
+            return true;
+        }
+        self.judge(session, request)
+    }
+
+    fn judge(&mut self, session: SessionId, request: &Request) -> bool {
+        let (Some(now), Some((_, depth))) = (self.meter.now(), cost(request)) else { return true };
+        if self.lifted_until > Some(now) || now >= request.context.arrived + THROTTLE_WAIT_MAX {
+            return true;
+        }
+        let in_debt_until = match is_background(session) {
+            true => self.background_bytes.in_debt_until(now),
+            false => self.requests.in_debt_until(now).max(self.bytes.in_debt_until(now)),
+        };
+        self.retry_at = self.retry_at.into_iter().chain(in_debt_until).min();
+        if is_background(session) {
+            return in_debt_until.is_none();
+        }
+        let in_flight = self.meter.depth();
+        let cause = match self.depth_max {
+            _ if in_debt_until.is_some() => ThrottleCause::Limit,
+            Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::Share,
+            _ => return true,
+        };
+        self.cause = Some(cause);
+        false
+    }
+
+    /// Charges a request to the limits. Pass the result to [`Self::started`] if it goes to a disk.
+    #[inline]
+    pub(super) fn charge(&mut self, session: SessionId, request: &Request) -> LoadCharge {
+        let (Some(now), Some(cost)) = (self.meter.now(), cost(request)) else {
+            return LoadCharge(None);
+        };
+        let bytes = request.charge_bytes() as u64;
+        if is_background(session) {
+            self.has_background = true;
+            self.background_bytes.take(bytes, now);
+            return LoadCharge(None);
+        }
+        self.requests.take(1, now);
+        self.bytes.take(bytes, now);
+        LoadCharge(Some(cost))
+    }
+
+    pub(super) fn started(&mut self, charge: LoadCharge) {
+        if let Some((direction, depth)) = charge.0 {
+            self.meter.started(direction, depth);
+        }
+    }
+
+    pub(super) fn ended(&mut self, charge: LoadCharge) {
+        if let Some((direction, depth)) = charge.0 {
+            self.meter.ended(direction, depth);
+        }
+    }
+
+    /// Accounts for the time since the last turn, in which `waiting` requests were queued. Returns
+    /// whether [`Self::report`] is due.
+    #[inline]
+    pub(super) fn tick(&mut self, now: Instant, waiting: usize, stats: &mut VolumeStats) -> bool {
+        // Requests that wait for the volume's own limits are no demand on the disks.
+        let demand = if self.cause == Some(ThrottleCause::Share) { waiting } else { 0 };
+        let elapsed_ns = self.meter.advance(now, demand);
+        if let Some(cause) = self.cause {
+            stats.throttled(cause, elapsed_ns);
+        }
+        self.meter.is_due()
+    }
+
+    /// Reports the load to every member that has promised, and drops the shares that have expired.
+    pub(super) fn report(&mut self, members: &Members, now: Instant, out: &mut CommandBuffer) {
+        self.apply_shares(now);
+        let Some(config) = self.config else { return };
+        let has_background = std::mem::take(&mut self.has_background);
+        let Some(sample) = self.meter.take_sample(has_background) else { return };
+        let reader = members.iter().find(|it| it.is(LinkState::Streaming)).map(|it| it.id);
+        for member in members.iter() {
+            let has_promised = member.is(LinkState::Streaming) || member.is(LinkState::Behind);
+            if !has_promised || !(member.is_local() || config.reports_to_peers) {
+                continue;
+            }
+            // Writes go to every member, and reads normally to the nearest.
+            let reads = Some(member.id) == reader;
+            let load = ClientLoad {
+                weight: config.qos.weight,
+                depth: if reads { sample.depth } else { sample.write_depth },
+                slowdown_percent: sample.slowdown_percent,
+                has_background: has_background && reads,
+            };
+            if load.depth > 0 || load.has_background {
+                out.push(EngineCommand::Load { member: member.id, load });
+            }
+        }
+    }
+
+    /// Takes a member's answer to a report.
+    pub(super) fn share(&mut self, member: MemberId, share: DiskShare) {
+        if let (Some(now), Some(held)) =
+            (self.meter.now(), self.shares.get_mut(usize::from(member.0)))
+        {
+            *held = Some((share, now));
+            self.apply_shares(now);
+        }
+    }
+
+    fn apply_shares(&mut self, now: Instant) {
+        let current = self.shares.iter().flatten().filter(|(_, at)| now < *at + SHARE_LIFETIME);
+        self.depth_max = current.clone().filter_map(|(share, _)| share.depth).min();
+        let rate = current.filter_map(|(share, _)| share.background_bytes_per_s).min();
+        self.background_bytes.set_smooth_rate(rate.unwrap_or(0));
+    }
+}
+
+fn is_background(session: SessionId) -> bool {
+    session.0 & BACKGROUND_SESSION != 0
+}
+
+/// Returns the direction and the depth of a request, or `None` if it is free.
+#[inline]
+fn cost(request: &Request) -> Option<(Direction, u32)> {
+    let direction = match request.op {
+        Op::Flush | Op::Identify(_) | Op::Status { .. } => return None,
+        Op::Read { .. } => Direction::Read,
+        Op::Write { .. }
+        | Op::CompareAndWrite { .. }
+        | Op::Discard { .. }
+        | Op::WriteZeroes { .. } => Direction::Write,
+    };
+    Some((direction, (1 + request.charge_bytes() / BYTES_PER_REQUEST) as u32 * REQUEST_DEPTH))
+}

@@ -1,0 +1,24 @@
+//! The control plane's calls for quality of service.
+
+use super::Shard;
+use crate::core::QosConfig;
+use holdfast_types::VolumeId;
+use std::time::{Duration, Instant};
+
+impl Shard {
+    /// Sets the limits and the weight of a volume, if it has an engine on this shard.
+    pub fn set_qos(&self, volume: VolumeId, config: QosConfig) {
+        let mut core = self.inner.core.borrow_mut();
+        if let Some(no) = core.attached_volume_of(volume) {
+            core.set_qos(no, config);
+        }
+    }
+
+    /// Stops throttling a volume for `time`, so that its queued requests are answered at once.
+    pub fn lift_throttle(&self, volume: VolumeId, time: Duration) {
+        let mut core = self.inner.core.borrow_mut();
+        if let Some(no) = core.attached_volume_of(volume) {
+            core.lift_throttle(no, Instant::now() + time);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Divides the disk between its volumes (`fair`) and its background work (`background`), from the
+//! loads that local and remote engines report (ADR 0062).
+
+pub(crate) mod background;
+mod fair;
+mod reference;
+#[cfg(test)]
+mod tests;
+
+use super::DiskStore;
+use background::{BackgroundPacer, ClientState};
+use fair::FairShares;
+use holdfast_types::VolumeId;
+use holdfast_wire::{ClientLoad, DiskShare};
+
+/// At this interval, background work and deep volumes drop to their minimum, so that engines measure
+/// their latency with little interference. They remember that measurement for longer.
+const PROBE_EVERY_MS: u64 = 10_000;
+/// The length of such a probe, which covers two whole measurements of each engine.
+const PROBE_MS: u64 = 400;
+
+/// The reported loads of one disk, and the decisions that follow from them.
+#[derive(Debug, Default)]
+pub(crate) struct DiskSharing {
+    volumes: FairShares,
+    pub(crate) background: BackgroundPacer,
+}
+
+impl DiskSharing {
+    fn report(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+        self.background.note_load(&load);
+        let depth = self.volumes.report(volume, load, now_ms);
+        DiskShare { depth, background_bytes_per_s: self.background.rate() }
+    }
+
+    /// Adjusts the background rate. `has_requests` says whether any engine has read or written
+    /// since the last tick.
+    pub(super) fn tick(&mut self, now_ms: u64, has_requests: bool) {
+        self.background.advance(now_ms);
+        self.volumes.tick(now_ms);
+        let clients = match self.volumes.slowdown_percent() {
+            Some(percent) => ClientState::Slowed { percent },
+            None if has_requests && self.volumes.is_empty() => ClientState::Unknown,
+            None => ClientState::Absent,
+        };
+        self.background.adjust(clients, now_ms);
+    }
+}
+
+impl DiskStore {
+    /// Records the load of a volume, and returns its share of the disk.
+    pub fn report_load(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+        self.sharing.report(volume, load, now_ms)
+    }
+
+    /// Advances the clock of rebuilds and scrubs, which is finer than that of [`Self::tick`].
+    /// Returns whether paced work is due, which the next [`Self::flush`] starts.
+    pub fn pace_background(&mut self, now_ms: u64) -> bool {
+        self.sharing.background.advance(now_ms)
+    }
+
+    /// Returns the time at which [`Self::pace_background`] must be called, if any work waits.
+    #[must_use]
+    pub fn background_due_ms(&self) -> Option<u64> {
+        self.sharing.background.due_ms()
+    }
+
+    /// Returns the current limit on rebuilds, scrubs and backups, in bytes per second.
+    #[must_use]
+    pub fn background_rate(&self) -> Option<u64> {
+        self.sharing.background.rate()
+    }
+}

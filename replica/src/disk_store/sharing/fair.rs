@@ -1,0 +1,142 @@
+//! Fair shares of a disk. The WAL and the device serve requests in arrival order, so a volume's
+//! throughput is proportional to its depth, and its latency grows with everybody's depth. A share
+//! is therefore a limit on depth: no volume may be deeper, for its weight, than the lightest busy one.
+//! Beside a very light volume that would waste the disk, so the limit has a floor, which rises for as
+//! long as that volume does not slow down.
+
+use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
+use holdfast_types::{IdMap, VolumeId};
+use holdfast_wire::{ClientLoad, REQUEST_DEPTH};
+use std::ops::RangeInclusive;
+
+/// The range of the *floor*: the depth that a volume keeps beside one of equal weight that always has
+/// one request in flight. Above its end, weights would have no effect at ordinary queue depths.
+const FLOOR: RangeInclusive<u64> = 2 * REQUEST_DEPTH as u64..=32 * REQUEST_DEPTH as u64;
+/// The floor rises by one request per tick while the lightest volume's latency is within this
+/// percentage of the normal one, and is halved otherwise.
+const SLOWDOWN_MAX_PERCENT: u64 = 115;
+/// A volume is limited only if it exceeds its share by more than this. Similar volumes would
+/// otherwise limit each other because of noise.
+const TOLERANCE_PERCENT: u64 = 125;
+/// Clients that together wait for the disk for less than a tenth of the time count proportionally
+/// less. Their few samples are noisy, and a slowdown costs them little.
+const QUIET_DEPTH: u64 = REQUEST_DEPTH as u64 / 10;
+/// A volume limits others for this long after its report. A busy engine reports at least once a tick.
+const BUSY_MS: u64 = 250;
+/// A report is forgotten after this long.
+const REPORT_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    load: ClientLoad,
+    at_ms: u64,
+}
+
+/// The depth that a volume leaves to others, for each `weight` of theirs.
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    depth: u64,
+    weight: u64,
+}
+
+impl Allowance {
+    /// A volume that is mostly idle loses little time to others, and so leaves them more.
+    fn of(load: ClientLoad, floor: u64) -> Option<Self> {
+        let busy = u64::from(load.depth.min(REQUEST_DEPTH));
+        let least = (floor * u64::from(REQUEST_DEPTH)).checked_div(busy)?;
+        Some(Self { depth: least.max(load.depth.into()), weight: load.weight.max(1).into() })
+    }
+
+    fn for_weight(self, weight: u32) -> u64 {
+        self.depth * u64::from(weight) / self.weight
+    }
+
+    fn is_below(self, other: Self) -> bool {
+        self.depth * other.weight < other.depth * self.weight
+    }
+}
+
+/// The latest report of each volume that uses the disk.
+#[derive(Debug, Default)]
+pub(super) struct FairShares {
+    reports: IdMap<VolumeId, Report>,
+    /// The busy volume that leaves others the least.
+    lightest: Option<(VolumeId, Allowance)>,
+    /// How far the floor has risen above its minimum.
+    floor_raised: u64,
+    /// When the floor last returned to its minimum for a probe, or for lack of a second volume.
+    floor_reset_ms: u64,
+    reference: ReferenceLatency,
+}
+
+impl FairShares {
+    pub(super) fn is_empty(&self) -> bool {
+        self.reports.is_empty()
+    }
+
+    /// Records a volume's load, and returns the limit on its depth if it needs one.
+    pub(super) fn report(
+        &mut self,
+        volume: VolumeId,
+        load: ClientLoad,
+        now_ms: u64,
+    ) -> Option<u32> {
+        self.reports.insert(volume, Report { load, at_ms: now_ms });
+        match self.lightest {
+            Some((lightest, _)) if lightest == volume => self.find_lightest(now_ms),
+            lightest => self.lightest = self.lighter(lightest, volume, load),
+        }
+        let share = self.lightest?.1.for_weight(load.weight.max(1));
+        let is_over = u64::from(load.depth) * 100 > share.saturating_mul(TOLERANCE_PERCENT);
+        u32::try_from(share).ok().filter(|_| is_over)
+    }
+
+    /// Forgets old reports, and takes one step of the floor's feedback loop.
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        self.reports.retain(|_, report| now_ms < report.at_ms + REPORT_MS);
+        if self.reports.len() < 2 || now_ms >= self.floor_reset_ms + PROBE_EVERY_MS {
+            self.floor_reset_ms = now_ms;
+        }
+        let lightest = self.lightest.and_then(|(volume, _)| self.reports.get(&volume));
+        let is_at_minimum = self.floor_raised == 0;
+        let slowdown = lightest
+            .map(|it| self.reference.compare(it.load.slowdown_percent.into(), is_at_minimum));
+        self.floor_raised = match slowdown {
+            _ if now_ms < self.floor_reset_ms + PROBE_MS => 0,
+            Some(percent) if percent <= SLOWDOWN_MAX_PERCENT => {
+                self.floor_raised + u64::from(REQUEST_DEPTH)
+            }
+            _ => self.floor_raised / 2,
+        }
+        .min(FLOOR.end() - FLOOR.start());
+        self.find_lightest(now_ms);
+    }
+
+    fn find_lightest(&mut self, now_ms: u64) {
+        let busy = self.reports.iter().filter(|(_, report)| now_ms < report.at_ms + BUSY_MS);
+        self.lightest = busy.fold(None, |best, (volume, it)| self.lighter(best, *volume, it.load));
+    }
+
+    fn lighter(
+        &self,
+        best: Option<(VolumeId, Allowance)>,
+        volume: VolumeId,
+        load: ClientLoad,
+    ) -> Option<(VolumeId, Allowance)> {
+        let is_lighter = |it: &Allowance| best.is_none_or(|(_, best)| it.is_below(best));
+        let allowance = Allowance::of(load, FLOOR.start() + self.floor_raised);
+        allowance.filter(is_lighter).map(|it| (volume, it)).or(best)
+    }
+
+    /// Returns the mean slowdown of the volumes that have clients, each weighted by the part of the
+    /// time for which it waits for the disk.
+    pub(super) fn slowdown_percent(&self) -> Option<u64> {
+        let (mut sum, mut weights) = (0, 0);
+        for Report { load, .. } in self.reports.values() {
+            let busy = u64::from(load.depth.min(REQUEST_DEPTH));
+            sum += busy * u64::from(load.slowdown_percent.saturating_sub(100));
+            weights += busy;
+        }
+        (weights > 0).then(|| 100 + sum / weights.max(QUIET_DEPTH))
+    }
+}

@@ -1,0 +1,157 @@
+//! Shares and the background rate, in simulated time.
+
+use super::{
+    DiskSharing,
+    background::{RATE_MIN, SLOWDOWN_MAX_PERCENT},
+};
+use holdfast_types::VolumeId;
+use holdfast_wire::ClientLoad;
+
+const MIB: u64 = 1 << 20;
+
+fn load(weight: u32, depth: u32) -> ClientLoad {
+    ClientLoad { weight, depth, slowdown_percent: 100, has_background: false }
+}
+
+fn report(disk: &mut DiskSharing, volume: usize, load: ClientLoad, now_ms: u64) -> Option<u32> {
+    disk.report(VolumeId::from_u128(volume as u128), load, now_ms).depth
+}
+
+#[test]
+fn a_volume_is_limited_only_where_it_crowds_out_another() {
+    type Case<'a> = (&'a [(u32, u32)], &'a [Option<u32>]);
+    let cases: [Case<'_>; 6] = [
+        (&[(100, 12_800)], &[None]),
+        (&[(100, 12_800), (100, 100)], &[Some(200), None]),
+        (&[(100, 12_800), (100, 10)], &[Some(2000), None]),
+        (&[(100, 3200), (100, 2800)], &[None, None]),
+        (&[(100, 12_000), (300, 12_000), (200, 400)], &[Some(200), Some(600), None]),
+        (&[(100, 12_000), (300, 12_000)], &[Some(4000), None]),
+    ];
+    for (loads, expected) in cases {
+        let mut disk = DiskSharing::default();
+        let mut round = || -> Vec<_> {
+            let each = loads.iter().enumerate();
+            each.map(|(at, (weight, depth))| report(&mut disk, at, load(*weight, *depth), 0))
+                .collect()
+        };
+        round();
+        assert_eq!(round(), expected, "{loads:?}");
+    }
+}
+
+#[test]
+fn a_share_ends_when_the_other_volume_stops_or_deepens() {
+    let mut disk = DiskSharing::default();
+    report(&mut disk, 0, load(100, 100), 0);
+    assert_eq!(report(&mut disk, 0, load(100, 12_800), 20), None, "its own past does not count");
+    report(&mut disk, 1, load(100, 100), 20);
+    assert_eq!(report(&mut disk, 0, load(100, 12_800), 40), Some(200));
+    disk.tick(300, true);
+    assert_eq!(report(&mut disk, 0, load(100, 12_800), 300), None);
+}
+
+#[test]
+fn a_deep_volume_gets_as_much_as_does_not_slow_down_a_light_one() {
+    for (harmless, expected) in [(200, 200..=300), (1200, 700..=1300), (10_000, 3200..=3200)] {
+        let (mut disk, mut share) = (DiskSharing::default(), 0);
+        for now_ms in (0..20_000).step_by(100) {
+            let slowdown_percent = if share > harmless { 200 } else { 100 };
+            report(&mut disk, 0, ClientLoad { slowdown_percent, ..load(100, 100) }, now_ms);
+            share = report(&mut disk, 1, load(100, 12_800), now_ms).unwrap();
+            disk.tick(now_ms, true);
+            match now_ms {
+                10_100 => assert_eq!(share, 200, "a probe"),
+                5000..10_000 => assert!(expected.contains(&share), "{share} for {harmless}"),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Runs two background tasks for 20 s beside a client whose slowdown is a function of their rate in
+/// MiB/s. Returns their mean rate and the largest transfer, both over the last 15 s.
+fn background_beside(slowdown_percent: impl Fn(u64) -> u64) -> (u64, usize) {
+    let (mut disk, mut bytes, mut largest, mut recent) = (DiskSharing::default(), [0, 0], 0, 0);
+    report(&mut disk, 0, load(100, 80), 0);
+    let mut grants = [(); 2].map(|()| disk.background.grant(4 << 20));
+    for now_ms in 0..20_000 {
+        if now_ms % 100 == 0 {
+            let percent = slowdown_percent(std::mem::take(&mut recent) * 10 / MIB) as u32;
+            report(&mut disk, 0, ClientLoad { slowdown_percent: percent, ..load(100, 80) }, now_ms);
+            disk.tick(now_ms, true);
+        }
+        disk.background.advance(now_ms);
+        for (grant, bytes) in grants.iter_mut().zip(&mut bytes) {
+            if disk.background.is_due(*grant) {
+                recent += grant.bytes as u64;
+                if now_ms >= 5000 {
+                    (*bytes, largest) = (*bytes + grant.bytes as u64, largest.max(grant.bytes));
+                }
+                *grant = disk.background.grant(4 << 20);
+            }
+        }
+    }
+    assert!(bytes[0].abs_diff(bytes[1]) * 3 < bytes[0], "a task starves: {bytes:?}");
+    ((bytes[0] + bytes[1]) / 15 / MIB, largest)
+}
+
+#[test]
+fn background_work_takes_what_clients_leave_and_at_least_its_minimum() {
+    for (left, normal) in [(200, 1), (1000, 1), (1000, 3)] {
+        let (rate, _) =
+            background_beside(|rate| normal * (100 + (SLOWDOWN_MAX_PERCENT - 100) * rate / left));
+        assert!((left * 8 / 10..=left * 12 / 10).contains(&rate), "{rate} MiB/s of {left}");
+    }
+    let (rate, largest) = background_beside(|rate| if rate > 18 { 1000 } else { 100 });
+    assert!((RATE_MIN / MIB..24).contains(&rate) && largest == 64 << 10, "{rate}, {largest}");
+}
+
+#[test]
+fn the_minimum_holds_on_a_disk_that_takes_20_ms_for_each_transfer() {
+    let (mut disk, mut bytes) = (DiskSharing::default(), 0);
+    for now_ms in (0..10_000).step_by(20) {
+        disk.tick(now_ms, true);
+        bytes += disk.background.grant(4 << 20).bytes as u64;
+    }
+    assert!(bytes.abs_diff(10 * RATE_MIN) < 3 * MIB, "{bytes}");
+}
+
+#[test]
+fn background_work_is_unlimited_only_without_clients() {
+    let mut disk = DiskSharing::default();
+    let backup = ClientLoad { has_background: true, ..load(100, 0) };
+    for (now_ms, reported, has_requests, rate) in [
+        (0, None, false, None),
+        (100, None, true, Some(RATE_MIN)),
+        (200, Some(backup), true, None),
+        (300, Some(load(100, 80)), true, Some(RATE_MIN)),
+        (1300, None, false, None),
+    ] {
+        reported.map(|load| report(&mut disk, 0, load, now_ms));
+        disk.tick(now_ms, has_requests);
+        assert_eq!(disk.background.rate(), rate, "at {now_ms} ms");
+    }
+}
+
+#[test]
+fn the_rate_drops_now_and_then_so_that_engines_see_their_own_latency() {
+    let (mut disk, mut probes) = (DiskSharing::default(), Vec::new());
+    for now_ms in (0..25_000).step_by(100) {
+        report(&mut disk, 0, ClientLoad { has_background: true, ..load(100, 80) }, now_ms);
+        disk.tick(now_ms, true);
+        probes.extend((disk.background.rate() == Some(RATE_MIN)).then_some(now_ms / 100));
+    }
+    assert_eq!(probes, [0, 1, 2, 3, 100, 101, 102, 103, 200, 201, 202, 203]);
+}
+
+#[test]
+fn no_report_overflows() {
+    let mut disk = DiskSharing::default();
+    for (volume, value) in [u32::MAX, 0, 1, u32::MAX].into_iter().enumerate() {
+        let extreme = ClientLoad { slowdown_percent: u32::MAX, ..load(value, u32::MAX) };
+        report(&mut disk, volume, ClientLoad { has_background: true, ..extreme }, 0);
+        disk.tick(0, true);
+    }
+    assert_eq!(disk.background.rate(), Some(RATE_MIN));
+}
