@@ -1,6 +1,7 @@
 //! What healing takes: a rebuild beside a raw copy of the same bytes, a client's latency beside a rebuild, and
 //! the time from the loss of a node until the volume is whole. What is compared takes turns within a round.
 
+use crate::client::Client;
 use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
 use holdfast_tests::{Error, Result, tools};
 use serde_json::Value;
@@ -17,10 +18,10 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const SETTLE: Duration = Duration::from_secs(3);
 /// Requests of 1 MiB that the raw copy has in flight.
 const RAW_DEPTH: u64 = 4;
-/// Seconds of a client's load; a rebuild beside it has to take longer.
-const LOAD_S: u32 = 3;
-/// Between two looks at how far a rebuild is.
-const LOOK: Duration = Duration::from_secs(1);
+/// Seconds of a client's load without a rebuild.
+const LOAD_S: f64 = 3.0;
+/// The light client: 4 KiB reads and writes at random, as many of each, one at a time.
+const CLIENT: &str = "--rw=randrw --bs=4k";
 
 /// One round's figures, by name.
 pub type Round = Vec<(&'static str, f64)>;
@@ -50,7 +51,7 @@ impl RebuildBench {
     /// A raw copy and a rebuild, then a client by itself and beside a rebuild.
     ///
     /// # Errors
-    /// When a tool fails, or the volume is too small for a rebuild to outlast the client.
+    /// When a tool fails.
     pub fn rebuild(&self) -> Result<Round> {
         self.drop_replica()?;
         let raw = self.raw_copy()?;
@@ -59,28 +60,22 @@ impl RebuildBench {
         let rebuilt = self.mib as f64 / began.elapsed().as_secs_f64();
         // Two replicas count in both cases.
         self.drop_replica()?;
-        // The best of three, so that what is left of the deletion does not flatter the rebuild.
-        let runs = [self.p99_ms()?, self.p99_ms()?, self.p99_ms()?];
-        let alone = [0, 1].map(|kind| runs.iter().map(|run| run[kind]).fold(f64::MAX, f64::min));
+        let alone = Client::start(&self.uri(), CLIENT, LOAD_S)?.wait()?;
         self.cluster.wait_applied(0, WAIT_MAX)?;
-        self.add_replica()?;
-        self.wait("a rebuild", |volume| count(volume, is_filled) > 0 || is_healthy(volume, 3))?;
-        // The speed is asked for during a second run, so that asking does not disturb the first.
-        let (beside, yielding) = std::thread::scope(|scope| {
-            let client = scope.spawn(|| [self.p99_ms(), self.p99_ms()]);
-            sleep(Duration::from_secs(LOAD_S.into()) + LOOK);
-            let speed = self.speed();
-            let [beside, _] =
-                client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            (beside, speed)
-        });
-        let (beside, yielding) = (beside?, yielding?);
+        let began = self.add_replica()?;
+        let client = Client::start(&self.uri(), CLIENT, WAIT_MAX.as_secs_f64())?;
         self.wait("three replicas", |volume| is_healthy(volume, 3))?;
+        let yielding = self.mib as f64 / began.elapsed().as_secs_f64();
+        let beside = client.stop()?;
+        let rate = beside.iops() / alone.iops();
+        let [alone, beside] = [alone, beside].map(|it| [it.p99_ms("read"), it.p99_ms("write")]);
         Ok(vec![
             ("raw copy, MiB/s", raw),
             ("rebuild, MiB/s", rebuilt),
             ("rebuild to raw copy", rebuilt / raw),
             ("rebuild beside a client, MiB/s", yielding),
+            ("rebuild beside a client, to alone", yielding / rebuilt),
+            ("client's rate, beside to alone", rate),
             ("p99 of reads alone, ms", alone[0]),
             ("p99 of reads beside a rebuild, ms", beside[0]),
             ("p99 of reads, beside to alone", beside[0] / alone[0]),
@@ -113,20 +108,6 @@ impl RebuildBench {
         self.cluster.wait_formed()?;
         sleep(SETTLE);
         Ok(round)
-    }
-
-    /// MiB/s of the rebuild under way.
-    fn speed(&self) -> Result<f64> {
-        let look = || {
-            let volume = self.wait("an answer", |_| true)?;
-            let mut replicas = volume["replicas"].as_array().into_iter().flatten();
-            let copied = replicas.find_map(|replica| replica["fill"]["copied_bytes"].as_f64());
-            let why = "the rebuild was over before the client: take a larger --gib";
-            copied.map(|bytes| (bytes, Instant::now())).ok_or_else(|| Error::Tool(why.to_owned()))
-        };
-        let (before, began) = look()?;
-        sleep(LOOK);
-        Ok((look()?.0 - before) / f64::from(1 << 20) / began.elapsed().as_secs_f64())
     }
 
     fn drop_replica(&self) -> Result<()> {
@@ -178,25 +159,8 @@ impl RebuildBench {
         Ok(speed)
     }
 
-    /// Of reads and of writes: 4 KiB at random, as many of each, one at a time.
-    fn p99_ms(&self) -> Result<[f64; 2]> {
-        let said = self.run(&format!(
-            "fio --name=client --ioengine=nbd --uri={} --rw=randrw --bs=4k --randrepeat=0 --time_based \
-             --runtime={LOAD_S} --lat_percentiles=1 --output-format=json",
-            self.uri()
-        ))?;
-        // Its NBD engine says something first.
-        let json = &said[said.find('{').unwrap_or(0)..];
-        let json: Value = serde_json::from_str(json).unwrap_or_default();
-        let of = |kind: &str| {
-            let ns = json["jobs"][0][kind]["lat_ns"]["percentile"]["99.000000"].as_f64();
-            ns.map(|ns| ns / 1e6).ok_or_else(|| Error::Tool(format!("no p99 in:\n{said}")))
-        };
-        Ok([of("read")?, of("write")?])
-    }
-
     fn uri(&self) -> String {
-        format!("nbd+unix:///{VOLUME}?socket={}/nbd.sock", self.cluster.name(0))
+        format!("nbd+unix:///{VOLUME}?socket={}/nbd.sock", self.cluster.dir(0).display())
     }
 
     /// Runs these words in the cluster's directory.
@@ -213,10 +177,6 @@ impl RebuildBench {
 
 fn count(volume: &Value, is: fn(&Value) -> bool) -> usize {
     volume["replicas"].as_array().into_iter().flatten().filter(|replica| is(replica)).count()
-}
-
-fn is_filled(replica: &Value) -> bool {
-    replica["fill"].is_object()
 }
 
 fn is_healthy(volume: &Value, replicas: usize) -> bool {

@@ -12,6 +12,7 @@
 //! - [`slices`]: ratios where the machine is not quiet;
 //! - [`scale`]: how cost grows with volumes; [`snapshots`]: what snapshots and clones cost;
 //! - [`backups`]: what backups, restores and protection cost;
+//! - [`qos`]: how volumes share a disk, and how well limits hold;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
 //! - [`machine`], [`work_dir`]: where it runs;
@@ -19,6 +20,7 @@
 
 pub mod backups;
 pub mod ceph;
+mod client;
 pub mod compare;
 pub mod figures;
 pub mod floor;
@@ -29,6 +31,7 @@ pub mod job;
 pub mod machine;
 pub mod outcome;
 mod postgres;
+pub mod qos;
 pub mod report;
 mod rig;
 pub mod sampling;

@@ -12,7 +12,7 @@ use holdfast_bench::snapshots::{self, SnapshotOptions};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, SubjectKind};
 use holdfast_bench::sustain::{SustainOptions, sustain};
 use holdfast_bench::work_dir::WorkDir;
-use holdfast_bench::{job, machine, report, slices};
+use holdfast_bench::{job, machine, qos, report, slices};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -57,6 +57,16 @@ enum Command {
     ///
     /// Four nodes with default settings, but for `--replace-after 10s`. Needs fio and nbdcopy.
     Heal(HealArgs),
+    /// Measure a light client beside a heavy one, the effect of weights, and the accuracy of limits
+    ///
+    /// Three nodes with default settings. Needs fio.
+    Qos {
+        /// Where the nodes keep their data meanwhile: a directory on the disk to measure
+        #[arg(long, default_value = "target/bench")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: qos::QosOptions,
+    },
     /// Measure what snapshots and clones cost, as ratios to the same load without them
     ///
     /// Takes about eight minutes. Needs fio, and for the row pgbench also root and PostgreSQL.
@@ -246,6 +256,9 @@ fn main() -> ExitCode {
         Command::Sustain(args) => run_sustain(args),
         Command::Scale(args) => run_scale(&args),
         Command::Heal(args) => run_heal(&args).map_err(|error| error.to_string()),
+        Command::Qos { dir, options } => WorkDir::take(&dir)
+            .and_then(|dir| qos::run(dir.path(), &options))
+            .map_err(|error| error.to_string()),
         Command::Snapshots { dir, options } => WorkDir::take(&dir)
             .and_then(|dir| snapshots::run(dir.path(), &options, &mut |row| println!("{row}")))
             .map_err(|error| error.to_string()),
