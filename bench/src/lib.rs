@@ -13,6 +13,7 @@
 //! - [`scale`]: how cost grows with volumes; [`snapshots`]: what snapshots and clones cost;
 //! - [`backups`]: what backups, restores and protection cost;
 //! - [`qos`]: how volumes share a disk, and how well limits hold;
+//! - [`device`]: what applications get from a block device;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
 //! - [`machine`], [`work_dir`]: where it runs;
@@ -22,6 +23,7 @@ pub mod backups;
 pub mod ceph;
 mod client;
 pub mod compare;
+pub mod device;
 pub mod figures;
 pub mod floor;
 pub mod groups;

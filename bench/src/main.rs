@@ -4,6 +4,7 @@ use bytesize::ByteSize;
 use clap::{Args, Parser, Subcommand};
 use holdfast_bench::backups::{self, BackupOptions};
 use holdfast_bench::compare::{CompareOptions, SyscallCounting, compare};
+use holdfast_bench::device::{self, DeviceOptions};
 use holdfast_bench::floor;
 use holdfast_bench::heal::{RebuildBench, summary};
 use holdfast_bench::outcome::{Job, Outcome, Plan};
@@ -86,6 +87,16 @@ enum Command {
         dir: PathBuf,
         #[command(flatten)]
         options: BackupOptions,
+    },
+    /// Measure pgbench on a device beside the local disk, and reads from a device beside libnbd
+    ///
+    /// Takes about 90 seconds. Needs root, fio and PostgreSQL.
+    Device {
+        /// Where the nodes and the local database keep their data meanwhile
+        #[arg(long, default_value = "target/bench")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: DeviceOptions,
     },
     /// Make one report of the outcomes of several runs
     ///
@@ -264,6 +275,9 @@ fn main() -> ExitCode {
             .map_err(|error| error.to_string()),
         Command::Backups { dir, options } => WorkDir::take(&dir)
             .and_then(|dir| backups::run(dir.path(), &options, &mut |row| println!("{row}")))
+            .map_err(|error| error.to_string()),
+        Command::Device { dir, options } => WorkDir::take(&dir)
+            .and_then(|dir| device::run(dir.path(), &options, &mut |row| println!("{row}")))
             .map_err(|error| error.to_string()),
         Command::Report { outcomes, out } => run_report(&outcomes, &out),
         Command::FloorNode(args) => floor::run_node(args).map_err(|error| error.to_string()),

@@ -1,22 +1,38 @@
-//! PostgreSQL on a mounted volume.
+//! PostgreSQL on a mounted volume, or on the local disk for comparison.
 
 use crate::rig::Rig;
 use holdfast_tests::device::Device;
 use holdfast_tests::{Error, Result, command, tools};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const CLIENTS: &str = "8";
+/// The number of pgbench's clients in rows that do not vary it.
+const CLIENTS: u32 = 8;
 
-/// A running server. Dropping it stops the server and removes the device.
+/// A running server with pgbench's tables. Dropping it stops the server.
+pub(crate) struct Postgres {
+    dir: PathBuf,
+}
+
+/// A server on a volume of its own. Dropping it stops the server and removes the device.
 pub(crate) struct Database<'a> {
     rig: &'a Rig,
     pub(crate) volume: String,
+    pub(crate) server: Postgres,
     _device: Device<'a>,
     /// The mount point. The server's user may be unable to reach the benchmark's directory.
-    mount: tempfile::TempDir,
+    _mount: tempfile::TempDir,
 }
+
+/// A server on the local disk.
+pub(crate) struct LocalDatabase {
+    pub(crate) server: Postgres,
+    _mount: BindMount,
+}
+
+/// Makes a directory reachable for the server's user.
+struct BindMount(tempfile::TempDir);
 
 /// Finds one of PostgreSQL's programs in Debian's place for them, or else in the search path.
 fn program(name: &str) -> PathBuf {
@@ -25,27 +41,18 @@ fn program(name: &str) -> PathBuf {
     programs.filter(|path| path.exists()).max().unwrap_or_else(|| name.into())
 }
 
-impl<'a> Database<'a> {
-    pub(crate) fn start(rig: &'a Rig, scale: u32) -> Result<Self> {
-        let volume = format!("pgbench-{}", std::process::id());
-        let size = format!("{}MiB", 4096 + 64 * u64::from(scale));
-        rig.cluster.cli(0, &["volume", "create", &volume, "--size", &size])?;
-        let mount = tempfile::tempdir().map_err(Error::io("make a mount point"))?;
-        let dir = mount.path().display().to_string();
-        let device = Device::attach(&rig.cluster, 0, &volume, &["--mount", &dir])?;
-        let database = Self { rig, volume, _device: device, mount };
-        tools::succeed(&mut command!("chown", "postgres:", &dir))?;
-        tools::succeed(database.as_postgres("initdb").args(["--auth=trust", "--no-sync"]))?;
-        let settings = format!("-c listen_addresses= -k '{dir}'");
-        tools::succeed(
-            database.as_postgres("pg_ctl").args(["start", "-l", "log", "-o", &settings]),
-        )?;
-        let scale = scale.to_string();
-        tools::succeed(database.as_postgres("pgbench").args(["-i", "-q", "-s", &scale]))?;
-        Ok(database)
+impl Postgres {
+    fn start(dir: &Path, scale: u32) -> Result<Self> {
+        let server = Self { dir: dir.to_owned() };
+        tools::succeed(&mut command!("chown", "postgres:", dir))?;
+        tools::succeed(server.command("initdb").args(["--auth=trust", "--no-sync"]))?;
+        let settings = format!("-c listen_addresses= -k '{}'", dir.display());
+        tools::succeed(server.command("pg_ctl").args(["start", "-l", "log", "-o", &settings]))?;
+        tools::succeed(server.command("pgbench").args(["-i", "-q", "-s", &scale.to_string()]))?;
+        Ok(server)
     }
 
-    fn as_postgres(&self, name: &str) -> Command {
+    fn command(&self, name: &str) -> Command {
         let mut command = command!(
             "setpriv",
             "--reuid=postgres",
@@ -53,11 +60,10 @@ impl<'a> Database<'a> {
             "--init-groups",
             program(name)
         );
-        let dir = self.mount.path();
         command
-            .current_dir(dir)
-            .env("PGDATA", dir.join("data"))
-            .env("PGHOST", dir)
+            .current_dir(&self.dir)
+            .env("PGDATA", self.dir.join("data"))
+            .env("PGHOST", &self.dir)
             .env("PGUSER", "postgres");
         command
     }
@@ -65,11 +71,12 @@ impl<'a> Database<'a> {
     /// Runs pgbench for `length` and `work` beside it, and returns the transactions per second.
     pub(crate) fn pgbench(
         &self,
+        clients: u32,
         length: Duration,
         work: impl FnOnce() -> Result<()>,
     ) -> Result<f64> {
-        let mut pgbench = self.as_postgres("pgbench");
-        pgbench.args(["-n", "-c", CLIENTS, "-T", &length.as_secs().to_string()]);
+        let mut pgbench = self.command("pgbench");
+        pgbench.args(["-n", "-c", &clients.to_string(), "-T", &length.as_secs().to_string()]);
         let pgbench = pgbench.stdout(Stdio::piped()).spawn().map_err(Error::io("run pgbench"))?;
         let worked = work();
         let report = pgbench.wait_with_output().map_err(Error::io("wait for pgbench"))?;
@@ -82,9 +89,43 @@ impl<'a> Database<'a> {
             .ok_or_else(|| Error::Tool(format!("pgbench failed:\n{text}")))
     }
 
+    /// Lets the next run start with full-page writes.
+    pub(crate) fn checkpoint(&self) -> Result<()> {
+        tools::succeed(self.command("psql").args(["-X", "-c", "checkpoint"])).map(drop)
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // The server may never have started.
+        let _ = tools::run(self.command("pg_ctl").args(["stop", "-m", "immediate"]));
+    }
+}
+
+impl<'a> Database<'a> {
+    pub(crate) fn start(rig: &'a Rig, scale: u32) -> Result<Self> {
+        let volume = format!("pgbench-{}", std::process::id());
+        let size = format!("{}MiB", 4096 + 64 * u64::from(scale));
+        rig.cluster.cli(0, &["volume", "create", &volume, "--size", &size])?;
+        let mount = tempfile::tempdir().map_err(Error::io("make a mount point"))?;
+        let dir = mount.path().display().to_string();
+        let device = Device::attach(&rig.cluster, 0, &volume, &["--mount", &dir])?;
+        let server = Postgres::start(mount.path(), scale)?;
+        Ok(Self { rig, volume, server, _device: device, _mount: mount })
+    }
+
+    /// Runs [`Postgres::pgbench`] with the usual number of clients.
+    pub(crate) fn pgbench(
+        &self,
+        length: Duration,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<f64> {
+        self.server.pgbench(CLIENTS, length, work)
+    }
+
     /// Lets the next run start with full-page writes, and without background work.
     pub(crate) fn checkpoint(&self) -> Result<()> {
-        tools::succeed(self.as_postgres("psql").args(["-X", "-c", "checkpoint"]))?;
+        self.server.checkpoint()?;
         self.rig.settle()
     }
 
@@ -96,9 +137,19 @@ impl<'a> Database<'a> {
     }
 }
 
-impl Drop for Database<'_> {
+impl LocalDatabase {
+    /// Creates `dir` and starts a server in it.
+    pub(crate) fn start(dir: &Path, scale: u32) -> Result<Self> {
+        std::fs::create_dir(dir).map_err(Error::io("make a directory for PostgreSQL"))?;
+        let mount = BindMount(tempfile::tempdir().map_err(Error::io("make a mount point"))?);
+        tools::succeed(&mut command!("mount", "--bind", dir, mount.0.path()))?;
+        Ok(Self { server: Postgres::start(mount.0.path(), scale)?, _mount: mount })
+    }
+}
+
+impl Drop for BindMount {
     fn drop(&mut self) {
-        // The server may never have started.
-        let _ = tools::run(self.as_postgres("pg_ctl").args(["stop", "-m", "immediate"]));
+        // It may never have been mounted.
+        let _ = tools::run(&mut command!("umount", "--lazy", self.0.path()));
     }
 }
