@@ -7,6 +7,7 @@
 //! io_uring, a thread pool, a fault-injecting wrapper, or the simulator's.
 
 pub mod buf;
+mod busy_poll;
 pub mod clock;
 pub mod counting_allocator;
 pub mod crashsafe;
@@ -21,9 +22,11 @@ pub mod net;
 pub mod netlink;
 pub mod signature;
 pub mod text;
+pub mod ublk;
 mod watch;
 
 pub use buf::{ArenaId, Buf, BufMut, BufPool, PoolStats};
+pub use busy_poll::BusyPoll;
 pub use clock::{BootClock, Clock, ManualClock};
 pub use dirlock::DirLock;
 pub use disk::{

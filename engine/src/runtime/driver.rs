@@ -8,7 +8,6 @@ use super::{
     SEND_QUEUE_BYTES_MAX, SetProposal, ShardParts,
     alarm::Alarm,
     attached::VolumeRuntime,
-    busy_poll::BusyPoll,
     devices::{DiskBackend, DiskBackends},
     inbound::ServerSockets,
     peers::Peers,
@@ -20,7 +19,7 @@ use crate::{
     core::{MemberId, SnapshotError, SnapshotPoint},
     shard::{AttachedVolumeNo, MemberSpec, RunQueue, ShardConfig, ShardCore, TurnEnd, TurnTime},
 };
-use holdfast_io::{BufPool, Clock, Completion};
+use holdfast_io::{BufPool, BusyPoll, Clock, Completion};
 use holdfast_link::PendingLinks;
 use holdfast_replica::{self as replica, Tag};
 use holdfast_types::{IdMap, NodeId, VolumeId};

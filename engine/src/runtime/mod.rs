@@ -9,7 +9,6 @@
 mod alarm;
 mod attached;
 mod backoff;
-mod busy_poll;
 mod commit_feed;
 mod devices;
 mod driver;

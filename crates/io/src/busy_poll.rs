@@ -1,12 +1,12 @@
-//! Decides whether a shard busy-polls after a turn instead of sleeping (ADR 0036).
+//! Decides whether a thread busy-polls after a turn instead of sleeping (ADR 0036).
 //!
 //! Sleeping and waking takes about as long as a turn, and one request incurs that several times. A
-//! busy shard therefore polls briefly. It does not poll when idle. It also backs off when the CPU
+//! busy thread therefore polls briefly. It does not poll when idle. It also backs off when the CPU
 //! is contended, because the scheduler favours a thread that wakes from sleep over one that yields.
 
 use std::time::{Duration, Instant};
 
-/// The number of consecutive closely spaced turns after which a shard counts as busy.
+/// The number of consecutive closely spaced turns after which a thread counts as busy.
 const BUSY_TURNS: u32 = 8;
 /// The maximum gap between turns that counts as closely spaced.
 const BUSY_GAP: Duration = Duration::from_micros(500);
@@ -21,9 +21,9 @@ const SUSPEND_MAX: Duration = Duration::from_millis(500);
 /// occasionally.
 const FORGIVEN: Duration = Duration::from_secs(2);
 
-/// The busy-poll policy of one shard.
+/// The busy-poll policy of one thread, such as a shard.
 #[derive(Debug)]
-pub(super) struct BusyPoll {
+pub struct BusyPoll {
     length: Duration,
     turned: Instant,
     looked: Instant,
@@ -34,12 +34,13 @@ pub(super) struct BusyPoll {
 
 impl BusyPoll {
     /// Creates a policy that polls for `length` at a time. Zero disables polling.
-    pub(super) fn new(length: Duration, now: Instant) -> Self {
+    #[must_use]
+    pub fn new(length: Duration, now: Instant) -> Self {
         Self { length, turned: now, looked: now, rapid_turns: 0, suspended_until: now }
     }
 
     /// Records the end of a turn. Returns whether to start polling.
-    pub(super) fn should_start(&mut self, now: Instant) -> bool {
+    pub fn should_start(&mut self, now: Instant) -> bool {
         let is_brisk = now - self.turned < BUSY_GAP;
         self.rapid_turns = if is_brisk { BUSY_TURNS.min(self.rapid_turns + 1) } else { 0 };
         (self.turned, self.looked) = (now, now);
@@ -49,7 +50,7 @@ impl BusyPoll {
     }
 
     /// Records the return from a yield. Returns whether to keep polling.
-    pub(super) fn should_continue(&mut self, now: Instant) -> bool {
+    pub fn should_continue(&mut self, now: Instant) -> bool {
         let away = now - std::mem::replace(&mut self.looked, now);
         if away > CROWDED {
             self.suspended_until =
