@@ -153,6 +153,10 @@ pub mod command {
     /// A Holdfast extension that fences the client's earlier connections. The offset field holds the
     /// client's id, and the length field holds the connection's generation. It has no payload.
     pub const IDENTIFY: u16 = 0x4853;
+    /// [`IDENTIFY`] for a connection that is then passed to Linux's NBD client. The cookie holds the
+    /// generation, which does not fit into a compact header's length. That client does not retry a
+    /// failed request, so the server closes the connection instead of replying with `ESHUTDOWN`.
+    pub const IDENTIFY_KERNEL: u16 = 0x484b;
 }
 
 /// Command flags.

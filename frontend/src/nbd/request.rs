@@ -233,7 +233,11 @@ impl RequestValidator {
                 Ok(Command::Flush)
             }
             // A connection that cannot write has nothing to fence, and may not end a writer's.
-            command::IDENTIFY if self.read_only => Ok(Command::Nothing),
+            command::IDENTIFY | command::IDENTIFY_KERNEL if self.read_only => Ok(Command::Nothing),
+            command::IDENTIFY_KERNEL => {
+                let (client, generation) = (header.offset, header.cookie);
+                Ok(Command::Identify(ClientIdentity { client, generation }))
+            }
             command::IDENTIFY => {
                 Ok(Command::Identify(ClientIdentity { client: header.offset, generation: len }))
             }

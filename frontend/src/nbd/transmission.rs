@@ -23,7 +23,7 @@ pub use end::ConnectionEnd;
 use super::{
     Negotiated,
     inflight::{InFlight, InFlightEntry, Tag},
-    proto::Errno,
+    proto::{self, Errno},
     reply::{Echo, Encoder},
     request::{Command, RequestValidator, RequestVerdict},
 };
@@ -112,6 +112,8 @@ pub struct Transmission {
     by_node: bool,
     /// The client has sent its identity, which binds the connection to the current device.
     identified: bool,
+    /// The client resends requests only after it has lost the connection.
+    is_kernel: bool,
 }
 
 impl Transmission {
@@ -145,6 +147,7 @@ impl Transmission {
             asked: 0,
             by_node: negotiated.by_node,
             identified: false,
+            is_kernel: false,
             session,
             device,
             pool,
@@ -316,6 +319,7 @@ impl Transmission {
                 }
                 RequestVerdict::Violation(what) => return Err(ConnectionEnd::Violation(what)),
             };
+            self.is_kernel |= header.command == proto::command::IDENTIFY_KERNEL;
             let echo = Echo { cookie: header.cookie, offset: header.offset };
             let Some(tag) = self.in_flight.admit(InFlightEntry { echo, command }) else {
                 self.full = true;

@@ -2,7 +2,7 @@
 //! not take effect behind a newer connection's writes.
 
 use crate::{device::MemoryDevice, server::geometry};
-use holdfast_block::PeerProbe;
+use holdfast_block::{BlockError, PeerProbe};
 use holdfast_frontend::{
     Export, Exports,
     nbd::{ConnectionEnd, Connections, HandshakeProgress, Negotiated, Negotiation, Transmission},
@@ -70,7 +70,11 @@ fn write(transmission: &mut Transmission) {
     bytes.extend(0u64.to_be_bytes());
     bytes.extend(512u32.to_be_bytes());
     bytes.extend([7; 512]);
-    let received = (&bytes[..]).read_vectored(&mut transmission.read_buffers()).unwrap();
+    receive(transmission, &bytes);
+}
+
+fn receive(transmission: &mut Transmission, bytes: &[u8]) {
+    let received = (&mut &*bytes).read_vectored(&mut transmission.read_buffers()).unwrap();
     assert_eq!(received, bytes.len());
     transmission.received(received);
     transmission.take_requests(Instant::now()).unwrap();
@@ -116,4 +120,21 @@ fn also_when_the_newer_one_is_gone_by_now() {
     write(&mut newer);
     drop(newer);
     assert_eq!(clients.join(&older, Hangup::Half).ended(), Some(ConnectionEnd::SessionClosed));
+}
+
+#[test]
+fn the_kernel_loses_its_connection_instead_of_a_request_when_the_engine_stops() {
+    for (identify, ends) in [(b"HS", None), (b"HK", Some(ConnectionEnd::SessionClosed))] {
+        let clients = Clients::new();
+        let mut client = clients.join(&shake_hands(), Hangup::No);
+        let request = [&b"\x25\x60\x95\x13\0\0"[..], identify, b"COOKIE..CLIENT..\0\0\0\0"];
+        receive(&mut client, &request.concat());
+        client.complete();
+        let reply = client.gather().1;
+        client.sent(reply);
+        clients.device.fail.set(Some(BlockError::Stopped));
+        write(&mut client);
+        client.complete();
+        assert_eq!((client.ended(), client.has_output()), (ends, ends.is_none()));
+    }
 }

@@ -45,6 +45,7 @@ impl Transmission {
                 let bytes = self.encoder.error_at(echo, Errno::IlSeq, echo.offset + u64::from(at));
                 self.reply(tag, &bytes);
             }
+            (Err(BlockError::Stopped), _) if self.is_kernel => self.session.close(),
             (Err(error), _) => {
                 let (errno, message) = explain(error);
                 let bytes = self.encoder.error(echo, errno, message);
