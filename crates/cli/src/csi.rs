@@ -21,6 +21,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
         mounts,
         node_name: args.node_name.clone(),
         needs_supervisor: args.supervisor,
+        devices: args.device_kind.into(),
         gone_after: Duration::from_millis(args.gone_after.0),
     };
     let socket = config.socket.display().to_string();

@@ -31,6 +31,8 @@ pub struct Config {
     pub node_name: Option<String>,
     /// Make no device before this machine has a supervisor for it.
     pub needs_supervisor: bool,
+    /// The kind of new devices.
+    pub devices: holdfast_device::DeviceChoice,
     /// Take a volume from a node that has not answered anybody for so long.
     pub gone_after: Duration,
 }
@@ -42,14 +44,23 @@ pub struct Config {
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
     tracing::info!(socket = %config.socket.display(), "the CSI driver is listening");
-    let Config { client, controls, mounts, node_name, needs_supervisor, gone_after, socket } =
-        config;
+    let Config {
+        client,
+        controls,
+        mounts,
+        node_name,
+        needs_supervisor,
+        devices,
+        gone_after,
+        socket,
+    } = config;
     if mounts && !needs_supervisor {
         std::thread::spawn(holdfast_device::take_up);
     }
     let controller = controls.then(|| ControllerService::new(client.clone(), gone_after));
-    let node = mounts
-        .then(|| NodeServer::new(NodeService::new(client.clone(), node_name, needs_supervisor)));
+    let node = mounts.then(|| {
+        NodeServer::new(NodeService::new(client.clone(), node_name, needs_supervisor, devices))
+    });
     let served = Server::builder()
         .add_service(IdentityServer::new(IdentityService { client }))
         .add_optional_service(controller.clone().map(GroupControllerServer::new))

@@ -53,6 +53,8 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     needs_root()?;
     let volume = &order.source.volume;
     let _turn = Lock::turn(volume)?;
+    // A device that is recovered keeps its kind.
+    let mut kind = order.kind;
     if let Some(known) = registry::find(volume) {
         let of = &known.record.order;
         let is_over = matches!(known.record.link, LinkState::Over { .. });
@@ -68,13 +70,14 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
                 return Ok(Attached { device: known, is_new: false });
             }
         }
-        // The kernel's own client waits without its helper; a new one takes it up.
-        let goes_on = known.record.kind == DeviceKind::Nbd && !known.helper_lives && !is_over;
-        if !(goes_on && of.source.is_same(&order.source)) {
+        let goes_on = known.record.kind.outlives_helper() && !known.helper_lives && !is_over;
+        if goes_on && of.source.is_same(&order.source) {
+            kind = Some(known.record.kind);
+        } else {
             clear(&known, true)?;
         }
     }
-    start(order)?;
+    start(&DeviceSpec { kind, ..order.clone() })?;
     let device = registry::find(volume);
     let device = device.ok_or_else(|| {
         Error::Helper("the device disappeared immediately after it was created".to_owned())
@@ -129,10 +132,13 @@ fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
     let until = Instant::now() + GROW_MAX;
     while is_smaller() {
         if Instant::now() > until {
-            return Err(Error::Helper(
-                "the volume was expanded, but its device did not take the new size in time"
-                    .to_owned(),
-            ));
+            let hint = match device.record.kind {
+                DeviceKind::Ublk => "; before Linux 6.16, detach a ublk device and attach it again",
+                DeviceKind::Nbd | DeviceKind::Fuse => "",
+            };
+            return Err(Error::Helper(format!(
+                "the volume was expanded, but its device did not take the new size in time{hint}"
+            )));
         }
         sleep(LOOK_EVERY);
     }

@@ -12,15 +12,16 @@ use crate::{
     supervisor::{self, Request},
 };
 use holdfast_frontend::nbd::Mode as Format;
-use holdfast_io::loop_device;
+use holdfast_io::{loop_device, ublk};
 use rustix::{
     fs::{Mode, OFlags, open},
     io::Errno,
     process::{Pid, Signal, kill_process},
 };
 use std::{
-    io,
+    fs, io,
     os::fd::AsFd as _,
+    path::{Path, PathBuf},
     thread::{self, sleep},
     time::{Duration, Instant},
 };
@@ -73,7 +74,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
         _ if force || matches!(record.link, LinkState::Over { .. }) => true,
         _ if device.helper_lives => false,
         DeviceKind::Fuse => true,
-        DeviceKind::Nbd => match connect_directly(device) {
+        DeviceKind::Nbd | DeviceKind::Ublk => match connect_directly(device) {
             Ok(true) => false,
             Ok(false) => return clear(&with_new_helper(device)?, false),
             Err(ConnectFailure::AttachmentEnded(_)) => true,
@@ -83,7 +84,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
         },
     };
     // Its requests would wait for a helper, and an unmount with them.
-    let ends_first = force && record.kind == DeviceKind::Nbd && !device.helper_lives;
+    let ends_first = force && record.kind.outlives_helper() && !device.helper_lives;
     if ends_first {
         end_without_helper(device);
     } else if force {
@@ -103,6 +104,10 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     if !force && open(&record.device, flags, Mode::empty()).is_err_and(|error| error == Errno::BUSY)
     {
         return Err(in_use("another mount, a volume group or swap is using it"));
+    }
+    // The kernel cannot defer the removal of a ublk device until it is closed.
+    if !force && record.kind == DeviceKind::Ublk && is_open(&record.device) {
+        return Err(in_use("a process has it open"));
     }
     tell(device, Signal::TERM);
     let until = Instant::now() + END_MAX;
@@ -128,6 +133,13 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns whether a process in this PID namespace has `device` open.
+fn is_open(device: &Path) -> bool {
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut descriptors = entries("/proc".into()).flat_map(|it| entries(it.path().join("fd")));
+    descriptors.any(|it| fs::read_link(it.path()).is_ok_and(|target| target == device))
+}
+
 fn with_new_helper(device: &ListedDevice) -> Result<ListedDevice, Error> {
     let order = &device.record.order;
     start(order)?;
@@ -138,9 +150,12 @@ fn with_new_helper(device: &ListedDevice) -> Result<ListedDevice, Error> {
 
 fn end_without_helper(device: &ListedDevice) {
     let path = &device.record.device;
-    let gone = match index_of(path) {
-        Some(index) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
-        None => loop_device::lift(path),
+    let gone = match (device.record.kind, index_of(path)) {
+        (DeviceKind::Ublk, _) => registry::client(&device.record.order.source.volume)
+            .and_then(|owner| ublk::Device::find(path, owner))
+            .map_or(Ok(()), ublk::Device::remove),
+        (_, Some(index)) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
+        (_, None) => loop_device::lift(path),
     };
     // It may be another's by now, or nobody's.
     if let Err(error) = gone {
@@ -149,14 +164,14 @@ fn end_without_helper(device: &ListedDevice) {
 }
 
 /// Connects the kernel's NBD client to the node, so that what it still has is written without a helper.
-/// False if the node serves the volume through TLS, which that client does not speak.
+/// False if the node is available but the device needs a helper: it uses ublk or TLS.
 fn connect_directly(device: &ListedDevice) -> Result<bool, ConnectFailure> {
     let record = &device.record;
     let connect = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| ConnectFailure::Unavailable(error.to_string()))?.block_on(async {
             let (stream, _) = record.order.source.connect(Format::Simple).await?;
-            if stream.is_tls() {
+            if stream.is_tls() || record.kind != DeviceKind::Nbd {
                 return Ok(false);
             }
             let taken = Nbd::open().and_then(|nbd| {

@@ -1,5 +1,7 @@
 //! Why a device could not be had, changed or given back.
 
+use holdfast_block::BlockError;
+use rustix::io::Errno;
 use std::{io, path::PathBuf};
 
 /// An error from attaching, changing or detaching a device.
@@ -74,5 +76,16 @@ impl Error {
     pub(crate) fn system(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::System { what, source }
+    }
+}
+
+/// Returns the error that the kernel is given for a failed request.
+pub(crate) fn errno(error: BlockError) -> Errno {
+    match error {
+        BlockError::ReadOnly => Errno::ROFS,
+        BlockError::NoSpace => Errno::NOSPC,
+        BlockError::Invalid => Errno::INVAL,
+        BlockError::TimedOut => Errno::TIMEDOUT,
+        _ => Errno::IO,
     }
 }

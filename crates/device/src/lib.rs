@@ -5,8 +5,10 @@
 //! kernel has ([`DeviceKind`]):
 //!
 //! ```text
-//! NBD    application ─ /dev/nbd0 ─ socket ─ helper ─ NBD ─ node
-//! FUSE   application ─ /dev/loop0 ─ FUSE ─ helper ─ NBD ─ node
+//! NBD, direct    application ─ /dev/nbd0 ─ NBD ─ node
+//! NBD, relayed   application ─ /dev/nbd0 ─ socket ─ helper ─ NBD ─ node
+//! ublk           application ─ /dev/ublkb0 ─ io_uring ─ helper ─ NBD ─ node
+//! FUSE           application ─ /dev/loop0 ─ FUSE ─ helper ─ NBD ─ node
 //! ```
 //!
 //! A device is for one attachment of its volume. When that is over, because the volume was attached
@@ -34,6 +36,8 @@ mod source;
 mod spec;
 mod superblock;
 pub mod supervisor;
+mod sysfs;
+mod ublk;
 
 pub use attach::{Attached, attach, needs_root, take_up};
 pub use bind::{bind, bound, unbind};
@@ -46,3 +50,4 @@ pub use registry::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, lost, now,
 };
 pub use source::Source;
+pub use spec::DeviceChoice;

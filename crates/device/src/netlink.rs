@@ -179,6 +179,12 @@ impl Nbd {
 pub(crate) struct DeadLinks(AsyncFd<OwnedFd>);
 
 impl DeadLinks {
+    /// Discards the reports that have arrived.
+    pub(crate) fn clear(&self) {
+        let receive = || recv(self.0.get_ref(), &mut [0; HEADER_BYTES], RecvFlags::empty());
+        while matches!(receive(), Ok(_) | Err(Errno::NOBUFS | Errno::INTR)) {}
+    }
+
     /// Resolves when a connection of that device is dead, or one may have been missed. Cancel-safe.
     pub(crate) async fn next(&self, index: u32) -> io::Result<()> {
         let mut buffer = [0; ANSWER_BYTES_MAX];

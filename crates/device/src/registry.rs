@@ -11,7 +11,7 @@
 //! | `NAME.sock` | where a successor asks the helper for the device |
 //! | `NAME.growth` | why the file system could not be expanded, until a later attempt succeeds |
 
-use crate::{Error, Source, luks};
+use crate::{Error, Source, luks, sysfs};
 use holdfast_block::ClientIdentity;
 use holdfast_io::mountinfo;
 use rustix::{
@@ -45,6 +45,9 @@ pub enum DeviceKind {
     Nbd,
     /// A loop device over a file that the helper serves.
     Fuse,
+    /// The kernel's driver for block devices in user space. Older releases cannot read its record,
+    /// so it is used only on request.
+    Ublk,
 }
 
 impl DeviceKind {
@@ -54,7 +57,14 @@ impl DeviceKind {
         match self {
             Self::Nbd => "nbd",
             Self::Fuse => "fuse",
+            Self::Ublk => "ublk",
         }
+    }
+
+    /// Whether a device keeps its requests while it has no helper, so that a new one can recover it.
+    #[must_use]
+    pub fn outlives_helper(self) -> bool {
+        self != Self::Fuse
     }
 }
 
@@ -71,6 +81,9 @@ pub struct DeviceSpec {
     pub api: String,
     /// What the device is to be made of; `None`: the best that there is.
     pub kind: Option<DeviceKind>,
+    /// The helper relays an NBD device's requests even where the kernel could reach the node itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relayed: bool,
     /// I/O waits for so many seconds for a node that serves the volume, and then fails; `None`: for ever.
     pub wait_s: Option<u64>,
     /// The node that serves this device read-only while another node holds the attachment.
@@ -111,7 +124,7 @@ pub struct DeviceRecord {
     pub supervisor: Option<u64>,
     /// What the device is made of.
     pub kind: DeviceKind,
-    /// Its node, `/dev/nbd0` or `/dev/loop0`.
+    /// Its node, such as `/dev/nbd0`, `/dev/ublkb0` or `/dev/loop0`.
     pub device: PathBuf,
     /// How it is.
     pub link: LinkState,
@@ -141,10 +154,10 @@ impl ListedDevice {
         self.plain.as_ref().unwrap_or(&self.record.device)
     }
 
-    /// Whether I/O is done, or waits. The kernel's NBD client waits for another helper.
+    /// Whether I/O is done, or waits, possibly for another helper.
     #[must_use]
     pub fn works(&self) -> bool {
-        (self.helper_lives || self.record.kind == DeviceKind::Nbd)
+        (self.helper_lives || self.record.kind.outlives_helper())
             && !matches!(self.record.link, LinkState::Over { .. })
     }
 
@@ -165,9 +178,8 @@ impl ListedDevice {
     /// something else since.
     fn is_abandoned_loop_device(&self) -> bool {
         let DeviceRecord { order, device, .. } = &self.record;
-        let dir = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
-        let backing = fs::read_to_string(dir.join("loop/backing_file")).unwrap_or_default();
-        let backing = backing.trim_end().trim_end_matches(" (deleted)");
+        let backing = sysfs::read(device, "loop/backing_file").unwrap_or_default();
+        let backing = backing.trim_end_matches(" (deleted)");
         backing.ends_with(&format!("/holdfast:{}", order.source.volume))
             && is_locked(&order.source.volume) == Some(false)
     }
@@ -260,16 +272,20 @@ pub(crate) fn uptime_ns() -> io::Result<u64> {
 /// them by using the same client id. Generations start at the nanoseconds since boot, which no
 /// predecessor can have reached by reconnecting.
 pub(crate) fn identity(volume: &str) -> io::Result<ClientIdentity> {
-    let path = file(volume, "client");
-    let client = match fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()) {
+    let client = match client(volume) {
         Some(client) => client,
         None => {
             let client = ClientIdentity::random().client;
-            fs::write(&path, client.to_string())?;
+            fs::write(file(volume, "client"), client.to_string())?;
             client
         }
     };
     Ok(ClientIdentity { client, generation: uptime_ns()? })
+}
+
+/// Returns the client id of a volume's helpers, if there has been one.
+pub(crate) fn client(volume: &str) -> Option<u64> {
+    fs::read_to_string(file(volume, "client")).ok()?.parse().ok()
 }
 
 /// Whether the helper of a volume's device lives.

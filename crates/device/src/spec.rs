@@ -1,13 +1,28 @@
 //! What a device is asked for, from what a node says.
 
-use crate::{DeviceSpec, Error, Source};
+use crate::{DeviceKind, DeviceSpec, Error, Source};
 use holdfast_api::{
     client::ApiEndpoint,
     types::{Status, VolumeStatus},
 };
 use std::path::{Path, absolute};
 
+/// The user's choice of a kernel interface. The default is the best one that the kernel has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeviceChoice {
+    /// See [`DeviceSpec::kind`].
+    pub kind: Option<DeviceKind>,
+    /// See [`DeviceSpec::relayed`].
+    pub relayed: bool,
+}
+
 impl DeviceSpec {
+    /// Returns the same order for the chosen kind of device.
+    #[must_use]
+    pub fn with(self, DeviceChoice { kind, relayed }: DeviceChoice) -> Self {
+        Self { kind, relayed, ..self }
+    }
+
     /// For the best kind of device, which waits for ever. `status` is what the node at `target` said.
     ///
     /// # Errors
@@ -32,6 +47,7 @@ impl DeviceSpec {
                 ApiEndpoint::Tcp(address) => format!("http://{address}"),
             },
             kind: None,
+            relayed: false,
             wait_s: None,
             reader: is_reader.then(|| status.name.clone()),
         })

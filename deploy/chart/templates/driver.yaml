@@ -33,6 +33,7 @@ spec:
           args: [--node-name=$(NODE)]
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: HOLDFAST_DEVICE_KIND, value: {{ .Values.devices.kind | default "auto" | quote }}}
           resources: {{ toJson .Values.resources }}
           # Kubernetes passes no other container's mounts on to the machine.
           securityContext: {privileged: true}

@@ -1,6 +1,6 @@
 //! `holdfast csi`
 
-use super::{ApiArgs, values::DurationArg};
+use super::{ApiArgs, device::KindArg, values::DurationArg};
 use clap::{Args, ValueEnum};
 use std::{path::PathBuf, str::FromStr};
 
@@ -26,6 +26,9 @@ pub(crate) struct CsiArgs {
     /// Create devices only through `holdfast device keep`, so that they outlive this container.
     #[arg(long, visible_alias = "keeper")]
     pub(crate) supervisor: bool,
+    /// The kernel interface that provides new devices.
+    #[arg(long, value_enum, default_value_t = KindArg::Auto, env = "HOLDFAST_DEVICE_KIND")]
+    pub(crate) device_kind: KindArg,
     /// The name of this machine's node, so that the driver can register before that node has
     /// started [default: the name that the node reports]
     #[arg(long, value_name = "NAME")]

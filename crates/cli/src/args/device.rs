@@ -2,7 +2,7 @@
 
 use super::{ApiArgs, DataSource, OutputArg};
 use clap::{Args, Subcommand, ValueEnum};
-use holdfast_device::{DeviceKind, Fs};
+use holdfast_device::{DeviceChoice, DeviceKind, Fs};
 use std::{path::PathBuf, str::FromStr};
 
 /// What to do with a device.
@@ -125,19 +125,25 @@ impl From<FsArg> for Fs {
 pub(crate) enum KindArg {
     /// nbd if the kernel has it, else fuse.
     Auto,
-    /// the kernel's NBD client.
+    /// the kernel's NBD client, connected to the node itself where that is safe.
     Nbd,
+    /// the kernel's NBD client, always connected through a process.
+    NbdRelayed,
+    /// the kernel's driver for block devices in user space; needs io_uring.
+    Ublk,
     /// a loop device over a file that a process serves with FUSE.
     Fuse,
 }
 
-impl From<KindArg> for Option<DeviceKind> {
-    fn from(kind: KindArg) -> Self {
-        match kind {
+impl From<KindArg> for DeviceChoice {
+    fn from(arg: KindArg) -> Self {
+        let kind = match arg {
             KindArg::Auto => None,
-            KindArg::Nbd => Some(DeviceKind::Nbd),
+            KindArg::Nbd | KindArg::NbdRelayed => Some(DeviceKind::Nbd),
+            KindArg::Ublk => Some(DeviceKind::Ublk),
             KindArg::Fuse => Some(DeviceKind::Fuse),
-        }
+        };
+        Self { kind, relayed: arg == KindArg::NbdRelayed }
     }
 }
 

@@ -129,7 +129,7 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
         not => not,
     })?;
     let order = DeviceSpec::of(client.target(), &status, &volume, number(&volume))?;
-    let mut order = DeviceSpec { kind: args.kind.into(), wait_s: args.fail_after.0, ..order };
+    let mut order = DeviceSpec { wait_s: args.fail_after.0, ..order.with(args.kind.into()) };
     let certificates = args.certificates.as_ref().map(absolute).transpose();
     order.source.certificates =
         certificates.map_err(|error| AttachFailure::Never(error.to_string().into()))?;

@@ -16,7 +16,7 @@ use crate::{
     volume_locks::VolumeLocks,
 };
 use holdfast_api::client::Client;
-use holdfast_device::{ListedDevice, bound};
+use holdfast_device::{DeviceChoice, ListedDevice, bound};
 use holdfast_io::mountinfo::resolved;
 use std::path::{Path, PathBuf};
 use tonic::{Request, Response, Status};
@@ -38,12 +38,18 @@ pub(crate) struct NodeService {
     client: Client,
     name: Option<String>,
     needs_supervisor: bool,
+    devices: DeviceChoice,
     turns: VolumeLocks,
 }
 
 impl NodeService {
-    pub(crate) fn new(client: Client, name: Option<String>, needs_supervisor: bool) -> Self {
-        Self { client, name, needs_supervisor, turns: VolumeLocks::default() }
+    pub(crate) fn new(
+        client: Client,
+        name: Option<String>,
+        needs_supervisor: bool,
+        devices: DeviceChoice,
+    ) -> Self {
+        Self { client, name, needs_supervisor, devices, turns: VolumeLocks::default() }
     }
 
     /// Does something to a volume, given by its handle, to the end and by itself.

@@ -81,7 +81,7 @@ impl NodeService {
             )));
         };
         let order = DeviceSpec::of(self.client.target(), &status, there, asked.attachment);
-        let order = order.map_err(|error| of_device(&error))?;
+        let order = order.map_err(|error| of_device(&error))?.with(self.devices);
         let read_only = attached.read_only;
         // A container that starts again must not find an empty directory where its volume was.
         if let Some(old) = device(volume)

@@ -8,9 +8,9 @@ mod mount;
 
 pub(crate) use mount::{DetachedMount, tree};
 
+use crate::error::errno;
 use holdfast_block::{
-    BlockDevice, BlockError, Completion, Context as Travels, Op, Payload, Reply, Request, Segments,
-    Session,
+    BlockDevice, Completion, Context as Travels, Op, Payload, Reply, Request, Segments, Session,
 };
 use holdfast_io::{BufMut, BufPool, watch};
 use holdfast_types::{IdMap, RECORD_BYTES_MAX};
@@ -108,7 +108,7 @@ impl Server {
         for _ in 0..TAKEN_MAX {
             let mut readable = match self.channel.poll_read_ready(cx) {
                 Poll::Ready(readable) => readable?,
-                // A device may have answered in the meantime, as it does flushes.
+                // A device may have answered in the meantime, as one that has failed does.
                 Poll::Pending => {
                     ready!(self.session.poll_ready(cx));
                     cx.waker().wake_by_ref();
@@ -162,7 +162,6 @@ impl Server {
                 let data = self.payload(&mut room, len as usize);
                 (Op::Write { offset, data }, ReplyKind::Written(len))
             }
-            FuseOp::Fsync => (Op::Flush, ReplyKind::Done),
             FuseOp::Fallocate { offset, len, mode } if mode & (PUNCH_HOLE | ZERO_RANGE) != 0 => {
                 // Not a discard, which would keep what is left of a block: both have to read as zeroes.
                 let keep_allocated = mode & ZERO_RANGE != 0;
@@ -183,7 +182,8 @@ impl Server {
             FuseOp::Open => return self.say(unique, &message::opened()),
             FuseOp::Nothing => return self.say(unique, &[]),
             FuseOp::Forget => return Ok(true),
-            FuseOp::Fallocate { .. } | FuseOp::Other => {
+            // Every completed write is durable. After this reply, the kernel completes each flush itself.
+            FuseOp::Fsync | FuseOp::Fallocate { .. } | FuseOp::Other => {
                 self.refuse(unique, Errno::NOSYS);
                 return Ok(true);
             }
@@ -243,15 +243,5 @@ impl Server {
         if let Err(error) = rustix::io::writev(self.channel.get_ref(), parts) {
             tracing::debug!(%error, "the kernel rejected a FUSE reply");
         }
-    }
-}
-
-fn errno(error: BlockError) -> Errno {
-    match error {
-        BlockError::ReadOnly => Errno::ROFS,
-        BlockError::NoSpace => Errno::NOSPC,
-        BlockError::Invalid => Errno::INVAL,
-        BlockError::TimedOut => Errno::TIMEDOUT,
-        _ => Errno::IO,
     }
 }

@@ -1,7 +1,7 @@
 //! A loop device over a file that this process serves.
 
 use super::{
-    Helper, HelperSignal, aside,
+    FORCED, Helper, HelperSignal, aside,
     handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
 };
@@ -79,7 +79,8 @@ impl FuseDevice {
                 successor = helper.ownership.successor() => successor,
             };
             self.server.drain().await;
-            let state = HandoverState { failure: self.uplink.failure(), unparsed: Vec::new() };
+            let state =
+                HandoverState { failure: self.uplink.failure(), ..HandoverState::default() };
             let tree = self.tree.borrow();
             let mut descriptors = vec![self.server.channel()];
             descriptors.extend(tree.as_ref().map(|tree| tree.root()));
@@ -107,7 +108,7 @@ impl FuseDevice {
             let device = device.clone();
             tokio::select! {
                 told = helper.told() => match told {
-                    HelperSignal::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
+                    HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
                     HelperSignal::Look => uplink.look(),
                     HelperSignal::End => if self.tree.take().is_some() {
                         // Waits for writes that this thread passes on.

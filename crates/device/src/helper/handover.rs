@@ -2,6 +2,7 @@
 //!
 //! 1. The successor connects.
 //! 2. The predecessor stops reading requests from the kernel, and answers those that it has read.
+//!    With ublk it need not, because the kernel reissues them to the successor.
 //! 3. It sends the device's descriptors (`SCM_RIGHTS`) and the [`HandoverState`].
 //! 4. The successor does everything that can fail, and then sends one byte to commit.
 //! 5. The predecessor exits if it receives that byte, and resumes if the socket closes instead.
@@ -42,6 +43,9 @@ pub(super) struct HandoverState {
     pub(super) failure: Option<String>,
     /// Bytes that were read from the kernel's NBD socket but not parsed.
     pub(super) unparsed: Vec<u8>,
+    /// The kernel's NBD client is connected to the node itself.
+    #[serde(default)]
+    pub(super) is_direct: bool,
 }
 
 /// The right to serve a device: its lock, and the socket on which a successor asks for it.

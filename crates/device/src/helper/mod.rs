@@ -12,6 +12,7 @@
 mod fuse_backend;
 mod handover;
 mod nbd_backend;
+mod ublk_backend;
 mod uplink;
 
 use crate::{
@@ -50,6 +51,8 @@ const START_MAX: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(200);
 /// Another process that looks whether there is a helper has its lock for an instant.
 const LOCK_TRIES: u32 = 20;
+/// The reason why a device fails after `SIGINT`.
+const FORCED: &str = "the device was detached by force";
 
 /// What a helper reads from its standard input.
 #[derive(Serialize, Deserialize)]
@@ -96,6 +99,7 @@ fn start() -> Result<(), String> {
         match helper.kind {
             DeviceKind::Fuse => fuse_backend::own(&helper, offer).await,
             DeviceKind::Nbd => nbd_backend::own(&helper, offer).await,
+            DeviceKind::Ublk => ublk_backend::own(&helper, offer).await,
         }
     })
 }
@@ -125,10 +129,11 @@ fn protect() {
     }
 }
 
-/// What both kinds have in common.
+/// What all kinds have in common.
 struct Helper {
     order: DeviceSpec,
-    identity: ClientIdentity,
+    /// The identity of the latest connection that no relay has made.
+    identity: Cell<ClientIdentity>,
     kind: DeviceKind,
     supervisor: Option<u64>,
     ownership: Ownership,
@@ -164,14 +169,14 @@ impl Helper {
         };
         let kind = match (&inherited, order.kind) {
             (Some(record), _) => record.kind,
-            (None, Some(DeviceKind::Fuse)) => DeviceKind::Fuse,
+            (None, Some(kind @ (DeviceKind::Fuse | DeviceKind::Ublk))) => kind,
             // Either way the module has to be loaded.
             (None, wanted) => wanted.unwrap_or(best()),
         };
         let identity = registry::identity(&order.source.volume)?;
         Ok(Self {
             order,
-            identity,
+            identity: Cell::new(identity),
             kind,
             supervisor,
             ownership,
@@ -362,10 +367,14 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
 
 /// The kernel's NBD client, if it has one.
 fn best() -> DeviceKind {
-    // Fails where there is none, or no modules.
-    let _ = Command::new("modprobe").args(["-q", "nbd"]).status();
+    load_module("nbd");
     match Nbd::open() {
         Ok(_) => DeviceKind::Nbd,
         Err(_) => DeviceKind::Fuse,
     }
+}
+
+fn load_module(name: &str) {
+    // This fails where the kernel lacks the module, or has it built in.
+    let _ = Command::new("modprobe").args(["-q", name]).status();
 }

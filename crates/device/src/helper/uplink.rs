@@ -1,32 +1,33 @@
-//! The volume as both kinds of device have it: always there. Requests wait while no node serves it, and fail
+//! The volume as a helper relays it: always there. Requests wait while no node serves it, and fail
 //! from the moment at which its attachment is over.
 
 use super::Helper;
-use crate::{LinkState, source::ConnectFailure};
-use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Request, Session};
+use crate::{LinkState, source::ConnectFailure, sysfs};
+use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Op, Request, Session};
 use holdfast_frontend::{
     Relay,
     nbd::{AgreedExport, Mode, PAYLOAD_BYTES_MAX, proto::transmission_flag},
 };
-use holdfast_io::{BufPool, net::Stream};
+use holdfast_io::{BufPool, BusyPoll, net::Stream};
 use holdfast_types::IdMap;
 use std::{
     cell::{Cell, RefCell},
     convert::Infallible,
-    fs,
     future::{pending, poll_fn},
     io,
     path::Path,
     rc::Rc,
     task::Poll,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{sync::Notify, time::sleep};
 
 /// Memory for requests under way: what comes beyond takes the heap.
 const BUFFERS_BYTES: usize = 64 << 20;
+/// The longest busy poll for a reply. A read from a fast disk takes less.
+const POLL_MAX: Duration = Duration::from_micros(100);
 /// When requests wait and none is answered for so long, the node is asked why.
-const STANDSTILL: Duration = Duration::from_secs(2);
+pub(super) const STANDSTILL: Duration = Duration::from_secs(2);
 
 /// The device's connection to its volume. Requests wait while no node serves the volume, and fail
 /// once the attachment has ended. Serving starts with [`Self::run`].
@@ -41,6 +42,8 @@ pub(super) struct Uplink {
     asked: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
     requests: Cell<u64>,
     answers: Cell<u64>,
+    /// A read was submitted since [`Self::busy_poll`] last looked.
+    has_new_read: Cell<bool>,
     /// Why there is no volume any more.
     over: RefCell<Option<String>>,
     ends: Notify,
@@ -51,7 +54,7 @@ impl Uplink {
     /// Begins with the connection `first`, or makes one.
     pub(super) fn new(helper: &Helper, geometry: Geometry, first: Option<Stream>) -> Rc<Self> {
         let pool = BufPool::new(BUFFERS_BYTES);
-        let relay = Relay::new(pool.clone(), geometry, helper.identity);
+        let relay = Relay::new(pool.clone(), geometry, helper.identity.get());
         Rc::new(Self {
             pool,
             session: relay.open(),
@@ -61,6 +64,7 @@ impl Uplink {
             asked: RefCell::default(),
             requests: Cell::new(0),
             answers: Cell::new(0),
+            has_new_read: Cell::new(false),
             over: RefCell::default(),
             ends: Notify::new(),
             grows: Notify::new(),
@@ -114,6 +118,7 @@ impl Uplink {
             never = self.hand_back() => match never {},
             never = self.watch(helper) => match never {},
             () = self.ends.notified() => {}
+            never = self.busy_poll() => match never {},
         }
         // The connection went with the relay's future: nothing is sent after it was said to have failed.
         self.session.close();
@@ -170,6 +175,28 @@ impl Uplink {
         .await
     }
 
+    /// Polls for the replies to reads instead of sleeping (ADR 0061). A write takes too long for
+    /// that, and polling for the next request takes the core from the kernel and the application.
+    async fn busy_poll(&self) -> Infallible {
+        let mut policy = BusyPoll::new(POLL_MAX, Instant::now());
+        loop {
+            // The task that submits reads also polls this future, so it needs no waker.
+            poll_fn(|_| if self.has_new_read.take() { Poll::Ready(()) } else { Poll::Pending })
+                .await;
+            let mut polls = policy.should_start(Instant::now());
+            while polls {
+                // This lets the runtime look at the sockets.
+                tokio::task::yield_now().await;
+                if self.has_new_read.get() || self.asked.borrow().is_empty() {
+                    break;
+                }
+                // The node may need this core.
+                std::thread::yield_now();
+                polls = policy.should_continue(Instant::now());
+            }
+        }
+    }
+
     /// A node whose volume has no majority keeps its connections and says nothing on them, as one with slow
     /// disks does. Only a new client is told which it is.
     async fn watch(&self, helper: &Helper) -> Infallible {
@@ -203,6 +230,9 @@ impl BlockDevice for Uplink {
         }
         let tag = self.requests.replace(self.requests.get() + 1);
         self.asked.borrow_mut().insert(tag, (session.clone(), request.tag));
+        if matches!(request.op, Op::Read { .. }) {
+            self.has_new_read.set(true);
+        }
         request.tag = tag;
         request.context.io_timeout = self.io_timeout;
         self.relay.submit(&self.session, request);
@@ -220,13 +250,10 @@ pub(super) fn geometry(agreed: &AgreedExport) -> Geometry {
 }
 
 /// Returns the geometry that the kernel has for a device.
-fn geometry_of(device: &Path) -> io::Result<Geometry> {
+pub(super) fn geometry_of(device: &Path) -> io::Result<Geometry> {
     /// The unit of `size`, whatever the device's block size is.
     const SECTOR_BYTES: u64 = 512;
-    let dir = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
-    let number = |name: &str| {
-        fs::read_to_string(dir.join(name))?.trim().parse::<u64>().map_err(io::Error::other)
-    };
+    let number = |name| sysfs::read(device, name)?.parse::<u64>().map_err(io::Error::other);
     let block_bytes = number("queue/logical_block_size")? as u32;
     Ok(Geometry {
         size_bytes: number("size")? * SECTOR_BYTES,

@@ -87,7 +87,7 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             (LinkState::Waiting { why, .. }, true, _) => say(&mut said, format!("waiting: {why}")),
             // `device detach` forgets a device just after its process has ended.
             (_, false, _) if lived => {}
-            (_, false, DeviceKind::Nbd) => {
+            (_, false, DeviceKind::Nbd | DeviceKind::Ublk) => {
                 if let Err(why) = attach(&record.order) {
                     say(&mut said, format!("waiting: {why}"));
                 }

@@ -1,23 +1,34 @@
-//! The kernel's own NBD client, connected to this process. That connection outlasts those to the node, so the
-//! kernel has nothing to complain of or to send again when a node goes.
+//! The kernel's own NBD client.
+//!
+//! Where that is safe, it is connected to the node ([`direct`]). Otherwise it is connected to this
+//! process, which relays its requests. That connection outlasts those to the node, so the kernel has
+//! nothing to report or to resend when a node goes.
+
+mod direct;
 
 use super::{
-    Helper, HelperSignal, aside,
+    FORCED, Helper, HelperSignal, aside,
     handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
 };
 use crate::{
     netlink::{DeadLinks, Nbd, NbdDeviceConfig, index_of},
-    registry,
+    registry, sysfs,
 };
+use direct::Outcome;
 use holdfast_block::{ArrivalOrder, BlockDevice as _, Geometry};
-use holdfast_frontend::nbd::{ConnectionEnd, Contexts, Mode, Negotiated, serve_until};
+use holdfast_frontend::nbd::{
+    AgreedExport, ConnectionEnd, Contexts, Mode, Negotiated, proto::transmission_flag, serve_until,
+};
 use holdfast_io::net::Stream;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
-    os::{fd::AsFd as _, unix::net::UnixStream},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::PathBuf,
     rc::Rc,
     thread,
@@ -34,42 +45,88 @@ const SOCKET_BYTES: usize = 2 << 20;
 /// Between two looks at whether a device without a connection is still there: the kernel does not tell.
 const GONE_EVERY: Duration = Duration::from_millis(100);
 
+/// The way that a device's requests take.
+enum Route {
+    /// To the node, over this connection if the helper has it.
+    Direct(Option<OwnedFd>),
+    Relayed(Rc<Uplink>, KernelSocket),
+}
+
 pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), String> {
-    let cannot = |error: io::Error| format!("cannot create an NBD device: {error}");
-    let nbd = Nbd::open().map_err(cannot)?;
-    let links = nbd.dead_links().map_err(cannot)?;
+    let nbd = Nbd::open().map_err(cannot_create)?;
+    let links = nbd.dead_links().map_err(cannot_create)?;
     let is_inherited = offer.is_some();
-    let (uplink, index, stream) = match (offer, left_over(helper)) {
+    let (index, route) = match (offer, left_over(helper)) {
         (Some(offer), _) => take_over(helper, offer)
             .map_err(|error| format!("cannot take over the NBD device: {error}"))?,
         // Also while no node answers, or the volume is another's: only a helper can have its requests fail.
-        (None, Some(index)) => {
-            let uplink = Uplink::resume(helper, &path_of(index), None).map_err(cannot)?;
-            (uplink, index, hand_in(index).await.map_err(cannot)?)
-        }
-        (None, None) => {
-            let (first, agreed) = helper.first(Mode::Extended).await?;
-            let shape = NbdDeviceConfig {
-                size_bytes: agreed.size_bytes,
-                block_bytes: agreed.block_bytes,
-                flags: agreed.flags,
-                wait_s: helper.order.wait_s.unwrap_or(FOR_EVER_S),
-            };
-            let (stream, kernels) = pair().map_err(cannot)?;
-            let index = nbd.connect(kernels.as_fd(), shape).map_err(cannot)?;
-            (Uplink::new(helper, geometry(&agreed), Some(first)), index, stream)
-        }
+        (None, Some(index)) if direct::is_allowed(&helper.order) => (index, Route::Direct(None)),
+        (None, Some(index)) => (index, relayed(helper, index, None).await.map_err(cannot_create)?),
+        (None, None) => create(helper, &nbd).await?,
     };
     if !is_inherited && let Err(why) = helper.ready(path_of(index)) {
         // Nobody would know of it. The first reason is the one to tell.
         let _ = nbd.disconnect(index);
         return Err(why);
     }
+    let served = serve(helper, &links, index, route).await;
+    let exit = served.map_err(|error| format!("cannot keep /dev/nbd{index} connected: {error}"))?;
+    if exit == Exit::DeviceRemoved {
+        // The next device may get its number, and must not be taken for this one.
+        registry::forget(&helper.source().volume);
+    }
+    Ok(())
+}
+
+fn cannot_create(error: io::Error) -> String {
+    format!("cannot create an NBD device: {error}")
+}
+
+async fn create(helper: &Helper, nbd: &Nbd) -> Result<(u32, Route), String> {
+    let config = |agreed: &AgreedExport| NbdDeviceConfig {
+        size_bytes: agreed.size_bytes,
+        block_bytes: agreed.block_bytes,
+        // Every acknowledged write is durable, so the kernel need not send flushes.
+        flags: agreed.flags & !(transmission_flag::SEND_FLUSH | transmission_flag::SEND_FUA),
+        wait_s: helper.order.wait_s.unwrap_or(FOR_EVER_S),
+    };
+    let (first, agreed) = helper.first(Mode::Extended).await?;
+    if direct::is_allowed(&helper.order)
+        && let Ok(Some((socket, agreed))) = direct::connect(helper).await
+    {
+        let index = nbd.connect(socket.as_fd(), config(&agreed)).map_err(cannot_create)?;
+        return Ok((index, Route::Direct(Some(socket))));
+    }
+    let (ours, kernels) = pair().map_err(cannot_create)?;
+    let index = nbd.connect(kernels.as_fd(), config(&agreed)).map_err(cannot_create)?;
+    Ok((index, Route::Relayed(Uplink::new(helper, geometry(&agreed), Some(first)), ours)))
+}
+
+/// Connects an existing device to this process. It has failed if `failure` is given.
+async fn relayed(helper: &Helper, index: u32, failure: Option<String>) -> io::Result<Route> {
+    Ok(Route::Relayed(Uplink::resume(helper, &path_of(index), failure)?, hand_in(index).await?))
+}
+
+async fn serve(
+    helper: &Helper,
+    links: &DeadLinks,
+    index: u32,
+    mut route: Route,
+) -> io::Result<Exit> {
+    let (uplink, kernel) = loop {
+        route = match route {
+            Route::Relayed(uplink, kernel) => break (uplink, kernel),
+            Route::Direct(socket) => match direct::supervise(helper, links, index, socket).await? {
+                Outcome::Exit(exit) => return Ok(exit),
+                Outcome::Relay(failure) => relayed(helper, index, failure).await?,
+            },
+        };
+    };
     let keep = async {
         loop {
             tokio::select! {
                 told = helper.told() => match told {
-                    HelperSignal::GiveUp => uplink.give_up("the device was detached by force".to_owned()),
+                    HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
                     HelperSignal::Look => uplink.look(),
                     HelperSignal::End => end(index, uplink.is_over()),
                 },
@@ -77,18 +134,12 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Str
             }
         }
     };
-    let served = tokio::select! {
+    tokio::select! {
         biased;
-        served = answer(helper, &uplink, &links, index, stream) => served,
+        served = answer(helper, &uplink, links, index, kernel) => served,
         never = uplink.run(helper) => match never {},
         never = keep => never,
-    };
-    let exit = served.map_err(|error| format!("cannot keep /dev/nbd{index} connected: {error}"))?;
-    if exit == Exit::DeviceRemoved {
-        // The next device may get its number, and must not be taken for this one.
-        registry::forget(&helper.source().volume);
     }
-    Ok(())
 }
 
 /// This process's end of the connection to the kernel.
@@ -105,14 +156,17 @@ enum Exit {
     HandedOver,
 }
 
-fn take_over(helper: &Helper, mut offer: Offer) -> io::Result<(Rc<Uplink>, u32, KernelSocket)> {
+fn take_over(helper: &Helper, mut offer: Offer) -> io::Result<(u32, Route)> {
     let device = helper.inherited_device()?;
     let index = index_of(&device).ok_or(io::ErrorKind::InvalidData)?;
-    let HandoverState { failure, unparsed } = std::mem::take(&mut offer.state);
-    let uplink = Uplink::resume(helper, &device, failure)?;
-    let socket = next(&mut offer.backend)?.into();
+    let HandoverState { failure, unparsed, is_direct } = std::mem::take(&mut offer.state);
+    let kernel = KernelSocket { socket: next(&mut offer.backend)?.into(), unparsed };
+    let route = match is_direct {
+        true => Route::Direct(offer.backend.next()),
+        false => Route::Relayed(Uplink::resume(helper, &device, failure)?, kernel),
+    };
     helper.take_over(offer)?;
-    Ok((uplink, index, KernelSocket { socket, unparsed }))
+    Ok((index, route))
 }
 
 /// Answers the kernel until the device is gone or a successor has taken it.
@@ -139,7 +193,7 @@ async fn answer(
         let (pool, successor) = (uplink.pool.clone(), helper.ownership.successor());
         let end = match serve_until(stream, negotiated, uplink.clone(), pool, successor).await {
             Ok((successor, unparsed)) => {
-                let state = HandoverState { failure: uplink.failure(), unparsed };
+                let state = HandoverState { failure: uplink.failure(), unparsed, is_direct: false };
                 if helper.hand_over(successor, &state, &[socket.as_fd()]) {
                     return Ok(Exit::HandedOver);
                 }
@@ -216,7 +270,7 @@ fn path_of(index: u32) -> PathBuf {
 
 /// The id of the process that made the device, while there is that device.
 fn maker_of(index: u32) -> Option<String> {
-    fs::read_to_string(format!("/sys/block/nbd{index}/pid")).ok()
+    sysfs::read(&path_of(index), "pid").ok()
 }
 
 /// The device that an earlier helper of this attachment left behind: its requests wait for a connection.

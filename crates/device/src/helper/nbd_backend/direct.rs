@@ -1,0 +1,282 @@
+//! Connects the kernel's NBD client straight to the node (ADR 0061).
+//!
+//! The helper makes each connection, identifies it, and passes it to the kernel. It never reads from
+//! or writes to the connection after that. When the kernel reports the link dead, the helper passes
+//! in the next one, whose generation fences the previous one.
+
+use super::{
+    super::{
+        FORCED, Helper, HelperSignal, RETRY, aside,
+        handover::HandoverState,
+        uplink::{STANDSTILL, geometry_of},
+    },
+    Exit, GONE_EVERY, SOCKET_BYTES, end, grow, hand_in, maker_of, pair, path_of,
+};
+use crate::{
+    DeviceSpec, LinkState,
+    netlink::{DeadLinks, Nbd},
+    source::ConnectFailure,
+    sysfs,
+};
+use holdfast_block::ClientIdentity;
+use holdfast_frontend::nbd::{
+    AgreedExport, Mode,
+    proto::{self, Errno, command, transmission_flag},
+};
+use holdfast_io::net::Stream;
+use rustix::net::{Shutdown, shutdown, sockopt::set_socket_send_buffer_size_force};
+use std::{
+    cell::RefCell,
+    io,
+    os::fd::{AsFd as _, OwnedFd},
+    thread,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::{sleep, timeout},
+};
+
+/// The kernel resends a request whose connection was replaced only when this timeout expires. It
+/// also logs each request that takes longer, so the timeout cannot be much shorter.
+const RESEND_AFTER_MS: &str = "2000";
+/// The longest wait for the engine to fence the previous connection. It needs a quorum for that.
+const IDENTIFY_MAX: Duration = Duration::from_secs(15);
+
+/// The reason why a helper stops supervising a direct device.
+pub(super) enum Outcome {
+    Exit(Exit),
+    /// The helper has to relay the requests from now on, or to fail them for this reason.
+    Relay(Option<String>),
+}
+
+/// Returns whether the kernel may get the node's socket, as far as the order can tell.
+pub(super) fn is_allowed(order: &DeviceSpec) -> bool {
+    let source = &order.source;
+    let is_local = source.address.starts_with("unix:") && source.certificates.is_none();
+    is_local && order.wait_s.is_none() && !order.relayed
+}
+
+/// Returns an identified connection, or `None` if this export cannot be used directly. The socket is
+/// not registered with the runtime, which would wake this process for every reply.
+pub(super) async fn connect(
+    helper: &Helper,
+) -> Result<Option<(OwnedFd, AgreedExport)>, ConnectFailure> {
+    let (mut stream, agreed) = helper.source().connect(Mode::Simple).await?;
+    // A node does not fence read-only connections, so a later helper could not replace this one.
+    if agreed.flags & transmission_flag::READ_ONLY != 0 {
+        return Ok(None);
+    }
+    let mut identity = helper.identity.get();
+    identity.generation += 1;
+    helper.identity.set(identity);
+    let identified = async {
+        if !timeout(IDENTIFY_MAX, identify(&mut stream, identity)).await?? {
+            return Ok(None);
+        }
+        // Where that is not allowed, large requests take more turns.
+        let _ = set_socket_send_buffer_size_force(&stream, SOCKET_BYTES);
+        stream.as_fd().try_clone_to_owned().map(Some)
+    };
+    let socket = identified.await.map_err(|error: io::Error| {
+        ConnectFailure::Unavailable(format!("the engine did not admit the connection: {error}"))
+    })?;
+    Ok(socket.map(|socket| (socket, agreed)))
+}
+
+/// Returns `false` if the node lacks the command. Such a node fails requests when its engine stops.
+async fn identify(stream: &mut Stream, identity: ClientIdentity) -> io::Result<bool> {
+    let request = [
+        &proto::REQUEST_MAGIC.to_be_bytes()[..],
+        &0_u16.to_be_bytes(),
+        &command::IDENTIFY_KERNEL.to_be_bytes(),
+        &identity.generation.to_be_bytes(),
+        &identity.client.to_be_bytes(),
+        &0_u32.to_be_bytes(),
+    ];
+    stream.write_all(&request.concat()).await?;
+    let (magic, error) = (stream.read_u32().await?, stream.read_u32().await?);
+    if magic != proto::SIMPLE_REPLY_MAGIC || stream.read_u64().await? != identity.generation {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    match error {
+        0 => Ok(true),
+        _ if error == Errno::Inval as u32 => Ok(false),
+        _ => Err(io::Error::other(format!("NBD error {error}"))),
+    }
+}
+
+/// Keeps the device connected. `connection` is the one that the kernel has, if the helper has it too.
+pub(super) async fn supervise(
+    helper: &Helper,
+    links: &DeadLinks,
+    index: u32,
+    connection: Option<OwnedFd>,
+) -> io::Result<Outcome> {
+    let connection = RefCell::new(connection);
+    let device = DirectDevice { helper, links, index, maker: maker_of(index), connection };
+    let outcome = tokio::select! {
+        biased;
+        outcome = device.handle_signals() => outcome,
+        outcome = device.stay_connected() => outcome?,
+        outcome = device.hand_over() => outcome?,
+    };
+    if matches!(outcome, Outcome::Relay(_)) {
+        device.cut();
+    }
+    Ok(outcome)
+}
+
+struct DirectDevice<'a> {
+    helper: &'a Helper,
+    links: &'a DeadLinks,
+    index: u32,
+    /// Tells this device from a later one with the same index.
+    maker: Option<String>,
+    connection: RefCell<Option<OwnedFd>>,
+}
+
+impl DirectDevice<'_> {
+    async fn stay_connected(&self) -> io::Result<Outcome> {
+        loop {
+            if self.connection.borrow().is_none()
+                && let Some(outcome) = self.reconnect().await?
+            {
+                return Ok(outcome);
+            }
+            self.helper.link(LinkState::Connected);
+            // The change waits for the requests in flight, so it needs a connection.
+            let path = path_of(self.index);
+            if sysfs::read(&path, "queue/io_timeout").is_ok_and(|it| it != RESEND_AFTER_MS) {
+                thread::spawn(move || sysfs::tune(&path, "io_timeout", RESEND_AFTER_MS));
+            }
+            tokio::select! {
+                dead = self.links.next(self.index) => dead?,
+                outcome = self.watch() => return Ok(outcome),
+            }
+            self.cut();
+            self.helper.waits("the connection ended".to_owned());
+        }
+    }
+
+    /// Passes the kernel a new connection, or returns why there will be none.
+    async fn reconnect(&self) -> io::Result<Option<Outcome>> {
+        let (socket, agreed) = loop {
+            let connected = connect(self.helper).await;
+            if self.is_gone() {
+                return Ok(Some(Outcome::Exit(Exit::DeviceRemoved)));
+            }
+            match connected {
+                Ok(Some(connected)) => break connected,
+                Ok(None) => return Ok(Some(Outcome::Relay(None))),
+                Err(ConnectFailure::AttachmentEnded(why)) => {
+                    return Ok(Some(Outcome::Relay(Some(why))));
+                }
+                Err(ConnectFailure::Unavailable(why)) => self.helper.waits(why),
+            }
+            sleep(RETRY).await;
+        };
+        // The kernel ignores the socket if it has not noticed the end of the fenced connection yet.
+        // It then reports a dead link after this point, and the helper connects once more.
+        self.links.clear();
+        let (index, kernels) = (self.index, socket.try_clone()?);
+        self.connection.replace(Some(socket));
+        aside(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
+        if agreed.size_bytes > geometry_of(&path_of(index))?.size_bytes {
+            grow(index, agreed.size_bytes);
+        }
+        Ok(None)
+    }
+
+    /// Reports why requests make no progress. A node without a quorum keeps its connections and
+    /// tells only new clients.
+    async fn watch(&self) -> Outcome {
+        loop {
+            let before = self.completed_if_busy();
+            sleep(STANDSTILL).await;
+            if self.is_gone() {
+                return Outcome::Exit(Exit::DeviceRemoved);
+            }
+            let stands = || before.is_some() && self.completed_if_busy() == before;
+            if !stands() {
+                self.helper.link(LinkState::Connected);
+                continue;
+            }
+            self.repeat_dead_link().await;
+            match self.helper.source().connect(Mode::Simple).await {
+                Err(ConnectFailure::AttachmentEnded(why)) => return Outcome::Relay(Some(why)),
+                Err(ConnectFailure::Unavailable(why)) if stands() => self.helper.waits(why),
+                _ => self.helper.link(LinkState::Connected),
+            }
+        }
+    }
+
+    /// Returns the number of completed requests, if any is in flight.
+    fn completed_if_busy(&self) -> Option<u64> {
+        // Reads, writes, requests in flight and discards: see Documentation/block/stat.rst.
+        let stat = sysfs::read(&path_of(self.index), "stat").ok()?;
+        let field = |at| stat.split_whitespace().nth(at)?.parse::<u64>().ok();
+        (field(8)? > 0).then_some(field(0)? + field(4)? + field(11)?)
+    }
+
+    /// Makes the kernel report the link dead again if it is, by offering a closed connection.
+    async fn repeat_dead_link(&self) {
+        if !self.is_gone()
+            && let Err(error) = hand_in(self.index).await
+        {
+            tracing::warn!(%error, "cannot check the connection of /dev/nbd{}", self.index);
+        }
+    }
+
+    /// Resolves when a successor has taken the device. The kernel's connection is not disturbed.
+    async fn hand_over(&self) -> io::Result<Outcome> {
+        // An older release takes the first descriptor for its connection to the kernel. It finds
+        // that one closed, fences the direct connection, and relays from then on.
+        let closed = pair()?.0.socket;
+        let state = HandoverState { is_direct: true, ..HandoverState::default() };
+        loop {
+            let successor = self.helper.ownership.successor().await;
+            let connection = self.connection.borrow();
+            let mut descriptors = vec![closed.as_fd()];
+            descriptors.extend(connection.as_ref().map(OwnedFd::as_fd));
+            if self.helper.hand_over(successor, &state, &descriptors) {
+                // The successor has missed any earlier report. This helper must not run its other
+                // tasks any more, so the call blocks.
+                Nbd::open()?.reconnect(self.index, closed.as_fd())?;
+                return Ok(Outcome::Exit(Exit::HandedOver));
+            }
+        }
+    }
+
+    async fn handle_signals(&self) -> Outcome {
+        let mut is_ending = false;
+        loop {
+            tokio::select! {
+                told = self.helper.told() => match told {
+                    HelperSignal::GiveUp => return Outcome::Relay(Some(FORCED.to_owned())),
+                    // The node checks requests against the size at the start of the connection.
+                    HelperSignal::Look => self.cut(),
+                    HelperSignal::End => {
+                        end(self.index, false);
+                        is_ending = true;
+                    }
+                },
+                () = sleep(GONE_EVERY), if is_ending => if self.is_gone() {
+                    return Outcome::Exit(Exit::DeviceRemoved);
+                },
+            }
+        }
+    }
+
+    /// Ends the kernel's connection, which closing this process's descriptor would not do.
+    fn cut(&self) {
+        if let Some(connection) = self.connection.take() {
+            // This fails only if it has ended already.
+            let _ = shutdown(connection, Shutdown::Both);
+        }
+    }
+
+    fn is_gone(&self) -> bool {
+        self.maker.is_none() || maker_of(self.index) != self.maker
+    }
+}

@@ -1,0 +1,171 @@
+//! A ublk device. It outlives its helper, and the kernel reissues unanswered requests to the next.
+//!
+//! A handover is therefore a recovery: the predecessor exits, and the successor's session generation
+//! fences what it had in flight.
+
+use super::{
+    FORCED, Helper, HelperSignal, aside,
+    handover::{HandoverState, Offer},
+    load_module,
+    uplink::{Uplink, geometry},
+};
+use crate::{registry, sysfs, ublk::Server};
+use holdfast_block::BlockDevice as _;
+use holdfast_frontend::nbd::Mode;
+use holdfast_io::ublk::{self, Device, Params, Queue};
+use std::{convert::Infallible, fs::File, io, rc::Rc, thread, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// The kernel is silent about a request that exceeds this timeout. Before Linux 6.15, it is how the
+/// kernel notices the exit of a helper that had every tag in flight.
+const REQUEST_TIMEOUT_MS: &str = "1000";
+/// The longest wait for the kernel to finish with the previous helper. It exceeds the default
+/// request timeout of 30 s.
+const RECOVERY_MAX: Duration = Duration::from_secs(45);
+/// The interval between attempts to begin the recovery.
+const RECOVERY_RETRY: Duration = Duration::from_millis(5);
+
+pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), String> {
+    let known = registry::record(&helper.source().volume)
+        .filter(|record| record.order.source.is_same(helper.source()))
+        .and_then(|record| Device::find(&record.device, helper.identity.get().client));
+    let Some(device) = known else {
+        return match offer {
+            Some(_) => Err("the ublk device to take over does not exist".to_owned()),
+            None => create(helper).await,
+        };
+    };
+    let recovered = recover(helper, device, offer).await;
+    let (uplink, queue) =
+        recovered.map_err(|error| format!("cannot recover the ublk device: {error}"))?;
+    serve(helper, device, &uplink, queue, async { Ok(()) }).await
+}
+
+async fn create(helper: &Helper) -> Result<(), String> {
+    let cannot = |error: io::Error| format!("cannot create a ublk device: {error}");
+    load_module("ublk_drv");
+    if !ublk::is_supported() {
+        return Err("this kernel has no ublk driver; choose another kind of device".to_owned());
+    }
+    let (first, agreed) = helper.first(Mode::Extended).await?;
+    let geometry = geometry(&agreed);
+    let device = Device::add(Params {
+        size_bytes: geometry.size_bytes,
+        block_bytes: geometry.logical_block_bytes,
+        read_only: geometry.read_only,
+        owner: helper.identity.get().client,
+    });
+    let device = device.map_err(cannot)?;
+    let uplink = Uplink::new(helper, geometry, Some(first));
+    let started = async {
+        let started = aside(move || {
+            device.start()?;
+            // The node schedules the requests.
+            sysfs::tune(&device.path(), "scheduler", "none");
+            sysfs::tune(&device.path(), "io_timeout", REQUEST_TIMEOUT_MS);
+            Ok(())
+        });
+        let named = started.await.map_err(cannot).and_then(|()| helper.ready(device.path()));
+        if named.is_err() {
+            // Nobody would know of the device. The first error is the one to report.
+            let _ = aside(move || device.remove()).await;
+        }
+        named
+    };
+    let queue = Queue::open(device).inspect_err(|_| drop(device.remove())).map_err(cannot)?;
+    serve(helper, device, &uplink, queue, started).await
+}
+
+/// Takes over the device of a helper that has died, or that exits when its `offer` is accepted.
+/// After an error, the device waits for another helper.
+async fn recover(
+    helper: &Helper,
+    device: Device,
+    mut offer: Option<Offer>,
+) -> io::Result<(Rc<Uplink>, Queue)> {
+    let failure = offer.as_mut().and_then(|offer| offer.state.failure.take());
+    let uplink = Uplink::resume(helper, &device.path(), failure)?;
+    let is_handover = offer.map(|offer| helper.take_over(offer)).transpose()?.is_some();
+    let until = Instant::now() + RECOVERY_MAX;
+    while let Err(error) = device.begin_recovery() {
+        if error.kind() != io::ErrorKind::ResourceBusy || Instant::now() > until {
+            return Err(error);
+        }
+        sleep(RECOVERY_RETRY).await;
+    }
+    let queue = Queue::open(device)?;
+    device.end_recovery()?;
+    if !is_handover {
+        helper.ready(device.path()).map_err(io::Error::other)?;
+    }
+    Ok((uplink, queue))
+}
+
+/// Serves the kernel, also during `start`, until the device is gone or a successor has taken it.
+async fn serve(
+    helper: &Helper,
+    device: Device,
+    uplink: &Rc<Uplink>,
+    queue: Queue,
+    start: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    let mut server = Server::new(queue, uplink.clone(), uplink.pool.clone());
+    let control = async {
+        start.await?;
+        tokio::select! {
+            never = handle_signals(helper, device, uplink) => match never {},
+            () = hand_over(helper, uplink) => Ok(()),
+        }
+    };
+    tokio::select! {
+        biased;
+        served = server.serve() => {
+            served.map_err(|error| format!("the ublk connection to the kernel failed: {error}"))?;
+            // The next device may get its number, and must not be taken for this one.
+            registry::forget(&helper.source().volume);
+            Ok(())
+        }
+        never = uplink.run(helper) => match never {},
+        ended = control => ended,
+    }
+}
+
+/// Resolves when a successor has taken the device.
+async fn hand_over(helper: &Helper, uplink: &Uplink) {
+    loop {
+        let successor = helper.ownership.successor().await;
+        let state = HandoverState { failure: uplink.failure(), ..HandoverState::default() };
+        if helper.hand_over(successor, &state, &[]) {
+            return;
+        }
+    }
+}
+
+async fn handle_signals(helper: &Helper, device: Device, uplink: &Uplink) -> Infallible {
+    loop {
+        // Both changes wait for requests that this thread answers.
+        tokio::select! {
+            told = helper.told() => match told {
+                HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
+                HelperSignal::Look => uplink.look(),
+                HelperSignal::End => drop(thread::spawn(move || remove(device))),
+            },
+            () = uplink.grown() => {
+                let size_bytes = uplink.geometry().size_bytes;
+                thread::spawn(move || {
+                    if let Err(error) = device.resize(size_bytes) {
+                        tracing::warn!(%error, "cannot resize the device to the size of its volume");
+                    }
+                });
+            }
+        }
+    }
+}
+
+fn remove(device: Device) {
+    // The removal would discard the device's dirty pages. A failed device cannot write them.
+    let _ = File::open(device.path()).and_then(|file| file.sync_all());
+    if let Err(error) = device.remove() {
+        tracing::warn!(%error, "cannot remove {}", device.path().display());
+    }
+}
