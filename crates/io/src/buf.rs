@@ -26,7 +26,7 @@
 mod buddy;
 mod memory;
 
-use self::memory::{Arena, BufferRef, ZEROES_BYTES};
+use self::memory::{Arena, BufferRef};
 use std::{
     fmt,
     ops::{Deref, DerefMut, Range},
@@ -116,7 +116,7 @@ impl BufPool {
 
 /// A buffer with one owner, which may write to it. Length is a multiple of [`ALIGN`].
 pub struct BufMut {
-    /// Invariant: unique.
+    /// Invariant: unique, and a view of the whole buffer.
     memory: BufferRef,
 }
 
@@ -124,7 +124,7 @@ impl BufMut {
     /// Makes it shareable and read-only.
     #[must_use]
     pub fn freeze(self) -> Buf {
-        Buf { at: 0, len: self.memory.bytes(), memory: self.memory }
+        Buf { memory: self.memory }
     }
 
     /// The arena that it lies in, or `None` on the heap.
@@ -138,8 +138,6 @@ impl BufMut {
 #[derive(Clone)]
 pub struct Buf {
     memory: BufferRef,
-    at: usize,
-    len: usize,
 }
 
 impl Buf {
@@ -149,13 +147,12 @@ impl Buf {
     /// If `range` leaves the view.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Buf {
-        assert!(range.start <= range.end && range.end <= self.len, "{range:?} of {}", self.len);
-        Buf { memory: self.memory.clone(), at: self.at + range.start, len: range.len() }
+        Buf { memory: self.memory.clone().narrow(range) }
     }
 
     /// The whole buffer back for writing, if this is the only view of it; else `self`.
     pub fn try_into_mut(self) -> Result<BufMut, Buf> {
-        if self.memory.is_unique() { Ok(BufMut { memory: self.memory }) } else { Err(self) }
+        if self.memory.is_unique() { Ok(BufMut { memory: self.memory.widen() }) } else { Err(self) }
     }
 
     /// A view of `len` zero bytes, `len` ≤ 256 KiB, of one region that all share.
@@ -164,8 +161,7 @@ impl Buf {
     /// If `len` is greater.
     #[must_use]
     pub fn zeroes(len: usize) -> Buf {
-        assert!(len <= ZEROES_BYTES, "{len} zeroes");
-        Buf { memory: BufferRef::zeroes(), at: 0, len }
+        Buf { memory: BufferRef::zeroes().narrow(0..len) }
     }
 
     /// The arena that it lies in, or `None` for the heap and [`Self::zeroes`].
@@ -177,19 +173,22 @@ impl Buf {
 
 impl Deref for BufMut {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
-        self.memory.slice(0, self.memory.bytes())
+        self.memory.bytes()
     }
 }
 impl DerefMut for BufMut {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
-        self.memory.slice_mut()
+        self.memory.bytes_mut()
     }
 }
 impl Deref for Buf {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
-        self.memory.slice(self.at, self.len)
+        self.memory.bytes()
     }
 }
 impl AsRef<[u8]> for Buf {

@@ -15,6 +15,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use std::{
     alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error},
     cell::{Cell, RefCell},
+    ops::Range,
     ptr::NonNull,
     rc::Rc,
     sync::{
@@ -110,9 +111,9 @@ impl Arena {
             assert_eq!(run.references.get(), 0, "page {first} handed out while in use");
             run.references.set(1);
             run.pages.set(pages);
-            return BufferRef(BufferBacking::Arena { arena: Rc::clone(self), first });
+            return BufferRef::whole(BufferBacking::Arena { arena: Rc::clone(self), first });
         }
-        BufferRef(BufferBacking::Heap(Rc::new(HeapBuffer::new(bytes, self))))
+        BufferRef::whole(BufferBacking::Heap(Rc::new(HeapBuffer::new(bytes, self))))
     }
 }
 
@@ -152,7 +153,7 @@ impl Drop for HeapBuffer {
 }
 
 /// Length of the region of zeroes: one record's payload.
-pub(super) const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
+const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
 
 /// Returns a mapping that is never written, because [`BufferRef::is_unique`] denies it.
 fn zeroes() -> &'static MmapRaw {
@@ -160,8 +161,16 @@ fn zeroes() -> &'static MmapRaw {
     ZEROES.get_or_init(|| map(ZEROES_BYTES))
 }
 
-/// One reference to a buffer. Cloning and dropping count, and never allocate.
-pub(super) struct BufferRef(BufferBacking);
+/// One reference to a buffer, and the range of it that the holder sees. Cloning and dropping count,
+/// and never allocate.
+#[derive(Clone)]
+pub(super) struct BufferRef {
+    backing: BufferBacking,
+    /// Invariant: the `len` bytes from `base` lie inside `backing`. The data plane reads them so
+    /// often that they are not derived from `backing` each time.
+    base: *mut u8,
+    len: usize,
+}
 
 enum BufferBacking {
     Arena { arena: Rc<Arena>, first: u32 },
@@ -170,42 +179,45 @@ enum BufferBacking {
 }
 
 impl BufferRef {
+    fn whole(backing: BufferBacking) -> Self {
+        let (base, len) = match &backing {
+            BufferBacking::Arena { arena, first } => (
+                arena.mapping.as_mut_ptr().wrapping_add(*first as usize * ALIGN),
+                arena.runs[*first as usize].pages.get() as usize * ALIGN,
+            ),
+            BufferBacking::Heap(heap) => (heap.base.as_ptr(), heap.bytes),
+            BufferBacking::Zeroes => (zeroes().as_mut_ptr(), ZEROES_BYTES),
+        };
+        Self { backing, base, len }
+    }
+
     pub(super) fn zeroes() -> Self {
-        Self(BufferBacking::Zeroes)
+        Self::whole(BufferBacking::Zeroes)
     }
 
-    pub(super) fn base(&self) -> *mut u8 {
-        match &self.0 {
-            // SAFETY: `first` is a page of the arena, so the sum stays inside
-            // its mapping.
-            BufferBacking::Arena { arena, first } => unsafe {
-                arena.mapping.as_mut_ptr().add(*first as usize * ALIGN)
-            },
-            BufferBacking::Heap(heap) => heap.base.as_ptr(),
-            BufferBacking::Zeroes => zeroes().as_mut_ptr(),
-        }
+    /// Restricts the view to `range` of it.
+    #[inline]
+    pub(super) fn narrow(self, range: Range<usize>) -> Self {
+        assert!(range.start <= range.end && range.end <= self.len, "{range:?} of {}", self.len);
+        Self { base: self.base.wrapping_add(range.start), len: range.len(), ..self }
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        match &self.0 {
-            BufferBacking::Arena { arena, first } => {
-                arena.runs[*first as usize].pages.get() as usize * ALIGN
-            }
-            BufferBacking::Heap(heap) => heap.bytes,
-            BufferBacking::Zeroes => ZEROES_BYTES,
-        }
+    /// Extends the view to the whole buffer.
+    pub(super) fn widen(self) -> Self {
+        Self::whole(self.backing)
     }
 
     pub(super) fn arena(&self) -> Option<ArenaId> {
-        match &self.0 {
+        match &self.backing {
             BufferBacking::Arena { arena, .. } => Some(arena.id),
             BufferBacking::Heap(_) | BufferBacking::Zeroes => None,
         }
     }
 
     /// Whether this is the only reference, so that its holder may write.
+    #[inline]
     pub(super) fn is_unique(&self) -> bool {
-        match &self.0 {
+        match &self.backing {
             BufferBacking::Arena { arena, first } => {
                 arena.runs[*first as usize].references.get() == 1
             }
@@ -214,44 +226,44 @@ impl BufferRef {
         }
     }
 
-    /// The `len` bytes from `at`.
-    pub(super) fn slice(&self, at: usize, len: usize) -> &[u8] {
-        assert!(at <= self.bytes() && len <= self.bytes() - at, "view leaves its buffer");
-        // SAFETY: in bounds by the assertion, initialised from the start, and
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: in bounds by the invariant, initialised from the start, and
         // alive as long as `self`. A `&mut` to it exists only through
-        // `slice_mut`, whose `&mut self` is the only reference there is.
-        unsafe { std::slice::from_raw_parts(self.base().add(at), len) }
+        // `bytes_mut`, whose `&mut self` is the only reference there is.
+        unsafe { std::slice::from_raw_parts(self.base, self.len) }
     }
 
-    /// All bytes, for writing.
-    pub(super) fn slice_mut(&mut self) -> &mut [u8] {
+    #[inline]
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
         assert!(self.is_unique(), "writing to a shared buffer");
-        // SAFETY: as in `slice`; the assertion says that no other reference
+        // SAFETY: as in `bytes`; the assertion says that no other reference
         // exists, and `&mut self` that this one is not used meanwhile.
-        unsafe { std::slice::from_raw_parts_mut(self.base(), self.bytes()) }
+        unsafe { std::slice::from_raw_parts_mut(self.base, self.len) }
     }
 }
 
-impl Clone for BufferRef {
+impl Clone for BufferBacking {
+    #[inline]
     fn clone(&self) -> Self {
-        Self(match &self.0 {
-            BufferBacking::Arena { arena, first } => {
+        match self {
+            Self::Arena { arena, first } => {
                 let references = &arena.runs[*first as usize].references;
                 let Some(count) = references.get().checked_add(1) else {
                     panic!("4 billion views of one buffer");
                 };
                 references.set(count);
-                BufferBacking::Arena { arena: Rc::clone(arena), first: *first }
+                Self::Arena { arena: Rc::clone(arena), first: *first }
             }
-            BufferBacking::Heap(heap) => BufferBacking::Heap(Rc::clone(heap)),
-            BufferBacking::Zeroes => BufferBacking::Zeroes,
-        })
+            Self::Heap(heap) => Self::Heap(Rc::clone(heap)),
+            Self::Zeroes => Self::Zeroes,
+        }
     }
 }
 
-impl Drop for BufferRef {
+impl Drop for BufferBacking {
     fn drop(&mut self) {
-        if let BufferBacking::Arena { arena, first } = &self.0 {
+        if let Self::Arena { arena, first } = self {
             let run = &arena.runs[*first as usize];
             let left = run.references.get() - 1;
             run.references.set(left);
