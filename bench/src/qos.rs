@@ -5,7 +5,7 @@ use crate::client::{Client, ClientReport};
 use crate::heal::{Round, summary};
 use clap::{Args, ValueEnum};
 use holdfast_tests::Result;
-use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ const HEAVY: &str = "--rw=randwrite --bs=4k --iodepth=128";
 const NEIGHBOURS: [(&str, usize); 2] = [("near", 0), ("far", 1)];
 /// A neighbour starts this long before the client that is measured.
 const HEAD_START: Duration = Duration::from_millis(400);
+/// The longest wait for logs of the default size on a slow disk.
+const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The options of `holdfast-bench qos`.
 #[derive(Clone, Debug, Args)]
@@ -120,7 +122,9 @@ impl QosBench {
 
     /// Runs a load beside a neighbour at depth 128. Returns the results of both.
     fn beside(&self, load: &str, neighbour: (&str, usize)) -> Result<(ClientReport, ClientReport)> {
-        let heavy = self.start(neighbour, HEAVY, self.seconds + 60.0)?;
+        // The ramp leaves out the head start, and the startup of the other client.
+        let heavy =
+            self.start(neighbour, &format!("{HEAVY} --ramp_time=700ms"), self.seconds + 60.0)?;
         std::thread::sleep(HEAD_START);
         let own = self.start((VOLUME, 0), load, self.seconds)?.wait()?;
         Ok((own, heavy.stop()?))
@@ -142,8 +146,8 @@ impl QosBench {
         let is_applied = |it: &serde_json::Value| it["applied_lsn"] == it["commit_lsn"];
         let are_applied =
             |all: &serde_json::Value| all.as_array().into_iter().flatten().all(is_applied);
-        self.cluster.wait(0, &["volume", "list"], COME_UP_MAX, "applied logs", are_applied)?;
+        self.cluster.wait(0, &["volume", "list"], WAIT_MAX, "applied logs", are_applied)?;
         let is_prepared = |all: &serde_json::Value| !all.to_string().contains("new log");
-        self.cluster.wait(0, &["disk", "list"], COME_UP_MAX, "prepared logs", is_prepared).map(drop)
+        self.cluster.wait(0, &["disk", "list"], WAIT_MAX, "prepared logs", is_prepared).map(drop)
     }
 }
