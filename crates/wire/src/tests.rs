@@ -247,9 +247,13 @@ fn samples() -> Vec<Frame> {
     ];
     all.extend(answers.map(Frame::Answer));
     all.extend(encrypted::samples(fence));
-    let load =
-        ClientLoad { weight: 300, depth: 12_800, slowdown_percent: 140, has_background: true };
-    let share = DiskShare { depth: Some(800), background_bytes_per_s: Some(16 << 20) };
+    let load = crate::ClientLoad {
+        weight: 300,
+        depth: 12_800,
+        slowdown_percent: 140,
+        has_background: true,
+    };
+    let share = crate::DiskShare { depth: Some(800), background_bytes_per_s: Some(16 << 20) };
     all.push(Frame::ToReplica(ToReplica::Load(load)));
     all.push(Frame::FromReplica(FromReplica::Share(share)));
     all
