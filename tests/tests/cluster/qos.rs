@@ -16,14 +16,14 @@ fn a_throttled_client_survives_a_snapshot_and_a_move_and_the_limit_shows() {
         assert!(created.contains("limits     2MiB/s\nweight     7\n"), "{created}");
 
         assert!(cli("volume qos demo --max-iops 10").out.contains("limits     10 IOPS"));
-        // At that limit, its queue takes 12 s and the whole job an hour.
+        // At that limit, its queue takes 12 s and the whole job 14 minutes.
         let uri =
             format!("--uri=nbd+unix:///{VOLUME}?socket={}/nbd.sock", cluster.dir(0).display());
         let client = std::thread::spawn(move || {
             let mut fio = command!("fio", "--name=client", "--ioengine=nbd", uri, "--rw=randwrite");
             tools::succeed(fio.args([
                 "--iodepth=128",
-                "--size=64M",
+                "--size=16M",
                 "--verify=crc32c",
                 "--verify_state_save=0",
             ]))
@@ -38,7 +38,7 @@ fn a_throttled_client_survives_a_snapshot_and_a_move_and_the_limit_shows() {
                 .unwrap();
         };
         wait_until_throttled_on("node1");
-        assert_eq!(cli("snapshot create demo@throttled").code, 0);
+        assert_eq!(cli("snapshot create demo throttled").code, 0);
         let moved = cli("volume move demo node2");
         assert_eq!(moved.code, 0, "{moved:?}");
         wait_until_throttled_on("node2");
