@@ -46,6 +46,9 @@ impl LagTracker {
 
     /// Updates the measurement and the slow flag.
     fn update(&mut self, matched: Lsn, now: Instant, shrink_after: Duration) {
+        if self.awaited.is_none() && !self.is_slow {
+            return;
+        }
         let long = shrink_after * LONG_TIMES;
         if let Some((lsn, since)) = self.awaited {
             let (confirmed, waited) = (matched >= lsn, now.saturating_duration_since(since));

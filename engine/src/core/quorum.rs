@@ -64,7 +64,12 @@ impl MemberSet {
 
     /// The members in ascending order.
     pub fn iter(self) -> impl Iterator<Item = MemberId> {
-        (0..MEMBERS_MAX).map(MemberId).filter(move |member| self.contains(*member))
+        let mut left = self.0;
+        std::iter::from_fn(move || {
+            let lowest = left.trailing_zeros() as u8;
+            left &= left.checked_sub(1)?;
+            Some(MemberId(lowest))
+        })
     }
 }
 
