@@ -43,37 +43,31 @@ struct IndexNode {
 }
 
 /// The slab that nodes live in.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct IndexNodes {
     slab: Vec<IndexNode>,
-    free: u32,
-    used: usize,
-}
-
-impl Default for IndexNodes {
-    fn default() -> Self {
-        Self { slab: Vec::new(), free: NIL, used: 0 }
-    }
+    /// The unused nodes. An apply pass frees them in random order, so a list through the nodes
+    /// themselves would cost every append a CPU cache miss.
+    free: Vec<u32>,
 }
 
 impl IndexNodes {
     /// Nodes in use.
     #[cfg(test)]
     pub(super) fn used(&self) -> usize {
-        self.used
+        self.slab.len() - self.free.len()
     }
 
     fn take(&mut self, node: IndexNode) -> u32 {
-        self.used += 1;
-        if self.free == NIL {
-            let at = self.slab.len() as u32;
-            assert!(at < NIL, "the charge per node bounds the slab");
-            self.slab.push(node);
+        if let Some(at) = self.free.pop() {
+            self.slab[at as usize] = node;
             return at;
         }
-        let at = self.free;
-        self.free = self.slab[at as usize].next;
-        self.slab[at as usize] = node;
+        let at = self.slab.len() as u32;
+        assert!(at < NIL, "the charge per node bounds the slab");
+        self.slab.push(node);
+        // The list grows with the slab, so that freeing never allocates.
+        self.free.reserve(self.slab.capacity());
         at
     }
 
@@ -93,11 +87,8 @@ impl IndexNodes {
     }
 
     fn give(&mut self, at: u32) -> IndexNode {
-        let node = self.slab[at as usize];
-        self.slab[at as usize].next = self.free;
-        self.free = at;
-        self.used -= 1;
-        node
+        self.free.push(at);
+        self.slab[at as usize]
     }
 }
 
@@ -196,8 +187,8 @@ impl SlotIndex {
         assert!(entry.newest_lsn < lsn, "records are indexed in LSN order");
         let is_covered = entry.newest_mask & !mask == 0;
         let uncovered = if is_covered { nodes.uncovered(next, mask, does) } else { next };
-        let head = nodes.take(IndexNode { lsn, next, uncovered, mask, does });
-        entry.set_head(nodes, head);
+        entry.head = nodes.take(IndexNode { lsn, next, uncovered, mask, does });
+        (entry.newest_lsn, entry.newest_mask) = (lsn, mask);
         entry.writes += u32::from(does.stores_data());
         entry
     }
