@@ -161,6 +161,12 @@ impl Wal {
         self.flushes = flushes;
     }
 
+    /// Returns the value of [`Self::set_flushing`].
+    #[must_use]
+    pub fn is_flushing(&self) -> bool {
+        self.flushes
+    }
+
     /// Queues an entry, which a later [`Self::flush`] writes.
     ///
     /// # Panics

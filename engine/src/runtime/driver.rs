@@ -178,12 +178,14 @@ impl ShardState {
     }
 
     /// Returns whether busy polling may help: at most one operation other than reads is in flight.
-    /// With more writes in flight, sleeping produces larger batches.
+    /// With more writes in flight, sleeping produces larger batches. A shard without engines mostly
+    /// waits for its log, and a flush outlasts the polling period (ADR 0059).
     fn may_benefit_from_polling(&self) -> bool {
         let core = self.core.borrow();
         let reads: usize =
             core.disk_stores().map(|(_, disk_store)| disk_store.reads_in_flight()).sum();
-        !self.attached.borrow().is_empty()
+        (!self.attached.borrow().is_empty()
+            || core.disk_stores().all(|(_, disk_store)| !disk_store.log_needs_flushes()))
             && self.devices.borrow().in_flight() <= reads + 1
             && core.disk_stores().all(|(_, disk_store)| disk_store.entries_under_way() <= 1)
     }

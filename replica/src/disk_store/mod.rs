@@ -419,6 +419,12 @@ impl DiskStore {
         self.journal.wal_queue.under_way()
     }
 
+    /// Whether each write of the log waits for a flush of its device's cache.
+    #[must_use]
+    pub fn log_needs_flushes(&self) -> bool {
+        self.journal.wal.is_flushing()
+    }
+
     /// Number of disk operations in flight for [`Self::read`].
     #[must_use]
     pub fn reads_in_flight(&self) -> usize {
