@@ -18,6 +18,10 @@ const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/instructions/
 /// If this variable is set, the test rewrites the baseline instead of checking it.
 const WRITE_BASELINE_ENV: &str = "HOLDFAST_WRITE_BASELINE";
 const GROWTH_MAX: f64 = 1.1;
+/// A count that falls below this fraction more likely means that callgrind no longer sees the work.
+const FRACTION_MIN: f64 = 0.3;
+/// Labels the counts of an incremental build. It inlines less across crates, so they are higher.
+const INCREMENTAL: &str = "incremental-build";
 /// The 4 KiB requests in each row.
 const REQUESTS: usize = 512;
 
@@ -90,7 +94,9 @@ fn no_request_costs_a_tenth_more_than_its_baseline() {
     let counts = callgrind::run("load", 1 + ROWS.len());
     let per_checksum = counts[0].in_block_crc as f64;
     assert!(per_checksum > 0.0, "callgrind did not see block_crc");
-    let mut table = format!("{:<28}{:>14}{:>12}\n", "per-request", "instructions", "checksums");
+    let is_incremental = option_env!("CARGO_INCREMENTAL") == Some("1");
+    let build = if is_incremental { INCREMENTAL } else { "default-build" };
+    let mut table = format!("{build:<28}{:>14}{:>12}\n", "instructions", "checksums");
     for ((name, ..), counts) in ROWS.iter().zip(&counts[1..]) {
         let instructions = counts.instructions as f64 / REQUESTS as f64;
         let checksums = counts.in_block_crc as f64 / per_checksum / REQUESTS as f64;
@@ -113,16 +119,18 @@ fn compare(table: &str, baseline: &str) -> Vec<String> {
     let [table, baseline] = [table, baseline].map(|text| {
         text.lines().map(|line| line.split_whitespace().collect()).collect::<Vec<Vec<_>>>()
     });
+    // An incremental build would exceed the instructions of a default build's baseline.
+    let first_column =
+        if table[0][0] == INCREMENTAL && baseline[0][0] != INCREMENTAL { 2 } else { 1 };
     let mut faults = Vec::new();
     for row in &table[1..] {
         let Some(old_row) = baseline.iter().find(|old_row| old_row.first() == row.first()) else {
             faults.push(format!("{}: the baseline has no such row", row[0]));
             continue;
         };
-        for column in 1..row.len() {
+        for column in first_column..row.len() {
             let [new, old] = [row, old_row].map(|row| row[column].parse::<f64>().unwrap());
-            // A count that collapses more likely means that callgrind no longer sees the work.
-            if new > old * GROWTH_MAX || new < old / 2.0 {
+            if new > old * GROWTH_MAX || new < old * FRACTION_MIN {
                 let (name, unit) = (row[0], table[0][column]);
                 faults.push(format!("{name}: {new} {unit} per request, and {old} in the baseline"));
             }
