@@ -22,7 +22,7 @@ volume() { holdfast volume "$@" >/dev/null; }
 attach() { holdfast device attach db --kind "$kind" "$@" >/dev/null; }
 kernel_is() { printf '%s\n' "$1" "$(uname -r)" | sort -VC; }
 
-only_nbd() {
+only_nbd_direct() {
     kill -STOP "$(helper_pid)"
     goes_on "its process is stopped, and the kernel does not need it"
     kill -CONT "$(helper_pid)"
@@ -60,15 +60,15 @@ prove() {
     kill_helper
     attach
     goes_on "its process is killed, and it is taken up"
-    "only_$kind"
-    if [ "$kind" = nbd ] || kernel_is 6.16; then
+    "only_${kind/-/_}"
+    if [ "$kind" = nbd-direct ] || kernel_is 6.16; then
         volume resize db --size "$((size_mib += 128))MiB"
         attach
         write_block db
         [ "$(blockdev --getsize64 /dev/holdfast/db)" = $((size_mib << 20)) ] || fail "it has not grown"
         goes_on "it grows"
     fi
-    if [ "$kind" = nbd ] && [ -e older ]; then
+    if [ "$kind" = nbd-direct ] && [ -e older ]; then
         kill_helper
         start_supervisor
         soon says connected holdfast device list
@@ -137,7 +137,7 @@ count() {
     mount -t tracefs none /sys/kernel/tracing
     mkdir $tracing/{helper,all}
     say "for each 4k read: kind, depth, system calls of the helper and of all processes, context switches"
-    for kind in fuse nbd-relayed ublk nbd; do
+    for kind in fuse nbd ublk nbd-direct; do
         attach
         helper_pid >$tracing/helper/set_event_pid
         tee $tracing/{helper,all}/events/raw_syscalls/sys_enter/enable <<<1 >/dev/null

@@ -1,7 +1,7 @@
 #!/bin/bash
 # `holdfast device` beside its node, as pods have it: runs local.sh in a guest.
 #   prove-local.sh PATH/TO/holdfast [options of guest/run]
-# STEPS chooses among nbd, ublk and count. With OLDER=PATH/TO/holdfast, the step nbd also hands its
+# STEPS chooses among nbd-direct, ublk and count. With OLDER=PATH/TO/holdfast, the first also hands its
 # device to that release. Needs root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
@@ -10,4 +10,4 @@ trap 'rm -rf "$share"' EXIT
 strip -o "$share/holdfast" "${1:?the program}"
 [ -z "${OLDER-}" ] || strip -o "$share/older" "$OLDER"
 cp "$here"/{lib,load,local}.sh "$share/"
-"$here/guest/run" --share "$share" --timeout 1500 "${@:2}" -- "cd /share && bash local.sh ${STEPS:-nbd ublk count}"
+"$here/guest/run" --share "$share" --timeout 1500 "${@:2}" -- "cd /share && bash local.sh ${STEPS:-nbd-direct ublk count}"

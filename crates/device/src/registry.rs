@@ -81,9 +81,9 @@ pub struct DeviceSpec {
     pub api: String,
     /// What the device is to be made of; `None`: the best that there is.
     pub kind: Option<DeviceKind>,
-    /// The helper relays an NBD device's requests even where the kernel could reach the node itself.
+    /// The kernel's NBD client gets the node's own socket where that is safe.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub relayed: bool,
+    pub direct: bool,
     /// I/O waits for so many seconds for a node that serves the volume, and then fails; `None`: for ever.
     pub wait_s: Option<u64>,
     /// The node that serves this device read-only while another node holds the attachment.

@@ -12,15 +12,15 @@ use std::path::{Path, absolute};
 pub struct DeviceChoice {
     /// See [`DeviceSpec::kind`].
     pub kind: Option<DeviceKind>,
-    /// See [`DeviceSpec::relayed`].
-    pub relayed: bool,
+    /// See [`DeviceSpec::direct`].
+    pub direct: bool,
 }
 
 impl DeviceSpec {
     /// Returns the same order for the chosen kind of device.
     #[must_use]
-    pub fn with(self, DeviceChoice { kind, relayed }: DeviceChoice) -> Self {
-        Self { kind, relayed, ..self }
+    pub fn with(self, DeviceChoice { kind, direct }: DeviceChoice) -> Self {
+        Self { kind, direct, ..self }
     }
 
     /// For the best kind of device, which waits for ever. `status` is what the node at `target` said.
@@ -47,7 +47,7 @@ impl DeviceSpec {
                 ApiEndpoint::Tcp(address) => format!("http://{address}"),
             },
             kind: None,
-            relayed: false,
+            direct: false,
             wait_s: None,
             reader: is_reader.then(|| status.name.clone()),
         })

@@ -125,10 +125,10 @@ impl From<FsArg> for Fs {
 pub(crate) enum KindArg {
     /// nbd if the kernel has it, else fuse.
     Auto,
-    /// the kernel's NBD client, connected to the node itself where that is safe.
+    /// the kernel's NBD client, connected through a helper process.
     Nbd,
-    /// the kernel's NBD client, always connected through a process.
-    NbdRelayed,
+    /// the kernel's NBD client, connected to the node itself where that is safe.
+    NbdDirect,
     /// the kernel's driver for block devices in user space; needs io_uring.
     Ublk,
     /// a loop device over a file that a process serves with FUSE.
@@ -139,11 +139,11 @@ impl From<KindArg> for DeviceChoice {
     fn from(arg: KindArg) -> Self {
         let kind = match arg {
             KindArg::Auto => None,
-            KindArg::Nbd | KindArg::NbdRelayed => Some(DeviceKind::Nbd),
+            KindArg::Nbd | KindArg::NbdDirect => Some(DeviceKind::Nbd),
             KindArg::Ublk => Some(DeviceKind::Ublk),
             KindArg::Fuse => Some(DeviceKind::Fuse),
         };
-        Self { kind, relayed: arg == KindArg::NbdRelayed }
+        Self { kind, direct: arg == KindArg::NbdDirect }
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) enum Outcome {
 pub(super) fn is_allowed(order: &DeviceSpec) -> bool {
     let source = &order.source;
     let is_local = source.address.starts_with("unix:") && source.certificates.is_none();
-    is_local && order.wait_s.is_none() && !order.relayed
+    is_local && order.wait_s.is_none() && order.direct
 }
 
 /// Returns an identified connection, or `None` if this export cannot be used directly. The socket is
