@@ -14,6 +14,7 @@
 //! - [`backups`]: what backups, restores and protection cost;
 //! - [`qos`]: how volumes share a disk, and how well limits hold;
 //! - [`device`]: what applications get from a block device;
+//! - [`shards`]: one shard against two, inside this process;
 //! - [`outcome`]: all that a run found out, as JSON has it;
 //! - [`report`]: what people read of it;
 //! - [`machine`], [`work_dir`]: where it runs;
@@ -38,6 +39,7 @@ pub mod report;
 mod rig;
 pub mod sampling;
 pub mod scale;
+pub mod shards;
 pub mod slices;
 pub mod snapshots;
 pub mod subject;

@@ -9,6 +9,7 @@ use holdfast_bench::floor;
 use holdfast_bench::heal::{RebuildBench, summary};
 use holdfast_bench::outcome::{Job, Outcome, Plan};
 use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
+use holdfast_bench::shards::{self, ShardOptions};
 use holdfast_bench::snapshots::{self, SnapshotOptions};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, SubjectKind};
 use holdfast_bench::sustain::{SustainOptions, sustain};
@@ -97,6 +98,16 @@ enum Command {
         dir: PathBuf,
         #[command(flatten)]
         options: DeviceOptions,
+    },
+    /// Measure the same load on one shard and on two, with the clients inside this process
+    ///
+    /// Takes about 80 seconds, and needs two idle cores.
+    Shards {
+        /// Where the disks are meanwhile; on tmpfs, the CPU is the limit
+        #[arg(long, default_value = "/dev/shm/holdfast-bench")]
+        dir: PathBuf,
+        #[command(flatten)]
+        options: ShardOptions,
     },
     /// Make one report of the outcomes of several runs
     ///
@@ -279,6 +290,10 @@ fn main() -> ExitCode {
         Command::Device { dir, options } => WorkDir::take(&dir)
             .and_then(|dir| device::run(dir.path(), &options, &mut |row| println!("{row}")))
             .map_err(|error| error.to_string()),
+        Command::Shards { dir, options } => WorkDir::take(&dir)
+            .map_err(|error| error.to_string())
+            .and_then(|dir| shards::run(dir.path(), &options).map_err(|error| error.to_string()))
+            .map(|report| print!("{report}")),
         Command::Report { outcomes, out } => run_report(&outcomes, &out),
         Command::FloorNode(args) => floor::run_node(args).map_err(|error| error.to_string()),
     };

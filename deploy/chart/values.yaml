@@ -24,6 +24,11 @@ node:
   # Patterns of raw devices, such as /dev/disk/by-id/nvme-Samsung*. Empty ones are taken, and one that holds anything
   # foreign keeps the node from starting. With any, the node's container is privileged.
   devices: []
+  # Data plane threads of each node. 0: one for each disk, within the pod's limits on CPUs and memory. Raise the CPU
+  # request along with it.
+  shards: 0
+  # Divides the new disk in `dir` into this many disks, so that several shards can use it. Existing disks stay whole.
+  diskParts: 1
   # Installs and uses a seccomp profile that allows io_uring. false: the runtime's default, and slower I/O by threads.
   ioUring: true
   # Starts a node's new pod before the old one stops, which shortens the pause of its volumes. The machine then needs

@@ -30,7 +30,7 @@ pub enum AttachError {
     #[error("volume {0} is attached already; detach it first")]
     Attached(VolumeId),
     /// The only member that counts is this node's, and the shard has no such disk.
-    #[error("disk {0} is not on this shard; check the node's disks")]
+    #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
     /// The only member that counts is not on its disk, or is of another size.
     #[error(
@@ -92,7 +92,7 @@ pub enum ReplicaError {
     #[error(transparent)]
     Gone(#[from] ShardGone),
     /// The shard has no such disk.
-    #[error("disk {0} is not on this shard; check the node's disks")]
+    #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
     /// It is attached; deleting is refused.
     #[error("volume {0} is attached; detach it first")]
@@ -145,10 +145,10 @@ pub enum DiskChangeError<E> {
     #[error("the disk cannot be used: {0}")]
     Unusable(std::io::Error),
     /// It is there already.
-    #[error("disk {0} is on this shard already")]
+    #[error("disk {0} is open already")]
     Present(DiskId),
     /// It is not there.
-    #[error("disk {0} is not on this shard; check the node's disks")]
+    #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
     /// It holds replicas.
     #[error("disk {0} holds replicas; delete or move them first")]

@@ -9,6 +9,9 @@
 //! engines before it relies on the lease. [`LeaseHolder::granted`] returns the list, and the next
 //! renewal confirms it to the granter.
 //!
+//! On a node with several shards, only the first one renews. It passes each grant to the others as
+//! a [`LeaseUpdate`], so that each shard reads its own holder without a lock.
+//!
 //! The nodes' clocks need not agree, but they must run at about the same rate.
 //! [`LEASE_MARGIN_DIVISOR`](holdfast_wire::peer::LEASE_MARGIN_DIVISOR) sets the tolerated drift.
 
@@ -17,7 +20,13 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 /// The milliseconds that the holder deducts from a lease in addition to the drift margin. Both
 /// sides read their clocks in whole milliseconds, and each reading may be off by one more
@@ -52,6 +61,22 @@ struct PeerLease {
     open: VecDeque<(u64, u64)>,
     /// The fenced volumes to confirm in the next renewal.
     acted_upon: Vec<(VolumeId, Epoch)>,
+    /// The update that carries those volumes to the other shards.
+    shared: Option<Arc<LeaseUpdate>>,
+}
+
+/// The state of the lease from one node after a grant, for the shards that do not renew. An update
+/// may be lost or late, because every grant lists all fenced volumes that are still unconfirmed.
+#[derive(Debug)]
+pub struct LeaseUpdate {
+    /// The granting node.
+    pub from: NodeId,
+    /// The fenced volumes that the grant lists.
+    pub fenced: Vec<(VolumeId, Epoch)>,
+    until_ms: u64,
+    heard_ms: Option<u64>,
+    /// The number of shards that have not applied this update.
+    unapplied: AtomicUsize,
 }
 
 impl LeaseHolder {
@@ -62,7 +87,8 @@ impl LeaseHolder {
     }
 
     /// Builds a renewal to send to `to` now. It confirms the fenced volumes that earlier grants
-    /// listed, so their engines must already have stopped.
+    /// listed, so their engines on this shard must already have stopped. It confirms nothing while
+    /// another shard has not applied the last grant.
     pub fn renewal(&mut self, now_ms: u64, to: NodeId) -> LeaseRenewal {
         // Sequence numbers start from the clock so that none is reused, even if this process
         // restarts while a grant is in flight.
@@ -72,7 +98,10 @@ impl LeaseHolder {
             peer.open.pop_front();
         }
         peer.open.push_back((self.last_seq, now_ms));
-        LeaseRenewal { seq: self.last_seq, confirmed: std::mem::take(&mut peer.acted_upon) }
+        let is_applied =
+            peer.shared.as_ref().is_none_or(|update| update.unapplied.load(Ordering::Acquire) == 0);
+        let confirmed = if is_applied { std::mem::take(&mut peer.acted_upon) } else { Vec::new() };
+        LeaseRenewal { seq: self.last_seq, confirmed }
     }
 
     /// Records a grant and returns the fenced volumes that it lists. Before it checks any lease or
@@ -100,6 +129,29 @@ impl LeaseHolder {
         }
         peer.acted_upon.clone_from(&grant.fenced);
         grant.fenced.clone()
+    }
+
+    /// Describes the last grant of `from` for the node's `siblings` other shards, each of which must
+    /// pass it to [`Self::follow`] at most once.
+    pub fn share(&mut self, from: NodeId, siblings: usize) -> Option<Arc<LeaseUpdate>> {
+        let peer = self.peers.get_mut(&from).filter(|_| siblings > 0)?;
+        peer.shared = Some(Arc::new(LeaseUpdate {
+            from,
+            fenced: peer.acted_upon.clone(),
+            until_ms: peer.until_ms,
+            heard_ms: peer.heard_ms,
+            unapplied: AtomicUsize::new(siblings),
+        }));
+        peer.shared.clone()
+    }
+
+    /// Applies a grant that the first shard has received. The caller must already have stopped the
+    /// engines that [`LeaseUpdate::fenced`] names.
+    pub fn follow(&mut self, update: &LeaseUpdate) {
+        let peer = self.peers.entry(update.from).or_default();
+        peer.until_ms = peer.until_ms.max(update.until_ms);
+        peer.heard_ms = peer.heard_ms.max(update.heard_ms);
+        update.unapplied.fetch_sub(1, Ordering::Release);
     }
 
     /// Returns the boot clock time at which the lease from `node` expires, or 0 if there is none.

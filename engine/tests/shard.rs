@@ -87,7 +87,7 @@ async fn start_with(
             proposals,
         })
     };
-    let shard = Shard::spawn("shard-test", build).await.unwrap();
+    let shard = ShardHandle::spawn(vec![build]).await.unwrap();
     let disk = shard.status().await.unwrap().disks[0].disk;
     (shard, disk)
 }
@@ -167,7 +167,7 @@ async fn every_backend_serves_and_keeps_what_was_written() {
         let (shard, disk) = start(root.path(), backend, None).await;
         shard.create_replica(disk, replica(1)).await.unwrap();
         shard.attach(attach(disk, 1, 1)).await.unwrap();
-        shard.run(every_request).await.unwrap();
+        shard.first().run(every_request).await.unwrap();
         let status = shard.status().await.unwrap();
         assert_eq!(status.volumes[0].state, StateName::Serving);
         assert!(status.volumes[0].counters.writes >= 5 && status.volumes[0].counters.errors == 1);
@@ -176,7 +176,7 @@ async fn every_backend_serves_and_keeps_what_was_written() {
 
         let (shard, disk) = start(root.path(), backend, None).await;
         shard.attach(attach(disk, 1, 2)).await.unwrap();
-        let kept = shard.run(|shard| async move {
+        let kept = shard.first().run(|shard| async move {
             let client = Client::new(&shard, volume(1));
             (client.read(100 * KIB, 1024).await.unwrap(), client.read(512, 512).await.unwrap())
         });
@@ -198,7 +198,7 @@ async fn a_shard_that_is_dropped_loses_nothing_acknowledged() {
             shard.create_replica(disk, replica(1)).await.unwrap();
         }
         shard.attach(attach(disk, 1, epoch)).await.unwrap();
-        let work = shard.run(move |shard| async move {
+        let work = shard.first().run(move |shard| async move {
             let client = Client::new(&shard, volume(1));
             for block in 0..200 {
                 let data = client.read(block * 4096, 4096).await.unwrap();
@@ -277,7 +277,7 @@ async fn detaching_ends_sessions_and_answers_late_requests() {
     let (shard, disk) = start(root.path(), BackendChoice::Auto, None).await;
     shard.create_replica(disk, replica(1)).await.unwrap();
     shard.attach(attach(disk, 1, 1)).await.unwrap();
-    let work = shard.run(move |shard| async move {
+    let work = shard.first().run(move |shard| async move {
         let client = Client::new(&shard, volume(1));
         for block in 0..50 {
             client.submit(block, client.payload(block * 4096, &[1; 4096]));
@@ -307,7 +307,7 @@ async fn a_failed_disk_stops_its_volumes_and_closes_their_sessions() {
     for n in 1..3 {
         shard.attach(attach(disk, n, 1)).await.unwrap();
     }
-    let work = shard.run(|shard| async move {
+    let work = shard.first().run(|shard| async move {
         let (one, two) = (Client::new(&shard, volume(1)), Client::new(&shard, volume(2)));
         let mut failed = 0;
         for block in 0..100 {
@@ -366,7 +366,7 @@ async fn clients_that_share_blocks_and_volumes_that_share_a_disk() {
             shard.create_replica(disk, replica(n)).await.unwrap();
             shard.attach(attach(disk, n, 1)).await.unwrap();
         }
-        let run = |n| shard.run(move |shard| stress(shard, n, 12, 150));
+        let run = |n| shard.first().run(move |shard| stress(shard, n, 12, 150));
         let (one, two) = tokio::join!(run(1), run(2));
         one.unwrap();
         two.unwrap();
@@ -380,7 +380,7 @@ async fn writes_far_beyond_the_log_wait_for_it() {
     let (shard, disk) = start(root.path(), BackendChoice::Auto, None).await;
     shard.create_replica(disk, replica(1)).await.unwrap();
     shard.attach(attach(disk, 1, 1)).await.unwrap();
-    let work = shard.run(|shard| async move {
+    let work = shard.first().run(|shard| async move {
         let client = Client::new(&shard, volume(1));
         // Three times the ring, unaligned to slots so that it all goes through the log.
         let data = [7; 252 << 10];
@@ -406,7 +406,7 @@ async fn a_full_disk_says_so_and_takes_writes_again_after_a_discard() {
     let (shard, disk) = start_with(root.path(), BackendChoice::Auto, None, small).await;
     shard.create_replica(disk, replica(1)).await.unwrap();
     shard.attach(attach(disk, 1, 1)).await.unwrap();
-    let work = shard.run(|shard| async move {
+    let work = shard.first().run(|shard| async move {
         let client = Client::new(&shard, volume(1));
         let slot = |n: u64| n * 64 * KIB;
         let mut written = 0;

@@ -21,15 +21,22 @@
 //! it had fenced. Until it learns an upper bound on those promises ([`LeaseGranter::floor`]), its
 //! grants extend no lease for any volume, because a grant covers the whole node.
 //!
+//! All shards of a node use one [`SharedGranter`]. A node with several shards also renews a lease
+//! with itself, for the engines whose local replica is on another shard (`docs/adr/0060`).
+//!
 //! This module reads no clock. The caller passes the boot clock ([`holdfast_io::BootClock`]) as
-//! `now_ms`, which must never decrease. See also `docs/adr/0013`.
+//! `now_ms`, read after the message was received. A time that is older than another shard's only
+//! prolongs a debt. See also `docs/adr/0013`.
 
 use holdfast_types::{
-    Epoch, NodeId, VolumeId,
+    DiskId, Epoch, NodeId, VolumeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 /// Maximum number of fenced volumes listed in one grant, which bounds the message size. While more
 /// are pending, grants do not extend the lease.
@@ -39,6 +46,23 @@ pub const FENCED_PER_GRANT_MAX: usize = 1024;
 /// evicted node is told of every promise again when it renews.
 pub const HOLDERS_MAX: usize = 1024;
 
+/// The granter of a node, which its shards share. Only fences, releases, renewals and control plane
+/// calls take its lock, and never a read or a write.
+#[derive(Clone, Debug)]
+pub struct SharedGranter(Arc<Mutex<LeaseGranter>>);
+
+impl SharedGranter {
+    /// See [`LeaseGranter::new`].
+    #[must_use]
+    pub fn new(node: NodeId, lease_ms: u64, now_ms: u64) -> Self {
+        Self(Arc::new(Mutex::new(LeaseGranter::new(node, lease_ms, now_ms))))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LeaseGranter> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Grants read leases to other nodes, and tracks what fenced engines may still hold.
 #[derive(Clone, Debug)]
 pub struct LeaseGranter {
@@ -46,6 +70,8 @@ pub struct LeaseGranter {
     lease_ms: u64,
     started_ms: u64,
     volumes: HashMap<VolumeId, LatestPromise>,
+    /// The disks that hold a replica of each volume, with that replica's promise.
+    copies: HashMap<VolumeId, Vec<(DiskId, Epoch)>>,
     holders: HashMap<NodeId, LeaseGrantee>,
     /// Volumes whose local replica may have lost a promise, each with the time since which nothing
     /// has been granted for it.
@@ -90,7 +116,15 @@ impl LeaseGranter {
     #[must_use]
     pub fn new(node: NodeId, lease_ms: u64, now_ms: u64) -> Self {
         let (volumes, holders, unfloored) = (HashMap::new(), HashMap::new(), HashMap::new());
-        Self { node, lease_ms, started_ms: now_ms, volumes, holders, unfloored }
+        Self {
+            node,
+            lease_ms,
+            started_ms: now_ms,
+            volumes,
+            copies: HashMap::new(),
+            holders,
+            unfloored,
+        }
     }
 
     /// Returns the lease duration in milliseconds.
@@ -130,6 +164,9 @@ impl LeaseGranter {
     /// replica is then treated as having promised that epoch before its disk was opened.
     pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
         let Some(since_ms) = self.unfloored.remove(&volume) else { return };
+        for (_, promised) in self.copies.get_mut(&volume).into_iter().flatten() {
+            *promised = epoch.max(*promised);
+        }
         if self.volumes.get(&volume).is_none_or(|promised| promised.epoch < epoch) {
             self.volumes.remove(&volume);
             self.adopt(since_ms, volume, epoch);
@@ -142,9 +179,31 @@ impl LeaseGranter {
         self.unfloored.keys().copied().collect()
     }
 
-    /// Drops the state of a deleted replica, which no engine can read from any more.
+    /// Records the promise of the volume's replica on `disk`, for [`Self::remove_copy`].
+    pub(crate) fn note_copy(&mut self, disk: DiskId, volume: VolumeId, epoch: Epoch) {
+        let copies = self.copies.entry(volume).or_default();
+        copies.retain(|(other, _)| *other != disk);
+        copies.push((disk, epoch));
+    }
+
+    /// Drops the state of a replica that has left `disk`. If the node has another replica of the
+    /// volume, on whichever shard, that one's promise is adopted in the same step.
+    pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, volume: VolumeId) {
+        let mut copies = self.copies.remove(&volume).unwrap_or_default();
+        copies.retain(|(other, _)| *other != disk);
+        let suspended_ms = self.unfloored.get(&volume).copied();
+        self.forget(volume);
+        if let Some(epoch) = copies.iter().map(|(_, promised)| *promised).max() {
+            self.adopt(now_ms, volume, epoch);
+            self.unfloored.extend(suspended_ms.map(|since_ms| (volume, since_ms)));
+            self.copies.insert(volume, copies);
+        }
+    }
+
+    /// Drops the state of a deleted volume, which no engine can read from any more.
     pub fn forget(&mut self, volume: VolumeId) {
         self.volumes.remove(&volume);
+        self.copies.remove(&volume);
         self.unfloored.remove(&volume);
         for holder in self.holders.values_mut() {
             holder.fenced.remove(&volume);
@@ -187,8 +246,9 @@ impl LeaseGranter {
         match before {
             // One engine of a volume on a node: the new one replaced the old one.
             Promisee::Node(old) if old == node => {}
-            // This node's own engine is stopped in the same turn.
-            Promisee::Node(old) if old == self.node => {}
+            // Unless this node holds a lease from itself, its engine is on the replica's shard and
+            // is stopped in the same turn.
+            Promisee::Node(old) if old == self.node && !self.holders.contains_key(&old) => {}
             Promisee::Node(old) => {
                 let holder = self.holders.get_mut(&old);
                 owe(old, holder.as_ref().map_or(0, |holder| holder.granted_until_ms));

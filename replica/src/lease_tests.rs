@@ -233,3 +233,16 @@ fn of_two_copies_the_highest_promise_counts() {
         assert!(!granter.may_promise(VOLUME, epoch(4), C));
     }
 }
+
+#[test]
+fn a_node_that_holds_a_lease_from_itself_is_owed_like_any_other() {
+    let mut granter = granter();
+    granter.promise(5000, OTHER, epoch(1), B);
+    granter.promise(5000, OTHER, epoch(2), C);
+    assert_eq!(granter.owed_ms(5000, OTHER, epoch(2), C), 0, "the only shard stops its engine");
+    granter.promise(5000, VOLUME, epoch(1), B);
+    assert_eq!(renew(&mut granter, 5100, B), [(OTHER, epoch(2))]);
+    granter.promise(5300, VOLUME, epoch(2), C);
+    assert_eq!(granter.owed_ms(5300, VOLUME, epoch(2), C), 800);
+    assert_eq!(renew(&mut granter, 5400, B), [(VOLUME, epoch(2)), (OTHER, epoch(2))]);
+}

@@ -20,7 +20,7 @@ pub use disk_store::{
     LogSpace, META_VERSION, MetaOp, NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments,
     RecoveryReport, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
-pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter};
+pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
     FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,

@@ -82,6 +82,13 @@ impl Setup {
         self
     }
 
+    /// With two shards on each node. Its first disk is then on the second shard, away from the
+    /// leases, and a further disk on the first.
+    #[must_use]
+    pub fn sharded(self) -> Setup {
+        self.with(["--shards", "2"])
+    }
+
     /// With namespaces.
     #[must_use]
     pub fn in_namespaces(mut self) -> Setup {

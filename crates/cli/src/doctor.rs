@@ -88,7 +88,9 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::new()?;
     let mut findings = kernel::check();
     let (places, unreadable) = disks::places(&config);
-    findings.extend(backend::check(config.store.backend, disks::count(&places)));
+    let count = disks::count(&places);
+    let shards = holdfast_node::shard_count(&config, count);
+    findings.extend(backend::check(config.store.backend, count, shards));
     findings.extend(unreadable);
     for place in places {
         interrupts.run(async { Ok(()) }).await?;

@@ -202,6 +202,8 @@ fn store(args: StoreArgs, overwrite: Vec<Fingerprint>, fault: FaultArg) -> Store
         segments,
     });
     StoreConfig {
+        shards: args.shards,
+        disk_parts: args.disk_parts,
         backend: args.backend.into(),
         log,
         log_disk: args.log_disk(),

@@ -1,4 +1,4 @@
-//! The node as a cluster member: its handles to the metadata group, the shard and the other nodes.
+//! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
 pub(crate) mod events;
 mod queries;

@@ -98,6 +98,10 @@ pub struct DiskConfig {
 /// How disks are laid out and run.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
+    /// The number of data plane threads; `None` follows the disks and the process's limits.
+    pub shards: Option<u16>,
+    /// The number of disks into which each new directory of [`Config::disks`] is divided.
+    pub disk_parts: u16,
     /// What carries their I/O out.
     pub backend: BackendChoice,
     /// Shape of the write-ahead logs; `None` goes by each disk's size. A log that has another

@@ -254,10 +254,10 @@ fn remedy(error: &DiskStoreError) -> &'static str {
 }
 
 impl NodeError {
-    /// The shard's thread is no more.
+    /// A shard's thread has ended.
     pub(crate) fn shard_gone() -> Self {
         let source = io::Error::other("its thread ended");
-        Self::System { what: "the shard stopped unexpectedly", source }
+        Self::System { what: "a shard stopped unexpectedly", source }
     }
 }
 

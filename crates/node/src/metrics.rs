@@ -1,7 +1,7 @@
 //! The `/metrics` page (docs/monitoring.md, ADR 0057).
 //!
 //! A scrape asks no other node. Engines, replicas and disks count without locks, and are read with
-//! one message to the shard. The series about the whole cluster come from the latest [`Survey`],
+//! a few messages to each shard. The series about the whole cluster come from the latest [`Survey`],
 //! which the metadata leader takes in the background.
 
 mod backups;
@@ -10,6 +10,7 @@ mod credentials;
 mod disks;
 mod group;
 mod idle;
+mod shards;
 mod text;
 mod volumes;
 
@@ -106,6 +107,8 @@ impl Metrics {
         sources.replicas(&mut page);
         sources.rebuilds(&mut page);
         sources.disks(&mut page);
+        let usage = member.shard.each(|shard| async move { shard.usage() }).await?;
+        shards::write(&usage, &mut page);
         sources.leases(&mut page);
         sources.group(&mut page);
         backups::write(member, &mut page);

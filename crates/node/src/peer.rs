@@ -18,8 +18,8 @@ mod tests;
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole};
 pub(crate) use diagnostics_query::{
     CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
-    LoadSample, MemberTrace, ProbeReport, RebuildSample, ThrottledSample, Trend, VolumeSample,
-    VolumeTrace,
+    LoadSample, MemberTrace, ProbeReport, RebuildSample, ShardSample, ThrottledSample, Trend,
+    VolumeSample, VolumeTrace,
 };
 pub(crate) use error::QueryError;
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};

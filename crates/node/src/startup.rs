@@ -5,3 +5,4 @@ pub(crate) mod lifecycle;
 pub(crate) mod listeners;
 pub(crate) mod quick_start;
 pub(crate) mod ready;
+pub(crate) mod shards;

@@ -4,6 +4,7 @@ pub(crate) mod added_disks;
 pub mod catalogue_backups;
 pub(crate) mod data_dir;
 pub(crate) mod disk_format;
+pub(crate) mod disk_parts;
 pub(crate) mod disks;
 pub(crate) mod known_disks;
 pub(crate) mod mounts;

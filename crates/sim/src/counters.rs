@@ -172,6 +172,10 @@ counts! {
     remote_reads,
     /// Volumes that grants listed as fenced.
     fences_listed,
+    /// Shards that took no turns for a while, beside one that did.
+    shard_stalls,
+    /// Streams from an engine to a replica on another shard of its node.
+    streams_between_shards,
     /// Changes of replica sets that engines asked for.
     set_proposals,
     /// Sets from which a member was taken.

@@ -93,6 +93,12 @@ spec:
             {{- if eq (.Values.featureLevel | default "auto") "manual" }}
             - {name: HOLDFAST_FEATURE_LEVEL, value: manual}
             {{- end }}
+            {{- with .Values.node.shards }}
+            - {name: HOLDFAST_SHARDS, value: {{ quote . }}}
+            {{- end }}
+            {{- if gt (int .Values.node.diskParts) 1 }}
+            - {name: HOLDFAST_DISK_PARTS, value: {{ quote .Values.node.diskParts }}}
+            {{- end }}
             {{- range $key, $value := .Values.node.settings }}
             - {name: HOLDFAST_{{ upper $key }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
             {{- end }}

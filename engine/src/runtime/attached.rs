@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 pub(super) struct VolumeRuntime {
     pub(super) request_queue: Rc<RequestQueue>,
     pub(super) epoch: Epoch,
-    /// Members on other nodes.
+    /// Members on other nodes or shards.
     remotes: RefCell<Vec<Rc<RemoteMember>>>,
     /// The latest replica list seen in the catalogue.
     pub(super) replicas: RefCell<Option<ReplicaList>>,
@@ -121,11 +121,17 @@ impl VolumeRuntime {
         }
     }
 
-    pub(super) fn status(&self, core: &mut ShardCore, now_ms: u64) -> Option<VolumeStatus> {
+    pub(super) fn status(
+        &self,
+        shard: usize,
+        core: &mut ShardCore,
+        now_ms: u64,
+    ) -> Option<VolumeStatus> {
         core.update_leases(self.attached_volume());
         let engine = core.engine(self.attached_volume())?;
         Some(VolumeStatus {
             volume: self.id(),
+            shard,
             state: engine.state(),
             stopped: self.stop_reason(),
             epoch: self.epoch,

@@ -69,9 +69,15 @@ impl DiskBackend {
         self.work.errors += ended.iter().filter(|ended| ended.result.is_err()).count() as u64;
     }
 
-    pub(super) fn status(&self, disk_store: &DiskStore, only: Option<&[VolumeId]>) -> DiskStatus {
+    pub(super) fn status(
+        &self,
+        shard: usize,
+        disk_store: &DiskStore,
+        only: Option<&[VolumeId]>,
+    ) -> DiskStatus {
         DiskStatus {
             disk: self.id,
+            shard,
             label: self.label.clone(),
             backend: self.describe(disk_store),
             credits: disk_store.credits(),

@@ -13,6 +13,7 @@ use super::{
     peers::Peers,
     remote::{self, RemoteMember},
     runtime_io::RuntimeIo,
+    siblings::Siblings,
     wake::{poll_sockets, yield_to_tasks},
 };
 use crate::{
@@ -21,7 +22,7 @@ use crate::{
 };
 use holdfast_io::{BufPool, BusyPoll, Clock, Completion};
 use holdfast_link::PendingLinks;
-use holdfast_replica::{self as replica, Tag};
+use holdfast_replica::{self as replica, SharedGranter, Tag};
 use holdfast_types::{IdMap, NodeId, VolumeId};
 use std::{
     cell::{Cell, RefCell},
@@ -31,7 +32,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    sync::{Notify, mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot},
     task::spawn_local,
 };
 
@@ -39,7 +40,7 @@ type SnapshotResult = Result<SnapshotPoint, SnapshotError>;
 
 /// The shared state of a shard. Its `RefCell`s are never borrowed across an await.
 pub(super) struct ShardState {
-    pub(super) name: String,
+    pub(super) siblings: Siblings,
     pub(super) node: NodeId,
     pub(super) lease_ms: u64,
     poll_us: u64,
@@ -65,30 +66,33 @@ pub(super) struct ShardState {
     pub(super) turned: Notify,
     pub(super) stopping: Cell<bool>,
     alarm: Alarm,
-    changed: watch::Sender<u64>,
     done: RefCell<Vec<Completion>>,
 }
 
 impl ShardState {
-    pub(super) fn new(
-        name: String,
-        parts: ShardParts,
-        changed: watch::Sender<u64>,
-        clock: Box<dyn Clock>,
-    ) -> Self {
+    pub(super) fn new(parts: ShardParts, siblings: Siblings, clock: Box<dyn Clock>) -> Self {
         let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals } = parts;
         // The node's previous process had exited before any of its disks could be locked.
         let started_ms = disks.iter().map(|parts| parts.locked_ms).fold(clock.now_ms(), u64::min);
-        let config = ShardConfig { node, lease_ms, shrink_after_ms, pool: pool.clone() };
-        let mut core = ShardCore::new(config, started_ms);
+        let granter =
+            siblings.granter.get_or_init(|| SharedGranter::new(node, lease_ms, started_ms));
+        let mut core = ShardCore::new(ShardConfig {
+            node,
+            lease_ms,
+            shrink_after_ms,
+            pool: pool.clone(),
+            siblings: siblings.followers.len(),
+            granter: granter.clone(),
+        });
         let mut devices = DiskBackends::default();
         for parts in disks {
             let locked_ms = parts.locked_ms;
             let (device, disk_store) = DiskBackend::new(parts);
+            siblings.routes.lock().disks.insert(device.id, siblings.index);
             devices.put(core.add_disk(disk_store, locked_ms), device);
         }
         Self {
-            name,
+            siblings,
             node,
             lease_ms,
             poll_us,
@@ -108,7 +112,6 @@ impl ShardState {
             turned: Notify::new(),
             stopping: Cell::new(false),
             alarm: Alarm::default(),
-            changed,
             done: RefCell::default(),
         }
     }
@@ -137,7 +140,7 @@ impl ShardState {
 
     /// Notifies the control plane that the shard's state has changed.
     pub(super) fn announce(&self) {
-        self.changed.send_modify(|count| *count += 1);
+        self.siblings.changed.send_modify(|count| *count += 1);
     }
 
     pub(super) fn now(&self) -> TurnTime {
@@ -249,7 +252,7 @@ impl ShardState {
             TurnEnd::More => self.run_queue.wake(),
             TurnEnd::IterationLimit => {
                 tracing::error!(
-                    shard = %self.name,
+                    shard = self.siblings.index,
                     "shard loop exceeded its iteration limit (possible livelock); this is a bug"
                 );
                 self.run_queue.wake();

@@ -1,95 +1,157 @@
-//! The shard's interface for other threads.
+//! The interface of a node's shards for other threads. Each call goes to the shard that owns its
+//! disk or volume, or to all of them.
 
 use super::{
     AttachError, AttachVolume, DetachError, DiskChangeError, DiskParts, ReplicaError, ReplicaList,
-    ResizeError, Shard, ShardGone, ShardStatus,
+    ResizeError, Shard, ShardGone, ShardParts, ShardStatus, ShardThread, SpawnError,
+    routes::Routes,
+    shard::{self, ShardInputs},
+    siblings::{LEASE_UPDATES_MAX, Siblings},
 };
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_io::{BufPool, net::DetachedStream};
 use holdfast_replica::{NewVolume, ReadError, SlotDigest};
 use holdfast_types::{
     BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
 };
-use holdfast_wire::peer::Hello;
-use std::{future::Future, sync::Arc};
-use tokio::sync::{mpsc, oneshot, watch};
+use holdfast_wire::peer::{Hello, HelloPurpose};
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
 
-/// The maximum number of queued calls from other threads. Further callers wait.
-pub(super) const CALLS_MAX: usize = 256;
-
-/// A closure to run on the shard's thread.
-pub(super) type ShardCall = Box<dyn FnOnce(Shard) + Send>;
-
-/// A handle to a shard's thread. Cheap to clone. The thread ends at
+/// A handle to the shards of a node. Cheap to clone. Their threads end at
 /// [`ShardHandle::shutdown`], or without draining when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub struct ShardHandle {
-    calls: mpsc::Sender<ShardCall>,
-    /// Closed when the thread has released its disks.
-    end: watch::Receiver<()>,
+pub struct ShardHandle(pub(super) Arc<Shards>);
+
+#[derive(Debug)]
+pub(super) struct Shards {
+    threads: Vec<ShardThread>,
+    routes: Routes,
     changes: watch::Receiver<u64>,
 }
 
 impl ShardHandle {
-    pub(super) fn new(
-        calls: mpsc::Sender<ShardCall>,
-        end: watch::Receiver<()>,
-        changes: watch::Receiver<u64>,
-    ) -> Self {
-        Self { calls, end, changes }
-    }
-
-    /// Spawns a task on the shard. Returns once the task is queued.
-    pub async fn spawn<F, Fut>(&self, task: F) -> Result<(), ShardGone>
+    /// Starts a shard for each of `builds`, and waits until all of these have opened their disks.
+    /// They run in parallel on the new threads, and may block.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be started or a build fails. All threads have ended by then.
+    ///
+    /// # Panics
+    ///
+    /// If `builds` is empty.
+    pub async fn spawn<E, F>(builds: Vec<F>) -> Result<Self, SpawnError<E>>
     where
-        F: FnOnce(Shard) -> Fut + Send + 'static,
-        Fut: Future<Output = ()> + 'static,
+        E: Send + 'static,
+        F: FnOnce() -> Result<ShardParts, E> + Send + 'static,
     {
-        let call: ShardCall = Box::new(move |shard| {
-            tokio::task::spawn_local(task(shard));
+        assert!(!builds.is_empty(), "a node needs a shard");
+        let (mut threads, mut followers, mut inputs) = (Vec::new(), Vec::new(), Vec::new());
+        for index in 0..builds.len() {
+            let (thread, calls, ended) = ShardThread::new();
+            let (follower, leases) = mpsc::channel(LEASE_UPDATES_MAX);
+            threads.push(thread);
+            followers.extend((index > 0).then_some(follower));
+            inputs.push((ShardInputs { calls, leases }, ended));
+        }
+        let (routes, (changed, changes)) = (Routes::new(builds.len()), watch::channel(0));
+        let handle = Self(Arc::new(Shards { threads, routes: routes.clone(), changes }));
+        let (shards, granter, followers) =
+            (Arc::downgrade(&handle.0), Arc::default(), followers.into());
+        let first = Siblings { index: 0, shards, routes, granter, followers, changed };
+        let starts = builds.into_iter().zip(inputs).enumerate();
+        let starts = starts.map(|(index, (build, (inputs, ended)))| {
+            shard::start(build, Siblings { index, ..first.clone() }, inputs, ended)
         });
-        self.calls.send(call).await.map_err(|_| ShardGone)
+        let started: Result<(), _> = join_all(starts).await.into_iter().collect();
+        if started.is_err() {
+            // The shard that failed is gone already.
+            let _ = handle.stop().await;
+        }
+        started.map(|()| handle)
     }
 
-    /// Runs `task` on the shard and returns what it returns.
-    pub async fn run<F, Fut, T>(&self, task: F) -> Result<T, ShardGone>
+    /// Returns the number of shards.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.threads.len()
+    }
+
+    /// Returns the first shard, which renews and grants the node's leases.
+    #[must_use]
+    pub fn first(&self) -> &ShardThread {
+        &self.0.threads[0]
+    }
+
+    /// Returns the shard that owns a disk. For an unknown disk that is the first, which refuses it.
+    #[must_use]
+    pub fn of_disk(&self, disk: DiskId) -> &ShardThread {
+        &self.0.threads[self.0.routes.lock().disks.get(disk).unwrap_or(0)]
+    }
+
+    /// Returns the shard that has a volume's engine and clients. Unless [`Self::assign`] has chosen
+    /// one, that is the first.
+    #[must_use]
+    pub fn of_volume(&self, volume: VolumeId) -> &ShardThread {
+        &self.0.threads[self.0.routes.lock().volumes.get(volume).unwrap_or(0)]
+    }
+
+    /// Runs `task` on all shards concurrently, and returns their results in the order of shards.
+    pub async fn each<F, Fut, T>(&self, task: F) -> Result<Vec<T>, ShardGone>
     where
-        F: FnOnce(Shard) -> Fut + Send + 'static,
+        F: FnOnce(Shard) -> Fut + Clone + Send + 'static,
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
-        let (reply, mut answer) = oneshot::channel();
-        self.spawn(move |shard| {
-            let task = task(shard);
-            async move {
-                // The caller may have stopped waiting.
-                let _ = reply.send(task.await);
-            }
-        })
-        .await?;
-        // A call sent while the thread drops its queue can stay there, and keep `reply` alive, for
-        // as long as a handle exists: tokio reserves a queue slot and fills it in two steps.
-        tokio::select! {
-            biased;
-            answer = &mut answer => return answer.map_err(|_| ShardGone),
-            () = self.ended() => {}
-        }
-        answer.try_recv().map_err(|_| ShardGone)
+        let calls: Vec<_> = self.0.threads.iter().map(|shard| shard.run(task.clone())).collect();
+        join_all(calls).await.into_iter().collect()
     }
 
-    /// Resolves when the thread has released its disks.
-    async fn ended(&self) {
-        // Nothing is ever sent. The channel closes when the thread ends.
-        let _ = self.end.clone().changed().await;
+    /// Like [`Self::each`], for a function that lists a part of its shard. Concatenates the lists.
+    pub async fn gather<T: Send + 'static>(
+        &self,
+        list: impl FnOnce(&Shard) -> Vec<T> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, ShardGone> {
+        let lists = self.each(|shard| async move { list(&shard) }).await?;
+        Ok(lists.into_iter().flatten().collect())
+    }
+
+    /// Chooses the shard for a volume's engine and clients. `disk` holds its local replica, if it
+    /// has one. The volume must have no clients, and only one task may assign and attach it.
+    pub async fn assign(&self, volume: VolumeId, disk: Option<DiskId>) {
+        let chosen = {
+            let mut routes = self.0.routes.lock();
+            let chosen = routes.choose(volume, disk);
+            if routes.volumes.get(volume).is_none_or(|shard| shard == chosen) {
+                return routes.volumes.insert(volume, chosen);
+            }
+            chosen
+        };
+        self.unassign(volume).await;
+        self.0.routes.lock().volumes.insert(volume, chosen);
+    }
+
+    /// Ends a volume's assignment. It detaches the volume first, because leases rely on a node
+    /// having at most one engine of a volume.
+    pub async fn unassign(&self, volume: VolumeId) {
+        // Either error means that there is no engine.
+        let _ = self.detach(volume).await;
+        self.0.routes.lock().volumes.remove(volume);
     }
 
     /// Creates an empty replica on a disk. Durable on return.
     pub async fn create_replica(&self, disk: DiskId, new: NewVolume) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.create_replica(disk, new).await }).await?
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.create_replica(disk, new).await })
+            .await?
     }
 
     /// Deletes a replica that no local engine is using. Durable on return.
     pub async fn delete_replica(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.delete_replica(disk, volume).await }).await?
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.delete_replica(disk, volume).await })
+            .await?
     }
 
     /// Gives a suspect replica an upper bound on the epochs of the promises that it may have lost
@@ -102,7 +164,8 @@ impl ShardHandle {
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.set_floor(disk, volume, replica, epoch).await })
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.set_floor(disk, volume, replica, epoch).await })
             .await?
     }
 
@@ -110,19 +173,19 @@ impl ShardHandle {
     /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
     /// for a replica whose disk is not open.
     pub async fn floor_leases(&self, volume: VolumeId, epoch: Epoch) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
+        self.first().run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
     }
 
     /// Suspends all lease grants until the promises are known of these volumes, whose local
     /// replicas are on no open disk. Call it before `set_cluster`.
     pub async fn suspend_leases(&self, volumes: Vec<VolumeId>) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.suspend_leases(&volumes) }).await
+        self.first().run(move |shard| async move { shard.suspend_leases(&volumes) }).await
     }
 
     /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
     /// grants.
     pub async fn forget_leases(&self, volume: VolumeId) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.forget_leases(volume) }).await
+        self.first().run(move |shard| async move { shard.forget_leases(volume) }).await
     }
 
     /// Like [`Self::delete_replica`], but also deletes a suspect replica with a damaged log. Use it
@@ -133,7 +196,8 @@ impl ShardHandle {
         volume: VolumeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.discard_replica(disk, volume, replica).await })
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.discard_replica(disk, volume, replica).await })
             .await?
     }
 
@@ -146,10 +210,11 @@ impl ShardHandle {
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
-        self.run(
-            move |shard| async move { shard.reset_replica(disk, volume, replica, epoch).await },
-        )
-        .await?
+        self.of_disk(disk)
+            .run(
+                move |shard| async move { shard.reset_replica(disk, volume, replica, epoch).await },
+            )
+            .await?
     }
 
     /// Continues a volume from this replica under a new history, as the metadata group decided at
@@ -162,7 +227,8 @@ impl ShardHandle {
         epoch: Epoch,
         history: HistoryId,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.begin_history(disk, copy, epoch, history).await })
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.begin_history(disk, copy, epoch, history).await })
             .await?
     }
 
@@ -174,32 +240,48 @@ impl ShardHandle {
         copy: (VolumeId, ReplicaId),
         replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.set_replica_label(disk, copy, replica_label) })
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.set_replica_label(disk, copy, replica_label) })
             .await?
     }
 
     /// Attaches a volume: fences its replicas, recovers their log, and returns
     /// when it is being served, or with the reason why it cannot be.
     pub async fn attach(&self, attach: AttachVolume) -> Result<(), AttachError> {
-        self.run(move |shard| async move { shard.attach(attach).await }).await?
+        // With several shards, the engine would wait for a stream to the disk's shard.
+        let mut voters = attach.replicas.members.iter().filter(|member| member.voter);
+        let only = voters.next().filter(|_| voters.next().is_none());
+        let unopened = only.copied().filter(|it| self.0.routes.lock().disks.get(it.disk).is_none());
+        self.of_volume(attach.volume)
+            .run(move |shard| async move {
+                match unopened.filter(|voter| voter.node == shard.inner.node) {
+                    Some(voter) => Err(AttachError::NoDisk(voter.disk)),
+                    None => shard.attach(attach).await,
+                }
+            })
+            .await?
     }
 
     /// Detaches a volume: finishes its requests in flight, releases its leases and closes its
     /// sessions. It also removes an engine that has stopped by itself.
     pub async fn detach(&self, volume: VolumeId) -> Result<(), DetachError> {
-        self.run(move |shard| async move { shard.detach(volume).await }).await?
+        self.of_volume(volume).run(move |shard| async move { shard.detach(volume).await }).await?
     }
 
     /// Stops a volume's engine immediately and closes its sessions without replies, as if it had
     /// been fenced. Use it for a volume that is to be served elsewhere or by a new engine.
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<(), DetachError> {
-        self.run(move |shard| async move { shard.stop_engine(volume).await }).await?
+        self.of_volume(volume)
+            .run(move |shard| async move { shard.stop_engine(volume).await })
+            .await?
     }
 
     /// Grows an attached volume, and returns once the new size is committed. NBD clients see the
     /// size when they reconnect.
     pub async fn resize(&self, volume: VolumeId, blocks: u64) -> Result<(), ResizeError> {
-        self.run(move |shard| async move { shard.resize(volume, blocks).await }).await?
+        self.of_volume(volume)
+            .run(move |shard| async move { shard.resize(volume, blocks).await })
+            .await?
     }
 
     /// Passes the catalogue's replica list to the volume's engine, if there is one on this shard.
@@ -209,24 +291,31 @@ impl ShardHandle {
         volume: VolumeId,
         replicas: ReplicaList,
     ) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.set_replicas(volume, replicas) }).await
+        self.of_volume(volume)
+            .run(move |shard| async move { shard.set_replicas(volume, replicas) })
+            .await
     }
 
     /// Queues corrupt blocks of an attached volume for repair from good replicas. Returns whether
     /// the volume has an engine on this shard.
     pub async fn repair(&self, volume: VolumeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
-        self.run(move |shard| async move { shard.repair(volume, &blocks) }).await
+        self.of_volume(volume).run(move |shard| async move { shard.repair(volume, &blocks) }).await
     }
 
     /// Sets the node's cluster. The shard opens no connection to another node before this call.
     pub async fn set_cluster(&self, cluster: ClusterId) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.set_cluster(cluster) }).await
+        self.each(move |shard| async move { shard.set_cluster(cluster) }).await.map(drop)
     }
 
-    /// Replaces the list of peer nodes and their addresses (`host:port`). The shard keeps a lease
-    /// connection to each. An entry for this node is ignored.
+    /// Replaces the list of peer nodes and their addresses (`host:port`). The first shard keeps a
+    /// lease connection to each. An entry for this node is ignored.
     pub async fn set_peers(&self, peers: Vec<(NodeId, String)>) -> Result<(), ShardGone> {
-        self.run(move |shard| async move { shard.set_peers(peers) }).await
+        // The first shard comes last, so that the others know a node before its first grant.
+        for thread in self.0.threads.iter().rev() {
+            let peers = peers.clone();
+            thread.run(move |shard| async move { shard.set_peers(peers) }).await?;
+        }
+        Ok(())
     }
 
     /// Hands over a connection that another node opened, after its first frame was read. The caller
@@ -234,17 +323,43 @@ impl ShardHandle {
     /// ([`holdfast_link::greeting::check`]) and must not have answered it, since the shard does.
     /// The shard does not serve [`holdfast_wire::peer::HelloPurpose::Meta`] or `Volume` connections.
     pub async fn accept(&self, connection: DetachedStream, hello: Hello) -> Result<(), ShardGone> {
-        self.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
+        let thread = match hello.purpose {
+            HelloPurpose::Stream { volume, replica }
+            | HelloPurpose::CatchUp { volume, replica } => self.of_replica(volume, replica).await,
+            _ => self.first(),
+        };
+        thread.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
     }
 
-    /// Adds a disk. `build` runs on the shard with its buffer pool and opens the disk. It blocks
-    /// the shard for as long as the disk's recovery takes.
+    /// Finds the shard that holds a replica, or else returns the first, which refuses it. A greeting
+    /// names no disk, so this asks all shards. It does not wait for others once one has the replica.
+    async fn of_replica(&self, volume: VolumeId, replica: ReplicaId) -> &ShardThread {
+        if self.count() == 1 {
+            return self.first();
+        }
+        let holds = move |shard: Shard| async move {
+            let core = shard.inner.core.borrow();
+            core.holds(volume, replica).then(|| shard.index())
+        };
+        let mut answers = FuturesUnordered::new();
+        self.0.threads.iter().for_each(|thread| answers.push(thread.run(holds)));
+        while let Some(answer) = answers.next().await {
+            if let Ok(Some(index)) = answer {
+                return &self.0.threads[index];
+            }
+        }
+        self.first()
+    }
+
+    /// Adds a disk to the shard with the fewest. `build` runs there with the shard's buffer pool and
+    /// opens the disk. It blocks that shard for as long as the disk's recovery takes.
     pub async fn add_disk<E, F>(&self, build: F) -> Result<DiskId, DiskChangeError<E>>
     where
         E: Send + 'static,
         F: FnOnce(&BufPool) -> Result<DiskParts, E> + Send + 'static,
     {
-        self.run(move |shard| async move { shard.add_disk(build) }).await?
+        let thread = &self.0.threads[self.0.routes.lock().disks.emptiest()];
+        thread.run(move |shard| async move { shard.add_disk(build) }).await?
     }
 
     /// Removes a disk that holds no replicas or has failed.
@@ -252,7 +367,7 @@ impl ShardHandle {
         &self,
         disk: DiskId,
     ) -> Result<(), DiskChangeError<std::convert::Infallible>> {
-        self.run(move |shard| async move { shard.remove_disk(disk).await }).await?
+        self.of_disk(disk).run(move |shard| async move { shard.remove_disk(disk).await }).await?
     }
 
     /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
@@ -264,12 +379,12 @@ impl ShardHandle {
         volume: VolumeId,
         for_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
-        self.run(move |shard| async move { shard.hold(disk, volume, for_ms) }).await?
+        self.of_disk(disk).run(move |shard| async move { shard.hold(disk, volume, for_ms) }).await?
     }
 
     /// Ends a hold.
     pub async fn release(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move { shard.release(disk, volume) }).await?
+        self.of_disk(disk).run(move |shard| async move { shard.release(disk, volume) }).await?
     }
 
     /// Returns digests of a replica's contents at an LSN, read back from its disk
@@ -282,7 +397,8 @@ impl ShardHandle {
         from: SlotNo,
         count: u64,
     ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        self.run(move |shard| async move { shard.digest(disk, volume, at, from, count).await })
+        self.of_disk(disk)
+            .run(move |shard| async move { shard.digest(disk, volume, at, from, count).await })
             .await?
     }
 
@@ -290,42 +406,38 @@ impl ShardHandle {
     /// volume starting or stopping, or a peer becoming reachable or unreachable.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.changes.clone()
+        self.0.changes.clone()
     }
 
-    /// The shard's state.
+    /// The state of all shards.
     pub async fn status(&self) -> Result<ShardStatus, ShardGone> {
-        self.run(|shard| async move { shard.status() }).await
+        Ok(self.each(|shard| async move { shard.status() }).await?.into_iter().collect())
     }
 
-    /// The shard's state with only the engines, replicas and catch-ups of `volumes`, at a cost that
-    /// does not depend on the other volumes. It lists no inbound streams and no space per replica.
+    /// That state with only the engines, replicas and catch-ups of `volumes`, at a cost that does
+    /// not depend on the other volumes. It lists no inbound streams and no space per replica.
     pub async fn status_of(&self, volumes: Vec<VolumeId>) -> Result<ShardStatus, ShardGone> {
-        self.run(|shard| async move { shard.status_of(&volumes) }).await
+        Ok(self.each(|shard| async move { shard.status_of(&volumes) }).await?.into_iter().collect())
     }
 
-    /// Detaches every volume, lets the disks apply and checkpoint, and ends the
-    /// thread. Returns when it has ended, also if that was by itself.
+    /// Detaches every volume, lets the disks apply and checkpoint, and ends the threads. Returns
+    /// when all have ended, also if one did so by itself.
     pub async fn shutdown(&self) -> Result<(), ShardGone> {
-        let drained = self.run(|shard| async move { shard.drain().await }).await;
-        let stopped = self.spawn(|shard| async move { shard.stop() }).await;
-        self.ended().await;
-        drained.and(stopped)
+        // Each step ends on all shards before the next begins, because an engine may need another
+        // shard's replica and the first shard's leases.
+        let detached = self.each(|shard| async move { shard.detach_all().await }).await;
+        let drained = self.each(|shard| async move { shard.drain().await }).await;
+        let stopped = self.stop().await;
+        detached.and(drained).and(stopped)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    #[tokio::test]
-    async fn a_call_that_stays_in_the_queue_of_a_shard_that_has_ended_is_not_waited_for() {
-        let (calls, _queue) = mpsc::channel(1);
-        let (thread, end) = watch::channel(());
-        let shard = ShardHandle::new(calls, end, watch::channel(0).1);
-        drop(thread);
-        let answer = tokio::time::timeout(Duration::from_secs(5), shard.status()).await;
-        assert!(matches!(answer, Ok(Err(ShardGone))));
+    /// Ends the threads without draining, and waits until they have released their disks.
+    pub async fn stop(&self) -> Result<(), ShardGone> {
+        let mut stopped = Ok(());
+        for thread in &self.0.threads {
+            stopped = stopped.and(thread.spawn(|shard| async move { shard.stop() }).await);
+        }
+        join_all(self.0.threads.iter().map(ShardThread::ended)).await;
+        stopped
     }
 }

@@ -5,10 +5,7 @@
 use super::{StreamStatus, driver::ShardState};
 use crate::shard::{ATTACHED_VOLUMES_MAX, ServerInput};
 use holdfast_io::net::{DetachedStream, Stream};
-use holdfast_link::{
-    Link,
-    greeting::{self, GreetingError},
-};
+use holdfast_link::{Link, greeting};
 use holdfast_replica::{ConnId, PullId};
 use holdfast_types::{IdMap, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::{
@@ -20,10 +17,7 @@ use std::{
     cell::{Cell, RefCell},
     rc::Rc,
 };
-use tokio::{
-    net::UnixStream,
-    task::{AbortHandle, spawn_local},
-};
+use tokio::task::{AbortHandle, spawn_local};
 
 /// The maximum number of inbound connections: one stream and one catch-up connection for each
 /// volume that a shard can hold. Each has a receive buffer.
@@ -100,21 +94,6 @@ impl ShardState {
         }
     }
 
-    /// Connects to a source on another disk of this node. A socket pair needs no listener, which a single
-    /// node may lack, and keeps the pacing and the checksum checks of any other catch-up.
-    async fn connect_locally(
-        self: &Rc<Self>,
-        volume: VolumeId,
-        replica: ReplicaId,
-    ) -> Result<Stream, GreetingError> {
-        let (near, far) = UnixStream::pair()?;
-        let (mut near, far) = (Stream::unix(near)?, Stream::unix(far)?);
-        let opened = self.open(far, self.node, volume, replica, KindSet::QUESTION);
-        opened.map_err(|(_, reason)| GreetingError::Refused(reason))?;
-        greeting::receive(&mut near, KindSet::WELCOME).await?;
-        Ok(near)
-    }
-
     /// Registers an inbound connection with the core and spawns its task.
     fn open(
         self: &Rc<Self>,
@@ -175,11 +154,7 @@ pub(super) async fn fetch(
     source: CatchUpSource,
 ) {
     let purpose = HelloPurpose::CatchUp { volume, replica: source.replica };
-    let connected = match source.node == inner.node {
-        true => inner.connect_locally(volume, source.replica).await,
-        false => inner.connect(source.node, purpose).await,
-    };
-    let why = match connected {
+    let why = match inner.connect(source.node, purpose).await {
         Err(error) => error.to_string(),
         Ok(stream) => {
             let (pool, outgoing) = (inner.pool.clone(), inner.outgoing.clone());

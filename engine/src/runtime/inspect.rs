@@ -9,7 +9,7 @@ impl Shard {
     #[must_use]
     pub fn volume_status(&self, volume: VolumeId) -> Option<VolumeStatus> {
         let attached = self.inner.attached(volume)?;
-        attached.status(&mut self.inner.core.borrow_mut(), self.inner.clock.now_ms())
+        attached.status(self.index(), &mut self.inner.core.borrow_mut(), self.inner.clock.now_ms())
     }
 
     /// See [`super::ShardHandle::status`].
@@ -32,17 +32,17 @@ impl Shard {
             Some(only) => only.iter().filter_map(|volume| inner.attached(*volume)).collect(),
         };
         let (mut core, now_ms) = (inner.core.borrow_mut(), inner.clock.now_ms());
-        let volumes = attached.iter().filter_map(|attached| attached.status(&mut core, now_ms));
+        let volumes =
+            attached.iter().filter_map(|attached| attached.status(self.index(), &mut core, now_ms));
         let mut volumes: Vec<_> = volumes.collect();
         volumes.sort_unstable_by_key(|status| status.volume);
         let devices = inner.devices.borrow();
-        let disks = devices
-            .iter()
-            .filter_map(|(at, device)| Some(device.status(core.disk_store(at)?, only)));
+        let disks = devices.iter().filter_map(|(at, device)| {
+            Some(device.status(self.index(), core.disk_store(at)?, only))
+        });
         let pulls = core.pulls().into_iter();
         let pulls = pulls.filter(|pull| only.is_none_or(|only| only.contains(&pull.volume)));
         ShardStatus {
-            name: inner.name.clone(),
             disks: disks.collect(),
             volumes,
             peers,

@@ -53,6 +53,8 @@ impl IoTotals {
 pub struct VolumeLoad {
     /// The volume.
     pub volume: VolumeId,
+    /// The index of its shard.
+    pub shard: usize,
     /// The requests that it has completed since the previous [`Shard::take_volume_loads`].
     pub io: IoTotals,
     /// The requests in flight.
@@ -72,9 +74,46 @@ pub struct Census {
     pub suspect: Vec<ReplicaId>,
 }
 
+impl FromIterator<Self> for Census {
+    fn from_iter<I: IntoIterator<Item = Self>>(shards: I) -> Self {
+        let mut all = Self::default();
+        for Self { serving, lagging, held, suspect } in shards {
+            all.serving.extend(serving);
+            all.lagging.extend(lagging);
+            all.held.extend(held);
+            all.suspect.extend(suspect);
+        }
+        all.serving.sort();
+        all.held.sort();
+        all
+    }
+}
+
+/// What a shard owns, and how busy it has been.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardUsage {
+    /// The number of its engines.
+    pub engines: usize,
+    /// The number of its disks.
+    pub disks: usize,
+    /// Absent if the kernel has no scheduler statistics.
+    pub cpu: Option<CpuTimes>,
+}
+
+/// The scheduler's account of a shard's thread since its start.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuTimes {
+    /// The time on a core.
+    pub running: Duration,
+    /// The time for which the thread was runnable but had no core.
+    pub waiting: Duration,
+    /// The part of `running` that it spent busy polling, which is available for work.
+    pub polling: Duration,
+}
+
 impl Shard {
     /// Returns the load of each volume that has had requests since the previous call, without
-    /// visiting idle volumes. Each call starts a new interval, so a node must have only one caller.
+    /// visiting idle volumes. Each call starts a new interval, so a shard must have only one caller.
     #[must_use]
     pub fn take_volume_loads(&self) -> Vec<VolumeLoad> {
         let (mut core, attached) = (self.inner.core.borrow_mut(), self.inner.attached.borrow());
@@ -82,17 +121,35 @@ impl Shard {
             let (engine, runtime) = (core.engine(no)?, attached.get(&no)?);
             let totals = IoTotals::new(engine.counters(), engine.latencies());
             let io = totals.since(runtime.sampled.replace(totals));
-            let load = VolumeLoad { volume: runtime.id(), io, in_flight: engine.in_flight() };
+            let load = VolumeLoad {
+                volume: runtime.id(),
+                shard: self.index(),
+                io,
+                in_flight: engine.in_flight(),
+            };
             (io != IoTotals::default() || load.in_flight > 0).then_some(load)
         });
         loads.collect()
     }
 
-    /// Returns the total time for which the shard has busy-polled. That time counts as CPU time,
-    /// but is available for work.
+    /// Returns what the shard owns and the CPU time that its thread has used.
     #[must_use]
-    pub fn polling_time(&self) -> Duration {
-        self.inner.polling_time.get()
+    pub fn usage(&self) -> ShardUsage {
+        // The first two fields are the nanoseconds on a core and on a run queue
+        // (`Documentation/scheduler/sched-stats.rst` in Linux).
+        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        let mut fields = text.split_whitespace().map_while(|field| field.parse().ok());
+        let mut next = || fields.next().map(Duration::from_nanos);
+        let polling = self.inner.polling_time.get();
+        ShardUsage {
+            engines: self.inner.attached.borrow().len(),
+            disks: self.inner.devices.borrow().iter().count(),
+            cpu: next().zip(next()).map(|(running, waiting)| CpuTimes {
+                running,
+                waiting,
+                polling,
+            }),
+        }
     }
 
     /// Lists the local replicas that are catching up.

@@ -205,7 +205,7 @@ impl Shard {
         let (mut device, disk_store) =
             DiskBackend::new(build(&inner.pool).map_err(DiskChangeError::Build)?);
         let (id, mut core) = (device.id, inner.core.borrow_mut());
-        if core.disk_stores().any(|(_, disk_store)| disk_store.disk_id() == id) {
+        if inner.siblings.routes.lock().disks.get(id).is_some() {
             return Err(DiskChangeError::Present(id));
         }
         listen(&mut device, &inner.run_queue).map_err(DiskChangeError::Unusable)?;
@@ -213,6 +213,7 @@ impl Shard {
         // since.
         let place = core.add_disk(disk_store, inner.clock.now_ms());
         inner.devices.borrow_mut().put(place, device);
+        inner.siblings.routes.lock().disks.insert(id, self.index());
         Ok(id)
     }
 
@@ -263,6 +264,7 @@ impl Shard {
         let removed = inner.core.borrow_mut().remove_disk(disk, inner.clock.now_ms());
         let Some((place, _)) = removed else { return Err(DiskChangeError::NoDisk(disk)) };
         inner.devices.borrow_mut().remove(place);
+        inner.siblings.routes.lock().disks.remove(disk);
         Ok(())
     }
 

@@ -1,10 +1,10 @@
-//! The shard runtime: one thread that owns disks, the replicas on them, the engines of locally
-//! attached volumes, and their client connections. The logic is in [`crate::shard`]. This module
-//! supplies the disks, sockets, clock and tasks.
+//! The shard runtime. A shard is a thread that owns some of a node's disks, the replicas on them,
+//! the engines of some attached volumes, and their client connections. The logic is in
+//! [`crate::shard`]. This module supplies the disks, sockets, clock and tasks.
 //!
-//! [`Shard::spawn`] starts the thread and returns a [`ShardHandle`], which any thread may use. Code
-//! that runs on the shard thread gets a [`Shard`] instead, from which a frontend obtains a volume
-//! as a [`holdfast_block::BlockDevice`].
+//! [`ShardHandle::spawn`] starts a node's shards and returns a handle, which any thread may use and
+//! which routes each call. Code that runs on a shard's thread gets a [`Shard`] instead, from which
+//! a frontend obtains a volume as a [`holdfast_block::BlockDevice`].
 
 mod alarm;
 mod attached;
@@ -21,11 +21,14 @@ mod peers;
 mod proposal;
 mod qos;
 mod remote;
+mod routes;
 mod runtime_io;
 mod sets;
 mod shard;
+mod siblings;
 mod snapshots;
 mod status;
+mod thread;
 mod wake;
 
 pub use crate::{
@@ -41,13 +44,14 @@ pub use crate::{
 pub use commit_feed::{CommitBatch, CommitFeed};
 pub use handle::ShardHandle;
 pub use inbound::INBOUND_MAX;
-pub use load::{Census, IoTotals, VolumeLoad};
+pub use load::{Census, CpuTimes, IoTotals, ShardUsage, VolumeLoad};
 pub use proposal::SetProposal;
 pub use shard::Shard;
 pub use status::{
     CatchUpStatus, DiskCounters, DiskStatus, MemberState, MemberStatus, PeerStatus, ShardStatus,
     StreamStatus, VolumeStatus,
 };
+pub use thread::ShardThread;
 
 use crate::core::{APPEND_BYTES_MAX, WINDOW_BYTES_MAX};
 use holdfast_io::{BufPool, Disk};
@@ -70,7 +74,7 @@ pub const SHUTDOWN_DRAIN_MAX: Duration = Duration::from_secs(20);
 const SEND_QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX + 2 * APPEND_BYTES_MAX;
 
 /// The components of a shard. They are created on the shard's own thread, because buffers and disks
-/// cannot move between threads.
+/// cannot move between threads. All shards of a node must be given the same settings.
 pub struct ShardParts {
     /// The shard's buffers.
     pub pool: BufPool,

@@ -1,7 +1,8 @@
 //! The other nodes: their addresses, their liveness and their leases.
 //!
 //! This node keeps a dedicated connection to each peer, on which it renews its leases. The grants
-//! double as heartbeats. Each peer opens a similar connection to this node.
+//! double as heartbeats. Each peer opens a similar connection to this node. These connections are
+//! on the first shard. The other shards know only the addresses.
 
 use super::driver::ShardState;
 use crate::{
@@ -48,8 +49,8 @@ pub(super) struct Peers {
 
 struct PeerNode {
     address: String,
-    /// The task that maintains the lease connection.
-    task: AbortHandle,
+    /// The task that maintains the lease connection, on the shard that renews.
+    task: Option<AbortHandle>,
     error: Option<String>,
     alive: bool,
     /// The time at which `alive` last changed.
@@ -57,8 +58,8 @@ struct PeerNode {
 }
 
 impl Peers {
-    pub(super) fn set_cluster(&self, cluster: ClusterId) {
-        self.cluster.set(Some(cluster));
+    pub(super) fn knows(&self, node: NodeId) -> bool {
+        self.known.borrow().contains_key(&node)
     }
 
     /// Returns the address of `node` and the greeting to send to it.
@@ -92,12 +93,22 @@ impl super::Shard {
 }
 
 impl ShardState {
-    /// Connects to another node.
+    pub(super) fn set_cluster(self: &Rc<Self>, cluster: ClusterId) {
+        let is_new = self.peers.cluster.replace(Some(cluster)).is_none();
+        if is_new && self.siblings.renews() && !self.siblings.followers.is_empty() {
+            spawn_local(hold_own(self.clone()));
+        }
+    }
+
+    /// Connects to a node, which may be this one.
     pub(super) async fn connect(
         &self,
         node: NodeId,
         purpose: HelloPurpose,
     ) -> Result<Stream, GreetingError> {
+        if node == self.node {
+            return self.connect_locally(purpose).await;
+        }
         let (address, hello) = self.peers.hello(self.node, node, purpose)?;
         let gate = self.peers.gate.borrow().clone();
         let (stream, _) = match gate {
@@ -113,7 +124,7 @@ impl ShardState {
         known.retain(|node, peer| {
             let stays = wanted.iter().any(|(id, address)| id == node && *address == peer.address);
             if !stays {
-                peer.task.abort();
+                peer.task.iter().for_each(AbortHandle::abort);
                 let mut core = self.core.borrow_mut();
                 core.disconnected(*node);
                 if !wanted.iter().any(|(id, _)| id == node) {
@@ -126,7 +137,8 @@ impl ShardState {
             if node == self.node || known.contains_key(&node) {
                 continue;
             }
-            let task = spawn_local(hold(self.clone(), node)).abort_handle();
+            let start = || spawn_local(hold(self.clone(), node)).abort_handle();
+            let task = self.siblings.renews().then(start);
             let since_ms = self.clock.now_ms();
             known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms });
         }
@@ -159,13 +171,14 @@ impl ShardState {
     pub(super) fn peers_status(&self) -> Vec<PeerStatus> {
         let (core, now_ms) = (self.core.borrow(), self.clock.now_ms());
         let known = self.peers.known.borrow();
-        let status = known.iter().map(|(node, peer)| PeerStatus {
-            node: *node,
-            address: peer.address.clone(),
-            alive: peer.alive && !core.is_silent(*node, 0, now_ms),
-            lease_ms: core.lease_ms(*node, now_ms),
-            error: peer.error.clone(),
-        });
+        let status =
+            known.iter().filter(|_| self.siblings.renews()).map(|(node, peer)| PeerStatus {
+                node: *node,
+                address: peer.address.clone(),
+                alive: peer.alive && !core.is_silent(*node, 0, now_ms),
+                lease_ms: core.lease_ms(*node, now_ms),
+                error: peer.error.clone(),
+            });
         status.collect()
     }
 
@@ -215,6 +228,15 @@ impl ShardState {
     }
 }
 
+/// Renews the node's lease from itself.
+async fn hold_own(inner: Rc<ShardState>) {
+    loop {
+        let now_ms = inner.clock.now_ms();
+        inner.siblings.share(inner.core.borrow_mut().renew_own_lease(now_ms, &mut NoopObserver));
+        sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
+    }
+}
+
 /// Keeps a connection to `node` and renews the leases that it grants.
 async fn hold(inner: Rc<ShardState>, node: NodeId) {
     let mut backoff = peer_backoff();
@@ -255,7 +277,8 @@ async fn renew(
     };
     let grant = timeout(silence, asked).await.unwrap_or(Err(GreetingError::TimedOut))?;
     // This stops any engines that were fenced, which the next renewal confirms.
-    inner.core.borrow_mut().granted(inner.clock.now_ms(), node, &grant, &mut NoopObserver);
+    let now_ms = inner.clock.now_ms();
+    inner.siblings.share(inner.core.borrow_mut().granted(now_ms, node, &grant, &mut NoopObserver));
     inner.peer_is(node, true, None);
     sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
     Ok(())

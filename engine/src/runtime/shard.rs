@@ -2,15 +2,17 @@
 
 use super::{
     ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, ReplicaList, ResizeError,
-    ShardHandle, ShardParts, SpawnError,
+    ShardParts, SpawnError,
     attached::VolumeRuntime,
     driver::ShardState,
-    handle::{CALLS_MAX, ShardCall},
     local,
+    siblings::Siblings,
+    thread::ShardCall,
     wake::{register_thread, wake_current_shard, yield_to_tasks},
 };
 use crate::{
     core::StopReason,
+    lease::LeaseUpdate,
     shard::{NoopObserver, RequestQueue},
 };
 use holdfast_io::{
@@ -23,6 +25,7 @@ use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::{
     io,
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -43,35 +46,10 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Starts a shard thread called `name`, and waits until `build` has opened the disks on it.
-    /// `build` may block.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the thread cannot be started or `build` fails.
-    pub async fn spawn<E, F>(name: &str, build: F) -> Result<ShardHandle, SpawnError<E>>
-    where
-        E: Send + 'static,
-        F: FnOnce() -> Result<ShardParts, E> + Send + 'static,
-    {
-        let (calls, queue) = mpsc::channel(CALLS_MAX);
-        let (built, answer) = oneshot::channel();
-        // Dropped once the thread has released all of its resources.
-        let (ended, end) = watch::channel(());
-        let (changed, changes) = watch::channel(0);
-        let shard_name = name.to_owned();
-        let thread = std::thread::Builder::new().name(name.to_owned());
-        thread
-            .spawn(move || {
-                let _ended = ended;
-                run(shard_name, build, queue, built, changed);
-            })
-            .map_err(SpawnError::Thread)?;
-        match answer.await {
-            Ok(Ok(())) => Ok(ShardHandle::new(calls, end, changes)),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(SpawnError::Thread(io::Error::other("the thread exited during startup"))),
-        }
+    /// The shard's position among those of its node, from zero.
+    #[must_use]
+    pub fn index(&self) -> usize {
+        self.inner.siblings.index
     }
 
     /// The shard's buffers.
@@ -104,13 +82,13 @@ impl Shard {
     }
 
     /// Returns a lower bound on how long a node has answered no lease renewal, or `None` if it is
-    /// answering or unknown.
+    /// answering or unknown. Only the first shard knows this.
     #[must_use]
     pub fn silent_ms(&self, node: NodeId) -> Option<u64> {
         self.inner.silent_ms(node)
     }
 
-    /// See [`ShardHandle::attach`].
+    /// See [`super::ShardHandle::attach`].
     ///
     /// # Errors
     ///
@@ -160,7 +138,7 @@ impl Shard {
         Ok(attached)
     }
 
-    /// See [`ShardHandle::set_replicas`].
+    /// See [`super::ShardHandle::set_replicas`].
     pub fn set_replicas(&self, volume: VolumeId, replicas: ReplicaList) {
         if let Some(attached) = self.inner.attached(volume) {
             *attached.replicas.borrow_mut() = Some(replicas);
@@ -168,7 +146,7 @@ impl Shard {
         }
     }
 
-    /// See [`ShardHandle::detach`].
+    /// See [`super::ShardHandle::detach`].
     ///
     /// # Errors
     ///
@@ -186,7 +164,7 @@ impl Shard {
         Ok(())
     }
 
-    /// See [`ShardHandle::stop_engine`].
+    /// See [`super::ShardHandle::stop_engine`].
     ///
     /// # Errors
     ///
@@ -204,7 +182,7 @@ impl Shard {
         Ok(())
     }
 
-    /// See [`ShardHandle::resize`].
+    /// See [`super::ShardHandle::resize`].
     ///
     /// # Errors
     ///
@@ -227,7 +205,7 @@ impl Shard {
         }
     }
 
-    /// See [`ShardHandle::repair`].
+    /// See [`super::ShardHandle::repair`].
     #[must_use]
     pub fn repair(&self, volume: VolumeId, blocks: &[BlockNo]) -> bool {
         let Some(attached) = self.inner.attached(volume) else { return false };
@@ -236,17 +214,17 @@ impl Shard {
         true
     }
 
-    /// See [`ShardHandle::set_cluster`].
+    /// See [`super::ShardHandle::set_cluster`].
     pub fn set_cluster(&self, cluster: ClusterId) {
-        self.inner.peers.set_cluster(cluster);
+        self.inner.set_cluster(cluster);
     }
 
-    /// See [`ShardHandle::set_peers`].
+    /// See [`super::ShardHandle::set_peers`].
     pub fn set_peers(&self, peers: Vec<(NodeId, String)>) {
         self.inner.set_peers(peers);
     }
 
-    /// See [`ShardHandle::accept`].
+    /// See [`super::ShardHandle::accept`].
     pub async fn accept(&self, connection: DetachedStream, hello: Hello) {
         self.inner.accept(connection, hello).await;
     }
@@ -260,8 +238,8 @@ impl Shard {
         self.inner.attached.borrow_mut().remove(&attached.attached_volume());
     }
 
-    /// Detaches every volume and lets the disks apply and checkpoint what is left.
-    pub async fn drain(&self) {
+    /// Detaches every volume.
+    pub(super) async fn detach_all(&self) {
         let ids: Vec<_> = self.inner.core.borrow().volumes().map(|(id, _)| id).collect();
         let mut detaching = JoinSet::new();
         for id in ids {
@@ -273,9 +251,16 @@ impl Shard {
             });
         }
         while detaching.join_next().await.is_some() {}
+    }
+
+    /// Lets the disks apply and checkpoint what is left.
+    pub(super) async fn drain(&self) {
         self.inner.core.borrow_mut().drain(None);
         if !self.drained(None).await {
-            tracing::warn!(shard = %self.inner.name, "stopping before the log is fully applied; it will be replayed at the next start");
+            tracing::warn!(
+                shard = self.index(),
+                "stopping before the log is fully applied; it will be replayed at the next start"
+            );
         }
     }
 
@@ -286,32 +271,46 @@ impl Shard {
     }
 }
 
-/// The main function of the shard thread.
-fn run<E: Send>(
-    name: String,
-    build: impl FnOnce() -> Result<ShardParts, E>,
-    queue: mpsc::Receiver<ShardCall>,
-    built: oneshot::Sender<Result<(), SpawnError<E>>>,
-    changed: watch::Sender<u64>,
-) {
-    // Send errors are ignored, because the caller may have stopped waiting.
-    match build() {
-        Ok(parts) => {
-            let started = |how: io::Result<()>| drop(built.send(how.map_err(SpawnError::Thread)));
-            run_with(name, parts, queue, Box::new(started), changed);
+/// The queues from which a shard's thread receives.
+pub(super) struct ShardInputs {
+    pub(super) calls: mpsc::Receiver<ShardCall>,
+    pub(super) leases: mpsc::Receiver<Arc<LeaseUpdate>>,
+}
+
+/// Starts a shard's thread, and waits until `build` has opened the disks on it. The thread drops
+/// `ended` once it has released all of its resources.
+pub(super) async fn start<E: Send + 'static>(
+    build: impl FnOnce() -> Result<ShardParts, E> + Send + 'static,
+    siblings: Siblings,
+    inputs: ShardInputs,
+    ended: watch::Sender<()>,
+) -> Result<(), SpawnError<E>> {
+    let (built, answer) = oneshot::channel();
+    let thread = std::thread::Builder::new().name(format!("shard-{}", siblings.index));
+    let main = move || {
+        let _ended = ended;
+        // Send errors are ignored, because the caller may have stopped waiting.
+        match build() {
+            Ok(parts) => {
+                let started =
+                    |how: io::Result<()>| drop(built.send(how.map_err(SpawnError::Thread)));
+                run(parts, siblings, inputs, Box::new(started));
+            }
+            Err(error) => drop(built.send(Err(SpawnError::Build(error)))),
         }
-        Err(error) => drop(built.send(Err(SpawnError::Build(error)))),
-    }
+    };
+    thread.spawn(main).map_err(SpawnError::Thread)?;
+    let exited = |_| SpawnError::Thread(io::Error::other("the thread exited during startup"));
+    answer.await.map_err(exited)?
 }
 
 /// Runs the shard's executor. It is not generic, because the executor loop would then be compiled
 /// into the calling crate, which test builds do not optimise.
-fn run_with(
-    name: String,
+fn run(
     parts: ShardParts,
-    queue: mpsc::Receiver<ShardCall>,
+    siblings: Siblings,
+    inputs: ShardInputs,
     started: Box<dyn FnOnce(io::Result<()>) + '_>,
-    changed: watch::Sender<u64>,
 ) {
     let mut runtime = runtime::Builder::new_current_thread();
     let runtime = match runtime.enable_all().on_thread_unpark(wake_current_shard).build() {
@@ -320,13 +319,13 @@ fn run_with(
     };
     let tasks = LocalSet::new();
     tasks.block_on(&runtime, async move {
-        let inner = Rc::new(ShardState::new(name, parts, changed, Box::new(BootClock::default())));
+        let inner = Rc::new(ShardState::new(parts, siblings, Box::new(BootClock::default())));
         register_thread(inner.run_queue.clone());
         let shard = Shard { inner };
         match shard.listen_to_disks() {
             Ok(()) => {
                 started(Ok(()));
-                shard.run_until_stopped(queue).await;
+                shard.run_until_stopped(inputs).await;
             }
             Err(error) => started(Err(error)),
         }
@@ -339,10 +338,11 @@ impl Shard {
         devices.iter_mut().try_for_each(|(_, device)| local::listen(device, &self.inner.run_queue))
     }
 
-    async fn run_until_stopped(&self, mut queue: mpsc::Receiver<ShardCall>) {
+    async fn run_until_stopped(&self, ShardInputs { mut calls, leases }: ShardInputs) {
+        spawn_local(self.inner.clone().follow_leases(leases));
         let shard = self.clone();
         spawn_local(async move {
-            while let Some(call) = queue.recv().await {
+            while let Some(call) = calls.recv().await {
                 call(shard.clone());
             }
             // The last handle was dropped.

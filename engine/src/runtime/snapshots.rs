@@ -18,7 +18,8 @@ impl ShardHandle {
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<SnapshotPoint, SnapshotError> {
-        let done = self.run(move |shard| shard.snapshot_action(volume, epoch, action));
+        let done =
+            self.of_volume(volume).run(move |shard| shard.snapshot_action(volume, epoch, action));
         done.await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
@@ -28,10 +29,11 @@ impl ShardHandle {
         disk: DiskId,
         volume: VolumeId,
     ) -> Result<Vec<SnapshotReport>, ReplicaError> {
-        self.run(move |shard| async move {
-            Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(volume))
-        })
-        .await?
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                Ok(shard.inner.core.borrow().working_disk(disk)?.snapshots(volume))
+            })
+            .await?
     }
 
     /// Returns whether a replica can store a create or a revert
@@ -41,10 +43,11 @@ impl ShardHandle {
         disk: DiskId,
         volume: VolumeId,
     ) -> Result<bool, ReplicaError> {
-        self.run(move |shard| async move {
-            shard.inner.core.borrow_mut().has_room_for_snapshot(disk, volume)
-        })
-        .await?
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                shard.inner.core.borrow_mut().has_room_for_snapshot(disk, volume)
+            })
+            .await?
     }
 
     /// Asks a replica about its snapshots ([`holdfast_replica::DiskStore::snapshot_request`]).
@@ -54,13 +57,14 @@ impl ShardHandle {
         volume: VolumeId,
         request: SnapshotRequest,
     ) -> Result<Result<SnapshotReply, ReadError>, ReplicaError> {
-        self.run(move |shard| async move {
-            match shard.call(|core| core.snapshot_request(disk, volume, request)).await? {
-                Event::Snapshot { result, .. } => Ok(result),
-                _ => unreachable!("a snapshot request is answered by a snapshot event"),
-            }
-        })
-        .await?
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                match shard.call(|core| core.snapshot_request(disk, volume, request)).await? {
+                    Event::Snapshot { result, .. } => Ok(result),
+                    _ => unreachable!("a snapshot request is answered by a snapshot event"),
+                }
+            })
+            .await?
     }
 
     /// Returns digests of a snapshot's slots that are newer than an LSN, read back from the disk
@@ -73,15 +77,16 @@ impl ShardHandle {
         from: SlotNo,
         count: u64,
     ) -> Result<Result<Vec<SlotDigest>, ReadError>, ReplicaError> {
-        self.run(move |shard| async move {
-            let call =
-                shard.call(|core| core.digest_snapshot(disk, volume, snapshot_above, from, count));
-            match call.await? {
-                Event::Digest { result, .. } => Ok(result),
-                _ => unreachable!("a digest request is answered by a digest event"),
-            }
-        })
-        .await?
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                let call = shard
+                    .call(|core| core.digest_snapshot(disk, volume, snapshot_above, from, count));
+                match call.await? {
+                    Event::Digest { result, .. } => Ok(result),
+                    _ => unreachable!("a digest request is answered by a digest event"),
+                }
+            })
+            .await?
     }
 
     /// Creates a replica that starts from a snapshot on the same disk
@@ -93,16 +98,17 @@ impl ShardHandle {
         origin: SnapshotId,
         read_only: bool,
     ) -> Result<(), ReplicaError> {
-        self.run(move |shard| async move {
-            shard.change(|core| core.create_clone(disk, &new, origin, read_only)).await
-        })
-        .await?
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                shard.change(|core| core.create_clone(disk, &new, origin, read_only)).await
+            })
+            .await?
     }
 
     /// Lists the snapshots that each disk keeps only as the origin of clones
     /// ([`holdfast_replica::DiskStore::origins`]).
     pub async fn origins(&self) -> Result<Vec<(DiskId, SnapshotId)>, ShardGone> {
-        self.run(|shard| async move {
+        self.gather(|shard| {
             let mut origins = Vec::new();
             for (_, disk_store) in shard.inner.core.borrow().disk_stores() {
                 let disk = disk_store.disk_id();
@@ -115,10 +121,11 @@ impl ShardHandle {
 
     /// Lets a disk merge one of its [`Self::origins`]. This affects only how data is shared.
     pub async fn release_origin(&self, disk: DiskId, origin: SnapshotId) -> Result<(), ShardGone> {
-        self.run(move |shard| async move {
-            shard.inner.core.borrow_mut().release_origin(disk, origin);
-        })
-        .await
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                shard.inner.core.borrow_mut().release_origin(disk, origin);
+            })
+            .await
     }
 }
 

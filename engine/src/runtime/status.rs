@@ -8,11 +8,9 @@ use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId
 use holdfast_wire::Credits;
 use std::{fmt, time::Duration};
 
-/// A snapshot of a shard.
-#[derive(Clone, Debug)]
+/// A snapshot of a shard. Those of a node's shards can be collected into one.
+#[derive(Clone, Debug, Default)]
 pub struct ShardStatus {
-    /// The shard's name.
-    pub name: String,
     /// Its disks.
     pub disks: Vec<DiskStatus>,
     /// The volumes attached through it, and those that stopped by themselves and
@@ -27,6 +25,23 @@ pub struct ShardStatus {
     /// Volumes whose local replica may have lost a promise. No lease is extended until
     /// [`super::ShardHandle::floor_leases`] has been called for them.
     pub unfloored: Vec<VolumeId>,
+}
+
+impl FromIterator<Self> for ShardStatus {
+    fn from_iter<I: IntoIterator<Item = Self>>(shards: I) -> Self {
+        let mut all = Self::default();
+        for Self { disks, volumes, peers, streams, catch_ups, unfloored } in shards {
+            all.disks.extend(disks);
+            all.volumes.extend(volumes);
+            all.peers.extend(peers);
+            all.streams.extend(streams);
+            all.catch_ups.extend(catch_ups);
+            // The shards share their granter, so each reports the same volumes.
+            all.unfloored = unfloored;
+        }
+        all.volumes.sort_by_key(|status| status.volume);
+        all
+    }
 }
 
 /// A snapshot of the connection to another node, as seen from this one.
@@ -79,7 +94,9 @@ pub struct CatchUpStatus {
 pub struct DiskStatus {
     /// The disk.
     pub disk: DiskId,
-    /// Where it is, as the caller of [`crate::runtime::Shard::spawn`] named it.
+    /// The index of the shard that owns it.
+    pub shard: usize,
+    /// Where it is, as the caller of [`super::ShardHandle::spawn`] named it.
     pub label: String,
     /// A description of its I/O backend.
     pub backend: String,
@@ -120,6 +137,8 @@ pub struct DiskCounters {
 pub struct VolumeStatus {
     /// The volume.
     pub volume: VolumeId,
+    /// The index of the shard that runs its engine.
+    pub shard: usize,
     /// The lifecycle state of its engine.
     pub state: StateName,
     /// Why it stopped, if it did.
@@ -167,7 +186,7 @@ pub struct MemberStatus {
     pub matched: Lsn,
     /// Records that it has not confirmed; `None` while it does not stream.
     pub lag: Option<u64>,
-    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own node.
+    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own shard.
     pub lease_ms: Option<u64>,
     /// Bytes that wait to be sent to it.
     pub queued_bytes: usize,

@@ -33,8 +33,7 @@ pub struct MemberSpec {
 pub struct ReplicaList {
     /// Generation of the replica set.
     pub generation: Generation,
-    /// The members of the set and its learners; at most one voter on a node, and
-    /// those of this node on disks of this shard.
+    /// The members of the set and its learners; at most one voter on a node.
     pub members: Vec<MemberSpec>,
     /// How many members the set should have.
     pub wanted: u8,
@@ -121,10 +120,11 @@ impl ShardCore {
         attached_volume: AttachedVolumeNo,
         replicas: &ReplicaList,
     ) -> Vec<(MemberId, MemberSpec)> {
+        let reach = self.reach();
         let Some(changed) = self.attached_volumes.get_mut(attached_volume) else {
             return Vec::new();
         };
-        let joined = changed.follow(replicas, self.node);
+        let joined = changed.follow(replicas, &reach);
         self.attached_volumes.search_again(attached_volume);
         self.find_copies();
         joined
@@ -237,7 +237,7 @@ impl ShardCore {
         self.attached_volumes.get(attached_volume)?.spec(member)
     }
 
-    /// The members of a volume that are on other nodes.
+    /// The members of a volume that are on other nodes or shards.
     pub fn remotes(
         &self,
         attached_volume: AttachedVolumeNo,

@@ -13,7 +13,7 @@ use crate::lease::LeaseHolder;
 use holdfast_io::BufPool;
 use holdfast_replica::ReplicaServer;
 use holdfast_types::{
-    Epoch, Generation, NodeId, ReplicaId,
+    DiskId, Epoch, Generation, NodeId, ReplicaId,
     mutant::{Mutant, active},
 };
 use holdfast_wire::{
@@ -24,13 +24,26 @@ use std::{cell::Cell, collections::BTreeSet, rc::Rc};
 
 /// The route to a replica.
 pub(super) enum Route {
-    /// By calls: it belongs on this node. Holds its disk's index once the replica is found there.
+    /// By calls: it belongs on this shard. Holds its disk's index once the replica is found there.
     Here(Option<DiskIndex>),
-    /// The replica is remote and has no open stream.
+    /// The replica is on another node or shard, and has no open stream.
     Closed,
     Open(MemberStream),
     /// The replica was removed from the volume.
     Gone,
+}
+
+/// Decides which replicas a shard's engines reach by calls. They reach all others by streams.
+pub(super) struct Reach {
+    pub(super) node: NodeId,
+    /// The shard's disks, or `None` for a node's only shard, which also gets every later disk.
+    pub(super) disks: Option<Vec<DiskId>>,
+}
+
+impl Reach {
+    pub(super) fn is_here(&self, spec: &MemberSpec) -> bool {
+        spec.node == self.node && self.disks.as_ref().is_none_or(|disks| disks.contains(&spec.disk))
+    }
 }
 
 /// A replica of the volume and the route to it.
@@ -58,7 +71,7 @@ pub(super) struct AttachedVolume {
 
 /// The settings and resources that all engines of a shard share.
 pub(super) struct EngineResources {
-    pub(super) node: NodeId,
+    pub(super) reach: Reach,
     pub(super) shrink_after_ms: u64,
     pub(super) pool: BufPool,
     pub(super) run_queue: Rc<RunQueue>,
@@ -79,9 +92,10 @@ impl AttachedVolume {
         now: TurnTime,
         witness: &mut impl ShardObserver,
     ) -> Result<Self, &'static str> {
-        let EngineResources { node, shrink_after_ms, pool, run_queue } = means;
+        let EngineResources { reach, shrink_after_ms, pool, run_queue } = means;
+        let node = reach.node;
         let ReplicaList { generation, mut members, wanted, least } = attach.replicas;
-        members.sort_by_key(|member| member.node != node);
+        members.sort_by_key(|member| (!reach.is_here(member), member.node != node));
         check(&members)?;
         let ids = || (0..).map(MemberId).zip(&members);
         let colocated = Colocated::of(ids().map(|(id, spec)| (id, spec.node)));
@@ -124,7 +138,7 @@ impl AttachedVolume {
             epoch: attach.epoch,
             members: members
                 .into_iter()
-                .map(|spec| AttachedVolumeMember::new(spec, node))
+                .map(|spec| AttachedVolumeMember::new(spec, &reach))
                 .collect(),
             generation,
             target: aim,
@@ -133,7 +147,7 @@ impl AttachedVolume {
         })
     }
 
-    /// The members that belong on this node: two while a replica moves between its disks.
+    /// The members that belong on this shard: two while a replica moves between its disks.
     pub(super) fn local_specs(&self) -> impl Iterator<Item = MemberSpec> {
         let here = self.members.iter().filter(|member| matches!(member.route, Route::Here(_)));
         here.map(|member| member.spec)
@@ -161,7 +175,7 @@ impl AttachedVolume {
         known.find(|(_, member)| member.spec.replica == replica).map(|(id, _)| id)
     }
 
-    /// Members on other nodes.
+    /// Members on other nodes or shards.
     pub(super) fn remotes(&self) -> impl Iterator<Item = (MemberId, MemberSpec)> {
         let elsewhere = self.known().filter(|(_, member)| !matches!(member.route, Route::Here(_)));
         elsewhere.map(|(id, member)| (id, member.spec))
@@ -310,9 +324,9 @@ impl AttachedVolume {
 }
 
 impl AttachedVolumeMember {
-    /// Creates the entry for a replica that has not been reached yet. `node` is the local node.
-    pub(super) fn new(spec: MemberSpec, node: NodeId) -> Self {
-        Self { spec, route: if spec.node == node { Route::Here(None) } else { Route::Closed } }
+    /// Creates the entry for a replica that has not been reached yet.
+    pub(super) fn new(spec: MemberSpec, reach: &Reach) -> Self {
+        Self { spec, route: if reach.is_here(&spec) { Route::Here(None) } else { Route::Closed } }
     }
 }
 

@@ -38,6 +38,12 @@ pub(super) struct ServerConnections {
 }
 
 impl ShardCore {
+    /// Returns whether a replica is on one of this shard's disks.
+    #[must_use]
+    pub fn holds(&self, volume: VolumeId, replica: ReplicaId) -> bool {
+        self.disks.holding(volume, replica).is_some()
+    }
+
     /// Accepts a remote engine's stream to a local replica. `conn` must never have been used
     /// before.
     ///

@@ -1,8 +1,10 @@
 //! The shard's interface for granting and holding leases, which also detects unresponsive nodes.
 
 use super::{ShardCore, ShardObserver};
-use holdfast_types::NodeId;
+use crate::lease::LeaseUpdate;
+use holdfast_types::{Epoch, NodeId, VolumeId};
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
+use std::sync::Arc;
 
 /// A node that answers no renewal for this long, or for one lease period if that is longer, is
 /// considered down and the streams to it are closed. With the default lease, this allows three
@@ -23,15 +25,48 @@ impl ShardCore {
     }
 
     /// Records a node's grant. The engines that it lists as fenced have stopped when this returns.
+    /// The caller must offer the result to [`Self::follow_lease`] of each other shard.
+    #[must_use = "the engines of other shards depend on it"]
     pub fn granted(
         &mut self,
         now_ms: u64,
         from: NodeId,
         grant: &LeaseGrant,
         witness: &mut impl ShardObserver,
+    ) -> Option<Arc<LeaseUpdate>> {
+        let fenced = self.leases.granted(now_ms, from, grant);
+        self.act_on_grant(from, &fenced, witness);
+        self.leases.share(from, self.siblings)
+    }
+
+    /// Renews the node's lease from itself, which covers the replicas that its engines reach on
+    /// other shards. The result is that of [`Self::granted`].
+    #[must_use = "the engines of other shards depend on it"]
+    pub fn renew_own_lease(
+        &mut self,
+        now_ms: u64,
+        witness: &mut impl ShardObserver,
+    ) -> Option<Arc<LeaseUpdate>> {
+        let renewal = self.renewal(now_ms, self.node);
+        let grant = self.grant(now_ms, self.node, &renewal);
+        self.granted(now_ms, self.node, &grant, witness)
+    }
+
+    /// Applies a grant that the first shard has received.
+    pub fn follow_lease(&mut self, update: &LeaseUpdate, witness: &mut impl ShardObserver) {
+        self.act_on_grant(update.from, &update.fenced, witness);
+        self.leases.follow(update);
+    }
+
+    /// Stops the fenced engines, and schedules those that may be waiting for the lease.
+    fn act_on_grant(
+        &mut self,
+        from: NodeId,
+        fenced: &[(VolumeId, Epoch)],
+        witness: &mut impl ShardObserver,
     ) {
-        for (volume, promised) in self.leases.granted(now_ms, from, grant) {
-            self.attached_volumes.fence_off(volume, promised, witness);
+        for (volume, promised) in fenced {
+            self.attached_volumes.fence_off(*volume, *promised, witness);
         }
         for attached_volume in self.attached_volumes.active().filter(|it| it.waits_for(from)) {
             attached_volume.request_queue.schedule();

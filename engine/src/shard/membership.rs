@@ -2,20 +2,19 @@
 
 use super::{
     MemberSpec, ReplicaList,
-    attached_volume::{AttachedVolume, AttachedVolumeMember, Route},
+    attached_volume::{AttachedVolume, AttachedVolumeMember, Reach, Route},
 };
 use crate::core::{
     Colocated, EngineEvent, MEMBERS_MAX, MemberId, MemberSet, MembershipUpdate, ReplicaTarget,
 };
-use holdfast_types::NodeId;
 
 impl AttachedVolume {
     /// Tells the engine how `replicas` differs from the known members, and returns the new remote
-    /// members. `node` is the local node.
+    /// members.
     pub(super) fn follow(
         &mut self,
         replicas: &ReplicaList,
-        node: NodeId,
+        reach: &Reach,
     ) -> Vec<(MemberId, MemberSpec)> {
         let ReplicaList { generation, members, wanted, least } = replicas;
         if *generation < self.generation {
@@ -37,7 +36,7 @@ impl AttachedVolume {
                     || member.spec.replica == spec.replica
             });
             if !taken && let Some(id) = self.free_id() {
-                self.admit(id, *spec, node);
+                self.admit(id, *spec, reach);
                 joined.push((id, *spec));
             }
         }
@@ -49,14 +48,14 @@ impl AttachedVolume {
             return joined;
         }
         self.target = aim;
-        let near = |(id, spec): &(MemberId, MemberSpec)| (*id, spec.node == node);
+        let near = |(id, spec): &(MemberId, MemberSpec)| (*id, spec.node == reach.node);
         self.request_queue.queue_event(EngineEvent::MembershipUpdate(MembershipUpdate {
             generation: *generation,
             joined: joined.iter().map(near).collect(),
             dropped,
             target: aim,
         }));
-        joined.retain(|(_, spec)| spec.node != node);
+        joined.retain(|(_, spec)| !reach.is_here(spec));
         joined
     }
 
@@ -67,8 +66,8 @@ impl AttachedVolume {
         (at < usize::from(MEMBERS_MAX)).then_some(MemberId(at as u8))
     }
 
-    fn admit(&mut self, id: MemberId, spec: MemberSpec, node: NodeId) {
-        let member = AttachedVolumeMember::new(spec, node);
+    fn admit(&mut self, id: MemberId, spec: MemberSpec, reach: &Reach) {
+        let member = AttachedVolumeMember::new(spec, reach);
         match self.members.get_mut(usize::from(id.0)) {
             Some(place) => *place = member,
             None => self.members.push(member),

@@ -45,11 +45,13 @@ pub use shard_io::{NoopObserver, ShardIo, ShardObserver};
 pub use turn::TurnEnd;
 
 use crate::{core::EngineCommand, lease::LeaseHolder};
-use attached_volume::EngineResources;
+use attached_volume::{EngineResources, Reach};
 use attached_volumes::AttachedVolumes;
 use disk_table::DiskTable;
 use holdfast_io::{BufPool, IoQueue};
-use holdfast_replica::{self as replica, DiskStore, PullReport, ReplicaServer, ServerOutput};
+use holdfast_replica::{
+    self as replica, DiskStore, PullReport, ReplicaServer, ServerOutput, SharedGranter,
+};
 use holdfast_types::{NodeId, VolumeId};
 use inbound::ServerConnections;
 use std::{collections::BTreeSet, rc::Rc, time::Instant};
@@ -75,6 +77,10 @@ pub struct ShardConfig {
     pub shrink_after_ms: u64,
     /// The pool for I/O buffers.
     pub pool: BufPool,
+    /// The number of the node's other shards.
+    pub siblings: usize,
+    /// The lease granter that the node's shards share.
+    pub granter: SharedGranter,
 }
 
 /// The state of one shard: its disk stores, replica server, engines and leases.
@@ -83,6 +89,7 @@ pub struct ShardCore {
     lease_ms: u64,
     shrink_after_ms: u64,
     pool: BufPool,
+    siblings: usize,
     run_queue: Rc<RunQueue>,
     disks: DiskTable,
     attached_volumes: AttachedVolumes,
@@ -109,20 +116,20 @@ struct ScratchBuffers {
 }
 
 impl ShardCore {
-    /// Creates a shard without disks. The node's previous process must have exited by the boot
-    /// clock time `started_ms`.
+    /// Creates a shard without disks.
     #[must_use]
-    pub fn new(config: ShardConfig, started_ms: u64) -> Self {
-        let ShardConfig { node, lease_ms, shrink_after_ms, pool } = config;
+    pub fn new(config: ShardConfig) -> Self {
+        let ShardConfig { node, lease_ms, shrink_after_ms, pool, siblings, granter } = config;
         Self {
             node,
             lease_ms,
             shrink_after_ms,
             pool,
+            siblings,
             run_queue: Rc::default(),
             disks: DiskTable::default(),
             attached_volumes: AttachedVolumes::default(),
-            server: ReplicaServer::new(node, lease_ms, started_ms),
+            server: ReplicaServer::new(node, granter),
             leases: LeaseHolder::new(),
             inbound: ServerConnections::default(),
             last_call: 0,
@@ -176,11 +183,15 @@ impl ShardCore {
         self.server.unfloored()
     }
 
+    fn reach(&self) -> Reach {
+        let disks = || self.disk_stores().map(|(_, disk_store)| disk_store.disk_id()).collect();
+        Reach { node: self.node, disks: (self.siblings > 0).then(disks) }
+    }
+
     fn engine_resources(&self) -> EngineResources {
-        let (node, shrink_after_ms) = (self.node, self.shrink_after_ms);
         EngineResources {
-            node,
-            shrink_after_ms,
+            reach: self.reach(),
+            shrink_after_ms: self.shrink_after_ms,
             pool: self.pool.clone(),
             run_queue: self.run_queue.clone(),
         }

@@ -23,9 +23,6 @@ impl ShardCore {
         let place = self.disks.find(disk)?;
         let mut disk_store = self.disks.take(place)?;
         self.server.disown(&mut disk_store, now_ms);
-        for report in disk_store.volumes() {
-            self.keep_promises(disk, report.volume, now_ms);
-        }
         self.attached_volumes.search_all_again();
         self.find_copies();
         self.touch();
@@ -80,24 +77,10 @@ impl ShardCore {
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
         self.must_be_unused(disk, volume)?;
-        let tag = self.call(disk, |disk_store, server, tag| {
+        self.call(disk, |disk_store, server, tag| {
             server.delete(volume, disk_store, now_ms);
             disk_store.delete_volume(tag, volume);
-        })?;
-        self.keep_promises(disk, volume, now_ms);
-        Ok(tag)
-    }
-
-    /// Restores the promises of a volume's replicas on other local disks after the one on `disk`
-    /// has gone. Leases are tracked per node, so the server has dropped those promises too.
-    fn keep_promises(&mut self, disk: DiskId, volume: VolumeId, now_ms: u64) {
-        for (_, disk_store) in
-            self.disks.iter_mut().filter(|(_, disk_store)| disk_store.disk_id() != disk)
-        {
-            if disk_store.volume_report(volume).is_some() {
-                self.server.adopt(disk_store, now_ms);
-            }
-        }
+        })
     }
 
     /// Resets a replica that is about to be deleted ([`DiskStore::abandon`]).

@@ -87,6 +87,18 @@ impl ShardIo for Hands {
     fn read_failed(&mut self, _: DiskIndex, _: VolumeId, _: &ReadError) {}
 }
 
+fn shard(siblings: usize, granter: SharedGranter) -> ShardCore {
+    let (pool, lease_ms) = (BufPool::new(1 << 20), LEASE_MS);
+    ShardCore::new(ShardConfig {
+        node: ME,
+        lease_ms,
+        shrink_after_ms: 5000,
+        pool,
+        siblings,
+        granter,
+    })
+}
+
 struct Rig {
     core: ShardCore,
     hands: Hands,
@@ -96,9 +108,11 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let pool = BufPool::new(1 << 20);
-        let config = ShardConfig { node: ME, lease_ms: LEASE_MS, shrink_after_ms: 5000, pool };
-        let mut core = ShardCore::new(config, 0);
+        Self::among(0, SharedGranter::new(ME, LEASE_MS, 0))
+    }
+
+    fn among(siblings: usize, granter: SharedGranter) -> Self {
+        let mut core = shard(siblings, granter);
         let member = |n| MemberSpec {
             replica: ReplicaId::from_u128(n),
             node: node(n),
@@ -157,7 +171,7 @@ fn an_engine_that_a_grant_names_has_stopped_before_the_next_renewal_says_so() {
     let renewal = rig.core.renewal(2, node(1));
     let fenced = vec![(VOLUME, Epoch::new(4))];
     let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: fenced.clone() };
-    rig.core.granted(3, node(1), &grant, &mut NoopObserver);
+    assert!(rig.core.granted(3, node(1), &grant, &mut NoopObserver).is_none());
     assert_eq!(rig.state(), StateName::Stopped);
     assert_eq!(rig.core.renewal(4, node(1)).confirmed, fenced);
     // A request that comes before the turn does not keep the others from hearing of it.
@@ -168,12 +182,31 @@ fn an_engine_that_a_grant_names_has_stopped_before_the_next_renewal_says_so() {
 }
 
 #[test]
+fn a_fence_is_confirmed_only_when_the_engine_on_another_shard_has_stopped() {
+    let granter = SharedGranter::new(ME, LEASE_MS, 0);
+    let (mut first, mut other) = (shard(1, granter.clone()), Rig::among(1, granter));
+    let fenced = vec![(VOLUME, Epoch::new(4))];
+    let mut exchange = |now_ms| {
+        let renewal = first.renewal(now_ms, node(1));
+        let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: fenced.clone() };
+        (renewal.confirmed, first.granted(now_ms, node(1), &grant, &mut NoopObserver).unwrap())
+    };
+    let _lost = exchange(1);
+    let (confirmed, update) = exchange(2);
+    assert_eq!((confirmed, other.core.lease_ms(node(1), 2)), (vec![], 0));
+    other.core.follow_lease(&update, &mut NoopObserver);
+    assert_eq!(other.state(), StateName::Stopped);
+    assert_eq!(other.core.lease_ms(node(1), 2), crate::lease::held_ms(LEASE_MS));
+    assert_eq!(exchange(3).0, fenced);
+}
+
+#[test]
 fn an_engine_outlives_word_of_its_own_epoch() {
     let mut rig = Rig::new();
     let renewal = rig.core.renewal(2, node(1));
     let grant =
         LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: vec![(VOLUME, Epoch::new(3))] };
-    rig.core.granted(3, node(1), &grant, &mut NoopObserver);
+    assert!(rig.core.granted(3, node(1), &grant, &mut NoopObserver).is_none());
     rig.turn(4);
     assert_eq!((rig.state(), rig.hands.stopped.len()), (StateName::Fencing, 0));
 }
@@ -191,7 +224,7 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
     for now_ms in (200..20_000).step_by(500) {
         let renewal = rig.core.renewal(now_ms, node(1));
         let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: Vec::new() };
-        rig.core.granted(now_ms, node(1), &grant, &mut NoopObserver);
+        assert!(rig.core.granted(now_ms, node(1), &grant, &mut NoopObserver).is_none());
         rig.core.tick(now_ms, &mut rig.hands);
         for (member, why) in std::mem::take(&mut rig.hands.cut) {
             rig.core.member_down(rig.attached_volume, member);

@@ -16,6 +16,7 @@ async fn an_engine_elsewhere_takes_over_and_the_old_one_stops() {
     let client = cluster.shard(0).clone();
     let client = tokio::spawn(async move {
         client
+            .first()
             .run(|shard| async move {
                 let client = Client::new(&shard, VOLUME);
                 let _ = ready.send(());
@@ -62,12 +63,13 @@ async fn reads_wait_when_leases_end() {
     cluster.until(0, "without leases", |status| !status.has_lease).await;
     let read = cluster.shard(0).clone();
     let read = tokio::spawn(async move {
-        read.run(|shard| async move {
-            let client = Client::new(&shard, VOLUME);
-            client.read(0, 4096).await.unwrap();
-        })
-        .await
-        .unwrap();
+        read.first()
+            .run(|shard| async move {
+                let client = Client::new(&shard, VOLUME);
+                client.read(0, 4096).await.unwrap();
+            })
+            .await
+            .unwrap();
     });
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(!read.is_finished(), "a read was answered without a lease");

@@ -45,7 +45,7 @@ async fn a_replica_fetches_slots_that_changed() {
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 1, 20)).await;
     cluster.crash(1).await;
-    let fill = cluster.shard(0).run(|shard| async move {
+    let fill = cluster.shard(0).first().run(|shard| async move {
         let client = Client::new(&shard, VOLUME);
         // Far more than the logs hold.
         for round in 0..100u64 {
@@ -86,7 +86,7 @@ async fn a_stream_that_stalls_is_cut_and_writes_go_on() {
     cluster.gates[2].hold_streams(true);
     let cut = Arc::new(AtomicBool::new(false));
     let over = cut.clone();
-    let longest = cluster.shard(0).run(move |shard| async move {
+    let longest = cluster.shard(0).first().run(move |shard| async move {
         let client = Client::new(&shard, VOLUME);
         let (mut longest, mut round) = (Duration::ZERO, 0u64);
         while !over.load(Ordering::Relaxed) {

@@ -124,9 +124,8 @@ impl Cluster {
         let (proposals, asked) = mpsc::channel(16);
         let root = self.dirs[n].path().to_owned();
         let (shrink_after_ms, lease_ms) = (self.shrink_after_ms, self.lease_ms);
-        let name = format!("node-{n}");
         let shard =
-            Shard::spawn(&name, move || open(&root, n, shrink_after_ms, lease_ms, proposals));
+            ShardHandle::spawn(vec![move || open(&root, n, shrink_after_ms, lease_ms, proposals)]);
         let shard = shard.await.unwrap();
         let disk = shard.status().await.unwrap().disks[0].disk;
         shard.set_cluster(CLUSTER).await.unwrap();
@@ -148,13 +147,7 @@ impl Cluster {
     pub(crate) async fn crash(&mut self, n: usize) {
         let node = self.nodes[n].take().unwrap();
         node.tasks.iter().for_each(JoinHandle::abort);
-        // It may be gone before it can say that it is.
-        let _ = node.shard.run(|shard| async move { shard.stop() }).await;
-        while node.shard.status().await.is_ok() {
-            sleep(Duration::from_millis(5)).await;
-        }
-        // The thread lets go of its disk.
-        sleep(Duration::from_millis(100)).await;
+        node.shard.stop().await.unwrap();
     }
 
     /// Ends a node in order.
@@ -306,7 +299,7 @@ impl Cluster {
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
-        let working = self.shard(n).run(client);
+        let working = self.shard(n).first().run(client);
         tokio::pin!(working);
         match timeout(MAX_WAIT, &mut working).await {
             Ok(done) => done.unwrap(),

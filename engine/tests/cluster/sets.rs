@@ -40,7 +40,7 @@ async fn a_volume_grows_while_it_is_served() {
     cluster.until_level(0).await;
     cluster.shard(0).resize(VOLUME, BLOCKS * 2).await.unwrap();
     assert!(cluster.shard(0).resize(VOLUME, BLOCKS).await.is_err(), "it shrank");
-    let work = cluster.shard(0).run(|shard| async move {
+    let work = cluster.shard(0).first().run(|shard| async move {
         let client = super::client::Client::new(&shard, VOLUME);
         client.write(BLOCKS * 4096 + 4096, &[5; 4096]).await.unwrap();
     });

@@ -66,7 +66,7 @@ async fn an_engine_without_a_replica_of_its_own_serves() {
     cluster.replace_disk(0);
     cluster.up(0).await;
     cluster.attach(0).await.unwrap();
-    let read = cluster.shard(0).run(|shard| async move {
+    let read = cluster.shard(0).first().run(|shard| async move {
         let client = Client::new(&shard, VOLUME);
         let far = client.read(40 << 20, 1 << 20).await.unwrap();
         assert!(far.iter().all(|byte| *byte == 0));

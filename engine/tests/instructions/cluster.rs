@@ -193,7 +193,7 @@ impl Cluster {
         for follower in followers {
             let renewal = engine.core.renewal(now_ms, follower.id);
             let grant = follower.core.grant(now_ms, engine.id, &renewal);
-            engine.core.granted(now_ms, follower.id, &grant, &mut NoopObserver);
+            assert!(engine.core.granted(now_ms, follower.id, &grant, &mut NoopObserver).is_none());
         }
         self.nodes.iter_mut().for_each(|node| node.core.tick(now_ms, &mut node.io));
         self.settle(counted);

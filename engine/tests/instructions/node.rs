@@ -9,7 +9,8 @@ use holdfast_engine::{
 };
 use holdfast_io::{BufPool, Completion, Disk as _, DiskError, IoQueue, net::WriteSlices};
 use holdfast_replica::{
-    ConnId, DiskStore, DiskStoreOptions, Event, FormatOptions, PullId, ReadError, SpareSpace, Tag,
+    ConnId, DiskStore, DiskStoreOptions, Event, FormatOptions, PullId, ReadError, SharedGranter,
+    SpareSpace, Tag,
 };
 use holdfast_testkit::disk::TestDisk;
 use holdfast_types::{BlockNo, DiskId, Generation, NodeId, ReplicaId, VolumeId};
@@ -77,9 +78,15 @@ impl Node {
         };
         let (disk_store, _) = DiskStore::open(&mut disk, pool.clone(), options).unwrap();
         let disk_id = disk_store.disk_id();
-        let config =
-            ShardConfig { node: id, lease_ms: LEASE_MS, shrink_after_ms: 5000, pool: pool.clone() };
-        let mut core = ShardCore::new(config, 0);
+        let config = ShardConfig {
+            node: id,
+            lease_ms: LEASE_MS,
+            shrink_after_ms: 5000,
+            pool: pool.clone(),
+            siblings: 0,
+            granter: SharedGranter::new(id, LEASE_MS, 0),
+        };
+        let mut core = ShardCore::new(config);
         let place = core.add_disk(disk_store, 0);
         let (io, completions) = (NodeIo::default(), Vec::new());
         Self {

@@ -17,13 +17,18 @@
 //! - A client is eventually disconnected if it keeps others waiting while it neither reads its
 //!   replies nor sends the payload that it announced.
 //!
-//! All accounting is single-threaded and costs a few additions per request.
+//! The shards of a node have equal pools ([`NodeMemory`]). All accounting of requests is
+//! single-threaded and costs a few additions each.
 
 use super::inbox::RECEIVE_BYTES;
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
@@ -37,6 +42,39 @@ pub const CONNECTION_BYTES: usize = RECEIVE_BYTES + OWN_BYTES;
 /// it holds.
 pub const STALLED_MAX: Duration = Duration::from_secs(30);
 
+/// The memory for the clients of a node. Connections may crowd on one shard, so their fixed cost is
+/// deducted before the rest is divided between the shards.
+#[derive(Clone, Debug)]
+pub struct NodeMemory {
+    bytes: usize,
+    shards: usize,
+    pool_bytes_min: usize,
+    /// The number of connections on all shards.
+    connections: Arc<AtomicUsize>,
+}
+
+impl NodeMemory {
+    /// Divides `bytes` between `shards`. No pool is smaller than `pool_bytes_min`, which should be
+    /// the size of the largest request.
+    #[must_use]
+    pub fn new(bytes: usize, shards: usize, pool_bytes_min: usize) -> Self {
+        Self { bytes, shards, pool_bytes_min, connections: Arc::default() }
+    }
+
+    /// Creates the pool of one shard.
+    #[must_use]
+    pub fn pool(self) -> MemoryPool {
+        let queue = RefCell::new(VecDeque::with_capacity(64));
+        let (lent, passes, keeps) = (Cell::new(0), Cell::new(0), Cell::new(true));
+        MemoryPool { pool: Rc::new(PoolState { node: self, lent, queue, passes, keeps }) }
+    }
+
+    fn pool_bytes(&self) -> usize {
+        let fixed = self.connections.load(Relaxed) * CONNECTION_BYTES;
+        (self.bytes.saturating_sub(fixed) / self.shards).max(self.pool_bytes_min)
+    }
+}
+
 /// The shared memory pool of a shard. Clones are cheap and refer to the same pool.
 #[derive(Clone, Debug)]
 pub struct MemoryPool {
@@ -45,8 +83,9 @@ pub struct MemoryPool {
 
 #[derive(Debug)]
 struct PoolState {
-    /// Free bytes. Negative if connections were opened while most of the pool was borrowed.
-    free: Cell<isize>,
+    node: NodeMemory,
+    /// The borrowed bytes. They exceed the pool if connections were opened while it was exhausted.
+    lent: Cell<usize>,
     /// The waiting connections, in arrival order.
     queue: RefCell<VecDeque<Rc<BudgetAccount>>>,
     /// The number of passes over the queue so far.
@@ -101,10 +140,7 @@ impl MemoryPool {
     /// [`CONNECTION_BYTES`] is deducted for each. Otherwise that request would wait forever.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        let free = Cell::new(isize::try_from(bytes).unwrap_or(isize::MAX / 2));
-        let queue = RefCell::new(VecDeque::with_capacity(64));
-        let (rounds, keeps) = (Cell::new(0), Cell::new(true));
-        Self { pool: Rc::new(PoolState { free, queue, passes: rounds, keeps }) }
+        NodeMemory::new(bytes, 1, 0).pool()
     }
 
     /// Toggles whether freed memory is reserved for the first waiter. Call it once a second.
@@ -116,7 +152,7 @@ impl MemoryPool {
     /// Bytes that could be borrowed now.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
-        self.pool.free.get().max(0) as usize
+        self.pool.free_bytes()
     }
 
     /// Returns the number of connections that are waiting for memory.
@@ -126,7 +162,7 @@ impl MemoryPool {
     }
 
     pub(crate) fn open(&self, share: Rc<DeviceShare>) -> MemoryBudget {
-        self.pool.add(-(CONNECTION_BYTES as isize));
+        self.pool.node.connections.fetch_add(1, Relaxed);
         MemoryBudget(Rc::new(BudgetAccount {
             pool: self.pool.clone(),
             share,
@@ -150,24 +186,24 @@ impl Default for MemoryPool {
 }
 
 impl PoolState {
-    fn add(&self, bytes: isize) {
-        self.free.set(self.free.get() + bytes);
+    fn free_bytes(&self) -> usize {
+        self.node.pool_bytes().saturating_sub(self.lent.get())
     }
 
     fn fits(&self, account: &BudgetAccount, bytes: usize) -> bool {
         let borrowed = account.share.borrowed.get();
         let needed = if borrowed == 0 { bytes } else { borrowed + bytes };
-        needed as isize <= self.free.get()
+        needed <= self.free_bytes()
     }
 
     fn lend(&self, account: &BudgetAccount, bytes: usize) {
-        self.add(-(bytes as isize));
+        self.lent.set(self.lent.get() + bytes);
         account.borrowed.set(account.borrowed.get() + bytes);
         account.share.borrowed.set(account.share.borrowed.get() + bytes);
     }
 
     fn take_back(&self, account: &BudgetAccount, bytes: usize) {
-        self.add(bytes as isize);
+        self.lent.set(self.lent.get() - bytes);
         account.borrowed.set(account.borrowed.get() - bytes);
         account.share.borrowed.set(account.share.borrowed.get() - bytes);
     }
@@ -309,7 +345,7 @@ impl Drop for MemoryBudget {
         self.cancel_wait();
         let account = &self.0;
         account.pool.take_back(account, account.borrowed.get());
-        account.pool.add(CONNECTION_BYTES as isize);
+        account.pool.node.connections.fetch_sub(1, Relaxed);
         account.pool.serve_queue();
     }
 }

@@ -117,3 +117,14 @@ fn only_who_keeps_others_waiting_and_does_nothing_is_stalled() {
     all[0].set_clients_turn(false);
     assert!(!watcher.is_stalled(began + 3 * STALLED_MAX), "it waits for its disks");
 }
+
+#[test]
+fn connections_on_one_shard_are_charged_to_all_and_leave_room_for_the_largest_request() {
+    let node = NodeMemory::new(8 * CONNECTION_BYTES, 2, CONNECTION_BYTES);
+    let (crowded, other) = (node.clone().pool(), node.pool());
+    let mut connections = memory_budgets(&crowded, 2);
+    assert_eq!([crowded.free_bytes(), other.free_bytes()], [3 * CONNECTION_BYTES; 2]);
+    connections.extend(memory_budgets(&crowded, 6));
+    assert_eq!(connections[0].take(CONNECTION_BYTES), Some(MemorySource::Pool));
+    assert_eq!([crowded.free_bytes(), other.free_bytes()], [0, CONNECTION_BYTES]);
+}

@@ -11,6 +11,6 @@ pub use connections::{CloseReason, Connections, SILENCE_MAX};
 pub(crate) use connections::{ConnectionRegistration, Directive};
 pub use inbox::ReadBuffers;
 pub(crate) use inbox::{PartialPayload, ReceiveBuffer};
-pub use memory::{CONNECTION_BYTES, MemoryPool, OWN_BYTES, STALLED_MAX};
+pub use memory::{CONNECTION_BYTES, MemoryPool, NodeMemory, OWN_BYTES, STALLED_MAX};
 pub(crate) use memory::{MemoryBudget, MemorySource};
 pub(crate) use socket::ClientSocket;

@@ -34,8 +34,8 @@ mod starttls;
 mod transmission;
 
 pub use crate::clients::{
-    CONNECTION_BYTES, CloseReason, Connections, MemoryPool, OWN_BYTES, ReadBuffers, SILENCE_MAX,
-    STALLED_MAX,
+    CONNECTION_BYTES, CloseReason, Connections, MemoryPool, NodeMemory, OWN_BYTES, ReadBuffers,
+    SILENCE_MAX, STALLED_MAX,
 };
 pub use client_handshake::{AgreedExport, ClientHandshake, ExportRefusal};
 pub use constraints::Constraints;

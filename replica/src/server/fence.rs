@@ -45,9 +45,9 @@ impl ReplicaServer {
             && is_of(report.history, fence.history)
             && report.promised <= fence.epoch;
         if accepts {
-            if !self.leases.may_promise(volume, fence.epoch, from) {
-                let refusal = Refusal::Fenced { promised: fence.epoch };
-                return self.send(conn, FromReplica::Promised(Err(refusal)));
+            let refusal = FromReplica::Promised(Err(Refusal::Fenced { promised: fence.epoch }));
+            if !self.leases.lock().may_promise(volume, fence.epoch, from) {
+                return self.send(conn, refusal);
             }
             if !self.replace_owner(Some(conn), fence.epoch, session, volume, disk_store, now_ms) {
                 return self.violation(
@@ -57,7 +57,9 @@ impl ReplicaServer {
                     now_ms,
                 );
             }
-            self.promise(volume, fence.epoch, from, disk_store, now_ms);
+            if !self.promise(volume, fence.epoch, from, disk_store, now_ms) {
+                return self.send(conn, refusal);
+            }
             if report.promised < fence.epoch {
                 let promised = fence.epoch;
                 self.fenced.push(ServerOutput::EngineFenced { volume, promised });
@@ -86,7 +88,7 @@ impl ReplicaServer {
             && report.encrypted == fence.encrypted
             && is_of(report.history, fence.history)
             && report.promised <= fence.epoch
-            && self.leases.may_promise(fence.volume, fence.epoch, self.node);
+            && self.leases.lock().may_promise(fence.volume, fence.epoch, self.node);
         if !accepts {
             return;
         }
@@ -115,6 +117,7 @@ impl ReplicaServer {
         self.owners.remove(&place);
         self.abort_pull(place, now_ms);
         disk_store.unreserve_all(volume);
+        self.leases.lock().note_copy(place.0, volume, epoch);
         if report.promised < epoch {
             self.fenced.push(ServerOutput::EngineFenced { volume, promised: epoch });
         }
@@ -124,26 +127,27 @@ impl ReplicaServer {
     /// blocks lease grants. Call this before [`DiskStore::set_floor`]. Call it even if the disk store
     /// cannot persist the bound, since the replica then makes no promises.
     pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
-        self.leases.floor(volume, epoch);
+        self.leases.lock().floor(volume, epoch);
     }
 
     /// Suspends lease grants until [`Self::floor`], because this node has a replica with unknown
     /// promises on a disk that is not open. Call this before answering any renewal.
     pub fn suspend(&mut self, volume: VolumeId, now_ms: u64) {
-        self.leases.suspend(now_ms, volume);
+        self.leases.lock().suspend(now_ms, volume);
     }
 
     /// Drops the lease state of a volume that the metadata group reports as deleted.
     pub fn forget(&mut self, volume: VolumeId) {
-        self.leases.forget(volume);
+        self.leases.lock().forget(volume);
     }
 
     /// Returns the volumes that currently block lease grants.
     #[must_use]
     pub fn unfloored(&self) -> Vec<VolumeId> {
-        self.leases.unfloored()
+        self.leases.lock().unfloored()
     }
 
+    /// Returns `false` if a replica on another shard has made a conflicting promise meanwhile.
     fn promise(
         &mut self,
         volume: VolumeId,
@@ -151,10 +155,16 @@ impl ReplicaServer {
         to: NodeId,
         disk_store: &mut DiskStore,
         now_ms: u64,
-    ) {
+    ) -> bool {
         self.abort_pull((disk_store.disk_id(), volume), now_ms);
         disk_store.unreserve_all(volume);
-        self.leases.promise(now_ms, volume, epoch, to);
+        let mut leases = self.leases.lock();
+        let may_promise = leases.may_promise(volume, epoch, to);
+        if may_promise {
+            leases.promise(now_ms, volume, epoch, to);
+            leases.note_copy(disk_store.disk_id(), volume, epoch);
+        }
+        may_promise
     }
 
     /// Closes the replica's current stream, unless that is `by` itself. Returns `false`, and closes
@@ -201,7 +211,7 @@ impl ReplicaServer {
                 stream.step(FencePhase::Promised);
                 let (volume, epoch, from) = (stream.volume, stream.epoch, stream.from);
                 // As of the moment of sending: it has become less since the fence came.
-                promise.lease_owed_ms = self.leases.owed_ms(now_ms, volume, epoch, from);
+                promise.lease_owed_ms = self.leases.lock().owed_ms(now_ms, volume, epoch, from);
                 Ok(promise)
             }
             Err(refusal) => {

@@ -44,7 +44,7 @@ impl ReplicaServer {
             }
             ToReplica::Release(of) => {
                 let from = stream.from;
-                self.leases.release(volume, of, from);
+                self.leases.lock().release(volume, of, from);
             }
             // What was on its way when the engine asked for a new promise.
             ToReplica::Commit(_) | ToReplica::Unreserve { .. } | ToReplica::Load(_)

@@ -37,7 +37,7 @@ use self::{
 };
 use crate::catchup::CatchUpProgress;
 use crate::disk_store::{DiskStore, Event};
-use crate::lease::LeaseGranter;
+use crate::lease::SharedGranter;
 use holdfast_types::{DiskId, Epoch, IdMap, Lsn, NodeId, VolumeId};
 use holdfast_wire::{
     FromReplica, Record, StreamSession,
@@ -110,7 +110,7 @@ const SPARE_MAX: usize = 64;
 /// Serves a shard's replicas to other nodes, and runs their catch-ups.
 pub struct ReplicaServer {
     node: NodeId,
-    leases: LeaseGranter,
+    leases: SharedGranter,
     conns: IdMap<ConnId, AcceptedConn>,
     /// The stream from which each replica currently accepts requests.
     owners: IdMap<ReplicaKey, ConnId>,
@@ -147,12 +147,12 @@ pub struct PullReport {
 }
 
 impl ReplicaServer {
-    /// The server of a shard of `node`, whose leases last `lease_ms`.
+    /// The server of a shard of `node`.
     #[must_use]
-    pub fn new(node: NodeId, lease_ms: u64, now_ms: u64) -> Self {
+    pub fn new(node: NodeId, leases: SharedGranter) -> Self {
         Self {
             node,
-            leases: LeaseGranter::new(node, lease_ms, now_ms),
+            leases,
             conns: IdMap::default(),
             owners: IdMap::default(),
             disks: IdMap::default(),
@@ -170,9 +170,11 @@ impl ReplicaServer {
     pub fn adopt(&mut self, disk_store: &DiskStore, now_ms: u64) {
         self.disks.entry(disk_store.disk_id()).or_default();
         for report in disk_store.volumes() {
-            self.leases.adopt(now_ms, report.volume, report.promised);
+            let mut leases = self.leases.lock();
+            leases.note_copy(disk_store.disk_id(), report.volume, report.promised);
+            leases.adopt(now_ms, report.volume, report.promised);
             if !report.floored {
-                self.leases.suspend(now_ms, report.volume);
+                leases.suspend(now_ms, report.volume);
             }
         }
     }
@@ -191,7 +193,7 @@ impl ReplicaServer {
     pub fn delete(&mut self, volume: VolumeId, disk_store: &mut DiskStore, now_ms: u64) {
         self.close_all(disk_store, now_ms, "the replica is deleted", |at| at == volume);
         self.abort_pull((disk_store.disk_id(), volume), now_ms);
-        self.leases.forget(volume);
+        self.leases.lock().remove_copy(now_ms, disk_store.disk_id(), volume);
     }
 
     /// Handles a disk store event. Every event must pass through here first. Returns the event if
@@ -252,17 +254,17 @@ impl ReplicaServer {
     /// this for `Promise::lease_owed_ms` of a local engine. The server fills it in for remote ones.
     #[must_use]
     pub fn owed_ms(&self, volume: VolumeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
-        self.leases.owed_ms(now_ms, volume, epoch, node)
+        self.leases.lock().owed_ms(now_ms, volume, epoch, node)
     }
 
     /// Records that the local engine of `epoch` has stopped serving reads.
     pub fn local_release(&mut self, volume: VolumeId, epoch: Epoch) {
-        self.leases.release(volume, epoch, self.node);
+        self.leases.lock().release(volume, epoch, self.node);
     }
 
     /// Answers a node's renewal.
     pub fn renew(&mut self, now_ms: u64, from: NodeId, renew: &LeaseRenewal) -> LeaseGrant {
-        self.leases.renew(now_ms, from, renew)
+        self.leases.lock().renew(now_ms, from, renew)
     }
 
     /// Returns the unused slot credits of this disk that remote engines hold. They must not be

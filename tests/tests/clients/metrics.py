@@ -75,6 +75,7 @@ def main(path, volume, writes, written_bytes):
     assert 0 < of("holdfast_disk_log_used_bytes", **disk) < of("holdfast_disk_log_size_bytes", **disk)
     assert 0 < of("holdfast_disk_used_bytes", **disk) < of("holdfast_disk_size_bytes", **disk)
     assert of("holdfast_disk_errors_total", **disk) == 0
+    assert of("holdfast_shard_engines", shard="0") == of("holdfast_shard_disks", shard="0") == 1
     # What docs/monitoring.md says that an engine with one replica takes.
     of_cluster = ("holdfast_volume_health", "holdfast_volume_used_bytes", "holdfast_volume_unavailable")
     mine = [key for key in series if ("volume", volume) in key[1] and key[0] not in of_cluster]

@@ -12,7 +12,7 @@ use std::process::Command;
 /// the volume, which is whole again without a word of data loss.
 #[test]
 fn the_replicas_of_a_disk_count_again_on_another_node() {
-    let setup = Setup::three().with(["--voters", "5"]);
+    let setup = Setup::three().sharded().with(["--voters", "5"]);
     on_cluster(Setup { nodes: 5, ..setup }, |cluster, dir| {
         let holders = cluster.holders(0).unwrap();
         let [kept, lost, other] = holders[..] else { panic!("{holders:?}") };

@@ -28,7 +28,7 @@ fn first_disk(cluster: &Cluster, node: usize) -> String {
 /// Gives a node a second disk, then drains and removes the first through the first node.
 fn replace_disk(cluster: &Cluster, node: usize) {
     let old = first_disk(cluster, node);
-    let new = cluster.root().join(format!("new{node}"));
+    let new = cluster.root().join(format!("after-{old}"));
     cluster.cli(node, &["disk", "add", new.to_str().unwrap()]).unwrap();
     let said = cluster.try_cli(0, &["disk", "drain", &old]).unwrap();
     assert!(
@@ -61,7 +61,7 @@ fn replace_disks_under_load(cluster: &Arc<Cluster>, nodes: &'static [usize]) {
 
 #[test]
 fn disks_are_replaced_under_load_beside_the_engine_and_elsewhere() {
-    on_cluster(Setup::three(), |cluster, _| {
+    on_cluster(Setup::three().sharded(), |cluster, _| {
         replace_disks_under_load(cluster, &[0, 2]);
         let events = cluster.cli(0, &["events"]).unwrap();
         let mut sets = events.lines().filter(|line| line.contains("voting replicas are now on"));
@@ -72,10 +72,11 @@ fn disks_are_replaced_under_load_beside_the_engine_and_elsewhere() {
 
 #[test]
 fn a_single_node_replaces_its_disk_and_defaults_to_one_replica() {
-    on_cluster(Setup { nodes: 1, ..Setup::three() }, |cluster, _| {
+    on_cluster(Setup { nodes: 1, ..Setup::three().sharded() }, |cluster, _| {
         let said = cluster.try_cli(0, &["volume", "create", "idle", "--size", "8MiB"]).unwrap();
         assert!(said.code == 0 && !said.err.contains("degraded"), "{}", said.err);
-        replace_disks_under_load(cluster, &[0]);
+        // The replica moves away from its engine's shard, and then back.
+        replace_disks_under_load(cluster, &[0, 0]);
         let idle = cluster.json(0, &["volume", "show", "idle"]).unwrap();
         assert!(idle["replicas_wanted"] == 1 && idle["health"]["state"] == "healthy", "{idle}");
     });

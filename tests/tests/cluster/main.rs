@@ -25,6 +25,7 @@ mod recover;
 mod relays;
 mod returned_replica;
 mod scrub;
+mod shards;
 mod stale;
 mod top;
 mod upgrade;

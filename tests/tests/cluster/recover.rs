@@ -157,7 +157,7 @@ fn lose_disks(cluster: &Cluster, dir: &Path) {
 /// a node comes back that has it.
 #[test]
 fn what_only_lost_nodes_had_does_not_come_back_with_them() {
-    let setup = Setup::three().with(["--voters", "5", "--shrink-after-ms", "1000"]);
+    let setup = Setup::three().sharded().with(["--voters", "5", "--shrink-after-ms", "1000"]);
     on_cluster(Setup { nodes: 5, ..setup }, |cluster, _| {
         let holders = cluster.holders(0).unwrap();
         let asked = (0..5).find(|node| !holders.contains(node)).unwrap();

@@ -63,7 +63,7 @@ fn a_node_relays_a_volume_when_it_is_told_to_and_until_it_is_told_not_to() {
 #[test]
 fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
     let soon = ["--shrink-after-ms", "1000"];
-    on_cluster(Setup::three().with(soon), |cluster, _| {
+    on_cluster(Setup::three().sharded().with(soon), |cluster, _| {
         cluster.cli(0, &["volume", "relay", VOLUME, "node2"]).unwrap();
         let relays = |volume: &Value| volume["relays"][0] == "node2";
         cluster.wait(1, &SHOW, COME_UP_MAX, "a relay", relays).unwrap();

@@ -14,7 +14,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_deleted_replica_that_is_back_makes_room_for_a_new_one() {
-    on_cluster(Setup::three(), |cluster, _| {
+    on_cluster(Setup::three().sharded(), |cluster, _| {
         write(cluster, 0, 0..40, 7);
         wait_healthy(cluster, 0, 3);
         let (disk, before) = (cluster.dir(2).join("disk"), cluster.dir(2).join("before"));

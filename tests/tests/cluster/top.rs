@@ -67,7 +67,7 @@ impl Drop for Top {
 }
 
 /// Sends a request to the API socket of a node, and returns the response's JSON.
-fn api(data_dir: &Path, method: &str, path: &str, body: &str) -> Value {
+pub(crate) fn api(data_dir: &Path, method: &str, path: &str, body: &str) -> Value {
     let mut socket = UnixStream::connect(data_dir.join("api.sock")).unwrap();
     let head = format!("host: localhost\r\nconnection: close\r\ncontent-length: {}", body.len());
     write!(socket, "{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();

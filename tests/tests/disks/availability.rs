@@ -29,7 +29,7 @@ fn add_disk(fixture: &Fixture, path: &Path) {
 #[test]
 fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
     in_scratch(|dir| {
-        let setup = Setup { nodes: 3, ..Setup::five_that_heal_soon() };
+        let setup = Setup { nodes: 3, ..Setup::five_that_heal_soon().sharded() };
         let cluster = Cluster::with_volume(dir, setup, 16 << 20).unwrap();
         let wait = |what, done: &dyn Fn(&Value) -> bool| {
             cluster.wait(0, &["volume", "show", VOLUME], COME_UP_MAX, what, done).unwrap();
@@ -110,7 +110,8 @@ fn a_node_starts_without_a_disk_and_opens_it_when_it_is_back() {
     let mut fixture = Fixture::start_as(|data_dir| {
         let logs = data_dir.with_file_name("logs");
         fs::create_dir(&logs).unwrap();
-        let options = Options::new(data_dir).with_small_log().with(["--size", "8MiB"]);
+        let options =
+            Options::new(data_dir).with_small_log().with(["--size", "8MiB", "--shards", "2"]);
         options.with(["--wal-disk-leave".as_ref(), logs.as_os_str()])
     })
     .unwrap();

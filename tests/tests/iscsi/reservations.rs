@@ -20,7 +20,7 @@ fn reserve(function: &str, urls: &[String]) -> tools::ToolOutput {
 #[test]
 fn a_reservation_holds_on_every_node_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::three().with(["--iscsi", "127.0.0.1:0"]);
+    let setup = Setup::three().sharded().with(["--iscsi", "127.0.0.1:0"]);
     let cluster = Cluster::with_volume(dir.path(), setup, BYTES).unwrap();
     cluster.cli(0, &["volume", "relay", VOLUME, "node2"]).unwrap();
     let show = ["volume", "show", VOLUME];

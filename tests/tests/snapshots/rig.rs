@@ -17,7 +17,7 @@ pub(crate) const BYTES: usize = 8 * MIB;
 pub(crate) const WAIT: Wait = Wait::new(COME_UP_MAX, 50);
 
 pub(crate) fn nodes(nodes: usize) -> Setup {
-    Setup { nodes, ..Setup::three() }
+    Setup { nodes, ..Setup::three().sharded() }
 }
 
 /// Commands are lines of words. They run in the cluster's directory, and contact the first node.

@@ -110,17 +110,32 @@ pub struct NodeActivity {
     pub online: bool,
     /// Why it has no figures.
     pub error: Option<String>,
-    /// The CPU time of its data plane thread, as a percentage of one core and without busy polling.
-    /// At 100 the node cannot serve more I/O.
+    /// The CPU time of its busiest shard, as a percentage of one core and without busy polling. At
+    /// 100 that shard cannot serve more I/O.
     pub cpu_percent: Option<f64>,
-    /// The percentage of time for which that thread was runnable but waited for a core.
+    /// The percentage of time for which that shard was runnable but waited for a core.
     pub cpu_wait_percent: Option<f64>,
+    /// Its shards, in the order of their numbers; empty if it has no figures.
+    pub shards: Vec<ShardActivity>,
     /// The number of volumes whose engine it runs.
     pub engines: u64,
     /// The number of replicas on its disks.
     pub replicas: u64,
     /// The client I/O of its engines.
     pub io: IoRates,
+}
+
+/// The load of a shard, which is one data plane thread of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ShardActivity {
+    /// Its CPU time, as a percentage of one core and without busy polling.
+    pub cpu_percent: Option<f64>,
+    /// The percentage of time for which it was runnable but waited for a core.
+    pub cpu_wait_percent: Option<f64>,
+    /// The number of its engines.
+    pub engines: u64,
+    /// The number of its disks.
+    pub disks: u64,
 }
 
 /// The load and the space of a disk. Figures are absent while its node does not report them.
@@ -132,6 +147,8 @@ pub struct DiskActivity {
     pub node: String,
     /// The directory or device.
     pub path: String,
+    /// The number of the shard that owns it.
+    pub shard: Option<u16>,
     /// The failure that took it out of service.
     pub failure: Option<String>,
     /// Completed disk operations per second: reads, writes and flushes.

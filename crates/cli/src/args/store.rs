@@ -2,7 +2,7 @@
 
 use super::values::{Backend, DurationArg, size};
 use clap::{Args, value_parser};
-use holdfast_node::LogDisk;
+use holdfast_node::{LogDisk, SHARDS_MAX};
 use std::path::PathBuf;
 
 /// Heading of what concerns disks.
@@ -14,6 +14,16 @@ pub(crate) const TIMING: &str = "Timing (the same on all nodes of a cluster)";
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = DISKS)]
 pub(crate) struct StoreArgs {
+    /// Number of data plane threads, each of which serves some of the disks and volumes [default:
+    /// one for each disk, within the limits on CPUs and memory]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=i64::from(SHARDS_MAX)), env = "HOLDFAST_SHARDS")]
+    pub(crate) shards: Option<u16>,
+
+    /// Divide each new directory of --disk into this many disks, so that several shards can use one
+    /// drive. Existing disks and raw devices stay whole.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=i64::from(SHARDS_MAX)), env = "HOLDFAST_DISK_PARTS")]
+    pub(crate) disk_parts: u16,
+
     /// The disk I/O backend.
     #[arg(long, value_enum, default_value_t = Backend::Auto, env = "HOLDFAST_BACKEND")]
     pub(crate) backend: Backend,

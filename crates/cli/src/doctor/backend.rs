@@ -9,7 +9,7 @@ use std::path::Path;
 /// A ring needs a directory as its disk, but opens no file in it.
 const ANY_DIRECTORY: &str = "/proc";
 
-pub(super) fn check(choice: BackendChoice, disks: usize) -> Vec<Finding> {
+pub(super) fn check(choice: BackendChoice, disks: usize, shards: usize) -> Vec<Finding> {
     let about_ring = |verdict: Verdict| verdict.about("io-uring", "kernel");
     if choice == BackendChoice::Threads {
         return vec![about_ring(Verdict::ok(
@@ -30,14 +30,14 @@ pub(super) fn check(choice: BackendChoice, disks: usize) -> Vec<Finding> {
     }
     let mut findings = vec![about_ring(Verdict::ok("io_uring is available"))];
     if choice != BackendChoice::UringUnregistered {
-        findings.push(memory_lock(choice, disks).about("memory-lock", "this process"));
+        findings.push(memory_lock(choice, disks, shards).about("memory-lock", "this process"));
     }
     findings
 }
 
-/// Each disk registers the arena with its own ring, and each registration counts against the limit.
-fn memory_lock(choice: BackendChoice, disks: usize) -> Verdict {
-    let arena_bytes = holdfast_node::arena_bytes();
+/// Each disk registers an arena with its own ring, and each registration counts against the limit.
+fn memory_lock(choice: BackendChoice, disks: usize, shards: usize) -> Verdict {
+    let arena_bytes = holdfast_node::arena_bytes(shards);
     let pools = [BufPool::new(arena_bytes)];
     let open = |_| open_disk(Path::new(ANY_DIRECTORY), BackendChoice::Uring, &pools);
     let needed = size::show((arena_bytes * disks) as u64);

@@ -50,8 +50,9 @@ pub(super) fn places(config: &Config) -> (Vec<Place>, Option<Finding>) {
         Verdict::new(Severity::Warning, message, ACCESS_REMEDY)
             .about("path", config.data_dir.display())
     });
+    let configured = holdfast_node::divided_disks(config);
     let disks =
-        config.disks.iter().chain(added.iter().flatten()).map(|disk| (&disk.path, Role::Disk));
+        configured.iter().chain(added.iter().flatten()).map(|disk| (&disk.path, Role::Disk));
     let log_disk = config.store.log_disk.iter().map(|log| (&log.path, Role::LogDisk));
     let mut places: Vec<Place> = Vec::new();
     for (path, role) in [(&config.data_dir, Role::DataDir)].into_iter().chain(disks).chain(log_disk)

@@ -350,6 +350,7 @@ mod tests {
     #[test]
     fn a_disk_that_holds_a_replica_which_counts_for_nothing_is_in_use() {
         let mut disk = DiskStatus {
+            shard: 0,
             disk: DiskId::from_u128(2),
             label: "/d".to_owned(),
             backend: String::new(),

@@ -66,7 +66,12 @@ impl Cluster {
 
     /// For how long nothing was heard of another node, at least; `None` while it is there.
     pub(crate) async fn silent_ms(&self, node: NodeId) -> Option<u64> {
-        self.shard.run(move |shard| async move { shard.silent_ms(node) }).await.ok().flatten()
+        self.shard
+            .first()
+            .run(move |shard| async move { shard.silent_ms(node) })
+            .await
+            .ok()
+            .flatten()
     }
 
     /// How a volume is used on a node, as far as that says so.

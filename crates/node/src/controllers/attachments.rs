@@ -28,7 +28,7 @@ use holdfast_engine::{
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, Epoch, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, VolumeId};
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -104,8 +104,11 @@ impl AttachmentTask {
             let (volume, access) = (self.volume, wanted.access);
             let turn_over =
                 move |_| async move { shard_exports::switch_attachment(volume, access) };
-            if self.cluster.shard.run(turn_over).await.is_err() {
-                return;
+            match self.cluster.shard.of_volume(volume).run(turn_over).await {
+                // Connections cannot change their shard.
+                Ok(true) => {}
+                Ok(false) => self.cluster.shard.assign(volume, self.local_disk(&wanted)).await,
+                Err(ShardGone) => return,
             }
             if let AttachMode::Relay { attachment, .. } = access {
                 self.relay(attachment).await;
@@ -145,7 +148,19 @@ impl AttachmentTask {
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
         // A shard that is gone has closed them all.
-        let _ = self.cluster.shard.run(move |_| async move { shard_exports::close(volume) }).await;
+        let _ = self
+            .cluster
+            .shard
+            .of_volume(volume)
+            .run(move |_| async move { shard_exports::close(volume) })
+            .await;
+        self.cluster.shard.unassign(volume).await;
+    }
+
+    /// The disk of the volume's replica on this node, or of its successor during a move.
+    fn local_disk(&self, wanted: &DesiredAttachment) -> Option<DiskId> {
+        let local = wanted.replicas.members.iter().filter(|it| it.node == self.cluster.me.id);
+        local.min_by_key(|member| member.leaving).map(|member| member.disk)
     }
 
     /// Passes I/O on until something else is wanted, or another attachment.
@@ -273,7 +288,7 @@ impl AttachmentTask {
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
             reservations::sync_catalogue(&cluster, id, epoch).await;
-            let open = cluster.shard.run(move |shard| async move {
+            let open = cluster.shard.of_volume(id).run(move |shard| async move {
                 if let Some(engine) = shard.volume(id) {
                     reservations::refresh(&here, id);
                     let device: Rc<dyn BlockDevice> = match gate {
@@ -304,7 +319,11 @@ impl AttachmentTask {
 
     async fn set_qos(&self, config: QosConfig) -> Result<(), ShardGone> {
         let volume = self.volume;
-        self.cluster.shard.run(move |shard| async move { shard.set_qos(volume, config) }).await
+        self.cluster
+            .shard
+            .of_volume(volume)
+            .run(move |shard| async move { shard.set_qos(volume, config) })
+            .await
     }
 
     fn offer(&self, serving: &RunningEngine) {
@@ -343,7 +362,9 @@ impl AttachmentTask {
     /// Returns when the engine has stopped, or something is wanted that needs another one.
     async fn watch(&mut self, mut serving: RunningEngine) {
         let (shard, volume) = (self.cluster.shard.clone(), self.volume);
-        let stopped = shard.run(move |shard| async move { shard.engine_stopped(volume).await });
+        let stopped = shard
+            .of_volume(volume)
+            .run(move |shard| async move { shard.engine_stopped(volume).await });
         tokio::pin!(stopped);
         let mut relays = BTreeSet::new();
         let (mut target, mut next) = (None, Instant::now());
@@ -368,7 +389,7 @@ impl AttachmentTask {
                 relays.clone_from(&wanted.relays);
                 let (volume, nodes) = (self.volume, wanted.relays);
                 let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
-                if self.cluster.shard.run(keep).await.is_err() {
+                if self.cluster.shard.of_volume(volume).run(keep).await.is_err() {
                     return;
                 }
             }

@@ -129,6 +129,7 @@ impl DiskMonitor {
             let _ = self
                 .cluster
                 .shard
+                .of_disk(disk)
                 .run(move |shard| async move { shard.fail_disk(disk, cause) })
                 .await;
         } else if was_reported {
@@ -149,6 +150,7 @@ impl DiskMonitor {
         let files = self
             .cluster
             .shard
+            .of_disk(disk)
             .run(move |shard| async move { shard.backing(disk) })
             .await
             .ok()??;
@@ -182,7 +184,7 @@ impl DiskMonitor {
         let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
         let tolerance = if extent.device_bytes.is_some() { 0 } else { before / RESIZE_DIVISOR };
         if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
-            let enlarged = self.cluster.shard.run(move |shard| async move {
+            let enlarged = self.cluster.shard.of_disk(disk).run(move |shard| async move {
                 shard.enlarge_disk(disk, bytes, limit);
             });
             // The reconciler reports a shard that has stopped.

@@ -66,7 +66,10 @@ pub(crate) async fn hand_over(
         Err(error) => Err(error),
     };
     if handed.is_err() {
-        let go_on = cluster.shard.run(move |_| async move { shard_exports::resume(volume) });
+        let go_on = cluster
+            .shard
+            .of_volume(volume)
+            .run(move |_| async move { shard_exports::resume(volume) });
         go_on.await?;
     }
     handed
@@ -74,7 +77,7 @@ pub(crate) async fn hand_over(
 
 /// Has clients wait, once what they have asked is answered.
 pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), HandoverError> {
-    let pause = cluster.shard.run(move |shard| async move {
+    let pause = cluster.shard.of_volume(volume).run(move |shard| async move {
         shard.lift_throttle(volume, PAUSE_MAX);
         let paused = timeout(PAUSE_MAX, shard_exports::pause(volume)).await;
         paused.map_err(|_| HandoverError::PauseTimedOut)

@@ -4,7 +4,7 @@
 use crate::{
     NodeError, PlacementConfig,
     cluster::Cluster,
-    storage::{disk_format, disks::DiskInventory},
+    storage::{disk_format, disk_parts, disks::DiskInventory},
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
@@ -130,7 +130,8 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     let catalogue = cluster.catalogue();
     let mine = catalogue.disks().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {
-        let tags = placement.disk_tags.get(Path::new(&disk.path)).cloned();
+        let (path, tags) = (Path::new(&disk.path), &placement.disk_tags);
+        let tags = tags.get(path).or_else(|| tags.get(disk_parts::whole_of(path))).cloned();
         (TagOwner::Disk(disk.id), tags.unwrap_or_default())
     });
     let node = (TagOwner::Node(cluster.me.id), placement.tags.clone());

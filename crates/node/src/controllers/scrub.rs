@@ -179,7 +179,7 @@ async fn next(
     seen: &mut Arc<Catalogue>,
     config: ScrubConfig,
 ) -> Option<Volume> {
-    let served = cluster.shard.run(|shard| async move { shard.running_engines() }).await.ok()?;
+    let served = cluster.shard.gather(|shard| shard.running_engines()).await.ok()?;
     let catalogue = cluster.catalogue();
     let unused = detached::volumes(&catalogue, cluster.me.id);
     let served: BTreeSet<VolumeId> = served.into_iter().chain(unused).collect();

@@ -6,7 +6,7 @@ use crate::{
     cluster::Cluster,
     peer::{Exceptions, NodeReport},
 };
-use holdfast_engine::runtime::{Census, Shard, ShardGone};
+use holdfast_engine::runtime::{Census, ShardGone};
 use holdfast_meta::Catalogue;
 use holdfast_types::{DiskId, NodeId};
 
@@ -14,8 +14,9 @@ impl Diagnostics {
     pub(super) async fn find_exceptions(&self, cluster: &Cluster) -> Result<Exceptions, ShardGone> {
         // The catalogue is read first, so that every replica that it calls ready is in the census.
         let catalogue = cluster.catalogue();
-        let read = |shard: Shard| async move { (shard.census(), shard.status_of(&[]).disks) };
-        let (census, disks) = cluster.shard.run(read).await?;
+        let census = cluster.shard.each(|shard| async move { shard.census() }).await?;
+        let census = census.into_iter().collect();
+        let disks = cluster.shard.status_of(Vec::new()).await?.disks;
         let disks = disks.iter().map(|disk| (disk.disk, self.failure(disk).is_some()));
         Ok(compare(&catalogue, cluster.me.id, census, disks.collect()))
     }

@@ -1,10 +1,10 @@
-//! Observes the shard closely for a moment, to find out where the time goes. A probe only looks at
+//! Observes the shards closely for a moment, to find out where the time goes. A probe only looks at
 //! queues and counters, and sends no I/O to volumes or disks.
 
 use super::sampler::{Reading, micros};
 use crate::{
     cluster::Cluster,
-    peer::{DiskWork, MemberTrace, PeerQuery, ProbeReport, ThrottledSample, VolumeTrace},
+    peer::{CpuTime, DiskWork, MemberTrace, PeerQuery, ProbeReport, ThrottledSample, VolumeTrace},
 };
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{IoTotals, MemberStatus, Shard, ShardGone, VolumeStatus};
@@ -24,13 +24,11 @@ const PING_PAUSE: Duration = Duration::from_millis(50);
 /// The most volumes and the most peers that a probe covers, which bounds its cost.
 const SUBJECTS_MAX: usize = 16;
 
-/// The shard's state at one moment.
+/// The shards' state at one moment.
 struct Observation {
     reading: Reading,
     /// The pairs of a volume and a disk whose write-ahead log blocks that volume's writes.
     blocked: Vec<(VolumeId, DiskId)>,
-    /// The time that the shard took to answer.
-    delay: Duration,
 }
 
 /// Runs a probe. The caller adds the connection limit.
@@ -45,7 +43,8 @@ pub(super) async fn run(
     let (observed, round_trips) = tokio::join!(observe(cluster, &volumes), pings);
     let observed = observed?;
     let (first, last) = (&observed[0].reading, &observed[observed.len() - 1].reading);
-    let delay: Duration = observed.iter().map(|it| it.delay).sum();
+    let shard = busiest_shard(first, last);
+    let delay: Duration = observed.iter().map(|it| it.reading.shards[shard].1).sum();
     let was_alive = |node: NodeId| {
         let mut peers = observed.iter().flat_map(|it| &it.reading.status.peers);
         peers.any(|peer| peer.node == node && peer.alive)
@@ -57,7 +56,8 @@ pub(super) async fn run(
         .map(|peer| (peer.node, peer.error.clone().unwrap_or_else(|| "no response".to_owned())));
     Ok(ProbeReport {
         window_us: micros(last.at - first.at),
-        cpu: last.cpu_since(first),
+        shard: (last.shards.len() > 1).then_some(shard as u16),
+        cpu: last.cpu_since(first, shard),
         loop_delay_us: micros(delay) / observed.len() as u64,
         disks: last.status.disks.iter().map(|it| (it.disk, slices(&observed, it.disk))).collect(),
         volumes: last.status.volumes.iter().map(|volume| trace(&observed, volume)).collect(),
@@ -68,19 +68,27 @@ pub(super) async fn run(
     })
 }
 
+/// See [`ProbeReport::shard`].
+fn busiest_shard(first: &Reading, last: &Reading) -> usize {
+    let holders = last.status.disks.iter().filter(|disk| !disk.replicas.is_empty());
+    let engines = last.status.volumes.iter().map(|volume| volume.shard);
+    let demand = |shard: &usize| last.cpu_since(first, *shard).map(CpuTime::demand_us);
+    let involved = holders.map(|disk| disk.shard).chain(engines).max_by_key(demand);
+    involved.or_else(|| (0..last.shards.len()).max_by_key(demand)).unwrap_or(0)
+}
+
 /// Returns at least two observations.
 async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observation>, ShardGone> {
     let (start, mut observed) = (Instant::now(), Vec::new());
     loop {
-        let (asked, volumes) = (Instant::now(), volumes.to_vec());
-        let look = |shard: Shard| async move {
+        let blocked = |shard: &Shard, volumes: &[VolumeId]| {
             let blocked = volumes.iter().flat_map(|volume| {
                 shard.disks_blocking_writes(*volume).into_iter().map(|disk| (*volume, disk))
             });
-            (Reading::take(&shard, shard.status_of(&volumes)), blocked.collect())
+            blocked.collect()
         };
-        let (reading, blocked) = cluster.shard.run(look).await?;
-        observed.push(Observation { reading, blocked, delay: asked.elapsed() });
+        let (reading, blocked) = Reading::take(cluster, volumes.to_vec(), blocked).await?;
+        observed.push(Observation { reading, blocked });
         if observed.len() > 1 && start.elapsed() >= WINDOW {
             return Ok(observed);
         }

@@ -1,17 +1,18 @@
-//! Turns the shard's counters into load samples, on demand.
+//! Turns the shards' counters into load samples, on demand.
 
 use super::Diagnostics;
 use crate::{
     cluster::Cluster,
     peer::{
         CpuTime, DiskSample, DiskWork, IoSample, LoadSample, RebuildReport, RebuildSample,
-        VolumeSample,
+        ShardSample, VolumeSample,
     },
     storage::space,
 };
 use holdfast_engine::runtime::{
-    CatchUpStatus, DiskStatus, Shard, ShardGone, ShardStatus, VolumeLoad,
+    CatchUpStatus, DiskStatus, Shard, ShardGone, ShardStatus, ShardUsage, VolumeLoad,
 };
+use holdfast_types::VolumeId;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -24,29 +25,41 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Sampler(Mutex<Option<(Reading, LoadSample)>>);
 
-/// The shard's counters at one moment.
+/// The counters of all shards at one moment.
 pub(super) struct Reading {
     pub(super) at: Instant,
-    /// The thread's time on a core and its time waiting for one.
-    scheduler: Option<(Duration, Duration)>,
-    polling: Duration,
+    /// For each shard, its usage and the time that it took to answer.
+    pub(super) shards: Vec<(ShardUsage, Duration)>,
     pub(super) status: ShardStatus,
 }
 
 impl Reading {
-    /// Must be called on the shard's thread.
-    pub(super) fn take(shard: &Shard, status: ShardStatus) -> Self {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-        let (scheduler, polling) = (parse_schedstat(&text), shard.polling_time());
-        Self { at: Instant::now(), scheduler, polling, status }
+    /// Reads the counters with the status of `volumes`, and lists what `also` returns on each shard.
+    pub(super) async fn take<T: Send + 'static>(
+        cluster: &Cluster,
+        volumes: Vec<VolumeId>,
+        also: fn(&Shard, &[VolumeId]) -> Vec<T>,
+    ) -> Result<(Self, Vec<T>), ShardGone> {
+        let read = move |shard: Shard| async move {
+            ((shard.usage(), Instant::now()), (shard.status_of(&volumes), also(&shard, &volumes)))
+        };
+        let asked = Instant::now();
+        let (shards, rest): (Vec<_>, Vec<_>) = cluster.shard.each(read).await?.into_iter().unzip();
+        let (statuses, lists): (Vec<_>, Vec<_>) = rest.into_iter().unzip();
+        let at = shards.iter().map(|(_, at)| *at).max().unwrap_or(asked);
+        // A shard's delay excludes the wait for slower shards.
+        let back = at.elapsed();
+        let shards = shards.into_iter().map(|(usage, at)| (usage, at - asked + back)).collect();
+        let reading = Self { at, shards, status: statuses.into_iter().collect() };
+        Ok((reading, lists.into_iter().flatten().collect()))
     }
 
-    pub(super) fn cpu_since(&self, earlier: &Self) -> Option<CpuTime> {
-        let ((run, wait), (run_before, wait_before)) = (self.scheduler?, earlier.scheduler?);
-        let polling = self.polling.saturating_sub(earlier.polling);
+    pub(super) fn cpu_since(&self, earlier: &Self, shard: usize) -> Option<CpuTime> {
+        let (now, before) = (self.shards[shard].0.cpu?, earlier.shards[shard].0.cpu?);
+        let polling = now.polling.saturating_sub(before.polling);
         Some(CpuTime {
-            run_us: micros(run.saturating_sub(run_before).saturating_sub(polling)),
-            wait_us: micros(wait.saturating_sub(wait_before)),
+            run_us: micros(now.running.saturating_sub(before.running).saturating_sub(polling)),
+            wait_us: micros(now.waiting.saturating_sub(before.waiting)),
         })
     }
 
@@ -63,13 +76,6 @@ impl Reading {
 
 pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// The first two fields are the nanoseconds on a core and on a run queue
-/// (`Documentation/scheduler/sched-stats.rst` in Linux).
-fn parse_schedstat(text: &str) -> Option<(Duration, Duration)> {
-    let mut fields = text.split_whitespace().map(|field| field.parse().map(Duration::from_nanos));
-    Some((fields.next()?.ok()?, fields.next()?.ok()?))
 }
 
 impl Diagnostics {
@@ -90,13 +96,15 @@ impl Diagnostics {
                 reading
             }
         };
-        let (end, volumes, catch_ups) = read(cluster).await?;
+        let (end, volumes) = read(cluster).await?;
+        let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let spaces = space::of_disks(&cluster.shard, Some(Vec::new())).await?;
         let disk = |disk: &DiskStatus| {
             let space = spaces.iter().find(|space| space.disk == disk.disk);
             let log_used = disk.log.size_bytes.saturating_sub(disk.log.free_bytes);
             DiskSample {
                 disk: disk.disk,
+                shard: disk.shard as u16,
                 failure: self.failure(disk),
                 work: start.work_until(disk),
                 in_flight: disk.in_flight as u64,
@@ -105,14 +113,20 @@ impl Diagnostics {
                 trend: self.usage.trend(disk.disk),
             }
         };
-        let volume = |VolumeLoad { volume, io, in_flight }| VolumeSample {
+        let volume = |VolumeLoad { volume, shard, io, in_flight }| VolumeSample {
             volume,
+            shard: shard as u16,
             io: IoSample::from(io),
             in_flight: in_flight as u64,
         };
+        let shard = |(index, (usage, _)): (usize, &(ShardUsage, _))| ShardSample {
+            cpu: end.cpu_since(&start, index),
+            engines: usage.engines as u64,
+            disks: usage.disks as u64,
+        };
         let sample = LoadSample {
             interval_us: micros(end.at - start.at),
-            cpu: end.cpu_since(&start),
+            shards: end.shards.iter().enumerate().map(shard).collect(),
             volumes: volumes.into_iter().map(volume).collect(),
             disks: end.status.disks.iter().map(disk).collect(),
             rebuilds: catch_ups.iter().filter(|it| it.progress.of > 0).map(rebuild).collect(),
@@ -122,14 +136,8 @@ impl Diagnostics {
     }
 }
 
-async fn read(
-    cluster: &Cluster,
-) -> Result<(Reading, Vec<VolumeLoad>, Vec<CatchUpStatus>), ShardGone> {
-    let read = |shard: Shard| async move {
-        let reading = Reading::take(&shard, shard.status_of(&[]));
-        (reading, shard.take_volume_loads(), shard.catch_ups())
-    };
-    cluster.shard.run(read).await
+async fn read(cluster: &Cluster) -> Result<(Reading, Vec<VolumeLoad>), ShardGone> {
+    Reading::take(cluster, Vec::new(), |shard, _| shard.take_volume_loads()).await
 }
 
 fn rebuild(catch_up: &CatchUpStatus) -> RebuildSample {

@@ -19,8 +19,8 @@ use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Exports as _,
     nbd::{
-        self, ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, MemoryPool, Negotiated,
-        StartTls,
+        self, ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, Negotiated, NodeMemory,
+        PAYLOAD_BYTES_MAX, StartTls,
     },
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
@@ -68,15 +68,17 @@ impl Acceptor {
         Self { control, portals, sector_mismatches, handshakes, io_timeout, iscsi, stopped }
     }
 
-    /// Begins to look after clients, for as long as the shard runs. To be called before
+    /// Begins to look after clients, for as long as the shards run. To be called before
     /// anything is served.
     pub(crate) async fn monitor_clients(&self) -> Result<(), ShardGone> {
         let (bytes, io_timeout) = (self.control.connections.client_bytes(), self.io_timeout);
-        let begin = move |_| {
-            shard_exports::init(MemoryPool::new(bytes), io_timeout);
-            monitor_clients()
+        let shards = &self.control.cluster.shard;
+        let memory = NodeMemory::new(bytes, shards.count(), PAYLOAD_BYTES_MAX as usize);
+        let begin = move |_| async move {
+            shard_exports::init(memory.pool(), io_timeout);
+            tokio::task::spawn_local(monitor_clients());
         };
-        self.control.cluster.shard.spawn(begin).await
+        shards.each(begin).await.map(drop)
     }
 
     pub(crate) async fn accept(self, listener: Listener, protocol: ClientProtocol) {
@@ -149,10 +151,11 @@ impl Acceptor {
         clients::watch(&self.control.security, &stream);
         let socket = stream.detach();
         let misfits = self.sector_mismatches.clone();
-        let serving = self.control.cluster.shard.spawn(move |shard| async move {
-            serve_here(&shard, &pass, socket, negotiated, &peer, &misfits).await;
-            drop(pass);
-        });
+        let serving =
+            self.control.cluster.shard.of_volume(pass.volume).spawn(move |shard| async move {
+                serve_here(&shard, &pass, socket, negotiated, &peer, &misfits).await;
+                drop(pass);
+            });
         if serving.await.is_err() {
             tracing::debug!("the shard stopped before a connection reached it");
         }
@@ -161,7 +164,7 @@ impl Acceptor {
     /// Makes every connection answer what it has and close. A client that does not
     /// take its replies is waited for no longer than [`CLOSE_MAX`].
     pub(crate) async fn close_connections(&self) {
-        let closing = self.control.cluster.shard.run(|_| async {
+        let closing = self.control.cluster.shard.each(|_| async {
             let all = shard_exports::all_connections();
             all.iter().for_each(Connections::stop);
             for connections in &all {

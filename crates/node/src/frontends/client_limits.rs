@@ -11,7 +11,7 @@ const MEMORY_SHARE: u64 = 4;
 /// No more is taken by default: far more than any network has on its way.
 const MEMORY_MAX: u64 = 4 << 30;
 /// No less: a few of the largest requests.
-const MEMORY_MIN: u64 = 64 << 20;
+pub(crate) const MEMORY_MIN: u64 = 64 << 20;
 /// What is assumed of a system that does not say how much memory there is.
 const ASSUMED_MEMORY_BYTES: u64 = 1 << 30;
 /// Of the memory for clients, connections may take three parts in four before anything is asked

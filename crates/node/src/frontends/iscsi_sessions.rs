@@ -148,7 +148,7 @@ impl Acceptor {
         let socket = stream.detach();
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
         let removable = self.iscsi.removable;
-        let serving = self.control.cluster.shard.spawn(move |shard| async move {
+        let serving = self.control.cluster.shard.of_volume(volume).spawn(move |shard| async move {
             let make = |target, port| {
                 let identity = UnitIdentity { volume, target, port, removable };
                 let unit = Unit::new(identity, shard.pool());

@@ -110,7 +110,7 @@ pub(crate) async fn relay_to(
             }
         });
     };
-    cluster.shard.run(begin).await
+    cluster.shard.of_volume(id).run(begin).await
 }
 
 /// The engine is to be here: what the relay has under way goes to it, and those who use it change to
@@ -126,7 +126,7 @@ pub(crate) async fn switch_to_local_engine(
             passing.relay.engine_moved();
         }
     };
-    cluster.shard.run(end).await
+    cluster.shard.of_volume(volume).run(end).await
 }
 
 /// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
@@ -135,7 +135,7 @@ pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<
         ACTIVE_RELAYS
             .with_borrow(|all| all.get(&volume).map(|passing| passing.relay.is_connected()))
     };
-    cluster.shard.run(is).await.ok().flatten()
+    cluster.shard.of_volume(volume).run(is).await.ok().flatten()
 }
 
 /// Resolves when nobody has the relay but the task that runs it.
@@ -208,7 +208,7 @@ pub(crate) async fn admit(
         }
     };
     let (me, socket, connections) = (cluster.me.id, stream.detach(), connections.clone());
-    let serving = cluster.shard.spawn(move |shard| async move {
+    let serving = cluster.shard.of_volume(volume).spawn(move |shard| async move {
         let mut stream = match socket.attach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),

@@ -119,7 +119,7 @@ async fn decide(
         return Err(DecisionError::Unavailable);
     }
     let told = cluster.clone();
-    let tell = cluster.shard.run(move |_| async move { refresh(&told, volume) });
+    let tell = cluster.shard.of_volume(volume).run(move |_| async move { refresh(&told, volume) });
     tell.await.map_err(|_| DecisionError::Unavailable)?;
     Ok(())
 }
@@ -176,7 +176,8 @@ pub(crate) async fn follow(
         let fence = now.0.fence;
         if last.as_ref() != Some(&now) {
             let told = cluster.clone();
-            let tell = cluster.shard.run(move |_| async move { refresh(&told, volume) });
+            let tell =
+                cluster.shard.of_volume(volume).run(move |_| async move { refresh(&told, volume) });
             if tell.await.is_err() {
                 return std::future::pending().await;
             }
@@ -202,7 +203,7 @@ pub(crate) async fn follow(
 /// Ends what reservations do not allow any more, and says so; up to which fence.
 async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u64> {
     let here = cluster.clone();
-    let end = cluster.shard.run(move |_| async move {
+    let end = cluster.shard.of_volume(volume).run(move |_| async move {
         let fence = refresh(&here, volume);
         // Nodes that relay come back when they know as much.
         shard_exports::retain_relays(volume, &BTreeSet::new());

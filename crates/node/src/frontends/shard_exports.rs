@@ -77,8 +77,8 @@ pub(crate) fn connections() -> Connections {
 }
 
 /// Before the volume is served as `access` says: whoever came by an earlier attachment leaves. What it sent and
-/// has not been begun with is dropped.
-pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) {
+/// has not been begun with is dropped. Returns whether the volume is still exported on this shard.
+pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) -> bool {
     let before =
         SHARD_EXPORTS.with_borrow(|all| all.volumes.get(&volume).map(|served| served.attachment));
     let stays = |before| match access {
@@ -92,6 +92,7 @@ pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) {
     if before.is_some_and(|before| !stays(before)) {
         close(volume);
     }
+    before.is_some_and(stays)
 }
 
 /// Whether who came by this attachment may use the volume. One without a number may be any.

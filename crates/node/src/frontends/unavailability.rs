@@ -21,7 +21,11 @@ pub(crate) async fn reason(
         Some(false) => return Some("is waiting for the node that runs its engine".to_owned()),
         None => {}
     }
-    let status = cluster.shard.run(move |shard| async move { shard.volume_status(volume) }).await;
+    let status = cluster
+        .shard
+        .of_volume(volume)
+        .run(move |shard| async move { shard.volume_status(volume) })
+        .await;
     match status {
         Ok(Some(status)) => engine_reason(cluster, failures, &status),
         Ok(None) => Some(match cluster.shard.status_of(Vec::new()).await {

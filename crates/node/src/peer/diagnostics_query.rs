@@ -48,21 +48,35 @@ impl ThrottledSample {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoadSample {
     pub(crate) interval_us: u64,
-    /// Absent if the kernel has no scheduler statistics.
-    pub(crate) cpu: Option<CpuTime>,
+    pub(crate) shards: Vec<ShardSample>,
     /// Only the volumes that are not idle.
     pub(crate) volumes: Vec<VolumeSample>,
     pub(crate) disks: Vec<DiskSample>,
     pub(crate) rebuilds: Vec<RebuildSample>,
 }
 
-/// The scheduler's account of the shard's thread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShardSample {
+    /// Absent if the kernel has no scheduler statistics.
+    pub(crate) cpu: Option<CpuTime>,
+    pub(crate) engines: u64,
+    pub(crate) disks: u64,
+}
+
+/// The scheduler's account of a shard's thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CpuTime {
     /// The time on a core, without busy polling.
     pub(crate) run_us: u64,
     /// The time for which the thread was runnable but had no core.
     pub(crate) wait_us: u64,
+}
+
+impl CpuTime {
+    /// The time for which the thread had work, by which shards are ranked.
+    pub(crate) fn demand_us(self) -> u64 {
+        self.run_us.saturating_add(self.wait_us)
+    }
 }
 
 /// The requests that were completed in an interval. See [`IoTotals`].
@@ -97,6 +111,7 @@ impl IoSample {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VolumeSample {
     pub(crate) volume: VolumeId,
+    pub(crate) shard: u16,
     pub(crate) io: IoSample,
     pub(crate) in_flight: u64,
 }
@@ -104,6 +119,7 @@ pub(crate) struct VolumeSample {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskSample {
     pub(crate) disk: DiskId,
+    pub(crate) shard: u16,
     pub(crate) failure: Option<String>,
     pub(crate) work: DiskWork,
     pub(crate) in_flight: u64,
@@ -156,6 +172,9 @@ pub(crate) struct Exceptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProbeReport {
     pub(crate) window_us: u64,
+    /// The shard that `cpu` and `loop_delay_us` describe, if the node has several: the busiest one
+    /// with an engine or replica of the probed volumes, or else the busiest of all.
+    pub(crate) shard: Option<u16>,
     pub(crate) cpu: Option<CpuTime>,
     /// The mean time that the shard took to answer a call. Latencies that the node measures include
     /// delays of this order, which are the fault of neither a disk nor the network.

@@ -258,10 +258,11 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 4] {
     let progress = RebuildReport { slots_done: 1, slots_total: 2, bytes: 3, elapsed_ms: 4 };
     let load = LoadSample {
         interval_us: 9,
-        cpu: Some(cpu),
-        volumes: vec![VolumeSample { volume, io, in_flight: 8 }],
+        shards: vec![ShardSample { cpu: Some(cpu), engines: 3, disks: 4 }],
+        volumes: vec![VolumeSample { volume, shard: 1, io, in_flight: 8 }],
         disks: vec![DiskSample {
             disk,
+            shard: 1,
             failure: Some("a".into()),
             work,
             in_flight: 5,
@@ -283,6 +284,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 4] {
     let throttled = super::ThrottledSample { limit_us: 4, share_us: 5 };
     let probe = ProbeReport {
         window_us: 9,
+        shard: Some(1),
         cpu: Some(cpu),
         loop_delay_us: 8,
         disks: vec![(disk, vec![work])],

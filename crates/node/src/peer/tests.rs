@@ -2,7 +2,7 @@
 
 use super::*;
 
-use holdfast_engine::runtime::{Shard, ShardHandle, ShardParts};
+use holdfast_engine::runtime::{ShardHandle, ShardParts};
 use holdfast_io::{
     BufPool,
     net::{Address, Listener, Stream},
@@ -87,7 +87,7 @@ async fn shard() -> ShardHandle {
             proposals,
         })
     };
-    Shard::spawn("test", build).await.unwrap()
+    ShardHandle::spawn(vec![build]).await.unwrap()
 }
 
 impl Other {

@@ -32,15 +32,16 @@ use crate::{
     startup::{
         listeners::Listeners,
         quick_start::{self, foreign_disk},
+        shards::{self, ShardSettings},
     },
     storage::{
         added_disks::{self, AddedDisks},
-        disks::{self, DiskInventory, ShardSettings},
+        disks::{self, DiskInventory},
         known_disks::{self, KnownDisks},
     },
     uri,
 };
-use holdfast_engine::runtime::{SetProposal, Shard, SpawnError};
+use holdfast_engine::runtime::SetProposal;
 use holdfast_io::net::Address;
 use holdfast_meta::{
     BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, NodeSpec, ReplicaLabel,
@@ -174,16 +175,7 @@ impl RunningNode {
             poll_us: config.timing.poll_us,
             proposals: propose,
         };
-        let (store, known) = (config.store.clone(), inventory.clone());
-        // A quick start exists only to serve its volume from this node.
-        let needs_disk = config.volume.is_some();
-        let build = move || disks::open_all(prepared, needs_disk, &store, settings, &known);
-        let shard = Shard::spawn("shard-0", build).await.map_err(|error| match error {
-            SpawnError::Thread(source) => {
-                NodeError::System { what: "cannot start a thread", source }
-            }
-            SpawnError::Build(error) => error,
-        })?;
+        let shard = shards::start(config, prepared, settings, &inventory).await?;
 
         let me = NodeSpec {
             id: data.node(),
@@ -197,7 +189,7 @@ impl RunningNode {
         let identity = NodeIdentity::new(data.node(), gate.clone());
         let shard_gate = gate.clone();
         shard
-            .run(move |shard| async move { shard.set_gate(shard_gate) })
+            .each(move |shard| async move { shard.set_gate(shard_gate) })
             .await
             .map_err(|_| NodeError::shard_gone())?;
         let links = PeerPool::new(identity.clone());
@@ -480,7 +472,7 @@ impl RunningNode {
         // Clients get the answers that they have coming while the engines still serve.
         self.acceptor.close_connections().await;
         if self.member.shard.shutdown().await.is_err() {
-            tracing::error!("the shard stopped unexpectedly; the next start recovers from its log");
+            tracing::error!("a shard stopped unexpectedly; the next start recovers from its log");
         }
         self.member.backups.drain().await;
         let ended = async { while self.tasks.join_next().await.is_some() {} };

@@ -1,16 +1,18 @@
-//! A node's disks: whose they are, that one process at a time uses them, and how the
+//! A node's disks: whose they are, that one process at a time uses them, and how a
 //! shard opens them.
 
 mod prepare;
 
+pub(crate) use prepare::{
+    CandidateDisk, is_device_name, log_disk, prepare, prepare_all, prepare_known,
+};
 pub use prepare::{check_new_disk, check_path};
-pub(crate) use prepare::{log_disk, prepare, prepare_all, prepare_known};
 
-use self::prepare::{CandidateDisk, PreparedDisk};
+use self::prepare::PreparedDisk;
 use crate::{
     DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format, storage::wal_size,
 };
-use holdfast_engine::runtime::{DiskParts, ShardParts};
+use holdfast_engine::runtime::DiskParts;
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, DirLock, Disk, fault, limits};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog};
@@ -26,7 +28,7 @@ use std::{
 /// Registered buffer memory of a shard: the write-ahead log's frames in flight, the
 /// payload cache and a few large requests fit without falling back to the heap.
 const ARENA_BYTES: usize = 128 << 20;
-/// Where the process may use little memory, the arena is one part of it in so many.
+/// Where the process may use little memory, the arenas together are one part of it in so many.
 const ARENA_SHARE: u64 = 8;
 /// Payload of unapplied records is kept in memory for each disk up to one part of the arena in so
 /// many: what was just written and is read at once. The log always has more than that, and requests
@@ -36,10 +38,11 @@ const PAYLOAD_SHARE: usize = 8;
 /// the maps of about 46 GiB of mapped data.
 const CACHE_SHARE: usize = 2;
 
-/// The size of the buffer arena on this machine. Each disk registers it with io_uring.
+/// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
+/// that of its shard with io_uring.
 #[must_use]
-pub fn arena_bytes() -> usize {
-    let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize);
+pub fn arena_bytes(shards: usize) -> usize {
+    let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize / shards);
     share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
 }
 
@@ -135,6 +138,11 @@ impl DiskInventory {
     /// The disks that could not be opened at the start and have not come back.
     pub(crate) fn unopened(&self) -> Vec<UnopenedDisk> {
         self.lock_unopened().clone()
+    }
+
+    /// Records a disk that could not be opened at the start.
+    pub(crate) fn add_unopened(&self, config: DiskConfig, cause: String) {
+        self.lock_unopened().push(UnopenedDisk { config, cause });
     }
 
     /// Stops waiting for the disk at `path`.
@@ -333,49 +341,19 @@ pub(crate) fn volumes_with_missing_replicas(
     away.map(|volume| volume.id).collect()
 }
 
-/// What a shard needs beside its disks.
-pub(crate) struct ShardSettings {
-    pub(crate) node: NodeId,
-    pub(crate) lease_ms: u64,
-    pub(crate) shrink_after_ms: u64,
-    pub(crate) poll_us: u64,
-    pub(crate) proposals: tokio::sync::mpsc::Sender<holdfast_engine::runtime::SetProposal>,
-}
-
-/// Opens all disks on the shard's thread. A disk that does not open is recorded in `inventory`, and
-/// the node starts without it. With `needs_disk`, at least one disk must open.
-pub(crate) fn open_all(
-    candidates: Vec<CandidateDisk>,
-    needs_disk: bool,
+/// Opens a disk of the node's start on its shard's thread.
+pub(crate) fn open_candidate(
+    candidate: CandidateDisk,
     store: &StoreConfig,
-    settings: ShardSettings,
+    pool: &BufPool,
     inventory: &DiskInventory,
-) -> Result<ShardParts, NodeError> {
-    let pool = BufPool::new(arena_bytes());
-    let (mut disks, mut failed) = (Vec::new(), Vec::new());
-    for CandidateDisk { config, prepared, is_required } in candidates {
-        let opened = prepared.and_then(|prepared| {
-            // Another cluster's disk would be opened as it is.
-            if prepared.may_format && !store.overwrite.is_empty() {
-                format_if_needed(&prepared, store)?;
-            }
-            open(prepared, store, &pool, inventory)
-        });
-        match opened {
-            Ok(disk) => disks.push(disk),
-            Err(error) if is_required => return Err(error),
-            Err(error) => failed.push((config, error)),
-        }
+) -> Result<DiskParts, NodeError> {
+    let prepared = candidate.prepared?;
+    // Another cluster's disk would be opened as it is.
+    if prepared.may_format && !store.overwrite.is_empty() {
+        format_if_needed(&prepared, store)?;
     }
-    for (config, error) in failed {
-        if needs_disk && disks.is_empty() {
-            return Err(error);
-        }
-        tracing::error!(%error, "starting without a disk; the node will open it when it is available again");
-        inventory.lock_unopened().push(UnopenedDisk { config, cause: error.to_string() });
-    }
-    let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } = settings;
-    Ok(ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals })
+    open(prepared, store, pool, inventory)
 }
 
 #[cfg(test)]

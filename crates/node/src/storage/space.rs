@@ -34,7 +34,7 @@ pub(crate) async fn of_disks(
     shard: &ShardHandle,
     only: Option<Vec<VolumeId>>,
 ) -> Result<Vec<SpaceReport>, ShardGone> {
-    let disks = shard.run(|shard| async move { shard.space(only.as_deref()) }).await?;
+    let disks = shard.gather(move |shard| shard.space(only.as_deref())).await?;
     let mut found = Vec::new();
     for (disk, path, space) in disks {
         let growth_bytes = space.growth_bytes.min(file_system_free_bytes(path.into()).await);
@@ -74,6 +74,6 @@ pub(crate) fn blame_snapshots(used_bytes: u64, snapshot_bytes: u64) -> Option<St
 
 /// The space that only snapshots hold, for each working disk.
 pub(crate) async fn of_snapshots(shard: &ShardHandle) -> Result<Vec<(DiskId, u64)>, ShardGone> {
-    let disks = shard.run(|shard| async move { shard.space(Some(&[])) }).await?;
+    let disks = shard.gather(|shard| shard.space(Some(&[]))).await?;
     Ok(disks.into_iter().map(|(disk, _, space)| (disk, space.snapshot_bytes)).collect())
 }

@@ -3,7 +3,7 @@
 
 use holdfast_block::BlockDevice as _;
 use holdfast_engine::runtime::{
-    AttachVolume, DiskParts, MemberSpec, MemberState, ReplicaList, Shard, ShardHandle, ShardParts,
+    AttachVolume, DiskParts, MemberSpec, MemberState, ReplicaList, ShardHandle, ShardParts,
 };
 use holdfast_frontend::{
     Export, Exports,
@@ -60,7 +60,7 @@ impl Cluster {
         for n in 0..NODES {
             let root = dir.path().join(format!("disk{n}"));
             std::fs::create_dir(&root).unwrap();
-            let shard = Shard::spawn(&format!("shard-{n}"), move || open(&root, n)).await.unwrap();
+            let shard = ShardHandle::spawn(vec![move || open(&root, n)]).await.unwrap();
             shard.set_cluster(CLUSTER).await.unwrap();
             let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
             peers.push((node(n), listener.local_addr().to_string()));
@@ -125,7 +125,7 @@ impl Cluster {
     pub(crate) async fn taken(&self) -> [u64; NODES] {
         let mut all = [0; NODES];
         for (taken, shard) in all.iter_mut().zip(&self.shards) {
-            *taken = shard.run(|_| async { counting_allocator::taken() }).await.unwrap();
+            *taken = shard.first().run(|_| async { counting_allocator::taken() }).await.unwrap();
         }
         all
     }
@@ -133,7 +133,11 @@ impl Cluster {
     /// Has every shard print where it takes memory next.
     pub(crate) async fn show(&self, count: u32) {
         for shard in &self.shards {
-            shard.run(move |_| async move { counting_allocator::show(count) }).await.unwrap();
+            shard
+                .first()
+                .run(move |_| async move { counting_allocator::show(count) })
+                .await
+                .unwrap();
         }
     }
 
@@ -217,14 +221,15 @@ impl Exports for One {
 
 /// What a node does with clients.
 async fn serve(listener: Listener, shard: ShardHandle) {
-    let geometry = shard.run(|shard| async move { shard.volume(VOLUME).unwrap().geometry() });
+    let geometry =
+        shard.first().run(|shard| async move { shard.volume(VOLUME).unwrap().geometry() });
     let (name, description) = (NAME.to_owned(), String::new());
     let exports = One(Export { name, description, geometry: geometry.await.unwrap() });
     while let Ok((mut stream, _)) = listener.accept().await {
         let negotiated =
             nbd::negotiate(&mut stream, &exports, &HandshakeLimits::default()).await.unwrap();
         let socket = stream.detach();
-        let serving = shard.spawn(move |shard| async move {
+        let serving = shard.first().spawn(move |shard| async move {
             let (stream, device) = (socket.attach().unwrap(), shard.volume(VOLUME).unwrap());
             let connections = Connections::new();
             nbd::serve(stream, negotiated, device, &connections, shard.pool()).await;

@@ -56,6 +56,8 @@ pub(crate) fn config(dir: &Path) -> Config {
         client_bytes: None,
         disks: Vec::new(),
         store: StoreConfig {
+            shards: None,
+            disk_parts: 1,
             log_disk: None,
             backend: BackendChoice::Threads,
             log: Some(WalLayout { segment_bytes: 2 << 20, segments: 16 }),

@@ -40,21 +40,23 @@ fn wait(rig: &mut Rig, tag: Tag) {
 }
 
 #[test]
-fn the_promise_of_the_copy_that_stays_outlives_the_other_copy() {
+fn the_promise_of_the_copy_that_stays_outlives_a_copy_on_another_shard() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let mut rig = Rig::new();
-    let disks = dirs.each_ref().map(|dir| add_disk(&mut rig, dir.path()));
+    let granter = SharedGranter::new(ME, LEASE_MS, 0);
+    let mut rigs = [Rig::among(1, granter.clone()), Rig::among(1, granter)];
+    let disks = [0, 1].map(|shard| add_disk(&mut rigs[shard], dirs[shard].path()));
     let history = HistoryId::from_u128(2);
-    for (disk, copy) in disks.into_iter().zip(1..) {
+    for ((rig, disk), copy) in rigs.iter_mut().zip(disks).zip(1..) {
         let replica = ReplicaId::from_u128(copy);
         let new = NewVolume { volume: SHARED, replica, history, blocks: 64, encrypted: false };
         let tag = rig.core.create_replica(disk, &new).unwrap();
-        wait(&mut rig, tag);
+        wait(rig, tag);
     }
+    let [mut rig, mut other] = rigs;
     let (stays, epoch) = (ReplicaId::from_u128(2), Epoch::new(5));
     let next = HistoryId::from_u128(3);
-    let tag = rig.core.begin_history(disks[1], (SHARED, stays), epoch, next, 1).unwrap();
-    wait(&mut rig, tag);
+    let tag = other.core.begin_history(disks[1], (SHARED, stays), epoch, next, 1).unwrap();
+    wait(&mut other, tag);
     let tag = rig.core.delete_replica(disks[0], SHARED, 1).unwrap();
     wait(&mut rig, tag);
     let grant = rig.core.grant(2, node(1), &LeaseRenewal { seq: 1, confirmed: Vec::new() });

@@ -85,7 +85,8 @@ impl Rig {
             slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
         let (disk_store, _) = DiskStore::open(&mut disk, BufPool::new(0), options).unwrap();
-        let mut server = ReplicaServer::new(HERE, LEASE_MS, now_ms);
+        let mut server =
+            ReplicaServer::new(HERE, crate::SharedGranter::new(HERE, LEASE_MS, now_ms));
         server.adopt(&disk_store, now_ms);
         let (queue, others) = (IoQueue::new(), Vec::new());
         Self { disk, disk_store, server, now_ms, queue, others, next_tag: 0 }

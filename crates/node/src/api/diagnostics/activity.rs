@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_api::types::{
     Activity, ActivityFilter, ActivitySort, DiskActivity, IoRates, NodeActivity, RebuildActivity,
-    VolumeActivity,
+    ShardActivity, VolumeActivity,
 };
 use holdfast_meta::{Catalogue, Disk, Node};
 use holdfast_types::{NodeId, VolumeId};
@@ -182,16 +182,24 @@ impl ClusterLoad {
     fn node(&self, catalogue: &Catalogue, node: &Node) -> NodeActivity {
         let sample = self.sample(node.id);
         let error = self.nodes.get(&node.id).and_then(|answer| answer.as_ref().err());
-        let cpu = sample.and_then(|sample| Some((sample.cpu?, sample.interval_us)));
-        let percent = |us, interval_us| tenths((per_second(us, interval_us) / 1e4).min(100.0));
+        let (shards, interval_us) = sample.map_or((&[][..], 0), |it| (&it.shards, it.interval_us));
+        let cpu = shards.iter().filter_map(|shard| shard.cpu).max_by_key(|cpu| cpu.demand_us());
+        let percent = |us| tenths((per_second(us, interval_us) / 1e4).min(100.0));
+        let shards = shards.iter().map(|shard| ShardActivity {
+            cpu_percent: shard.cpu.map(|cpu| percent(cpu.run_us)),
+            cpu_wait_percent: shard.cpu.map(|cpu| percent(cpu.wait_us)),
+            engines: shard.engines,
+            disks: shard.disks,
+        });
         let disks = catalogue.disks().filter(|disk| disk.node == node.id);
         NodeActivity {
             name: node.name.clone(),
             zone: node.zone.clone(),
             online: error.is_none_or(|error| matches!(error, QueryError::Unsupported(_))),
             error: error.map(ToString::to_string),
-            cpu_percent: cpu.map(|(cpu, interval_us)| percent(cpu.run_us, interval_us)),
-            cpu_wait_percent: cpu.map(|(cpu, interval_us)| percent(cpu.wait_us, interval_us)),
+            cpu_percent: cpu.map(|cpu| percent(cpu.run_us)),
+            cpu_wait_percent: cpu.map(|cpu| percent(cpu.wait_us)),
+            shards: shards.collect(),
             engines: catalogue.engine_count(node.id) as u64,
             replicas: disks.map(|disk| catalogue.disk_totals(disk.id).volumes as u64).sum(),
             io: RateSum::of(sample).rates(),
@@ -212,6 +220,7 @@ impl ClusterLoad {
         };
         let DiskSample { work, space, trend, .. } = *live;
         DiskActivity {
+            shard: Some(live.shard),
             failure: live.failure.clone(),
             operations_per_s: Some(tenths(per_second(work.operations, sample.interval_us))),
             latency_us: work.took_us.checked_div(work.operations),

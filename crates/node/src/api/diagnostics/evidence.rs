@@ -225,6 +225,7 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
             volume: volume.volume,
             name: name(volume.volume)?,
             engine: node,
+            shard: volume.shard,
             iops: rate(volume.io.requests()),
             bytes_per_s: rate(volume.io.bytes()),
         })

@@ -20,7 +20,7 @@ impl Engine {
         finish: impl FnOnce(Reply) -> T + Send + 'static,
     ) -> Result<T> {
         let Self { volume, epoch, in_background, .. } = *self;
-        let run = self.backups.cluster.shard.run(move |shard| async move {
+        let run = self.backups.cluster.shard.of_volume(volume).run(move |shard| async move {
             let device = shard.volume_at(volume, epoch).ok_or(BlockError::Stopped)?;
             let context = Context { arrived: Instant::now(), io_timeout: None };
             let session = if in_background { device.open_background() } else { device.open() };
@@ -42,7 +42,7 @@ fn failed(error: BlockError) -> Error {
 impl Blocks for Engine {
     fn size_bytes(&self) -> BoxFuture<'_, Result<u64>> {
         let (volume, epoch) = (self.volume, self.epoch);
-        let size = self.backups.cluster.shard.run(move |shard| async move {
+        let size = self.backups.cluster.shard.of_volume(volume).run(move |shard| async move {
             shard.volume_at(volume, epoch).map(|device| device.geometry().size_bytes)
         });
         Box::pin(async { size.await.ok().flatten().ok_or_else(|| failed(BlockError::Stopped)) })

@@ -40,7 +40,7 @@ pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receive
     let catalogues = cluster.meta.catalogue();
     let target = cluster.volume(volume).and_then(|it| wanted(&it).cloned());
     let is_wanted = move || catalogues.borrow().volume(volume).and_then(wanted) == target.as_ref();
-    let started = cluster.shard.run(move |shard| async move {
+    let started = cluster.shard.of_volume(volume).run(move |shard| async move {
         let Some(feed) = shard.commit_feed(volume, epoch, unchanged) else { return };
         tokio::task::spawn_local(async move {
             // While the channel is full, the engine's bounded buffer fills instead.

@@ -103,6 +103,8 @@ pub(crate) struct Neighbour {
     pub(crate) volume: VolumeId,
     pub(crate) name: String,
     pub(crate) engine: NodeId,
+    /// The shard of its engine.
+    pub(crate) shard: u16,
     pub(crate) iops: u64,
     pub(crate) bytes_per_s: u64,
 }

@@ -59,7 +59,7 @@ pub(super) fn cpu(report: &mut Report<'_>) {
     let free_a_core = |nodes: &str| {
         format!(
             "Find the processes that compete for the CPU on {nodes}, or raise the CPU request, \
-             limit or priority of Holdfast. Each node needs one free core."
+             limit or priority of Holdfast. Each shard needs one free core."
         )
     };
     for &(node, shares) in all.iter().filter(|(node, _)| evidence.concerns(Place::Node(*node))) {
@@ -78,12 +78,14 @@ pub(super) fn cpu(report: &mut Report<'_>) {
             contended.push(node);
             continue;
         } else if shares.demand() >= SATURATED {
+            let shard = evidence.probe(node).and_then(|probe| probe.shard);
+            let thread = shard.map_or("data plane".to_owned(), |shard| format!("shard {shard}"));
             (
                 Severity::Info,
-                format!("The CPU of {name} limits the throughput: its data plane is always busy."),
-                "A node serves all its I/O on one core. For more throughput, keep a core free for \
-                 it, attach volumes to different nodes (`holdfast volume move`), or send larger \
-                 requests."
+                format!("The CPU of {name} limits the throughput: its {thread} is always busy."),
+                "A shard serves its disks and volumes on one core. For more throughput, spread the \
+                 volumes over more disks and shards (`--shards`, `--disk-parts`), attach them to \
+                 different nodes (`holdfast volume move`), or send larger requests."
                     .to_owned(),
             )
         } else {

@@ -106,8 +106,11 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
             let is_own = volume.replicas.iter().any(|it| (it.node, it.disk) == (node, *disk));
             is_own && timing.is_queueing(probe)
         });
-        let here =
-            || evidence.neighbours.iter().filter(|it| it.engine == node && it.volume != volume.id);
+        // The volumes of other shards use neither the volume's thread nor its disk.
+        let here = || {
+            let others = evidence.neighbours.iter().filter(|it| it.volume != volume.id);
+            others.filter(|it| it.engine == node && probe.shard.is_none_or(|own| own == it.shard))
+        };
         let iops = here().map(|it| it.iops).fold(0, u64::saturating_add);
         let throughput = here().map(|it| it.bytes_per_s).fold(0, u64::saturating_add);
         // Many small requests do not crowd out a volume that moves more data.

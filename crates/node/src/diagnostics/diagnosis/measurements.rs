@@ -96,7 +96,9 @@ pub(super) fn cpus(evidence: &Evidence) -> Vec<Measurement> {
         let shares = CpuShares::of(probe)?;
         let (run, wait) = (shares.run * 100.0, shares.wait * 100.0);
         let value = format!("{run:.0} % running, {wait:.0} % waiting for a core");
-        Some(((run + wait) as u64, measurement(format!("CPU of {}", evidence.name(node)), value)))
+        let shard = probe.shard.map(|shard| format!(", shard {shard}")).unwrap_or_default();
+        let label = format!("CPU of {}{shard}", evidence.name(node));
+        Some(((run + wait) as u64, measurement(label, value)))
     }))
 }
 

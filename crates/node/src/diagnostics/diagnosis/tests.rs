@@ -152,7 +152,14 @@ fn a_loaded_machine_that_delays_all_nodes_is_not_a_fault() {
     set_round_trips(&mut evidence, |from, _| if from == 3 { 9000 } else { 500 });
     let (volume, name) = (VolumeId::from_u128(2), "etl".to_owned());
     let bytes_per_s = 1 << 29;
-    evidence.neighbours.push(Neighbour { volume, name, engine: node(1), iops: 1, bytes_per_s });
+    evidence.neighbours.push(Neighbour {
+        volume,
+        name,
+        engine: node(1),
+        shard: 0,
+        iops: 1,
+        bytes_per_s,
+    });
     let summary = assert_problems(&evidence, &[]).summary;
     assert!(summary.ends_with("CPU adds latency on node1, node2 and node3."), "{summary}");
     (1..=3).for_each(|number| probe(&mut evidence, number).disks[0].1 = work(20, 18_000));
@@ -316,19 +323,23 @@ fn full_logs_limits_and_stuck_requests_are_named() {
 }
 
 #[test]
-fn a_neighbour_is_noisy_only_on_a_saturated_node() {
+fn a_neighbour_is_noisy_only_on_a_saturated_shard() {
     let mut evidence = healthy();
     let (volume, name) = (VolumeId::from_u128(2), "etl".to_owned());
     evidence.neighbours.push(Neighbour {
         volume,
         name,
         engine: node(1),
+        shard: 0,
         iops: 90_000,
         bytes_per_s: 1 << 29,
     });
     assert_problems(&evidence, &[]);
     probe(&mut evidence, 1).cpu = Some(CpuTime { run_us: 980_000, wait_us: 0 });
     assert!(assert_problems(&evidence, &[(NoisyNeighbour, "node1")]).summary.contains("etl"));
+    probe(&mut evidence, 1).shard = Some(1);
+    let summary = assert_problems(&evidence, &[]).summary;
+    assert!(summary.ends_with("its shard 1 is always busy."), "{summary}");
 }
 
 #[test]

@@ -5,11 +5,15 @@
 //! formatted unless the operator asks for it.
 
 use crate::{
-    Config, DiskConfig, LogDisk, NodeError, StoreConfig, storage::added_disks::AddedDisks,
-    storage::known_disks::KnownDisks, storage::mounts,
+    Config, DiskConfig, LogDisk, NodeError, StoreConfig,
+    storage::added_disks::AddedDisks,
+    storage::disk_parts::{divided_disks, whole_of},
+    storage::known_disks::KnownDisks,
+    storage::mounts,
 };
 use holdfast_io::{DirLock, LOG_DISK_PREFIX, crashsafe, dirlock::LOCK_FILE};
 use holdfast_replica::disk_ids_at;
+use holdfast_types::DiskId;
 use std::{
     io,
     path::{Path, absolute},
@@ -27,11 +31,18 @@ pub(crate) struct PreparedDisk {
 
 /// A disk that the node tries to open at its start.
 pub(crate) struct CandidateDisk {
-    pub(super) config: DiskConfig,
+    pub(crate) config: DiskConfig,
     pub(super) prepared: Result<PreparedDisk, NodeError>,
     /// Its failure stops the start. This holds only for the new disks of a new node, where a
     /// failure is most likely a typing error.
-    pub(super) is_required: bool,
+    pub(crate) is_required: bool,
+}
+
+impl CandidateDisk {
+    /// Reads the id of a disk that is usable and formatted. Blocks.
+    pub(crate) fn id(&self) -> Option<DiskId> {
+        disk_ids_at(&self.prepared.as_ref().ok()?.config.path).ok()?.first().copied()
+    }
 }
 
 /// Prepares the disks of the settings and those that were added later. Blocks.
@@ -45,7 +56,7 @@ pub(crate) fn prepare_all(
     }
     let added = added.disks();
     let mut candidates: Vec<CandidateDisk> = Vec::new();
-    for disk in config.disks().into_iter().chain(added.iter().cloned()) {
+    for disk in divided_disks(config).into_iter().chain(added.iter().cloned()) {
         if candidates.iter().any(|other| other.config.path == disk.path) {
             continue;
         }
@@ -86,7 +97,11 @@ pub(crate) fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
     // This check precedes the lock, so that a foreign directory gets no lock file.
     check_new_disk(path)?;
     if !path.exists() {
-        crashsafe::create_dir(path).map_err(|source| cannot_open(path, source))?;
+        let whole = whole_of(path);
+        let created = if whole == path { Ok(()) } else { crashsafe::create_dir(whole) };
+        created
+            .and_then(|()| crashsafe::create_dir(path))
+            .map_err(|source| cannot_open(path, source))?;
     }
     lock(config, true)
 }
@@ -156,7 +171,7 @@ pub fn check_path(path: &Path) -> Result<(), NodeError> {
 }
 
 /// Whether a path can only mean a device: a directory made there would be in memory.
-fn is_device_name(path: &Path) -> bool {
+pub(crate) fn is_device_name(path: &Path) -> bool {
     path.starts_with("/dev") && !path.starts_with("/dev/shm")
 }
 

@@ -70,9 +70,9 @@ impl World {
         for (site, replica) in &replicas {
             let new = NewVolume { volume: id, replica: *replica, history, blocks, encrypted };
             let shard = self.shard_at(*site);
-            if let Some(Ok(tag)) =
-                shard.map(|(core, disk)| core.create_clone(disk, &new, origin, read_only))
-            {
+            if let Some(Ok(tag)) = shard.map(|(core, disk)| {
+                core.call(disk, |core| core.create_clone(disk, &new, origin, read_only))
+            }) {
                 self.operator.awaited.insert(self.call_id(site.0, tag), Awaited::Clone(id, *site));
             }
         }
@@ -109,7 +109,9 @@ impl World {
         let clone = self.operator.clone.as_ref().filter(|it| it.id == id)?;
         let ModelSnapshot { lsn, image, .. } = clone.snapshot.clone();
         let (core, disk) = self.shard_at(site)?;
-        let tag = core.digest(disk, id, lsn, SlotNo::new(0), image.slots()).ok()?;
+        let tag = core
+            .call(disk, |core| core.digest(disk, id, lsn, SlotNo::new(0), image.slots()))
+            .ok()?;
         let what = format!("the read-only clone {id} on node {}", site.0);
         let awaited = Awaited::Comparison(site, what, Comparison::Export(image));
         self.operator.awaited.insert(self.call_id(site.0, tag), awaited);
@@ -191,24 +193,24 @@ impl World {
                 .extend(abandoned.filter_map(|id| Some((disk, disk_store.volume_report(*id)?))));
             origins.extend(disk_store.origins().into_iter().map(|origin| (disk, origin)));
         }
-        for volume in process.core.unfloored() {
+        for volume in process.core.first().unfloored() {
             if self.operator.abandoned.contains(&volume) {
-                process.core.forget_leases(volume);
+                process.core.first().forget_leases(volume);
             }
         }
         let now_ms = self.time_at(node).boot_ms;
         for (disk, held) in replicas {
             // A later tick retries.
             let _ = match held.suspect {
-                true => process.core.abandon_replica(disk, held.volume, held.replica),
-                false => process.core.delete_replica(disk, held.volume, now_ms),
+                true => process.core.of_disk(disk).abandon_replica(disk, held.volume, held.replica),
+                false => process.core.of_disk(disk).delete_replica(disk, held.volume, now_ms),
             };
         }
         for (disk, origin) in origins {
             let mut known = self.volumes.iter().filter_map(|it| it.reference_log.snapshot(origin));
             if known.all(|snapshot| snapshot.deleted.is_some()) {
                 self.counters.origins_released += 1;
-                process.core.release_origin(disk, origin);
+                process.core.of_disk(disk).release_origin(disk, origin);
             }
         }
     }

@@ -266,7 +266,7 @@ impl World {
             Some(LabelAction::Report(report)) => self.remind(node, process, disk, report),
             Some(LabelAction::Write(label)) => {
                 let (copy, bytes) = ((volume.id, held.replica), label.to_bytes().into());
-                if process.core.set_replica_label(disk, copy, bytes).is_ok() {
+                if process.core.of_disk(disk).set_replica_label(disk, copy, bytes).is_ok() {
                     process.replica_labels.insert(held.replica, (label.rank(), self.now_ns()));
                 }
             }

@@ -40,7 +40,7 @@ impl World {
         };
         match (inward, packet) {
             (InboundConn::Pair(from), Packet::Renew(renew)) => {
-                let grant = process.core.grant(now_ms, from, &renew);
+                let grant = process.core.first().grant(now_ms, from, &renew);
                 self.counters.fences_listed += grant.fenced.len() as u64;
                 self.send(EndId { conn, dialled: false }, Packet::Grant(grant));
             }
@@ -77,11 +77,13 @@ impl World {
             HelloPurpose::Pair => Ok(InboundConn::Pair(from)),
             HelloPurpose::Stream { volume, replica } => process
                 .core
+                .accept(id, volume, replica)
                 .open_stream(id, volume, replica, from)
                 .map(|()| InboundConn::Stream(replica))
                 .map_err(|refusal| refusal.to_string()),
             HelloPurpose::CatchUp { volume, replica } => process
                 .core
+                .accept(id, volume, replica)
                 .open_source(id, volume, replica, from)
                 .map(|()| InboundConn::Source)
                 .map_err(|refusal| refusal.to_string()),

@@ -156,7 +156,7 @@ impl World {
                     pair.open = false;
                     pair.dial_at_ns = now_ns + self.machines[node].rng.within(REDIAL_NS);
                     let id = pair.id;
-                    process.core.disconnected(id);
+                    process.core.first().disconnected(id);
                 }
             }
             ConnectionPurpose::Pull(pull) => {
@@ -177,6 +177,9 @@ impl World {
         pair.heard_ns = self.sched.now_ns();
         let from = pair.id;
         let now_ms = self.time_at(node).boot_ms;
-        self.with_core(node, process, |core, hands| core.granted(now_ms, from, grant, hands))
+        let update =
+            self.with_core(node, process, 0, |core, io| core.granted(now_ms, from, grant, io))?;
+        self.share_lease(node, process, update);
+        Ok(())
     }
 }

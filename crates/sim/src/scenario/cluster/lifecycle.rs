@@ -8,6 +8,7 @@ use super::{
     machine::{Input, Machine, MachineState, Process},
     params::{ClusterParams, MS},
     plan,
+    shards::Shards,
 };
 use crate::{
     clock::SimClock,
@@ -22,10 +23,10 @@ use crate::{
     sched::Schedule,
     trace::Trace,
 };
-use holdfast_engine::shard::{ShardConfig, ShardCore};
+use holdfast_engine::shard::ShardConfig;
 use holdfast_io::{BufPool, signature::WipeConsent};
 use holdfast_meta::{Command, ReplicaMember};
-use holdfast_replica::{DiskStore, RecoveryReport, inspect::read_log};
+use holdfast_replica::{DiskStore, RecoveryReport, SharedGranter, inspect::read_log};
 use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
@@ -228,11 +229,11 @@ impl World {
             lease_ms: self.shape.lease_ms,
             shrink_after_ms: self.shape.shrink_after_ms,
             pool: self.pool.clone(),
+            siblings: self.shape.shards - 1,
+            granter: SharedGranter::new(machine.id, self.shape.lease_ms, now_ms),
         };
-        let mut core = ShardCore::new(config, now_ms);
-        for (disk_store, _) in opened {
-            core.add_disk(disk_store, now_ms);
-        }
+        let core =
+            Shards::new(&config, opened.into_iter().map(|(store, _)| store).collect(), now_ms);
         let up_ns = machine.drives.iter().map(|drive| drive.disk.now_ns()).max();
         // What is known here was true once.
         let view = Rc::clone(self.metadata.catalogue());

@@ -3,6 +3,7 @@
 use super::{
     MetadataRequestId, Packet, disaster_recovery::ReplicaLabels, drive::Drive,
     engine_host::EngineHost, frontend::Frontend, proposals::RequestPurpose, relay::RelayState,
+    shards::Shards,
 };
 use crate::{
     clock::SimClock,
@@ -12,7 +13,7 @@ use crate::{
 };
 use holdfast_engine::{
     core::{MemberId, StopReason},
-    shard::{AttachedVolumeNo, ShardCore},
+    shard::AttachedVolumeNo,
 };
 use holdfast_frontend::nbd::Connections;
 use holdfast_io::Completion;
@@ -109,9 +110,9 @@ pub(super) struct PeerLeaseState {
     pub(super) heard_ns: u64,
 }
 
-/// A running process: the shipping shard, and what its runtime would keep around it.
+/// A running process: the shipping shards, and what their runtime would keep around them.
 pub(super) struct Process {
-    pub(super) core: ShardCore,
+    pub(super) core: Shards,
     /// What the node keeps for each engine.
     pub(super) posts: BTreeMap<AttachedVolumeNo, EngineHost>,
     /// Engines that have stopped, and are to be let go of when clients have their last answers.
@@ -148,7 +149,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(
-        core: ShardCore,
+        core: Shards,
         (incarnation, view): (Incarnation, Rc<Catalogue>),
         view_version: u64,
         now_ns: u64,

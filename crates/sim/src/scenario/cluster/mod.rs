@@ -3,8 +3,8 @@
 //! simulated disks, clocks and a simulated network, under everything that
 //! operators and bad luck do to them.
 //!
-//! One queue of events moves all of it. A node's *process* has the shipping
-//! [`ShardCore`](holdfast_engine::shard::ShardCore) take its turns, as the runtime's driver does. While it is
+//! One queue of events moves all of it. A node's *process* has one or two shipping
+//! [`ShardCore`](holdfast_engine::shard::ShardCore)s (`shards`) take their turns, as the runtime's driver does. While it is
 //! paused it takes no turns, and what arrives waits. When it is killed all of it is
 //! gone but the disks; when its power is cut, a part of the disks too.
 //!
@@ -52,6 +52,7 @@ mod repair;
 mod retire;
 mod scrub;
 mod shard_io;
+mod shards;
 mod snapshot_checks;
 mod snapshots;
 mod tls;

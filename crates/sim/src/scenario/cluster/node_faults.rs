@@ -29,6 +29,8 @@ const GROWTH_BLOCKS: u64 = 48;
 const BLOCKS_MAX: u64 = 480;
 /// Of a hundred changes of who relays a volume, so many let one more do so.
 const RELAYS_PERCENT: u32 = 80;
+/// The percentage of faults at which a shard stalls, in clusters with several shards on a node.
+const STALLS_PERCENT: u32 = 25;
 
 impl World {
     /// Everything that was planned will come.
@@ -55,6 +57,11 @@ impl World {
         let rng = &mut SimRng::new(seed);
         self.trace.note(&[80, number as u64, blow as u64], || format!("BLOW {number}: {blow:?}"));
         let node = self.any_node(rng);
+        // A stall accompanies other faults, so that fences and moves meet a shard that lags.
+        let mut stalls = SimRng::of(seed, "stall");
+        if stalls.percent(STALLS_PERCENT) {
+            self.stall_shard(self.any_node(&mut stalls), &mut stalls);
+        }
         match blow {
             Fault::Pause => {
                 let for_ns = rng.within(PAUSE_NS);

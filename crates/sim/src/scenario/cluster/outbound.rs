@@ -100,7 +100,7 @@ impl World {
     pub(super) fn renew_leases(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
         let now_ms = self.machines[node].clock.ms(now_ns);
-        let silent_ns = process.core.silent_ms() * MS;
+        let silent_ns = process.core.first().silent_ms() * MS;
         for peer in (0..self.machines.len()).filter(|peer| *peer != node) {
             let pair = *process.pairs.entry(peer).or_default();
             match pair.conn {
@@ -118,8 +118,12 @@ impl World {
                         pair.heard_ns = now_ns;
                     }
                 }
-                Some(conn) if pair.open && now_ns >= pair.renew_at_ns => {
-                    let renew = process.core.renewal(now_ms, pair.id);
+                Some(conn)
+                    if pair.open
+                        && now_ns >= pair.renew_at_ns
+                        && !process.core.is_stalled(0, now_ns) =>
+                {
+                    let renew = process.core.first().renewal(now_ms, pair.id);
                     self.send(EndId { conn, dialled: true }, Packet::Renew(renew));
                     let every_ns = self.shape.lease_ms * MS / RENEWALS_PER_LEASE;
                     if let Some(pair) = process.pairs.get_mut(&peer) {
@@ -159,10 +163,12 @@ impl World {
         for (attached_volume, post) in &mut posts {
             for line in &mut post.lines {
                 let MemberStreamState::Not(at_ns) = line.link else { continue };
-                let known = process.pairs.get(&line.node).is_some_and(|pair| pair.open);
+                let known = line.node == node
+                    || process.pairs.get(&line.node).is_some_and(|pair| pair.open);
                 if now_ns < at_ns || !known {
                     continue;
                 }
+                self.counters.streams_between_shards += u64::from(line.node == node);
                 let purpose = HelloPurpose::Stream { volume: post.volume, replica: line.replica };
                 let what = ConnectionPurpose::Stream(*attached_volume, line.member);
                 let conn = self.dial(node, process, line.node, purpose, what);

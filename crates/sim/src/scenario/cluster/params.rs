@@ -14,6 +14,8 @@ const TIGHT_VOLUMES: u64 = 2;
 const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
 /// Clusters with several volumes whose nodes have two disks, among a hundred.
 const TWO_DISKS_PERCENT: u32 = 60;
+/// The percentage of those in which each disk has a shard of its own.
+const SHARDS_PERCENT: u32 = 70;
 /// Clusters in which nodes relay volumes, among a hundred.
 const RELAYS_PERCENT: u32 = 25;
 /// In this percentage of the runs, volumes have limits and different weights.
@@ -61,6 +63,8 @@ pub(super) struct ClusterParams {
     pub(super) replace_after_ms: Option<u64>,
     /// Disks of each node.
     pub(super) disks: usize,
+    /// Shards of each node.
+    pub(super) shards: usize,
     /// Nodes relay volumes, and engines move while clients stay connected.
     pub(super) relays: bool,
     /// Clients identify their connections, as a device does. All of them write, and they move between
@@ -123,6 +127,9 @@ impl ClusterParams {
             let limited = Qos { max_iops: rng.within(50..400), weight: 10_000, ..Qos::default() };
             shape.qos = [limited, Qos { max_bytes_per_s: 4 * MIB, weight: 1, ..Qos::default() }];
         }
+        if SimRng::of(seed, "shards").percent(SHARDS_PERCENT) {
+            shape.shards = shape.disks;
+        }
         shape.trimmed(trim)
     }
 
@@ -179,6 +186,7 @@ impl ClusterParams {
             },
             replace_after_ms: None,
             disks: 1,
+            shards: 1,
             relays: false,
             identified: false,
             encrypted: None,

@@ -5,6 +5,7 @@ use super::{
     engine_host::EngineHost,
     machine::{Input, MachineState, Process},
     params::MS,
+    shards::ShardLocal as _,
 };
 use crate::{
     invariants::{Violation, i11_moves_keep_copies},
@@ -220,7 +221,8 @@ impl World {
                 let Some(post) = process.posts.get_mut(&attached_volume) else { return Ok(()) };
                 debug_assert_eq!(post.volume, *volume, "a question ends with its engine");
                 let answer = set_in_force(post, *generation, answer);
-                return self.with_core(node, process, |core, hands| {
+                let (shard, attached_volume) = attached_volume.split();
+                return self.with_core(node, process, shard, |core, hands| {
                     core.set_answered(attached_volume, &answer, hands);
                 });
             }

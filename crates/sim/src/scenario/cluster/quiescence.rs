@@ -357,11 +357,11 @@ impl World {
     pub(super) fn check_replicas(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let Some(process) = self.machines[node].process.take() else { continue };
-            for (place, mut disk_store) in process.core.into_disk_stores() {
-                let drive = &mut self.machines[node].drives[place.0];
+            for (at, mut disk_store) in process.core.into_disk_stores() {
+                let drive = &mut self.machines[node].drives[at];
                 let mut disk = std::mem::replace(&mut drive.disk, blank());
-                let result = self.check_disk((node, place.0), &mut disk_store, &mut disk);
-                self.machines[node].drives[place.0].disk = disk;
+                let result = self.check_disk((node, at), &mut disk_store, &mut disk);
+                self.machines[node].drives[at].disk = disk;
                 result?;
             }
         }

@@ -5,6 +5,7 @@ use super::{
     engine_host::{EngineHost, MemberStream, MemberStreamState},
     machine::Process,
     params::MS,
+    shards::ShardLocal as _,
 };
 use crate::{invariants::Violation, model::EncryptionModel};
 use holdfast_engine::{
@@ -61,10 +62,12 @@ impl World {
             format!("{node}: engine {} of {} begins", volume.epoch, volume.id)
         });
         let now = self.time_at(node);
-        let attached =
-            self.with_core(node, process, |core, hands| core.attach(attach, salt, now, hands))?;
+        let disk = volume.set.all().find(|member| member.node == me).map(|member| member.disk);
+        let shard = process.core.choose(disk, &mut self.machines[node].rng);
+        let attached = self
+            .with_core(node, process, shard, |core, hands| core.attach(attach, salt, now, hands))?;
         let attached_volume = match attached {
-            Ok(attached_volume) => attached_volume,
+            Ok(attached_volume) => attached_volume.of_shard(shard),
             Err(error) => {
                 self.trace.note(&[68, node as u64, volume.epoch.get()], || {
                     format!("{node}: engine {} cannot begin: {error}", volume.epoch)
@@ -207,21 +210,25 @@ impl World {
             Some(ReplicaAction::Create(new)) => {
                 // The simulated catalogue holds no keys.
                 let new = NewVolume { encrypted: self.shape.encrypted.is_some(), ..new };
-                if let Ok(tag) = process.core.create_replica(member.disk, &new) {
+                if let Ok(tag) =
+                    process.core.call(member.disk, |core| core.create_replica(member.disk, &new))
+                {
                     process.creating.insert(tag, (id, replica));
                 }
             }
             Some(ReplicaAction::CreateClone { new, origin, read_only }) => {
                 let new = NewVolume { encrypted: self.shape.encrypted.is_some(), ..new };
-                if let Ok(tag) = process.core.create_clone(member.disk, &new, origin, read_only) {
+                if let Ok(tag) = process.core.call(member.disk, |core| {
+                    core.create_clone(member.disk, &new, origin, read_only)
+                }) {
                     process.creating.insert(tag, (id, replica));
                 }
             }
             Some(ReplicaAction::Delete) => {
-                drop(process.core.delete_replica(member.disk, id, now_ms))
+                drop(process.core.of_disk(member.disk).delete_replica(member.disk, id, now_ms))
             }
             Some(ReplicaAction::Discard) => {
-                drop(process.core.abandon_replica(member.disk, id, replica))
+                drop(process.core.of_disk(member.disk).abandon_replica(member.disk, id, replica))
             }
             // Scenarios without a repair controller would never replace the replica.
             Some(ReplicaAction::Propose(
@@ -230,8 +237,13 @@ impl World {
             Some(ReplicaAction::Propose(command)) => self.propose_once(node, process, command),
             Some(ReplicaAction::Seal(command)) => self.change_own_set(node, process, id, command),
             Some(ReplicaAction::BeginHistory { epoch, history }) => {
-                let begun =
-                    process.core.begin_history(member.disk, (id, replica), epoch, history, now_ms);
+                let begun = process.core.of_disk(member.disk).begin_history(
+                    member.disk,
+                    (id, replica),
+                    epoch,
+                    history,
+                    now_ms,
+                );
                 if let (Ok(_), Some(held)) = (begun, &held) {
                     self.give_up_beyond(held);
                 }

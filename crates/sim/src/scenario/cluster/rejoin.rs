@@ -60,7 +60,7 @@ impl World {
                     format!("{node}: replica of {id} starts over above {}", report.applied_lsn)
                 });
                 // If the disk has failed, the next process begins anew.
-                let _ = process.core.reset_replica(disk, id, replica, epoch);
+                let _ = process.core.of_disk(disk).reset_replica(disk, id, replica, epoch);
             }
             _ => {}
         }
@@ -78,6 +78,6 @@ impl World {
             format!("{node}: replica {replica} of {id} is told of epoch {epoch}")
         });
         // As above.
-        let _ = process.core.set_floor(disk, id, replica, epoch);
+        let _ = process.core.of_disk(disk).set_floor(disk, id, replica, epoch);
     }
 }

@@ -85,8 +85,10 @@ impl World {
         let now_ms = self.time_at(node).boot_ms;
         // The shard refuses while a local engine uses the replica. The next round retries.
         let _ = match held.suspect {
-            true => process.core.abandon_replica(copy.disk, volume, copy.replica),
-            false => process.core.delete_replica(copy.disk, volume, now_ms),
+            true => {
+                process.core.of_disk(copy.disk).abandon_replica(copy.disk, volume, copy.replica)
+            }
+            false => process.core.of_disk(copy.disk).delete_replica(copy.disk, volume, now_ms),
         };
     }
 

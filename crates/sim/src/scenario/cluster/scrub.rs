@@ -7,17 +7,15 @@ use super::{
     CallId, SimEvent, World,
     machine::MachineState,
     params::{MS, SECOND},
+    shards::Shards,
 };
 use crate::{
     invariants::{Invariant::I7AppliedIsCommitted, Violation, ensure},
     rng::SimRng,
 };
-use holdfast_engine::{
-    scrub::{
-        HOLD_MS, ReplicaPosition, Scrub, ScrubStep, Walk, WalkRequest, WalkResponse, WalkResult,
-        WalkStep,
-    },
-    shard::ShardCore,
+use holdfast_engine::scrub::{
+    HOLD_MS, ReplicaPosition, Scrub, ScrubStep, Walk, WalkRequest, WalkResponse, WalkResult,
+    WalkStep,
 };
 use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_replica::{ReadError, SlotDigest, Tag};
@@ -215,7 +213,7 @@ impl World {
                     if let Some(core) =
                         self.node_of(member.node).and_then(|to| self.reach(node, to))
                     {
-                        drop(core.release(member.disk, volume.id));
+                        drop(core.of_disk(member.disk).release(member.disk, volume.id));
                     }
                 }
                 self.check_walk(volume.id, &walked)?;
@@ -235,8 +233,8 @@ impl World {
         })
     }
 
-    /// The shard on `to`, if `from` can talk to it.
-    fn reach(&mut self, from: usize, to: usize) -> Option<&mut ShardCore> {
+    /// The shards on `to`, if `from` can talk to them.
+    fn reach(&mut self, from: usize, to: usize) -> Option<&mut Shards> {
         let deaf =
             self.scrubs.deaf.is_some_and(|(node, until)| node == to && self.now_ns() < until);
         let cut_off = from != to && (deaf || !self.net.conditions().connects(from, to));
@@ -263,16 +261,20 @@ impl World {
         let core = self.reach(node, to).ok_or("away")?;
         let tag = match question {
             WalkRequest::Hold => {
-                core.hold(disk, volume, now_ms + HOLD_MS).map_err(|error| error.to_string())?;
+                core.of_disk(disk)
+                    .hold(disk, volume, now_ms + HOLD_MS)
+                    .map_err(|error| error.to_string())?;
                 let (last, commit, fetched) = (held.last_lsn, held.commit_lsn, held.fetched_lsn);
                 let standing = ReplicaPosition { blocks: held.blocks, last, commit, fetched };
                 walking.walk.answered(member, WalkResponse::Held(standing));
                 return Ok(());
             }
-            WalkRequest::Digest { at, from, count } => core.digest(disk, volume, at, from, count),
-            WalkRequest::SnapshotDigest { of, from, count } => {
-                core.digest_snapshot(disk, volume, (of.id, of.above), from, count)
+            WalkRequest::Digest { at, from, count } => {
+                core.call(disk, |core| core.digest(disk, volume, at, from, count))
             }
+            WalkRequest::SnapshotDigest { of, from, count } => core.call(disk, |core| {
+                core.digest_snapshot(disk, volume, (of.id, of.above), from, count)
+            }),
         };
         let from = (to, life, tag.map_err(|error| error.to_string())?);
         let until_ns = self.now_ns() + READ_MAX_NS;

@@ -6,6 +6,7 @@ use super::{
     machine::{InboundConn, PowerCutTrigger, Process},
     packet::Packet,
     params::MS,
+    shards::ShardLocal as _,
 };
 use crate::{
     invariants::{
@@ -57,6 +58,7 @@ enum DeferredIo {
 pub(super) struct SimShardIo<'a> {
     world: &'a mut World,
     node: usize,
+    shard: usize,
     observers: &'a mut [Observer],
     inward: &'a BTreeMap<NetConn, InboundConn>,
     wishes: Vec<DeferredIo>,
@@ -65,17 +67,19 @@ pub(super) struct SimShardIo<'a> {
 }
 
 impl World {
-    /// Has a process's shard do something, and carries out what it wants.
+    /// Has one of a process's shards do something, and carries out what it wants.
     pub(super) fn with_core<T>(
         &mut self,
         node: usize,
         process: &mut Process,
+        shard: usize,
         what: impl FnOnce(&mut ShardCore, &mut SimShardIo<'_>) -> T,
     ) -> Result<T, Violation> {
         let Process { core, observers, inward, .. } = process;
         let (wishes, violation) = (Vec::new(), None);
-        let mut hands = SimShardIo { world: self, node, observers, inward, wishes, violation };
-        let done = what(core, &mut hands);
+        let mut hands =
+            SimShardIo { world: self, node, shard, observers, inward, wishes, violation };
+        let done = what(&mut core.cores[shard], &mut hands);
         let SimShardIo { wishes, violation, .. } = hands;
         if let Some(violation) = violation {
             return Err(violation);
@@ -161,6 +165,11 @@ impl World {
 }
 
 impl SimShardIo<'_> {
+    /// The index in the machine of one of the shard's disks.
+    fn drive(&self, place: DiskIndex) -> usize {
+        place.0 * self.world.shape.shards + self.shard
+    }
+
     fn check(&mut self, result: Result<(), Violation>) {
         if let Err(violation) = result {
             self.violation.get_or_insert(violation);
@@ -171,7 +180,7 @@ impl SimShardIo<'_> {
 impl ShardObserver for SimShardIo<'_> {
     fn on_disk_store_event(&mut self, place: DiskIndex, disk_store: &DiskStore, event: &Event) {
         self.world.note_disk_store_event(self.node, event);
-        let seen = self.world.watch_event(self.node, place.0, disk_store, event);
+        let seen = self.world.watch_event(self.node, self.drive(place), disk_store, event);
         self.check(seen);
     }
 
@@ -191,9 +200,10 @@ impl ShardObserver for SimShardIo<'_> {
 
 impl ShardIo for SimShardIo<'_> {
     fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
+        let at = self.drive(place);
         let World { machines, counters: counts, shape, .. } = &mut *self.world;
         let machine = &mut machines[self.node];
-        let (disk, observer) = (&mut machine.drives[place.0].disk, &mut self.observers[place.0]);
+        let (disk, observer) = (&mut machine.drives[at].disk, &mut self.observers[at]);
         let mut observed = IoQueue::new();
         for (token, op) in queue.drain() {
             observer.submitted(disk, token, &op, counts);
@@ -223,7 +233,8 @@ impl ShardIo for SimShardIo<'_> {
     }
 
     fn free_space(&mut self, place: DiskIndex) -> Option<u64> {
-        self.world.machines[self.node].drives[place.0].disk.free_space()
+        let at = self.drive(place);
+        self.world.machines[self.node].drives[at].disk.free_space()
     }
 
     fn send_to_member(
@@ -232,7 +243,11 @@ impl ShardIo for SimShardIo<'_> {
         member: MemberId,
         message: ToReplica,
     ) -> Option<Vec<Record>> {
-        self.wishes.push(DeferredIo::SendToMember(attached_volume, member, message));
+        self.wishes.push(DeferredIo::SendToMember(
+            attached_volume.of_shard(self.shard),
+            member,
+            message,
+        ));
         None
     }
 
@@ -242,7 +257,7 @@ impl ShardIo for SimShardIo<'_> {
         member: MemberId,
         why: String,
     ) {
-        self.wishes.push(DeferredIo::Cut(attached_volume, member, why));
+        self.wishes.push(DeferredIo::Cut(attached_volume.of_shard(self.shard), member, why));
     }
 
     fn send_to_engine(&mut self, conn: ConnId, message: FromReplica) {
@@ -264,15 +279,15 @@ impl ShardIo for SimShardIo<'_> {
     fn recycle(&mut self, _conn: ConnId, _records: Vec<Record>) {}
 
     fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
-        self.wishes.push(DeferredIo::Connect(pull, volume, source));
+        self.wishes.push(DeferredIo::Connect(pull.of_shard(self.shard), volume, source));
     }
 
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest) {
-        self.wishes.push(DeferredIo::Ask(pull, question));
+        self.wishes.push(DeferredIo::Ask(pull.of_shard(self.shard), question));
     }
 
     fn disconnect_source(&mut self, pull: PullId) {
-        self.wishes.push(DeferredIo::HangUp(pull));
+        self.wishes.push(DeferredIo::HangUp(pull.of_shard(self.shard)));
     }
 
     fn propose_set(
@@ -281,11 +296,15 @@ impl ShardIo for SimShardIo<'_> {
         generation: Generation,
         members: Vec<ReplicaId>,
     ) {
-        self.wishes.push(DeferredIo::ProposeSet(attached_volume, generation, members));
+        self.wishes.push(DeferredIo::ProposeSet(
+            attached_volume.of_shard(self.shard),
+            generation,
+            members,
+        ));
     }
 
     fn dropped(&mut self, attached_volume: AttachedVolumeNo, member: MemberId) {
-        self.wishes.push(DeferredIo::Dropped(attached_volume, member));
+        self.wishes.push(DeferredIo::Dropped(attached_volume.of_shard(self.shard), member));
     }
 
     fn repairing(&mut self, _attached_volume: AttachedVolumeNo, _block: BlockNo) {
@@ -318,15 +337,15 @@ impl ShardIo for SimShardIo<'_> {
         self.world.trace.note(&[43, node as u64, epoch.get()], || {
             format!("{node}: engine {epoch} STOPS: {reason}")
         });
-        self.wishes.push(DeferredIo::Stopped(attached_volume, reason));
+        self.wishes.push(DeferredIo::Stopped(attached_volume.of_shard(self.shard), reason));
     }
 
     fn call_completed(&mut self, tag: Tag, answer: Event) {
-        self.wishes.push(DeferredIo::Called(tag, answer));
+        self.wishes.push(DeferredIo::Called(tag.of_shard(self.shard), answer));
     }
 
     fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>) {
-        self.wishes.push(DeferredIo::SnapshotDone(tag, result));
+        self.wishes.push(DeferredIo::SnapshotDone(tag.of_shard(self.shard), result));
     }
 
     /// Seen as the disk store said it.

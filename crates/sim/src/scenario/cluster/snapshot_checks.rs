@@ -123,9 +123,9 @@ impl World {
         let from = SlotNo::new(0);
         for site in sites.iter().copied() {
             let Some((core, disk)) = self.shard_at(site) else { continue };
-            if let Ok(tag) =
+            if let Ok(tag) = core.call(disk, |core| {
                 core.digest_snapshot(disk, volume, (id, Lsn::ZERO), from, target.slots())
-            {
+            }) {
                 let awaited =
                     Awaited::Comparison(site, what(site), Comparison::Snapshot(target.clone()));
                 self.operator.awaited.insert(self.call_id(site.0, tag), awaited);
@@ -138,7 +138,7 @@ impl World {
             (SnapshotRequest::Usage { snapshot: id }, Comparison::Usage),
         ] {
             let (core, disk) = self.shard_at(site)?;
-            let tag = core.snapshot_request(disk, volume, request).ok()?;
+            let tag = core.call(disk, |core| core.snapshot_request(disk, volume, request)).ok()?;
             let what = format!("{}, since {base_id:?}", what(site));
             let awaited = Awaited::Comparison(site, what, comparison);
             self.operator.awaited.insert(self.call_id(site.0, tag), awaited);

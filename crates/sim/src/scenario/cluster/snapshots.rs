@@ -10,6 +10,7 @@ use super::{
     drive::ReplicaLocation,
     machine::{MachineState, PowerCutTrigger, Process},
     params::MS,
+    shards::Shards,
     snapshot_checks::Comparison,
 };
 use crate::{
@@ -17,10 +18,7 @@ use crate::{
     net::{ConnId, EndId},
     rng::SimRng,
 };
-use holdfast_engine::{
-    core::{SnapshotAction, SnapshotError, SnapshotPoint},
-    shard::ShardCore,
-};
+use holdfast_engine::core::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_replica::Event;
 use holdfast_types::{DiskId, Epoch, Lsn, SnapshotId, VolumeId};
 use holdfast_wire::{
@@ -188,9 +186,9 @@ impl World {
         })
     }
 
-    /// Returns the shard and the disk at a location if its process is running, and arranges a turn
+    /// Returns the shards and the disk at a location if its process is running, and arranges a turn
     /// for the effects of a call.
-    pub(super) fn shard_at(&mut self, site: ReplicaLocation) -> Option<(&mut ShardCore, DiskId)> {
+    pub(super) fn shard_at(&mut self, site: ReplicaLocation) -> Option<(&mut Shards, DiskId)> {
         let disk = self.drive_at(site).id;
         if self.machines[site.0].state != MachineState::Up {
             return None;
@@ -242,7 +240,7 @@ impl World {
         let voters = self.metadata.catalogue().volume(id).map(|it| it.set.members.clone());
         let has_room = |voter: holdfast_meta::ReplicaMember| {
             let (core, disk) = self.shard_at(self.site_of(voter.node, voter.disk)?)?;
-            core.has_room_for_snapshot(disk, id).ok()
+            core.of_disk(disk).has_room_for_snapshot(disk, id).ok()
         };
         voters.into_iter().flatten().map(has_room).collect()
     }

@@ -7,7 +7,7 @@ use super::{
     params::MS,
 };
 use crate::invariants::{Violation, i10_bounded};
-use holdfast_engine::shard::{DiskIndex, TurnEnd, TurnTime};
+use holdfast_engine::shard::{TurnEnd, TurnTime};
 use holdfast_io::Disk;
 use std::time::{Duration, Instant};
 
@@ -58,16 +58,18 @@ impl World {
         let Some(mut process) = machine.process.take() else { return Ok(()) };
         let result = self.take_turn(node, &mut process);
         let queued = std::mem::take(&mut process.look_again) || !process.inbox.is_empty();
-        let now = self.time_at(node);
-        let deadline = process.core.next_deadline(now);
+        let (now, now_ns) = (self.time_at(node), self.now_ns());
+        let deadline = process.core.next_deadline(now, now_ns);
         self.counters.throttled_turns += u64::from(deadline.is_some());
         let wait = deadline.map(|at| at.saturating_duration_since(now.instant));
-        let deadline_ns = wait.map_or(u64::MAX, |wait| self.now_ns() + wait.as_nanos() as u64);
+        let deadline_ns = wait.map_or(u64::MAX, |wait| now_ns + wait.as_nanos() as u64);
         let tick_at_ns = process.tick_at_ns.min(deadline_ns);
         let machine = &mut self.machines[node];
+        let runs = |at: usize| !process.core.is_stalled(process.core.of_drive(at).0, now_ns);
+        let polled = machine.drives.iter().enumerate().filter(|(at, _)| runs(*at));
+        let end_ns = polled.filter_map(|(_, drive)| drive.disk.next_end_ns()).min();
         machine.process = Some(process);
         result?;
-        let end_ns = machine.drives.iter().filter_map(|drive| drive.disk.next_end_ns()).min();
         let next_ns = end_ns.map_or(tick_at_ns, |end_ns| tick_at_ns.min(end_ns));
         if queued {
             self.turn_soon(node);
@@ -99,27 +101,42 @@ impl World {
         }
         self.serve_clients(node, process);
         for _ in 0..ROUNDS_MAX {
-            self.turn_shard(node, process)?;
+            for shard in 0..self.shape.shards {
+                self.turn_shard(node, process, shard)?;
+            }
             let mut moved = self.serve_clients(node, process);
             moved |= self.pass_on(node, process);
             moved |= self.retire_stopped(node, process);
             if !moved {
-                return Ok(());
+                // Last, so that a shard takes a turn before it learns of a grant.
+                return self.follow_leases(node, process);
             }
         }
         Err(i10_bounded::stalled("a shard and its clients have no end of each other"))
     }
 
-    /// A turn of the process's shard, as the runtime's driver has it take one.
-    fn turn_shard(&mut self, node: usize, process: &mut Process) -> Result<(), Violation> {
+    /// A turn of one shard, as the runtime's driver has it take one.
+    fn turn_shard(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        shard: usize,
+    ) -> Result<(), Violation> {
+        if process.core.is_stalled(shard, self.now_ns()) {
+            return Ok(());
+        }
         let drives = self.machines[node].drives.iter_mut().enumerate();
         for ((at, drive), observer) in drives.zip(&mut process.observers) {
+            let (owner, place) = process.core.of_drive(at);
+            if owner != shard {
+                continue;
+            }
             drive.disk.poll(&mut process.done);
             process.done.iter().for_each(|completion| observer.completed(completion.token));
-            process.core.complete(DiskIndex(at), &mut process.done);
+            process.core.cores[shard].complete(place, &mut process.done);
         }
         let now = self.time_at(node);
-        match self.with_core(node, process, |core, hands| core.turn(now, hands))? {
+        match self.with_core(node, process, shard, |core, hands| core.turn(now, hands))? {
             TurnEnd::Quiet => {}
             TurnEnd::More => process.look_again = true,
             TurnEnd::IterationLimit => return Err(i10_bounded::stalled("a turn does not end")),
@@ -130,7 +147,12 @@ impl World {
     /// A few times a second.
     fn tick(&mut self, node: usize, process: &mut Process) -> Result<(), Violation> {
         let now_ms = self.time_at(node).boot_ms;
-        self.with_core(node, process, |core, hands| core.tick(now_ms, hands))?;
+        for shard in 0..self.shape.shards {
+            if !process.core.is_stalled(shard, self.now_ns()) {
+                self.with_core(node, process, shard, |core, hands| core.tick(now_ms, hands))?;
+            }
+        }
+        self.renew_own_lease(node, process)?;
         self.renew_leases(node, process);
         self.dial_members(node, process);
         self.expire_waiting(node, process);

@@ -10,7 +10,7 @@ use crate::{
 use holdfast_io::{BufPool, Disk, IoQueue};
 use holdfast_replica::{
     DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, ReplicaServer, ServerOutput,
-    SpareSpace, Tag, VolumeReport,
+    SharedGranter, SpareSpace, Tag, VolumeReport,
 };
 use holdfast_types::{NodeId, ReplicaId};
 
@@ -116,7 +116,7 @@ impl Replica {
 }
 
 fn server(node: NodeId, disk_store: &DiskStore, now_ms: u64) -> ReplicaServer {
-    let mut server = ReplicaServer::new(node, LEASE_MS, now_ms);
+    let mut server = ReplicaServer::new(node, SharedGranter::new(node, LEASE_MS, now_ms));
     server.adopt(disk_store, now_ms);
     server
 }

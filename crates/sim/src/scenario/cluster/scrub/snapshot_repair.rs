@@ -53,8 +53,9 @@ impl World {
     ) -> BTreeMap<CallId, ReplicaMember> {
         let ask = |member: &ReplicaMember| {
             let to = self.node_of(member.node)?;
-            let tag =
-                self.reach(node, to)?.snapshot_request(member.disk, volume.id, request.clone());
+            let tag = self.reach(node, to)?.call(member.disk, |core| {
+                core.snapshot_request(member.disk, volume.id, request.clone())
+            });
             Some((self.call_id(to, tag.ok()?), *member))
         };
         members.iter().filter_map(ask).collect()

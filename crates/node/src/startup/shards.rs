@@ -1,0 +1,116 @@
+//! Decides how many shards a node runs and which disks each gets, and starts them (ADR 0060).
+
+use crate::{
+    Config, NodeError,
+    frontends::client_limits,
+    storage::disks::{self, CandidateDisk, DiskInventory},
+};
+use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
+use holdfast_io::BufPool;
+use holdfast_types::{DiskId, NodeId};
+use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
+
+/// The most shards that a node runs. Each has its own buffers and receives every lease grant.
+pub const SHARDS_MAX: u16 = 64;
+
+/// What a shard needs beside its disks.
+#[derive(Clone)]
+pub(super) struct ShardSettings {
+    pub(super) node: NodeId,
+    pub(super) lease_ms: u64,
+    pub(super) shrink_after_ms: u64,
+    pub(super) poll_us: u64,
+    pub(super) proposals: tokio::sync::mpsc::Sender<SetProposal>,
+}
+
+/// Returns the number of shards of a node with these settings and `disks` disks.
+#[must_use]
+pub fn shard_count(config: &Config, disks: usize) -> usize {
+    // This follows the affinity mask and the CPU quota of the control group, version 1 or 2.
+    let cpus = available_parallelism().map_or(1, NonZeroUsize::get);
+    let client_bytes = config.client_bytes.unwrap_or_else(client_limits::client_bytes_default);
+    config.store.shards.map_or_else(|| default_count(disks, cpus, client_bytes), usize::from)
+}
+
+/// One shard for each disk, as far as there is a CPU and a useful memory budget for each.
+fn default_count(disks: usize, cpus: usize, client_bytes: u64) -> usize {
+    let by_memory = (client_bytes / client_limits::MEMORY_MIN) as usize;
+    disks.min(cpus).min(by_memory).clamp(1, SHARDS_MAX.into())
+}
+
+/// Starts the shards, which open their disks in parallel. A disk that does not open is recorded in
+/// `inventory`, and the node starts without it.
+pub(super) async fn start(
+    config: &Config,
+    candidates: Vec<CandidateDisk>,
+    settings: ShardSettings,
+    inventory: &DiskInventory,
+) -> Result<ShardHandle, NodeError> {
+    let count = shard_count(config, candidates.len());
+    tracing::info!(shards = count, disks = candidates.len(), "starting the data plane");
+    let ids: Vec<_> = candidates.iter().map(CandidateDisk::id).collect();
+    let mut dealt: Vec<Vec<CandidateDisk>> = (0..count).map(|_| Vec::new()).collect();
+    for (candidate, shard) in candidates.into_iter().zip(deal(&ids, count)) {
+        dealt[shard].push(candidate);
+    }
+    let (report, failures) = mpsc::channel();
+    let builds = dealt.into_iter().map(|candidates| {
+        let (store, inventory, report) = (config.store.clone(), inventory.clone(), report.clone());
+        let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } =
+            settings.clone();
+        move || {
+            let (pool, mut disks) = (BufPool::new(disks::arena_bytes(count)), Vec::new());
+            for candidate in candidates {
+                let (config, is_required) = (candidate.config.clone(), candidate.is_required);
+                match disks::open_candidate(candidate, &store, &pool, &inventory) {
+                    Ok(disk) => disks.push(disk),
+                    Err(error) if is_required => return Err(error),
+                    // The node may have stopped waiting.
+                    Err(error) => drop(report.send((config, error))),
+                }
+            }
+            Ok(ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals })
+        }
+    });
+    let shards = ShardHandle::spawn(builds.collect()).await.map_err(|error| match error {
+        SpawnError::Thread(source) => NodeError::System { what: "cannot start a thread", source },
+        SpawnError::Build(error) => error,
+    })?;
+    for (disk, error) in failures.try_iter() {
+        // A quick start exists only to serve its volume from this node.
+        if config.volume.is_some() && inventory.open_disks().is_empty() {
+            return Err(error);
+        }
+        tracing::error!(%error, "starting without a disk; the node will open it when it is available again");
+        inventory.add_unopened(disk, error.to_string());
+    }
+    Ok(shards)
+}
+
+/// Deals disks to the shards in turn, given the ids of those that are formatted. The first shard
+/// comes last, because it also renews the leases. A copy of a disk goes to the shard of the
+/// original, so that the path that is listed first is the one that opens.
+fn deal(ids: &[Option<DiskId>], count: usize) -> Vec<usize> {
+    let original = |at: usize| ids.iter().position(|id| id.is_some() && *id == ids[at]);
+    (0..ids.len()).map(|at| count - 1 - original(at).unwrap_or(at) % count).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_is_a_shard_for_each_disk_within_the_limits_on_cpu_and_memory() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(default_count(8, 16, GIB), 8);
+        assert_eq!(default_count(8, 3, GIB), 3);
+        assert_eq!(default_count(8, 16, GIB / 8), 2);
+        assert_eq!(default_count(8, 16, 0), 1);
+    }
+
+    #[test]
+    fn disks_are_dealt_in_turn_and_a_copy_follows_its_original() {
+        let id = |n| Some(DiskId::from_u128(n));
+        assert_eq!(deal(&[id(1), None, None, id(1), id(2)], 2), [1, 0, 1, 1, 1]);
+    }
+}

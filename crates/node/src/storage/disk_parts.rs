@@ -1,0 +1,78 @@
+//! Divides a directory into several disks, so that several shards can use one drive (ADR 0060).
+//!
+//! The parts are the subdirectories `part-0`, `part-1` and so on. Each is an ordinary disk with its
+//! own log and an equal share of the capacity.
+
+use crate::{
+    Config, DiskConfig, SHARDS_MAX,
+    storage::{
+        disks::{check_new_disk, is_device_name, size_and_free},
+        known_disks::{self, KnownDisks},
+    },
+};
+use std::path::{Path, absolute};
+
+const PREFIX: &str = "part-";
+
+/// Lists the disks of the settings, with the parts in place of each divided directory. Changes
+/// nothing. Blocks.
+#[must_use]
+pub fn divided_disks(config: &Config) -> Vec<DiskConfig> {
+    // A list that cannot be read stops the node before it gets here.
+    let known = KnownDisks::load(config.data_dir.join(known_disks::FILE)).ok();
+    // The list also covers a disk whose file system is not mounted.
+    let is_disk = |path: &Path| {
+        path.join("superblock").exists() || known.as_ref().is_some_and(|it| it.at(path).is_some())
+    };
+    let disks = config.disks().into_iter();
+    disks.flat_map(|disk| divide(disk, config.store.disk_parts, is_disk)).collect()
+}
+
+/// Returns the directory that `path` is a part of, or else `path`.
+pub(crate) fn whole_of(path: &Path) -> &Path {
+    let number = path.file_name().and_then(|name| name.to_str()?.strip_prefix(PREFIX));
+    path.parent().filter(|_| number.is_some_and(|it| it.parse::<u16>().is_ok())).unwrap_or(path)
+}
+
+/// Only a new, empty directory is divided into `wanted` parts. An existing disk stays whole, and a
+/// divided directory keeps its parts whatever the setting says.
+fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec<DiskConfig> {
+    let path = &disk.path;
+    let is_directory = if path.exists() { path.is_dir() } else { !is_device_name(path) };
+    if !is_directory || is_disk(path) {
+        return vec![disk];
+    }
+    let part = |number: u16| path.join(format!("{PREFIX}{number}"));
+    let last = (0..SHARDS_MAX).rfind(|number| part(*number).is_dir() || is_disk(&part(*number)));
+    let count = match last {
+        // A first start may have been interrupted before it created all parts.
+        Some(last) => wanted.max(last + 1),
+        None if wanted > 1 && check_new_disk(path).is_ok() => wanted,
+        None => return vec![disk],
+    };
+    let place = absolute(path).unwrap_or_else(|_| path.clone());
+    let size_bytes = place.ancestors().find_map(|it| size_and_free(it).ok()).map(|(size, _)| size);
+    let whole_bytes = size_bytes.into_iter().chain(disk.capacity_bytes).min();
+    let capacity_bytes = whole_bytes.map(|bytes| bytes / u64::from(count));
+    (0..count).map(|number| DiskConfig { path: part(number), capacity_bytes }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_directory_is_divided_and_it_stays_divided() {
+        let dir = tempfile::tempdir().unwrap();
+        let whole = DiskConfig { path: dir.path().join("disk"), capacity_bytes: Some(3000) };
+        let part = |name| DiskConfig { path: whole.path.join(name), capacity_bytes: Some(1500) };
+        let (parts, kept) = ([part("part-0"), part("part-1")], std::slice::from_ref(&whole));
+        assert_eq!(divide(whole.clone(), 1, |_| false), kept);
+        assert_eq!(divide(whole.clone(), 2, |_| false), parts);
+        assert_eq!(divide(whole.clone(), 2, |path| path == whole.path), kept);
+        assert_eq!(divide(whole.clone(), 1, |path| path == parts[1].path), parts);
+        assert_eq!([whole_of(&parts[1].path), whole_of(&whole.path)], [&whole.path; 2]);
+        std::fs::create_dir_all(whole.path.join("photos")).unwrap();
+        assert_eq!(divide(whole.clone(), 2, |_| false), kept, "the node refuses it as it is");
+    }
+}
