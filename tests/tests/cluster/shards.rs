@@ -1,7 +1,7 @@
 //! A directory that is divided between shards, and volumes on each of them.
 
-use crate::{on_cluster, top::api};
-use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
+use crate::top::api;
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use holdfast_tests::{command, tools};
 use serde_json::Value;
 
@@ -31,17 +31,22 @@ fn shards(cluster: &Cluster) -> Vec<[u64; 2]> {
 
 #[test]
 fn engines_follow_their_disks_and_the_number_of_shards_may_change() {
-    on_cluster(Setup::three().with(["--disk-parts", "2"]), |cluster, _| {
-        cluster.cli(0, &["volume", "create", "other", "--size", "64MiB"]).unwrap();
-        cluster.cli(0, &["volume", "attach", "other"]).unwrap();
-        io(cluster, "write");
-        for (count, expected) in [("1", &[[2, 2]][..]), ("3", &[[0, 0], [1, 1], [1, 1]])] {
-            cluster.kill(0).unwrap();
-            cluster.start_with(0, &["--shards".into(), count.into()]).unwrap();
-            cluster.wait_served(0).unwrap();
-            io(cluster, "read");
-            assert_eq!(shards(cluster), expected);
-        }
-        cluster.identical(0).unwrap();
-    });
+    let dir = tempfile::tempdir().unwrap();
+    let cluster =
+        &Cluster::prepare(dir.path(), Setup::three().with(["--disk-parts", "2"])).unwrap();
+    (0..3).for_each(|node| cluster.start(node).unwrap());
+    let six = |disks: &Value| disks.as_array().is_some_and(|disks| disks.len() == 6);
+    cluster.wait(0, &["disk", "list"], COME_UP_MAX, "two disks on each node", six).unwrap();
+    cluster.create_volume(&["--size", "64MiB"]).unwrap();
+    cluster.cli(0, &["volume", "create", "other", "--size", "64MiB"]).unwrap();
+    cluster.cli(0, &["volume", "attach", "other"]).unwrap();
+    io(cluster, "write");
+    for (count, expected) in [("1", &[[2, 2]][..]), ("3", &[[0, 0], [1, 1], [1, 1]])] {
+        cluster.kill(0).unwrap();
+        cluster.start_with(0, &["--shards".into(), count.into()]).unwrap();
+        cluster.wait_served(0).unwrap();
+        io(cluster, "read");
+        assert_eq!(shards(cluster), expected);
+    }
+    cluster.identical(0).unwrap();
 }
