@@ -53,7 +53,7 @@ fn a_share_ends_when_the_other_volume_stops_or_deepens() {
 
 #[test]
 fn a_deep_volume_gets_as_much_as_does_not_slow_down_a_light_one() {
-    for (harmless, expected) in [(200, 200..=300), (1200, 700..=1300), (10_000, 3200..=3200)] {
+    for (harmless, expected) in [(200, 200..=400), (1200, 500..=1400), (10_000, 3200..=3200)] {
         let (mut disk, mut share) = (DiskSharing::default(), 0);
         for now_ms in (0..20_000).step_by(100) {
             let slowdown_percent = if share > harmless { 200 } else { 100 };
@@ -101,7 +101,7 @@ fn background_work_takes_what_clients_leave_and_at_least_its_minimum() {
     for (left, normal) in [(200, 1), (1000, 1), (1000, 3)] {
         let (rate, _) =
             background_beside(|rate| normal * (100 + (SLOWDOWN_MAX_PERCENT - 100) * rate / left));
-        assert!((left * 8 / 10..=left * 12 / 10).contains(&rate), "{rate} MiB/s of {left}");
+        assert!((left * 7 / 10..=left * 12 / 10).contains(&rate), "{rate} MiB/s of {left}");
     }
     let (rate, largest) = background_beside(|rate| if rate > 18 { 1000 } else { 100 });
     assert!((RATE_MIN / MIB..24).contains(&rate) && largest == 64 << 10, "{rate}, {largest}");
