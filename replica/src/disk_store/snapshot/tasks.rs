@@ -151,14 +151,21 @@ impl SnapshotHandler<'_> {
             self.replicas.end_hold(query.volume);
         }
         let (mut tasks, mut attention) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
+        // Snapshots share slots, so two repairs of one block number may write to the same place.
+        let in_flight = tasks.iter().filter(|(_, task)| task.in_flight.is_some());
+        let mut repairing: Vec<_> = in_flight.filter_map(|(_, task)| task.repairs()).collect();
         tasks.retain(|number, task| {
-            let result =
-                match task.in_flight.is_none().then(|| self.step(number, task, &mut attention)) {
-                    None | Some(Err(Stop::Waits)) => return true,
-                    Some(Ok(None)) => return false,
-                    Some(Ok(Some(reply))) => Ok(reply),
-                    Some(Err(Stop::Failed(error))) => Err(error),
-                };
+            if task.repairs().is_some_and(|block| repairing.contains(&block)) {
+                return true;
+            }
+            let stepped = task.in_flight.is_none().then(|| self.step(number, task, &mut attention));
+            repairing.extend(task.repairs().filter(|_| task.in_flight.is_some()));
+            let result = match stepped {
+                None | Some(Err(Stop::Waits)) => return true,
+                Some(Ok(None)) => return false,
+                Some(Ok(Some(reply))) => Ok(reply),
+                Some(Err(Stop::Failed(error))) => Err(error),
+            };
             self.out.say(task.answer(result));
             false
         });
@@ -329,6 +336,14 @@ impl SnapshotHandler<'_> {
 }
 
 impl SnapshotTask {
+    /// Returns the block that the task rewrites, if it is a repair.
+    fn repairs(&self) -> Option<BlockNo> {
+        match self.work {
+            SnapshotWork::Request(SnapshotRequest::RepairBlock { block, .. }) => Some(block),
+            _ => None,
+        }
+    }
+
     fn answer(&self, result: Result<SnapshotReply, ReadError>) -> Event {
         match self.work {
             SnapshotWork::Request(_) => Event::Snapshot { tag: self.tag, result },
