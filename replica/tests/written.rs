@@ -39,6 +39,8 @@ struct Rig {
     acked: u64,
     /// Bytes and operations by what they are for: the first two bytes of a token.
     written: BTreeMap<(char, u8), (u64, u64)>,
+    /// The number of reads.
+    reads: u64,
     rng: u64,
 }
 
@@ -51,7 +53,7 @@ impl Rig {
         DiskStore::format(&mut *disk, &format).unwrap();
         let options = DiskStoreOptions {
             unapplied_bytes_max: 256 * MIB / SCALE,
-            payload_cache_bytes: 64 * MIB / SCALE,
+            payload_cache_bytes: 16 * MIB / SCALE,
             map_cache_bytes: 64 * MIB,
             spare: SpareSpace::default(),
             slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
@@ -66,6 +68,7 @@ impl Rig {
             last: 0,
             acked: 0,
             written: BTreeMap::new(),
+            reads: 0,
             rng: 1,
         };
         let new = NewVolume {
@@ -96,6 +99,7 @@ impl Rig {
         done.into_iter().for_each(|completion| self.disk_store.complete(completion));
         self.disk_store.flush(&mut self.queue);
         for (token, op) in self.queue.drain().collect::<Vec<_>>() {
+            self.reads += u64::from(matches!(op, Op::Read { .. }));
             if let Op::Write { bufs, .. } = &op {
                 let owner = char::from((token.0 >> 56) as u8);
                 let kind = (token.0 >> 48) as u8;
@@ -220,7 +224,8 @@ impl Rig {
 }
 
 /// Random writes of a block each over an area that is written, of a volume of so many blocks.
-fn random_writes(volume_blocks: u64) -> f64 {
+/// Returns the bytes written for each byte, and the number of reads for each write.
+fn random_writes(volume_blocks: u64) -> (f64, f64) {
     let root = tempfile::tempdir().unwrap();
     let mut rig = Rig::new(root.path(), volume_blocks);
     for slot in 0..AREA_SLOTS {
@@ -228,26 +233,29 @@ fn random_writes(volume_blocks: u64) -> f64 {
     }
     rig.drain();
     rig.written.clear();
+    rig.reads = 0;
     for _ in 0..WRITES / TOGETHER {
         let area = AREA_SLOTS * SLOT_BLOCKS as u64;
         let ranges: Vec<_> = (0..TOGETHER).map(|_| (rig.random(area), 1)).collect();
         rig.batch(&ranges, TOGETHER);
     }
     rig.drain();
-    rig.ratio(&format!("random blocks of {volume_blocks}"), WRITES * BLOCK)
+    let bytes = rig.ratio(&format!("random blocks of {volume_blocks}"), WRITES * BLOCK);
+    (bytes, rig.reads as f64 / WRITES as f64)
 }
 
 /// The log, with a share of its frame's first page; the slot; a share of the map's pages.
 #[test]
 fn small_writes_cost_two_and_a_bit() {
-    let ratio = random_writes(AREA_SLOTS * SLOT_BLOCKS as u64);
+    let (ratio, reads) = random_writes(AREA_SLOTS * SLOT_BLOCKS as u64);
     assert!(ratio < 2.4, "{ratio}");
+    assert!(reads > 0.0 && reads < 0.05, "{reads} reads of the log for each block");
 }
 
 /// What is not mapped costs nothing.
 #[test]
 fn small_writes_to_a_volume_of_a_tebibyte_cost_the_same() {
-    let ratio = random_writes((1 << 40) / BLOCK);
+    let (ratio, _) = random_writes((1 << 40) / BLOCK);
     assert!(ratio < 2.4, "{ratio}");
 }
 

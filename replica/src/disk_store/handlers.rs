@@ -111,6 +111,7 @@ impl DiskStore {
         Applier {
             batch: &mut self.apply_pass.batch,
             tasks: &mut self.apply_pass.tasks,
+            readback: &mut self.apply_pass.readback,
             replicas: &mut self.replicas,
             storage: &mut self.storage,
             out: &mut self.out,

@@ -201,6 +201,7 @@ impl ReplicaTable {
         let settled = if volume.log.held().is_some() { 0 } else { share.settled };
         let stuck = share.unapplied - settled;
         let left = limits.unapplied_max.saturating_sub(self.totals.unapplied);
+        let left = left.min(limits.ring_capacity.saturating_sub(stuck));
         (stuck > 0).then(|| left.saturating_sub(stuck) / 2)
     }
 }

@@ -26,6 +26,10 @@ pub(super) enum IoPurpose {
     NewLog = 8,
     /// A read or a repair of one block of a snapshot, identified by task.
     Snapshot = 9,
+    /// A WAL read for many slots, identified by request.
+    Readback = 10,
+    /// A write of data from such a read, identified by slot.
+    ReadbackWrite = 11,
 }
 
 const NUMBER_BITS: u32 = 24;
@@ -48,6 +52,8 @@ pub(super) fn parts_of(token: Token) -> (IoPurpose, usize, u32) {
         7 => IoPurpose::Fill,
         8 => IoPurpose::NewLog,
         9 => IoPurpose::Snapshot,
+        10 => IoPurpose::Readback,
+        11 => IoPurpose::ReadbackWrite,
         kind => unreachable!("a token of kind {kind}"),
     };
     let mask = (1 << NUMBER_BITS) - 1;

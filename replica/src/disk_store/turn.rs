@@ -103,6 +103,10 @@ impl DiskStore {
             IoPurpose::ApplyWrite => {
                 self.applier().apply_written(number, result).map_err(ApplyFailure::Disk)
             }
+            IoPurpose::Readback => self.applier().readback_read(number, result),
+            IoPurpose::ReadbackWrite => {
+                self.applier().readback_written(number, result).map_err(ApplyFailure::Disk)
+            }
             IoPurpose::Carry => self.carry_forwarder().carry_read(number, result),
             IoPurpose::NewLog => {
                 let now_ms = self.clock.now_ms();

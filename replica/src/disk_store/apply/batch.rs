@@ -103,9 +103,10 @@ impl ApplyBatch {
         self.next == self.order.len()
     }
 
-    /// Returns the part of the piece's charge that corresponds to the slots started so far.
-    pub(crate) fn charge_given_out(&self) -> f64 {
-        self.charge as f64 * self.given_out as f64 / self.slots.max(1) as f64
+    /// Returns the part of the piece's charge that corresponds to the slots given out so far, not
+    /// counting `postponed` of them.
+    pub(crate) fn charge_given_out(&self, postponed: f64) -> f64 {
+        self.charge as f64 * (self.given_out as f64 - postponed) / self.slots.max(1) as f64
     }
 
     /// Whether this is the last piece of the pass.

@@ -57,6 +57,9 @@ const PAUSED_TAKEN: f64 = 0.25;
 /// Maximum number of slots started per turn. A slot without data to write is applied synchronously
 /// in a few microseconds, and all other work on the thread waits for the turn to end.
 pub(crate) const APPLY_IN_TURN_MAX: usize = 128;
+/// So many slots that are only planned for `readback` count as one. Planning changes no map, and
+/// the disk gets no writes from the pass until it is over.
+pub(crate) const PLANNED_PER_APPLIED: usize = 8;
 
 /// Decides when an apply pass starts and how many slots it applies at a time.
 pub(crate) struct ApplyPacer<'a> {
@@ -131,8 +134,7 @@ impl ApplyPacer<'_> {
         };
         let (settled, used) =
             (self.replicas.totals().settled as f64, self.journal.ring_used() as f64);
-        let (below, given_out) =
-            (self.apply_pass.below(), self.apply_pass.batch.charge_given_out());
+        let (below, given_out) = (self.apply_pass.below(), self.apply_pass.charge_started());
         let done = ((below.applied as f64 + given_out) / below.charge.max(1) as f64).min(1.0);
         (part(settled, used), part(settled - given_out, used - done * below.ring_bytes as f64))
     }
@@ -165,7 +167,7 @@ impl ApplyPacer<'_> {
         let can_go_on = match pass.phase() {
             ApplyPhase::Choosing => !pass.batch.waits(),
             ApplyPhase::Applying => {
-                pass.tasks.is_empty() && (pass.batch.is_given_out() || self.apply_at_a_time() > 0)
+                pass.in_flight() == 0 && (pass.is_piece_applied() || self.apply_at_a_time() > 0)
             }
             _ => false,
         };

@@ -30,6 +30,7 @@ use crate::disk_store::{
     apply::batch::{ApplyBatch, is_begun},
     apply::carry_forward::CarryForward,
     apply::commit_note::{cut_known, note_commits, start_known},
+    apply::readback::Readback,
     apply::slot::SlotTask,
     control::PendingControlOps,
     log::VolumeLog,
@@ -80,6 +81,7 @@ pub(crate) struct ApplyPass {
     noted: EntryId,
     pub(crate) batch: ApplyBatch,
     pub(crate) tasks: Slab<SlotTask>,
+    pub(crate) readback: Readback,
     pub(crate) carry: CarryForward,
     /// The recovery start point that the running checkpoint will store.
     stores: RecoveryStart,
@@ -105,6 +107,7 @@ impl ApplyPass {
             noted: EntryId::ZERO,
             batch: ApplyBatch::default(),
             tasks: Slab::default(),
+            readback: Readback::default(),
             carry: CarryForward::default(),
             stores: start,
             start,
@@ -190,12 +193,27 @@ impl ApplyPass {
         }
     }
 
+    /// Whether the data and map records of all slots in the piece are updated.
+    pub(crate) fn is_piece_applied(&self) -> bool {
+        self.batch.is_given_out() && self.tasks.is_empty() && self.readback.is_empty()
+    }
+
+    /// Returns the number of slots and `readback` requests that wait for the disk.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.tasks.len() + self.readback.in_flight()
+    }
+
+    /// Returns the part of the piece's charge that corresponds to the writes started so far.
+    pub(crate) fn charge_started(&self) -> f64 {
+        self.batch.charge_given_out(self.readback.slots_left())
+    }
+
     /// Ends the piece if all its slots are applied. Returns whether the barrier comes next. The
     /// last piece is normally followed by carry-forward instead.
     #[must_use]
     pub(crate) fn end_batch(&mut self, replicas: &mut ReplicaTable, storage: &mut Storage) -> bool {
-        let is_applied = self.batch.is_given_out() && self.tasks.is_empty();
-        let has_ended = is_applied && self.batch.leave_logs(replicas, &mut self.below.applied);
+        let has_ended =
+            self.is_piece_applied() && self.batch.leave_logs(replicas, &mut self.below.applied);
         replicas.finish_snapshot_ops(storage);
         if !has_ended {
             return false;

@@ -6,12 +6,16 @@
 //! place is safe because the new content of every overwritten block is durable in the WAL, and
 //! reads are served from the WAL until the map record is updated.
 //!
+//! A slot with scattered blocks in the WAL is only planned here, and written by `readback`.
+//!
 //! A physical slot that a snapshot shares is never written. Its remaining blocks are copied to a new
 //! one with their old checksums, so that damage stays detectable.
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
-    apply::pace::{APPLY_IN_TURN_MAX, COPIES_IN_FLIGHT_MAX},
+    apply::merge::{MapUpdate, Merge},
+    apply::pace::{APPLY_IN_TURN_MAX, COPIES_IN_FLIGHT_MAX, PLANNED_PER_APPLIED},
+    apply::readback::Readback,
     health::ApplyFailure,
     output::OutputQueues,
     read::find::{BlockLocator, bits},
@@ -22,30 +26,32 @@ use crate::disk_store::{
     storage::Storage,
     token::{IoPurpose, token},
 };
-use crate::store::{MapLookup, MapRecord, PhysSlot};
+use crate::store::{MapLookup, PhysSlot};
 use holdfast_io::{Buf, DiskError, DiskErrorKind, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, block_crc, bound_crc,
+    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, block_crc, bound_crc,
     mutant::{self, Mutant},
 };
 use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
+use std::ops::Range;
 
 /// The token part of the read from a shared slot. Lower ones number the reads from the WAL.
 const COPY_READ: u32 = SLOT_BLOCKS as u32;
 
+/// A slot is written here if that merges at least this many runs of the WAL into each write.
+/// `readback` would save its reads, but write each run separately.
+const RUNS_PER_WRITE_MIN: usize = 4;
+
 /// A slot that is being applied.
 #[derive(Debug)]
 pub(crate) struct SlotTask {
-    volume: VolIx,
-    slot: SlotNo,
-    target: Lsn,
-    outcome: MapUpdate,
+    update: SlotUpdate,
     /// Payload to be written, by block.
     data: [Option<Buf>; SLOT_BLOCKS],
     /// Runs of payload to be read from the log first.
-    reads: SmallVec<[LogRead; SLOT_BLOCKS]>,
+    reads: SmallVec<[LogRun; SLOT_BLOCKS]>,
     /// The blocks to copy from a shared slot, and that slot.
     copied: Option<(BlockMask, PhysSlot)>,
     /// Fresh slots that nothing needs any more.
@@ -54,31 +60,66 @@ pub(crate) struct SlotTask {
     waiting: u32,
 }
 
-/// The effect of applying on the slot's map record.
+/// The change of a slot's map record that follows once its data is written.
 #[derive(Clone, Copy, Debug)]
-enum MapUpdate {
-    /// The record is unchanged. The flag tells whether it has a writable physical slot.
-    Stays(bool),
-    Becomes(MapRecord),
+pub(super) struct SlotUpdate {
+    volume: VolIx,
+    slot: SlotNo,
+    target: Lsn,
+    /// The volume id to which the checksums in `outcome` are bound.
+    family: VolumeId,
+    outcome: MapUpdate,
 }
 
-/// A run of blocks whose payload is only in the log.
-#[derive(Clone, Copy, Debug)]
-struct LogRead {
-    /// First block in the slot.
-    first: usize,
-    count: usize,
+impl SlotUpdate {
+    /// Returns the physical slot that receives the data.
+    pub(super) fn place(&self) -> Option<PhysSlot> {
+        match self.outcome {
+            MapUpdate::Becomes(record) => record.phys,
+            MapUpdate::Stays(_) => None,
+        }
+    }
+
+    /// Checks `data`, which was read from the WAL for `run`, against the new map record.
+    pub(super) fn verify(&self, run: LogRun, data: &[u8]) -> Result<(), ApplyFailure> {
+        let MapUpdate::Becomes(map) = &self.outcome else {
+            unreachable!("data is read to be written")
+        };
+        for (k, (i, bytes)) in run.blocks().zip(data.chunks_exact(BLOCK_BYTES)).enumerate() {
+            let block = BlockNo::new(self.slot.first_block().get() + i as u64);
+            if bound_crc(block_crc(bytes), self.family, block) != map.crcs[i] {
+                return Err(ApplyFailure::Payload(run.offset + (k * BLOCK_BYTES) as u64));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Blocks that are adjacent both in their slot and in the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LogRun {
     /// Byte offset in the log's file.
-    offset: u64,
+    pub(super) offset: u64,
+    first: u8,
+    count: u8,
+}
+
+impl LogRun {
+    /// Returns the numbers of the blocks in their slot.
+    pub(super) fn blocks(self) -> Range<usize> {
+        usize::from(self.first)..usize::from(self.first + self.count)
+    }
+
+    /// Returns the offset in the log's file at which the run ends.
+    pub(super) fn end(self) -> u64 {
+        self.offset + u64::from(self.count) * BLOCK_BYTES as u64
+    }
 }
 
 impl SlotTask {
-    fn new(volume: VolIx, slot: SlotNo, target: Lsn) -> Self {
+    fn new(update: SlotUpdate) -> Self {
         Self {
-            volume,
-            slot,
-            target,
-            outcome: MapUpdate::Stays(false),
+            update,
             data: [const { None }; SLOT_BLOCKS],
             reads: SmallVec::new(),
             copied: None,
@@ -87,16 +128,14 @@ impl SlotTask {
         }
     }
 
-    /// Records that block `i` must be read from `offset` in the WAL's file.
-    fn read_from_log(&mut self, i: usize, offset: u64) {
-        if let Some(last) = self.reads.last_mut()
-            && last.first + last.count == i
-            && last.offset + (last.count * BLOCK_BYTES) as u64 == offset
-        {
-            last.count += 1;
-            return;
+    /// Sets `reads` to the runs that hold the blocks in `logged`, given each block's offset.
+    fn find_runs(&mut self, logged: BlockMask, offsets: &[u64; SLOT_BLOCKS]) {
+        for i in bits(logged) {
+            match self.reads.last_mut() {
+                Some(last) if last.blocks().end == i && last.end() == offsets[i] => last.count += 1,
+                _ => self.reads.push(LogRun { offset: offsets[i], first: i as u8, count: 1 }),
+            }
         }
-        self.reads.push(LogRead { first: i, count: 1, offset });
     }
 }
 
@@ -104,6 +143,7 @@ impl SlotTask {
 pub(crate) struct Applier<'a> {
     pub(crate) batch: &'a mut ApplyBatch,
     pub(crate) tasks: &'a mut Slab<SlotTask>,
+    pub(crate) readback: &'a mut Readback,
     pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) storage: &'a mut Storage,
     pub(crate) out: &'a mut OutputQueues,
@@ -117,16 +157,26 @@ impl Applier<'_> {
 
     /// Starts applying further slots until `at_a_time` are in progress.
     pub(crate) fn apply_more(&mut self, at_a_time: usize) -> Result<(), DiskError> {
-        let mut in_turn = APPLY_IN_TURN_MAX;
+        let (mut started, planned_before) = (0, self.readback.slots());
+        let mut planned = 0;
         while self.tasks.len() < at_a_time
             && self.batch.copies < COPIES_IN_FLIGHT_MAX
-            && in_turn > 0
+            && started - planned + planned / PLANNED_PER_APPLIED < APPLY_IN_TURN_MAX
         {
             let Some((at, slot)) = self.batch.next_slot() else { break };
-            in_turn -= 1;
-            let target = self.batch.target(at);
-            let task = self.tasks.insert(SlotTask::new(at, slot, target));
+            started += 1;
+            let Some(volume) = self.replicas.get(at) else {
+                unreachable!("no volume is forgotten while a piece is applied")
+            };
+            let (target, family) = (self.batch.target(at), self.storage.store.family(volume.id));
+            let outcome = MapUpdate::Stays(false);
+            let update = SlotUpdate { volume: at, slot, target, family, outcome };
+            let task = self.tasks.insert(SlotTask::new(update));
             self.start_apply(task)?;
+            planned = self.readback.slots() - planned_before;
+        }
+        if self.batch.is_given_out() {
+            self.read_back(at_a_time.saturating_sub(self.tasks.len()));
         }
         Ok(())
     }
@@ -135,7 +185,7 @@ impl Applier<'_> {
     /// loaded.
     pub(crate) fn start_apply(&mut self, number: usize) -> Result<(), DiskError> {
         let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
-        let (at, slot) = (task.volume, task.slot);
+        let SlotUpdate { volume: at, slot, target, family, .. } = task.update;
         let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
@@ -149,11 +199,13 @@ impl Applier<'_> {
             MapLookup::Record(record) => Some(record),
         };
         self.storage.store.pin(id, slot);
-        let family = self.storage.store.family(id);
         let is_shared = map.is_some_and(|map| !self.storage.store.is_writable(id, &map));
         let mut merge =
             Merge::over(map, is_shared && !mutant::active(Mutant::FrozenSlotOverwritten));
-        for (lsn, covers) in self.replicas.chain(volume, slot, task.target) {
+        // The blocks whose payload is in the WAL, and those of them that are not cached.
+        let (mut logged, mut uncached): (BlockMask, BlockMask) = (0, 0);
+        let mut offsets = [0; SLOT_BLOCKS];
+        for (lsn, covers) in self.replicas.chain(volume, slot, target) {
             let Some(record) = volume.log.record(lsn) else {
                 unreachable!("the index names records of the log")
             };
@@ -161,24 +213,19 @@ impl Applier<'_> {
             match &record.op {
                 LogOp::Write { range, crcs, payload } => {
                     merge.stores_data = true;
+                    let Some(payload_at) = record.logged.and_then(|at| at.payload_at) else {
+                        unreachable!("only durable records are applied")
+                    };
+                    logged |= take;
+                    uncached |= if payload.is_none() { take } else { 0 };
                     for i in bits(take) {
                         let block = BlockNo::new(slot.first_block().get() + i as u64);
                         let nth = (block.get() - range.start.get()) as usize;
                         let bytes = nth * BLOCK_BYTES;
                         merge.set(i, bound_crc(crcs[nth], family, block));
-                        match payload {
-                            Some(payload) => {
-                                task.data[i] = Some(payload.slice(bytes..bytes + BLOCK_BYTES));
-                            }
-                            None => {
-                                let logged = record.logged.and_then(|logged| logged.payload_at);
-                                let Some(payload_at) = logged else {
-                                    unreachable!("payload leaves memory when it is durable")
-                                };
-                                let offset = self.ring.offset(payload_at.plus(bytes as u64));
-                                task.read_from_log(i, offset);
-                            }
-                        }
+                        offsets[i] = self.ring.offset(payload_at.plus(bytes as u64));
+                        task.data[i] =
+                            payload.as_ref().map(|all| all.slice(bytes..bytes + BLOCK_BYTES));
                     }
                 }
                 LogOp::Fresh { range, crcs, slots, .. } => {
@@ -199,8 +246,9 @@ impl Applier<'_> {
                     }
                 }
                 LogOp::Discard { .. } => {
-                    if mutant::active(Mutant::DiscardOverNewer) && task.reads.is_empty() {
+                    if mutant::active(Mutant::DiscardOverNewer) && uncached == 0 {
                         merge.mask &= !covers;
+                        logged &= !covers;
                         bits(covers).for_each(|i| task.data[i] = None);
                     }
                 }
@@ -224,7 +272,16 @@ impl Applier<'_> {
                 .map(|shared| (merge.kept(), shared))
                 .filter(|(kept, _)| *kept != 0);
         }
-        task.outcome = merge.outcome();
+        let is_in_place = merge.new_phys.is_none() && task.superseded.is_empty();
+        task.update.outcome = merge.outcome();
+        task.find_runs(logged, &offsets);
+        let writes = (logged & !(logged << 1)).count_ones() as usize;
+        if is_in_place && uncached != 0 && task.reads.len() < RUNS_PER_WRITE_MIN * writes {
+            self.readback.add(task.update, &task.reads);
+            self.tasks.remove(number);
+            return Ok(());
+        }
+        task.reads.retain(|run| run.blocks().any(|i| uncached & 1 << i != 0));
         task.waiting = task.reads.len() as u32 + u32::from(task.copied.is_some());
         if task.waiting == 0 {
             self.write_slot(number);
@@ -243,7 +300,7 @@ impl Applier<'_> {
         }
         let file = self.ring.file;
         for (i, read) in task.reads.iter().enumerate() {
-            let buf = self.out.pool.alloc(read.count * BLOCK_BYTES);
+            let buf = self.out.pool.alloc(read.blocks().len() * BLOCK_BYTES);
             self.out.ops.push(
                 token(IoPurpose::ApplyRead, number, i as u32),
                 Op::Read { file, offset: read.offset, buf },
@@ -270,21 +327,10 @@ impl Applier<'_> {
         let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
-        let Some(volume) = self.replicas.get(task.volume) else {
-            unreachable!("no volume is forgotten while a piece is applied")
-        };
-        let MapUpdate::Becomes(map) = &task.outcome else {
-            unreachable!("data is read to be written")
-        };
-        let (run, family) = (task.reads[nth as usize], self.storage.store.family(volume.id));
-        for k in 0..run.count {
-            let i = run.first + k;
-            let bytes = read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES);
-            let block = BlockNo::new(task.slot.first_block().get() + i as u64);
-            if bound_crc(block_crc(&bytes), family, block) != map.crcs[i] {
-                return Err(ApplyFailure::Payload(run.offset + (k * BLOCK_BYTES) as u64));
-            }
-            task.data[i] = Some(bytes);
+        let run = task.reads[nth as usize];
+        task.update.verify(run, &read)?;
+        for (k, i) in run.blocks().enumerate() {
+            task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
         }
         task.waiting -= 1;
         if task.waiting == 0 {
@@ -312,7 +358,7 @@ impl Applier<'_> {
     /// Writes the slot's new blocks, merging adjacent ones into one operation.
     fn write_slot(&mut self, number: usize) {
         let Some(task) = self.tasks.get_mut(number) else { return };
-        if let MapUpdate::Becomes(MapRecord { phys: Some(place), .. }) = task.outcome {
+        if let Some(place) = task.update.place() {
             let (file, base) = self.storage.store.location(place);
             let mut i = 0;
             while i < SLOT_BLOCKS {
@@ -356,17 +402,24 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Updates the map and the index together, once the slot's data has been written.
     fn slot_applied(&mut self, number: usize) {
         let Some(task) = self.tasks.try_remove(number) else { return };
         self.batch.copies -= usize::from(task.copied.is_some());
-        let (at, slot) = (task.volume, task.slot);
+        self.update_map(&task.update);
+        for place in task.superseded {
+            self.storage.store.free_deferred(place);
+        }
+    }
+
+    /// Updates the map and the index together, once the slot's data has been written.
+    pub(super) fn update_map(&mut self, update: &SlotUpdate) {
+        let SlotUpdate { volume: at, slot, target, .. } = *update;
         let stamps =
-            self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, task.target, slot));
+            self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, target, slot));
         let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
-        let has_place = match task.outcome {
+        let has_place = match update.outcome {
             MapUpdate::Stays(has_place) => has_place,
             MapUpdate::Becomes(record) => {
                 self.storage.store.update(volume.id, slot, Some(record));
@@ -377,109 +430,8 @@ impl Applier<'_> {
             }
         };
         self.storage.store.unpin(volume.id, slot);
-        for place in task.superseded {
-            self.storage.store.free_deferred(place);
-        }
-        self.replicas.slot_applied(at, slot, task.target);
+        self.replicas.slot_applied(at, slot, target);
         self.storage.space.settle(self.replicas, at, slot, has_place);
-    }
-}
-
-/// Merges records, newest first, over a slot's existing map record.
-struct Merge {
-    map: Option<MapRecord>,
-    /// Whether the mapped physical slot must not be written.
-    is_shared: bool,
-    wanted: BlockMask,
-    newest: Lsn,
-    mask: BlockMask,
-    crcs: [u32; SLOT_BLOCKS],
-    /// The new physical slot, if the merge assigns one.
-    new_phys: Option<PhysSlot>,
-    stores_data: bool,
-}
-
-impl Merge {
-    fn over(map: Option<MapRecord>, is_shared: bool) -> Self {
-        Self {
-            is_shared,
-            map,
-            wanted: BlockMask::MAX,
-            newest: Lsn::ZERO,
-            mask: 0,
-            crcs: [0; SLOT_BLOCKS],
-            new_phys: None,
-            stores_data: false,
-        }
-    }
-
-    fn old_phys(&self) -> Option<PhysSlot> {
-        self.map.and_then(|map| map.phys)
-    }
-
-    /// Returns the blocks that the next older record supplies, or none if the map already includes
-    /// it.
-    fn take(&mut self, lsn: Lsn, covers: BlockMask) -> BlockMask {
-        if self.map.is_some_and(|map| lsn <= map.lsn) {
-            return 0;
-        }
-        self.newest = self.newest.max(lsn);
-        let take = self.wanted & covers;
-        self.wanted &= !take;
-        take
-    }
-
-    fn set(&mut self, i: usize, crc: u32) {
-        self.mask |= 1 << i;
-        self.crcs[i] = crc;
-    }
-
-    /// Returns the blocks that keep their mapped content.
-    fn kept(&self) -> BlockMask {
-        self.map.map_or(0, |map| map.mask & self.wanted)
-    }
-
-    fn needs_phys(&self) -> bool {
-        let is_too_old =
-            |map: MapRecord| self.newest.get().saturating_sub(map.birth.get()) > MapRecord::AGE_MAX;
-        let must_leave = self.is_shared && (self.mask != 0 || self.map.is_some_and(is_too_old));
-        self.mask | self.kept() != 0
-            && self.new_phys.is_none()
-            && (self.old_phys().is_none() || must_leave)
-    }
-
-    fn outcome(self) -> MapUpdate {
-        let old = self.old_phys();
-        let kept = self.kept();
-        if self.newest == Lsn::ZERO {
-            return MapUpdate::Stays(old.is_some() && !self.is_shared);
-        }
-        let mask = self.mask | kept;
-        if mask == 0 {
-            // A discard of what was never written leaves no trace.
-            if self.map.is_none() && !self.stores_data {
-                return MapUpdate::Stays(false);
-            }
-            let unmarked = mutant::active(Mutant::DiscardUnmarked);
-            let mark = if unmarked { Lsn::ZERO } else { self.newest };
-            return MapUpdate::Becomes(MapRecord::tombstone(mark));
-        }
-        let mut crcs = self.crcs;
-        if let Some(map) = self.map {
-            for i in bits(kept) {
-                crcs[i] = map.crcs[i];
-            }
-        }
-        MapUpdate::Becomes(MapRecord {
-            phys: self.new_phys.or(old),
-            lsn: self.newest,
-            mask,
-            birth: self
-                .map
-                .filter(|_| self.is_shared && self.new_phys.is_none())
-                .map_or(self.newest, |map| map.birth),
-            crcs,
-        })
     }
 }
 

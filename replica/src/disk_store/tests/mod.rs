@@ -12,6 +12,7 @@ mod model;
 mod out_of_space;
 mod pace;
 mod pair;
+mod readback;
 mod rejoin;
 mod replica_label;
 mod reuse;

@@ -16,7 +16,8 @@ const VOLUME: VolumeId = VolumeId::from_u128(5);
 
 /// The most slots that were applied at a time in a round over `eighths` of the unapplied limit.
 fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
-    let mut rig = Rig::with(7, 128 * MIB, options());
+    let options = DiskStoreOptions { unapplied_bytes_max: 2 * MIB, ..options() };
+    let mut rig = Rig::with(7, 128 * MIB, options);
     rig.create(VOLUME, 1 << 16);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
@@ -38,7 +39,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
     let mut most = 0;
     for _ in 0..10_000 {
         rig.turn();
-        most = most.max(rig.disk_store.apply_pass.tasks.len());
+        most = most.max(rig.disk_store.apply_pass.in_flight());
         if most > 0 && rig.disk_store.apply_pass.phase() == ApplyPhase::Idle {
             return most;
         }
@@ -84,7 +85,7 @@ fn a_writer_who_never_pauses_keeps_a_level_rate() {
         rig.drain();
     }
     let mut step = || {
-        let count = IN_STEP.saturating_sub(rig.disk_store.apply_pass.tasks.len() as u64).max(1);
+        let count = IN_STEP.saturating_sub(rig.disk_store.apply_pass.in_flight() as u64).max(1);
         writer.append(&mut rig, (written..written + count).map(block).collect());
         written += count;
         rig.disk_store.advance_commit(VOLUME, Lsn::new(rig.acked_lsn(VOLUME)));

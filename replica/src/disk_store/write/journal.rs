@@ -14,6 +14,9 @@ use holdfast_wal::{EntryId, RecoveryStart, Ring, RingConfig, Wal};
 /// A WAL without indexes is read in full at restart, so its unapplied limit is capped at the ring
 /// size divided by this value.
 const RING_PER_UNAPPLIED: u64 = 4;
+/// A block is charged for a frame header of its own, but usually shares one. Small writes can fill a
+/// ring with indexes only if its unapplied limit is this many times its size.
+const CHARGE_PER_RING_BYTE: u64 = 2;
 /// Unsettled records must fit in the ring twice so that they can be carried forward. Otherwise
 /// nothing after them could ever be logged.
 const RING_PER_UNSETTLED: u64 = 2;
@@ -33,7 +36,7 @@ impl UnappliedLimits {
     fn of(ring: &Ring, wanted_max: u64) -> Self {
         let ring_capacity = ring_capacity(ring.config);
         let most = match ring.indexed {
-            true => ring_capacity,
+            true => CHARGE_PER_RING_BYTE * ring_capacity,
             false => ring.config.ring_bytes() / RING_PER_UNAPPLIED,
         };
         Self { unapplied_max: wanted_max.min(most), ring_capacity, wanted_max }

@@ -1,0 +1,169 @@
+//! Moves scattered blocks from the WAL to their slots in *log order* (ADR 0058).
+//!
+//! The blocks of one slot lie far apart in the WAL, so applying slot by slot takes a read for each
+//! block. A slot that is overwritten in place is therefore only planned when its turn comes. Once
+//! all slots of the piece are planned, the WAL is read in large requests, and each block is written
+//! as it arrives. The slot's map record is updated after its last block.
+//!
+//! The order of these writes is irrelevant to recovery and to readers. Each block is written once,
+//! with its newest version in the piece, and the index serves it from the WAL until the update.
+
+use crate::disk_store::{
+    apply::slot::{Applier, LogRun, SlotUpdate},
+    health::ApplyFailure,
+    token::{IoPurpose, token},
+};
+use holdfast_io::{Buf, DiskError, Op, OpResult};
+use holdfast_types::BLOCK_BYTES;
+use slab::Slab;
+use smallvec::SmallVec;
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+};
+
+/// Maximum size of one read, which is the largest buffer that the pool serves from its arena.
+const READ_BLOCKS_MAX: usize = 64;
+/// A read continues across this many unwanted blocks. A further request costs about as much.
+const GAP_BLOCKS_MAX: usize = 8;
+/// Runs that are read ahead for each write that may be in flight, so that writes do not wait.
+const READ_AHEAD: usize = 2;
+
+/// A run of blocks and the key of its slot in [`Readback::slots`], ordered by offset in the WAL.
+type Transfer = (LogRun, u32);
+
+/// The planned slots of the current piece, and the progress of their blocks.
+#[derive(Debug, Default)]
+pub(crate) struct Readback {
+    /// Each slot with the number of its runs that are not written yet.
+    slots: Slab<(SlotUpdate, usize)>,
+    unread: BinaryHeap<Reverse<Transfer>>,
+    /// The reads in flight.
+    reads: Slab<SmallVec<[Transfer; READ_BLOCKS_MAX]>>,
+    /// Verified data that waits to be written.
+    ready: VecDeque<(Transfer, Buf)>,
+    /// Runs in `reads` and `ready`.
+    ahead: usize,
+    writes: usize,
+    /// Slots and runs added since the last time that none were left.
+    added: (usize, usize),
+}
+
+impl Readback {
+    /// Takes over a slot whose new blocks are all in `runs`.
+    pub(super) fn add(&mut self, update: SlotUpdate, runs: &[LogRun]) {
+        if self.is_empty() {
+            self.added = (0, 0);
+        }
+        self.added = (self.added.0 + 1, self.added.1 + runs.len());
+        let key = self.slots.insert((update, runs.len())) as u32;
+        self.unread.extend(runs.iter().map(|run| Reverse((*run, key))));
+    }
+
+    /// Returns the number of slots that are not completely written.
+    pub(super) fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Returns the number of reads and writes in flight.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.reads.len() + self.writes
+    }
+
+    /// Returns the work that has not started, in slots.
+    pub(super) fn slots_left(&self) -> f64 {
+        let (slots, runs) = self.added;
+        slots as f64 * (self.unread.len() + self.ahead) as f64 / runs.max(1) as f64
+    }
+
+    /// Removes the lowest unread runs that one request can cover.
+    fn next_read(&mut self) -> SmallVec<[Transfer; READ_BLOCKS_MAX]> {
+        let bytes = |blocks: usize| (blocks * BLOCK_BYTES) as u64;
+        let mut read = SmallVec::<[Transfer; READ_BLOCKS_MAX]>::new();
+        while let Some(Reverse((next, _))) = self.unread.peek() {
+            if let (Some((first, _)), Some((last, _))) = (read.first(), read.last())
+                && (next.offset > last.end() + bytes(GAP_BLOCKS_MAX)
+                    || next.end() > first.offset + bytes(READ_BLOCKS_MAX))
+            {
+                break;
+            }
+            read.extend(self.unread.pop().map(|lowest| lowest.0));
+        }
+        read
+    }
+}
+
+impl Applier<'_> {
+    /// Starts writes until `at_a_time` are in flight, and the reads that keep them supplied.
+    pub(super) fn read_back(&mut self, at_a_time: usize) {
+        let Self { readback, out, storage, ring, .. } = self;
+        while readback.writes < at_a_time
+            && let Some(((run, key), data)) = readback.ready.pop_front()
+        {
+            let Some(place) = readback.slots[key as usize].0.place() else {
+                unreachable!("data is read to be written")
+            };
+            let (file, base) = storage.store.location(place);
+            let offset = base + (run.blocks().start * BLOCK_BYTES) as u64;
+            let mut bufs = out.bufs();
+            bufs.push(data);
+            readback.ahead -= 1;
+            readback.writes += 1;
+            out.ops.push(
+                token(IoPurpose::ReadbackWrite, key as usize, 0),
+                Op::Write { file, offset, bufs, durable: false },
+            );
+        }
+        while readback.ahead < READ_AHEAD * at_a_time {
+            let read = readback.next_read();
+            let (Some((first, _)), Some((last, _))) = (read.first(), read.last()) else { break };
+            let offset = first.offset;
+            let buf = out.pool.alloc((last.end() - offset) as usize);
+            readback.ahead += read.len();
+            out.ops.push(
+                token(IoPurpose::Readback, readback.reads.insert(read), 0),
+                Op::Read { file: ring.file, offset, buf },
+            );
+        }
+    }
+
+    /// Verifies the runs of a completed read, and queues them to be written.
+    pub(crate) fn readback_read(
+        &mut self,
+        number: usize,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), ApplyFailure> {
+        let read = match result? {
+            OpResult::Read(buf) => buf.freeze(),
+            other => unreachable!("a read ended as {other:?}"),
+        };
+        let transfers = self.readback.reads.remove(number);
+        let start = transfers[0].0.offset;
+        for (run, key) in transfers {
+            let data = read.slice((run.offset - start) as usize..(run.end() - start) as usize);
+            self.readback.slots[key as usize].0.verify(run, &data)?;
+            self.readback.ready.push_back(((run, key), data));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn readback_written(
+        &mut self,
+        key: usize,
+        result: Result<OpResult, DiskError>,
+    ) -> Result<(), DiskError> {
+        self.out.written(result)?;
+        self.readback.writes -= 1;
+        let (_, runs_left) = &mut self.readback.slots[key];
+        *runs_left -= 1;
+        if *runs_left == 0 {
+            let (update, _) = self.readback.slots.remove(key);
+            self.update_map(&update);
+        }
+        Ok(())
+    }
+}
