@@ -263,7 +263,7 @@ impl Run<'_> {
 
     fn length(&self, job: &Job) -> JobLength {
         let plan = &self.choice.plan;
-        if let Some(count) = plan.operations {
+        if let Some(count) = job.operations.or(plan.operations) {
             return JobLength::Operations(count);
         }
         match if job.writes() { plan.logged_bytes } else { 0 } {

@@ -49,10 +49,16 @@ pub fn fill(volumes: u32) -> Job {
     Job { volumes, ..named(job("write", MIB, 8)) }
 }
 
-/// Small writes all over the area, followed from second to second.
+/// Small writes all over the area, or mostly to a tenth of it, followed from second to second.
 #[must_use]
-pub fn sustained() -> Job {
-    Job { by_second: true, ..named(job("randwrite", 4 * KIB, 32)) }
+pub fn sustained(skewed: bool) -> Job {
+    named(Job { by_second: true, skewed, ..job("randwrite", 4 * KIB, 32) })
+}
+
+/// So many bytes of the same writes.
+#[must_use]
+pub fn burst(bytes: u64) -> Job {
+    named(Job { operations: Some(bytes / (4 * KIB)), ..job("randwrite", 4 * KIB, 32) })
 }
 
 fn job(rw: &str, block_bytes: u64, depth: u32) -> Job {
@@ -67,6 +73,8 @@ fn job(rw: &str, block_bytes: u64, depth: u32) -> Job {
         connections: 1,
         volumes: 1,
         by_second: false,
+        skewed: false,
+        operations: None,
     }
 }
 
@@ -101,6 +109,14 @@ fn named(mut job: Job) -> Job {
     if job.volumes > 1 {
         title += &format!(" each, {} volumes", job.volumes);
         id += &format!("-{}vol", job.volumes);
+    }
+    if job.skewed {
+        title += ", skewed";
+        id += "-skewed";
+    }
+    if job.operations.is_some() {
+        title += ", burst";
+        id += "-burst";
     }
     job.title = title;
     job.id = id.to_lowercase();

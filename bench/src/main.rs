@@ -12,7 +12,7 @@ use holdfast_bench::scale::{MAPPED_MAX, Sizes, scale};
 use holdfast_bench::shards::{self, ShardOptions};
 use holdfast_bench::snapshots::{self, SnapshotOptions};
 use holdfast_bench::subject::{HOLDFAST_LOG_BYTES, SubjectKind};
-use holdfast_bench::sustain::{SustainOptions, sustain};
+use holdfast_bench::sustain::{Spread, SustainOptions, sustain};
 use holdfast_bench::work_dir::WorkDir;
 use holdfast_bench::{job, machine, qos, report, slices};
 use std::collections::BTreeSet;
@@ -51,7 +51,7 @@ enum Command {
     /// Write small blocks all over a large area for ten minutes, and see whether the rate holds
     ///
     /// 4k random writes at depth 32, on one server after another. The report has the rate of every second as a plot, its
-    /// median and its lowest, and the longest time in which no write completed.
+    /// median and its lowest, the longest time in which no write completed, and the ratio to the bursts before and after.
     Sustain(SustainArgs),
     /// Measure how cost grows with volumes: idle ones, large ones, several under load, one beside another
     Scale(ScaleArgs),
@@ -200,9 +200,12 @@ struct RatiosArgs {
 
 #[derive(Debug, Args)]
 struct SustainArgs {
-    /// Seconds on each server
-    #[arg(long, default_value_t = 600.0)]
+    /// Seconds of each load on each server
+    #[arg(long, default_value_t = 300.0)]
     seconds: f64,
+    /// Only these loads
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Spread::Uniform, Spread::Skewed])]
+    loads: Vec<Spread>,
     /// Bytes that are written to, all of them once before: ten times a node's write-ahead log by default. Less where the disk
     /// has no room for it
     #[arg(long, default_value_t = ByteSize::b(SUSTAINED_AREA))]
@@ -345,6 +348,7 @@ fn run_sustain(args: SustainArgs) -> Result<(), String> {
         return Err("a second at least".to_owned());
     }
     let ask = SustainOptions {
+        loads: args.loads,
         seconds: args.seconds,
         area_bytes: args.area.as_u64(),
         kinds: args.peers,

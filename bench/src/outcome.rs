@@ -92,6 +92,7 @@ impl Outcome {
     fn results(&self) -> impl Iterator<Item = (&Job, &JobResult)> {
         let sustained = self.sustained.iter().map(|sustained| &sustained.block);
         let jobs = self.blocks.iter().chain(sustained).flat_map(|block| &block.jobs);
+        let jobs = jobs.chain(self.sustained.iter().flat_map(|sustained| &sustained.bursts));
         jobs.flat_map(|job| job.results.iter().map(|result| (&job.job, result)))
     }
 }
@@ -159,6 +160,9 @@ pub struct Sustained {
     pub plan: Plan,
     /// Who took part, and what it came to; the samples have a [`Pace`].
     pub block: Block,
+    /// The bursts before and after it, which the log absorbs.
+    #[serde(default)]
+    pub bursts: Vec<JobOutcome>,
 }
 
 /// A server that takes part, or why it does not.
@@ -269,6 +273,12 @@ pub struct Job {
     /// Whether what completes is followed from second to second: for a job with one connection to one volume.
     #[serde(default)]
     pub by_second: bool,
+    /// Whether nine of ten operations go to the first tenth of the area.
+    #[serde(default)]
+    pub skewed: bool,
+    /// The number of operations after which it ends, if the plan's time does not apply to it.
+    #[serde(default)]
+    pub operations: Option<u64>,
 }
 
 impl Job {

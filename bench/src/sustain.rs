@@ -3,10 +3,23 @@
 use crate::compare::{CompareOptions, SyscallCounting, VOLUME_STEP_BYTES, compare, free_bytes};
 use crate::groups::fitting_area;
 use crate::job;
-use crate::outcome::{Outcome, Plan, Sustained};
+use crate::outcome::{Block, Outcome, Plan, Sustained};
 use crate::subject::{SubjectKind, holdfast};
 use holdfast_tests::{Error, Result};
 use std::path::Path;
+
+/// A burst writes the log's size divided by this value. With its headers, that stays below what
+/// starts an apply pass.
+const LOG_PER_BURST: u64 = 8;
+
+/// How the writes are spread over the area.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Spread {
+    /// Evenly
+    Uniform,
+    /// Nine of ten go to a tenth of it
+    Skewed,
+}
 
 /// What to run.
 #[derive(Clone, Debug)]
@@ -15,6 +28,8 @@ pub struct SustainOptions {
     pub seconds: f64,
     /// On how much, if the disk has room for it.
     pub area_bytes: u64,
+    /// The loads, which run one after another.
+    pub loads: Vec<Spread>,
     /// The systems to measure.
     pub kinds: Vec<SubjectKind>,
     /// Further arguments for every Holdfast node.
@@ -23,8 +38,8 @@ pub struct SustainOptions {
     pub install: bool,
 }
 
-/// Runs [`job::sustained`] with data below `dir`, which has to be empty and is empty afterwards, on
-/// one server after another, and tells `progress` of every step.
+/// Runs each [`job::sustained`] between two bursts, on one server after another, and tells
+/// `progress` of every step. The data is below `dir`, which has to be empty and is empty afterwards.
 ///
 /// A server that fails does not end it: the outcome says so.
 ///
@@ -59,16 +74,30 @@ pub fn sustain(
         operations: None,
         holdfast_args: ask.holdfast_args.clone(),
     };
+    let burst = job::burst(log_bytes / LOG_PER_BURST);
+    let loads = ask.loads.iter().map(|load| job::sustained(*load == Spread::Skewed));
+    let mut jobs = vec![burst.clone()];
+    jobs.extend(loads.flat_map(|load| [load, burst.clone()]));
     let choice = CompareOptions {
         plan: plan.clone(),
         kinds: ask.kinds.clone(),
-        jobs: vec![job::sustained()],
+        jobs,
         syscalls: SyscallCounting::Never,
         alone: true,
         install: ask.install,
     };
-    progress(&format!("{} s on each server, once it has written its area", ask.seconds));
+    progress(&format!(
+        "{} s for each load on each server, once it has written its area",
+        ask.seconds
+    ));
     let outcome = compare(dir, &choice, progress)?;
-    let sustained = outcome.blocks.into_iter().map(|block| Sustained { plan: plan.clone(), block });
-    Ok(Outcome { sustained: sustained.collect(), blocks: Vec::new(), ..outcome })
+    let mut sustained = Vec::new();
+    for block in &outcome.blocks {
+        for jobs in block.jobs.windows(3).step_by(2) {
+            let block = Block { jobs: vec![jobs[1].clone()], ..block.clone() };
+            let bursts = vec![jobs[0].clone(), jobs[2].clone()];
+            sustained.push(Sustained { plan: plan.clone(), block, bursts });
+        }
+    }
+    Ok(Outcome { sustained, blocks: Vec::new(), ..outcome })
 }

@@ -9,8 +9,9 @@ fn every_server_has_a_pace() {
     let (data, out) = (dir.path().join("data"), dir.path().join("out"));
     let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
     bench.args(["sustain", "--seconds", "2", "--area", "64MiB", "--no-install"]);
+    bench.args(["--loads", "skewed"]);
     bench.arg("--dir").arg(&data).arg("--out").arg(&out);
-    bench.args(["--", "--wal-segment-mib", "2", "--unapplied-mib", "8"]);
+    bench.args(["--", "--wal-segment-mib", "2", "--wal-segments", "8", "--unapplied-mib", "8"]);
     let said = bench.output().unwrap();
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
 
@@ -20,6 +21,9 @@ fn every_server_has_a_pace() {
     let job = &sustained.block.jobs[0];
     for id in ["holdfast-x3", "floor"] {
         let result = job.of(id).unwrap();
+        let bursts =
+            sustained.bursts.iter().map(|burst| burst.of(id).unwrap().samples[0].operations);
+        assert!(bursts.filter(|count| (512..=512 + 32).contains(count)).count() == 2, "{json}");
         let pace = result.samples[0].pace.as_ref().unwrap();
         assert_eq!(pace.iops_by_second.len(), 2, "{pace:?}");
         // What completed in both of them is what fio counted, but for the last moments.

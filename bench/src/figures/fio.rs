@@ -141,6 +141,9 @@ fn arguments(job: &Job, volume_bytes: u64, length: JobLength) -> Vec<String> {
     if let Some(reads) = job.reads_percent {
         args.push(format!("--rwmixread={reads}"));
     }
+    if job.skewed {
+        args.push("--random_distribution=zoned:90/10:10/90".to_owned());
+    }
     if job.fsync_every > 0 {
         args.push(format!("--fsync={}", job.fsync_every));
     }

@@ -127,7 +127,7 @@ fn failures(block: &Block) -> String {
 }
 
 fn sustained_section(index: usize, outcome: &Sustained) -> String {
-    let Sustained { plan, block } = outcome;
+    let Sustained { plan, block, .. } = outcome;
     let mut text = format!(
         "\n## {}\n\nEach server by itself, on {} that had been written before.{} A second counts the operations that completed \
          in it; a stall is a time in which none did.\n\n",

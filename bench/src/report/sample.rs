@@ -67,7 +67,12 @@ pub(super) fn sustained() -> Sustained {
         stalls_over_100_ms: 2,
     };
     block.jobs[0].results[0].samples[0].pace = Some(pace);
-    Sustained { plan: Plan { rounds: 1, seconds: 600.0, ..plan() }, block }
+    let bursts = [6_000.0, 10_000.0].map(|iops| {
+        let mut burst = block.jobs[0].clone();
+        burst.results[0].median.iter_mut().for_each(|figures| figures.iops = iops);
+        burst
+    });
+    Sustained { plan: Plan { rounds: 1, seconds: 600.0, ..plan() }, block, bursts: bursts.into() }
 }
 
 /// All of it.
@@ -138,6 +143,8 @@ fn job(title: &str, rw: &str, block_bytes: u64) -> Job {
         connections: 1,
         volumes: 1,
         by_second: false,
+        skewed: false,
+        operations: None,
     }
 }
 

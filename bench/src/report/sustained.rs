@@ -17,6 +17,9 @@ pub(super) fn grid(sustained: &Sustained, names: HeaderStyle) -> Grid {
         "server",
         "IOPS",
         "ratio to floor",
+        "burst IOPS",
+        "ratio to burst",
+        "second half to burst",
         "median second",
         "lowest second",
         "longest stall, ms",
@@ -30,12 +33,25 @@ pub(super) fn grid(sustained: &Sustained, names: HeaderStyle) -> Grid {
         let to_floor = jobs.clone().find_map(|job| job.ratio(&column.id, FLOOR));
         let pace = pace(sustained, column);
         let count = |value: Option<f64>| value.map_or_else(|| units::NONE.to_owned(), units::count);
+        let burst = burst_iops(sustained, column);
+        let to_burst = |iops: Option<f64>| {
+            let ratio = iops.zip(burst).map(|(iops, burst)| iops / burst);
+            ratio.map_or_else(|| units::NONE.to_owned(), units::ratio)
+        };
+        // The first seconds fill the log, and so run at the rate of a burst.
+        let second_half = pace.and_then(|pace| {
+            let seconds = &pace.iops_by_second;
+            mean(seconds[seconds.len() / 2..].iter().map(|count| *count as f64))
+        });
         grid.row(vec![
             name.clone(),
             count(median.map(|figures| figures.iops)),
             to_floor
                 .filter(|_| column.id != FLOOR)
                 .map_or_else(|| units::NONE.to_owned(), units::ratio),
+            count(burst),
+            to_burst(median.map(|figures| figures.iops)),
+            to_burst(second_half),
             count(pace.map(|pace| pace.median_iops)),
             count(pace.map(|pace| pace.lowest_iops as f64)),
             count(pace.map(|pace| pace.longest_stall_ms as f64)),
@@ -63,6 +79,16 @@ pub(super) fn curve(sustained: &Sustained) -> Curve {
     }
 }
 
+fn burst_iops(sustained: &Sustained, column: &Column) -> Option<f64> {
+    let bursts = sustained.bursts.iter();
+    mean(bursts.filter_map(|burst| Some(burst.of(&column.id)?.median.as_ref()?.iops)))
+}
+
+fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let (sum, count) = values.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
+    (count > 0.0).then(|| sum / count)
+}
+
 fn pace<'a>(sustained: &'a Sustained, column: &Column) -> Option<&'a Pace> {
     let results = sustained.block.jobs.iter().filter_map(|job| job.of(&column.id));
     results.flat_map(|result| &result.samples).find_map(|figures| figures.pace.as_ref())
@@ -82,5 +108,7 @@ mod tests {
         assert_eq!(line.points, [(0.0, 3_000.0), (1.0, 1_200.0), (2.0, 3_100.0)]);
         let text = grid(&sustained, HeaderStyle::Short).text();
         assert!(text.contains("holdfast-x3") && text.contains("640"), "{text}");
+        // The last two seconds, to the mean of both bursts.
+        assert!(text.contains("0.27"), "{text}");
     }
 }
