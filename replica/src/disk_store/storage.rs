@@ -13,7 +13,7 @@ use super::{
     write::space::SlotReservations,
 };
 use crate::store::{MapId, MapLookup, SlotStore, StoreEvent};
-use holdfast_io::Completion;
+use holdfast_io::{Completion, IoQueue};
 use holdfast_types::SlotNo;
 
 /// The interval at which a full data area retries growing.
@@ -161,6 +161,12 @@ impl Storage {
         if self.reclaim_timer.takes_turn(has_surplus, now_ms, is_unused) {
             self.store.reclaim(&mut out.ops, spoken_for);
         }
+    }
+
+    /// Queues the store's operations at the end of a turn that may have reserved slots.
+    pub(super) fn flush(&mut self, queue: &mut IoQueue) {
+        self.store.set_spoken_for(self.spoken_for());
+        self.store.flush(queue);
     }
 
     /// Advances the timers for returning space and retrying growth.

@@ -63,7 +63,7 @@ impl DiskStore {
         self.peers.jumps.refuse_hopeless(&self.replicas, &self.health, &mut self.out);
         self.replicas.trim_cache();
         self.flush_journal(queue);
-        self.storage.store.flush(queue);
+        self.storage.flush(queue);
         self.out.flush(queue);
         self.flush_held(queue);
         let credits = self.creditor().credits_now();

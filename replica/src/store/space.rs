@@ -75,6 +75,8 @@ pub(super) struct Growth {
     no_space: bool,
     /// A caller is waiting for space although some slots are free.
     wanted: bool,
+    /// The free slots that are reserved, and so do not count as free space.
+    spoken_for: u64,
 }
 
 /// The range that a growth step allocates.
@@ -90,7 +92,15 @@ impl Growth {
     pub(super) fn new(superblock: &Superblock, slots: u64) -> Self {
         let capacity = if superblock.device { slots } else { superblock.slot_capacity };
         let step_min = *GROWTH_SLOTS.start();
-        Self { capacity, step_min, running: None, tight: false, no_space: false, wanted: false }
+        Self {
+            capacity,
+            step_min,
+            running: None,
+            tight: false,
+            no_space: false,
+            wanted: false,
+            spoken_for: 0,
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -321,6 +331,11 @@ impl SlotStore {
         self.growth.step(self.slots())
     }
 
+    /// Sets the number of free slots that are reserved, so that growth stays ahead of them.
+    pub(crate) fn set_spoken_for(&mut self, slots: u64) {
+        self.growth.spoken_for = slots;
+    }
+
     /// Requests a growth step even though slots are free, because they are all reserved.
     pub(crate) fn want_growth(&mut self) {
         // A step that is under way comes first.
@@ -346,7 +361,8 @@ impl SlotStore {
     /// are reallocated first, which keeps the file short.
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
-        let plenty = self.slots.total(SlotState::Free) > STEPS_AHEAD * step + self.kept_free();
+        let needed = STEPS_AHEAD * step + self.kept_free() + self.growth.spoken_for;
+        let plenty = self.slots.total(SlotState::Free) > needed;
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;
         }

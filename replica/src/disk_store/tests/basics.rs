@@ -759,3 +759,20 @@ fn a_log_too_small_for_the_largest_record_is_not_made() {
         ));
     }
 }
+
+/// Writes after a snapshot, or to new slots, reserve slots long before a pass allocates them.
+#[test]
+fn the_data_file_grows_ahead_of_reservations() {
+    let spare = super::super::SpareSpace { step_slots: 64, ..Default::default() };
+    let options =
+        super::super::DiskStoreOptions { unapplied_bytes_max: u64::MAX, spare, ..options() };
+    let mut rig = Rig::with_log(1, 1024 * MIB, 64, options);
+    rig.create(VOLUME, 1 << 20);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    for slot in 0..1200 {
+        assert!(rig.disk_store.credits().slots > 0, "no credits after {slot} slots");
+        writer.write(&mut rig, slot * 16, 1, slot);
+        writer.commit_all(&mut rig);
+    }
+    assert_eq!(rig.disk_store.volumes()[0].applied_lsn, Lsn::ZERO, "no pass has run");
+}
