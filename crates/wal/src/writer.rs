@@ -39,6 +39,8 @@ pub struct Wal {
     condition: WalHealth,
     window: usize,
     flushes: bool,
+    /// Whether the owner's other writes count as a frame in flight.
+    yields: bool,
 
     /// Where the next frame goes.
     head: Position,
@@ -124,6 +126,7 @@ impl Wal {
             condition: if at.damaged { WalHealth::Damaged } else { WalHealth::Sound },
             window: WINDOW_DEFAULT,
             flushes: false,
+            yields: false,
             head: at.head,
             chain: at.chain,
             incarnation: at.incarnation,
@@ -165,6 +168,12 @@ impl Wal {
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.flushes
+    }
+
+    /// Sets whether small entries wait as they do for a frame in flight, because the owner has
+    /// other writes in flight. It has no effect unless the log [is flushing](Self::is_flushing).
+    pub fn set_yielding(&mut self, yields: bool) {
+        self.yields = yields;
     }
 
     /// Queues an entry, which a later [`Self::flush`] writes.
@@ -259,7 +268,7 @@ impl Wal {
     /// external entry is never delayed this way, because that would delay its data too.
     fn gathers(&self) -> bool {
         self.flushes
-            && self.writing > 0
+            && (self.writing > 0 || self.yields)
             && self.waiting_bytes < BESIDE_OTHERS_BYTES
             && self.holds.back().is_none_or(|external| *external <= self.last_framed)
     }

@@ -212,6 +212,8 @@ impl DiskStore {
         if self.health.has_failed() {
             return self.journal.fresh.start(None, &mut self.out);
         }
+        let yields = self.pace().holds_frames();
+        self.journal.wal.set_yielding(yields);
         self.journal.wal_queue.flush(&mut self.journal.wal, &mut self.replicas, queue);
         self.durable_advanced();
         self.journal.fresh.start(Some(self.journal.wal_queue.framed_upto()), &mut self.out);
@@ -309,6 +311,7 @@ impl DiskStore {
     /// Starts applying more slots of the current piece, and ends the piece when all are done.
     fn apply_more(&mut self) {
         let at_a_time = self.pace().apply_at_a_time();
+        self.apply_pass.started_after = self.journal.wal.durable();
         if let Err(error) = self.applier().apply_more(at_a_time) {
             return self.fail(error);
         }

@@ -5,6 +5,10 @@
 //! were freed as soon as it is applied. Actual usage rises during a pass and drops at its end, so a
 //! rate based on it would oscillate, whereas debt is steady under a steady load. A pass starts with
 //! all debt below its cut and ends with as much again above it, so debt must stay below one half.
+//!
+//! On a disk that needs flushes, the pass and the WAL *alternate*: a group of apply writes follows
+//! each frame, and the next frame follows that group. Entries would queue behind those writes
+//! anyway, and so they share one frame and one flush (ADR 0058).
 
 use crate::disk_store::{
     apply::log_migration::LogMigration,
@@ -139,8 +143,30 @@ impl ApplyPacer<'_> {
         (part(settled, used), part(settled - given_out, used - done * below.ring_bytes as f64))
     }
 
-    /// How many slots to apply at a time.
+    /// How many slots to apply at a time, or zero while it is the WAL's turn.
     pub(crate) fn apply_at_a_time(&self) -> usize {
+        let depth = self.depth();
+        let awaits_frame = self.journal.wal_queue.under_way() > 0
+            && self.journal.wal.durable() == self.apply_pass.started_after;
+        if awaits_frame && self.alternates(depth) { 0 } else { depth }
+    }
+
+    /// Whether small WAL entries should wait for the pass's requests in flight.
+    pub(crate) fn holds_frames(&self) -> bool {
+        self.apply_pass.in_flight() > 0 && self.alternates(self.depth())
+    }
+
+    /// Whether the pass alternates with the WAL. One group for each frame may be too little for a
+    /// pass that is urgent or awaited, and a write that waits for free space must not block the WAL.
+    fn alternates(&self, depth: usize) -> bool {
+        self.journal.wal.is_flushing()
+            && depth < APPLY_IN_FLIGHT_MAX
+            && !self.apply_pass.is_prompt
+            && !self.health.full.holds()
+    }
+
+    /// Returns the number of slots in flight that the urgency of the pass calls for.
+    fn depth(&self) -> usize {
         let is_waited_for = self.apply_pass.is_draining()
             || self.journal.wal_queue.is_blocked()
             || self.is_space_awaited()

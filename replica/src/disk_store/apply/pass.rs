@@ -96,6 +96,8 @@ pub(crate) struct ApplyPass {
     checkpointed_ms: u64,
     /// Whether anything has needed this pass to end, so that it must not pause for a light load.
     pub(crate) is_prompt: bool,
+    /// The last entry that was durable when the pass last started writes.
+    pub(crate) started_after: EntryId,
 }
 
 impl ApplyPass {
@@ -118,6 +120,7 @@ impl ApplyPass {
             draining: false,
             checkpointed_ms: 0,
             is_prompt: false,
+            started_after: EntryId::ZERO,
         }
     }
 

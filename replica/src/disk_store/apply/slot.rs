@@ -42,7 +42,7 @@ const COPY_READ: u32 = SLOT_BLOCKS as u32;
 
 /// A slot is written here if that merges at least this many runs of the WAL into each write.
 /// `readback` would save its reads, but write each run separately.
-const RUNS_PER_WRITE_MIN: usize = 4;
+const RUNS_PER_WRITE_MIN: usize = 2;
 
 /// A slot that is being applied.
 #[derive(Debug)]

@@ -142,3 +142,31 @@ fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
     }
     assert_eq!(sizes[1], sizes[7], "the data file grows: {sizes:?} slots");
 }
+
+/// Returns the turns in which a frame and requests of the pass were in flight together, under a
+/// writer that never pauses.
+fn turns_with_overlap(flushes: bool) -> usize {
+    let options = DiskStoreOptions { unapplied_bytes_max: 16 * MIB, ..options() };
+    let mut rig = Rig::with_log(7, 256 * MIB, 32, options);
+    rig.disk_store.journal.wal.set_flushing(flushes);
+    rig.create(VOLUME, 1 << 16);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    let mut overlaps = 0;
+    for nth in 0..1500 {
+        writer.write(&mut rig, nth % 128 * 16 + nth / 128 % 8 * 2, 1, nth);
+        rig.disk_store.advance_commit(VOLUME, Lsn::new(rig.acked_lsn(VOLUME)));
+        rig.turn_with_all_ended();
+        let journal = &rig.disk_store.journal;
+        let has_frame = journal.wal_queue.framed_upto() > journal.wal.durable();
+        overlaps += usize::from(has_frame && rig.disk_store.apply_pass.in_flight() > 0);
+    }
+    assert!(rig.acked_lsn(VOLUME) > 1490, "the writer is served");
+    assert!(rig.disk_store.volumes()[0].applied_lsn > Lsn::ZERO, "a pass has ended");
+    overlaps
+}
+
+#[test]
+fn a_pass_and_the_log_alternate_only_on_a_disk_that_flushes() {
+    assert_eq!(turns_with_overlap(true), 0);
+    assert!(turns_with_overlap(false) > 0);
+}
