@@ -439,7 +439,7 @@ mod tests {
     fn a_ratio_is_that_of_the_middle_round_and_not_of_two_different_rounds() {
         let ratio = |own: &[f64]| {
             let results = vec![result("own", own), result(FLOOR, &[100.0, 400.0, 500.0])];
-            JobOutcome::new(job::sustained(), results).results[0].ratio_to_floor
+            JobOutcome::new(job::sustained(false), results).results[0].ratio_to_floor
         };
         // The disk became faster between the two turns of the second round.
         assert_eq!(ratio(&[90.0, 100.0, 450.0]), Some(0.9));
