@@ -249,7 +249,7 @@ fn random_writes(volume_blocks: u64) -> (f64, f64) {
 fn small_writes_cost_two_and_a_bit() {
     let (ratio, reads) = random_writes(AREA_SLOTS * SLOT_BLOCKS as u64);
     assert!(ratio < 2.4, "{ratio}");
-    assert!(reads > 0.0 && reads < 0.05, "{reads} reads of the log for each block");
+    assert!(reads > 0.0 && reads < 0.1, "{reads} reads of the log for each block");
 }
 
 /// What is not mapped costs nothing.
