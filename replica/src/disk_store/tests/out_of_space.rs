@@ -57,10 +57,8 @@ fn the_disk_grows_when_all_that_is_free_is_set_aside() {
     rig.create(OTHER, 1 << 24);
     Writer::attach(&mut rig, VOLUME, 1);
     rig.settle();
-    let mut slot = 0;
-    while rig.disk_store.credits().slots > 0 {
+    for slot in 0..rig.disk_store.storage.store.slots() {
         assert!(rig.reserve(VOLUME, range(slot * SLOT_BLOCKS as u64, 1)).1);
-        slot += 1;
     }
     rig.settle();
     assert!(rig.reserve(OTHER, range(0, 1)).1);

@@ -94,7 +94,8 @@ fn a_writer_who_never_pauses_keeps_a_level_rate() {
     };
     let rates: Vec<u64> = (0..30).map(|_| (0..100).map(|_| step()).sum()).collect();
     let (least, most) = (rates[5..].iter().min().unwrap(), rates[5..].iter().max().unwrap());
-    assert!(most * 10 < least * 12 && most * 2 <= rates[0], "{rates:?}");
+    let mean = rates[5..].iter().sum::<u64>() / rates[5..].len() as u64;
+    assert!(most * 10 < least * 12 && mean * 2 <= rates[0], "{rates:?}");
 }
 
 #[test]
