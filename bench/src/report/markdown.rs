@@ -192,7 +192,7 @@ mod tests {
         for words in [
             "## 4k random write QD32, for 600 s",
             "Each server by itself, on 4 GiB",
-            "| Holdfast, 3 replicas | 3,000 | 0.60× | 3,000 | 1,200 | 640 | 2 |",
+            "| Holdfast, 3 replicas | 3,000 | 0.60× | 8,000 | 0.38× | 0.27× | 3,000 | 1,200 | 640 | 2 |",
         ] {
             assert!(text.contains(words), "no {words:?} in {text}");
         }

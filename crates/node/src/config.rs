@@ -241,7 +241,7 @@ pub struct ScrubConfig {
 
 impl Default for ScrubConfig {
     fn default() -> Self {
-        Self { every_ms: 14 * 86_400_000, bytes_per_s: 32 << 20 }
+        Self { every_ms: 14 * 86_400_000, bytes_per_s: u64::MAX }
     }
 }
 

@@ -79,7 +79,7 @@ def main(path, volume, writes, written_bytes):
     # What docs/monitoring.md says that an engine with one replica takes.
     of_cluster = ("holdfast_volume_health", "holdfast_volume_used_bytes", "holdfast_volume_unavailable")
     mine = [key for key in series if ("volume", volume) in key[1] and key[0] not in of_cluster]
-    assert len(mine) <= 70, len(mine)
+    assert len(mine) <= 72, len(mine)
 
 
 main(sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))

@@ -393,7 +393,7 @@ pub const HUNTS: &[MutantCase] = &[
     MutantCase {
         mutant: Mutant::DiscardUnmarked,
         what: "a discard leaves no tombstone in the map, so a replica that was offline misses it",
-        places: &["replica/src/disk_store/apply/slot.rs"],
+        places: &["replica/src/disk_store/apply/merge.rs"],
         scenario: Scenario::Cluster,
         breaks: I7AppliedIsCommitted,
     },
