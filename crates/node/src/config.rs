@@ -245,6 +245,9 @@ impl Default for ScrubConfig {
     }
 }
 
+/// The most shards that a node runs. Each has its own buffers and receives every lease grant.
+pub const SHARDS_MAX: u16 = 64;
+
 /// Format of the directory as a whole; its parts carry versions of their own.
 /// 1 was a node by itself, whose catalogue was one file.
 pub const FORMAT_VERSION: u32 = 2;

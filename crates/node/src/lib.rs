@@ -46,15 +46,15 @@ pub mod uri;
 
 pub use api::stored_volume;
 pub use config::{
-    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, PlacementConfig, ScrubConfig,
-    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
+    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, PlacementConfig, SHARDS_MAX,
+    ScrubConfig, SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
 };
 
 pub use error::{NodeError, NotMounted};
 pub use frontends::client_limits::client_bytes_default;
 pub use startup::lifecycle::run;
 pub use startup::ready::{Ready, ReadyVolume};
-pub use startup::shards::{SHARDS_MAX, shard_count};
+pub use startup::shards::shard_count;
 pub use storage::added_disks::added_disks;
 pub use storage::catalogue_backups;
 pub use storage::data_dir::{DataDir, MARKER, check_mounted};

@@ -1,7 +1,7 @@
 //! Decides how many shards a node runs and which disks each gets, and starts them (ADR 0060).
 
 use crate::{
-    Config, NodeError,
+    Config, NodeError, SHARDS_MAX,
     frontends::client_limits,
     storage::disks::{self, CandidateDisk, DiskInventory},
 };
@@ -9,9 +9,6 @@ use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError}
 use holdfast_io::BufPool;
 use holdfast_types::{DiskId, NodeId};
 use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
-
-/// The most shards that a node runs. Each has its own buffers and receives every lease grant.
-pub const SHARDS_MAX: u16 = 64;
 
 /// What a shard needs beside its disks.
 #[derive(Clone)]
