@@ -43,9 +43,9 @@ start_load() {
 }
 stop_load() {
     touch /tmp/stop
-    wait $writer
-    kill $load || fail "fio has had an error: $(cat /tmp/fio)"
-    wait $load || true
+    wait "$writer"
+    kill "$load" || fail "fio has had an error: $(cat /tmp/fio)"
+    wait "$load" || true
 }
 
 start_supervisor() {
@@ -55,15 +55,15 @@ start_supervisor() {
 }
 replace_supervisor() {
     previous=$supervisor helper=$(helper_pid)
-    kill -TERM $previous
+    kill -TERM "$previous"
     holdfast device keep --hand-over &
     supervisor=$!
-    wait $previous
+    wait "$previous"
     soon test ! -e "/proc/$helper"
     goes_on "a new supervisor takes the device over"
 }
 # Later steps restart helpers by hand.
 kill_supervisor() {
-    kill -KILL $supervisor
-    wait $supervisor || rm /run/holdfast/device/.keeper.sock
+    kill -KILL "$supervisor"
+    wait "$supervisor" || rm /run/holdfast/device/.keeper.sock
 }

@@ -34,6 +34,7 @@ only_ublk() {
     fio --name=full --filename=/dev/holdfast/db --rw=randread --bs=4k --direct=1 --ioengine=libaio \
         --iodepth=256 --number_ios=512 --invalidate=0 --eta=never --output=/dev/null &
     local full=$!
+    # shellcheck disable=SC2016
     soon awk '{ exit $1 + $2 < 128 }' /sys/block/ublkb*/inflight
     say "the queue is full"
     kill_helper
