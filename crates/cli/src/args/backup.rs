@@ -154,7 +154,7 @@ pub(crate) struct TargetAddArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "S3")]
 pub(crate) struct S3Args {
-    /// The address of an S3-compatible store, such as https://s3.example.com [default:
+    /// The address of an S3-compatible store, such as `https://s3.example.com` [default:
     /// AWS_ENDPOINT_URL, or Amazon S3]
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
