@@ -29,7 +29,7 @@ function Node({ node, disks, activity }) {
     ['Replicas', count(load?.replicas)],
     ['IOPS', count(load && load.io.read_iops + load.io.write_iops)],
     ['Throughput', rate(load && load.io.read_bytes_per_s + load.io.write_bytes_per_s)],
-    [load?.shards.length > 1 ? `Busiest of ${load.shards.length} shards` : 'Data plane CPU', percent(load?.cpu_percent)],
+    [load?.shards && load.shards.length > 1 ? `Busiest of ${load.shards.length} shards` : 'Data plane CPU', percent(load?.cpu_percent)],
   ];
   const problem = node.error ?? node.metadata_fault;
   return html`
