@@ -197,7 +197,7 @@ fn in_sync(volume: &VolumeEvidence) -> Measurement {
 }
 
 impl ReplicaEvidence {
-    fn is_in_sync(&self) -> bool {
+    pub(super) fn is_in_sync(&self) -> bool {
         self.voter && matches!(self.state.as_str(), "streaming" | "idle")
     }
 

@@ -301,7 +301,8 @@ pub(super) fn bandwidth(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let remotes = || trace.members.iter().filter(|member| member.node != engine);
     let is_saturated = |member: &MemberTrace| member.backlog_percent >= BACKLOG_PERCENT_MIN;
     // If one connection drains freely, the engine's own link is not the limit.
-    let has_free_peer = remotes().any(|it| it.backlog_percent < 25 && it.ack_us.is_some());
+    let is_in_sync = |disk| volume.replicas.iter().any(|it| it.disk == disk && it.is_in_sync());
+    let has_free_peer = remotes().any(|it| it.backlog_percent < 25 && is_in_sync(it.disk));
     for member in remotes().filter(|member| is_saturated(member)) {
         let receiver = evidence.probe(member.node).and_then(CpuShares::of);
         let place = Place::Node(member.node);

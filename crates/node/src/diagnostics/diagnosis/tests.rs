@@ -218,6 +218,8 @@ fn slow_links_are_blamed_on_their_common_node() {
 fn a_backlog_blames_the_network_only_if_the_receiver_has_time() {
     let mut evidence = healthy();
     trace(&mut evidence).members[2].backlog_percent = 100;
+    // The other replica acknowledges too quickly for the probe to see a lag.
+    trace(&mut evidence).members[1].ack_us = None;
     assert_problems(&evidence, &[(SlowNetwork, "node3")]);
     probe(&mut evidence, 3).cpu = Some(CpuTime { run_us: 950_000, wait_us: 0 });
     assert_problems(&evidence, &[]);
