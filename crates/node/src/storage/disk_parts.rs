@@ -34,8 +34,8 @@ pub(crate) fn whole_of(path: &Path) -> &Path {
     path.parent().filter(|_| number.is_some_and(|it| it.parse::<u16>().is_ok())).unwrap_or(path)
 }
 
-/// Only a new, empty directory is divided into `wanted` parts. An existing disk stays whole, and a
-/// divided directory keeps its parts whatever the setting says.
+/// Only a new, empty directory is divided into `wanted` parts. An existing disk stays whole. A
+/// divided directory never loses a part, and gains parts if `wanted` is higher.
 fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec<DiskConfig> {
     let path = &disk.path;
     let is_directory = if path.exists() { path.is_dir() } else { !is_device_name(path) };
