@@ -49,6 +49,19 @@ devices:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
+# NFS servers for ReadWriteMany file systems. Their pods start when the first such claim is used. See docs/shares.md.
+shares:
+  enabled: true
+  image:
+    # Where you have pushed what `deploy/image/build --share` made. Default: image.repository with the suffix -share.
+    repository: ""
+    # Default: image.tag.
+    tag: ""
+  # A node that is cut off for longer loses its locks. After a failover, the others wait this long for a dead one.
+  leaseSeconds: 12
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+
 # Of each other container.
 resources:
   requests: {cpu: 10m, memory: 80Mi}

@@ -26,12 +26,14 @@ END
     k kustomize "$scratch"
 }
 
+have_clients() { if is_gone configmap/clients; then k create configmap clients --from-file "$here/clients"; fi; }
+
 start_client() {
     local client_image=$TOOLS_IMAGE pause=0.1
     # Each write starts a process, so all clients together would saturate two cores.
     ((${#examples[@]} <= 2)) || pause=0.5
     case $1 in
-    etcd | s3 | wordpress) ;;
+    etcd | s3 | wordpress*) ;;
     *) client_image=$(sed -n 's/^ *image: //p' "$here/../examples/$1.yaml") ;;
     esac
     k create -f - <<END
@@ -89,7 +91,7 @@ move_examples() {
 start_examples() {
     local name
     create_marked <"$here/../examples/sync-class.yaml"
-    k create configmap clients --from-file "$here/clients"
+    have_clients
     steer_to "$1"
     for name in "${examples[@]}"; do
         k create secret generic "$name" --from-literal "password=$(new_password)" --from-literal "root-password=$(new_password)"

@@ -1,10 +1,10 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
 # The kinds of volumes, each tried with bare pods.
 
-# claim_spec ACCESS [CLASS [MORE]]
-claim_spec() { echo "{accessModes: [$1], storageClassName: ${2:-holdfast}, resources: {requests: {storage: 1Gi}}${3:+, $3}}"; }
+# claim_spec ACCESS [CLASS [MORE [SIZE]]]
+claim_spec() { echo "{accessModes: [$1], storageClassName: ${2:-holdfast}, resources: {requests: {storage: ${4:-1Gi}}}${3:+, $3}}"; }
 
-# claim NAME ACCESS [CLASS [MORE]]
+# claim NAME ACCESS [CLASS [MORE [SIZE]]]
 claim() {
     k create -f - <<END
 apiVersion: v1
@@ -23,6 +23,7 @@ kind: Pod
 metadata: {name: $1}
 spec:
   terminationGracePeriodSeconds: 1
+  securityContext: ${pod_security-null}
   affinity:
     nodeAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:

@@ -16,11 +16,14 @@ find_binary() {
 }
 
 # build_image ARCHIVE TAG...: builds one image of $HOLDFAST_BIN that has all these tags.
-build_image() (
+build_image() { build_tagged $IMAGE "$1" "${*:2}"; }
+
+# build_tagged REPOSITORY ARCHIVE TAGS [OPTION...]: the same, with options for deploy/image/build.
+build_tagged() (
     dir=$(mktemp -d)
     trap 'rm -rf "$dir"' EXIT
-    "$(dirname "${BASH_SOURCE[0]}")/../../deploy/image/build" --program "$HOLDFAST_BIN" "$1"
-    tar -xOf "$1" ./index.json | jq --arg image $IMAGE '.manifests |= [.[0] + ($ARGS.positional[] |
-        {annotations: {"org.opencontainers.image.ref.name": "\($image):\(.)"}})]' --args "${@:2}" >"$dir/index.json"
-    tar -C "$dir" -rf "$1" ./index.json
+    "$(dirname "${BASH_SOURCE[0]}")/../../deploy/image/build" --program "$HOLDFAST_BIN" "${@:4}" "$2"
+    tar -xOf "$2" ./index.json | jq --arg image "$1" --arg tags "$3" '.manifests |= [.[0] + ($tags | split(" ")[] |
+        {annotations: {"org.opencontainers.image.ref.name": "\($image):\(.)"}})]' >"$dir/index.json"
+    tar -C "$dir" -rf "$2" ./index.json
 )

@@ -20,6 +20,7 @@ mod qos;
 mod quick_start;
 mod restore;
 mod security;
+mod share;
 mod snapshot;
 mod store;
 pub(crate) mod time;
@@ -48,6 +49,7 @@ pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};
 pub(crate) use restore::{ProtectArgs, RestoreArgs, StandbyCommand};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
+pub(crate) use share::{ShareArgs, ShareServerArgs, SharedFs};
 pub(crate) use snapshot::{
     DataSource, ScheduleCommand, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs,
     SnapshotRef,
@@ -133,6 +135,12 @@ pub(crate) enum Command {
     /// Use volumes as block devices or file systems on this machine.
     #[command(subcommand)]
     Device(DeviceCommand),
+    /// Export a volume's file system over NFS. Needs root and NFS-Ganesha.
+    ///
+    /// An empty volume is formatted first. Run the command on several machines: one serves, and the
+    /// others take over when it stops or its node fails. Clients keep their open files and locks. The
+    /// command runs until SIGTERM or Ctrl-C.
+    Share(Box<ShareArgs>),
     /// List, add, drain and remove the disks that hold replicas.
     #[command(subcommand)]
     Disk(DiskCommand),

@@ -14,7 +14,10 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
     if mounts {
         holdfast_device::needs_root()?;
     }
+    let shares =
+        if args.shares { Some(holdfast_kubernetes::Shares::connect().await?) } else { None };
     let config = Config {
+        shares,
         socket: args.endpoint.0.clone(),
         client: args.api.given_or_found().await?,
         controls: args.part != CsiPart::Node,

@@ -10,8 +10,8 @@ use crate::{
     stop::StopSignals,
 };
 use holdfast_kubernetes::{
-    Check, Error, EvictionMethod, FailoverConfig, Guards, Outcome, Prepare, Restore, Spread,
-    Targets, TokenStore,
+    Check, Error, EvictionMethod, FailoverConfig, Guards, Outcome, Prepare, Restore,
+    SharePlacement, Spread, Targets, TokenStore,
 };
 use holdfast_types::text::printable_lines;
 use std::{process::ExitCode, time::Duration};
@@ -49,9 +49,14 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         KubernetesCommand::RestartPods { name } => {
             let mut stop = StopSignals::new()?;
             tokio::select! {
-                            ended = holdfast_kubernetes::restart_pods(&name, lost_mounts) => match ended? {},
-            () = stop.next() => {}
+                ended = holdfast_kubernetes::restart_pods(&name, lost_mounts) => match ended? {},
+                () = stop.next() => {}
             }
+        }
+        KubernetesCommand::Shares { pod, server } => {
+            let (mut stop, settings) =
+                (StopSignals::new()?, crate::share::settings(&server).await?);
+            holdfast_kubernetes::serve_shares(&pod, &settings, stop.next()).await?;
         }
         KubernetesCommand::Tokens { secret, join_token_file, api } => {
             let mut stop = StopSignals::new()?;
@@ -172,9 +177,10 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
     });
     let spread = args.controllers.zip(args.nodes);
     let spread = spread.map(|(deployment, daemon_set)| Spread { deployment, daemon_set });
+    let shares = args.shares.then(|| SharePlacement { client: client.clone(), gone_after });
     let mut stop = StopSignals::new()?;
     tokio::select! {
-        ended = holdfast_kubernetes::control(&client, lost, guards, spread) => match ended? {},
+        ended = holdfast_kubernetes::control(&client, lost, guards, spread, shares) => match ended? {},
         () = stop.next() => Ok(()),
     }
 }

@@ -28,6 +28,7 @@ mod progress;
 mod quick_start;
 mod recover;
 mod secrets;
+mod share;
 mod shell;
 mod size;
 mod stop;
@@ -153,6 +154,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Backup(command) => commands::backup(&command).await,
         Command::Standby(command) => commands::standby(&command).await,
         Command::Device(command) => commands::device(&command).await,
+        Command::Share(args) => share::run(*args).await,
         Command::Disk(command) => commands::disk(&command).await,
         Command::Doctor(args) => doctor::run(*args).await,
         Command::Csi(args) => csi::run(&args).await,

@@ -48,16 +48,15 @@ impl VolumeUsageMode {
         let files = match &capability.access_type {
             None => return Err(missing("access type")),
             Some(AccessType::Block(_)) => None,
-            Some(AccessType::Mount(_)) if shared && !read_only => {
-                return Err(Status::invalid_argument(
-                    "a file system cannot be written by several nodes at once; use ReadWriteOnce, \
-                     or volumeMode Block",
-                ));
-            }
             Some(AccessType::Mount(mount)) => {
                 let fs = match mount.fs_type.as_str() {
                     "" | "ext4" => Fs::Ext4,
                     "xfs" => Fs::Xfs,
+                    "btrfs" if shared && !read_only => {
+                        return Err(Status::invalid_argument(
+                            "btrfs cannot be ReadWriteMany; use ext4 or xfs",
+                        ));
+                    }
                     "btrfs" => Fs::Btrfs,
                     other => {
                         return Err(Status::invalid_argument(format!(
@@ -69,6 +68,11 @@ impl VolumeUsageMode {
             }
         };
         Ok(Self { shared, read_only, alone, files })
+    }
+
+    /// The file system, if several nodes write to it and therefore need an NFS server.
+    pub(crate) fn share(&self) -> Option<&FilesystemUsage> {
+        self.files.as_ref().filter(|_| self.shared && !self.read_only)
     }
 
     /// The same for all that a request names, of which there must be one.
@@ -97,10 +101,11 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_never_write_one_file_system() {
+    fn several_writers_of_a_file_system_need_a_share() {
         for mode in [Mode::MultiNodeMultiWriter, Mode::MultiNodeSingleWriter] {
-            assert!(used(mode, Some("ext4")).is_err());
-            assert!(used(mode, None).is_ok_and(|usage| usage.shared && !usage.read_only));
+            assert!(used(mode, Some("ext4")).is_ok_and(|usage| usage.share().is_some()));
+            assert!(used(mode, Some("btrfs")).is_err());
+            assert!(used(mode, None).is_ok_and(|usage| usage.shared && usage.share().is_none()));
         }
         assert!(used(Mode::MultiNodeReaderOnly, Some("xfs")).is_ok_and(|usage| usage.read_only));
         assert!(used(Mode::SingleNodeWriter, Some("ntfs")).is_err());

@@ -12,12 +12,14 @@ use tonic::Status;
 const FOREIGN: &str = "csi.storage.k8s.io/";
 /// What a class may say, and what may be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
-                     backupTarget, backupSchedules, protectionRetention, maxIops, maxBandwidth, \
+                     nfsOptions, backupTarget, backupSchedules, protectionRetention, maxIops, maxBandwidth, \
                      burstSeconds, weight";
 const MUTABLE: &str =
     "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight";
 /// Where options for the program that makes a file system wait for it.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
+/// Further options for the nodes' mounts of a ReadWriteMany file system.
+pub(crate) const NFS_OPTIONS: &str = "nfsOptions";
 /// Whether the machine that uses a volume encrypts it: `luks`, or `none`.
 pub(crate) const ENCRYPTION: &str = "encryption";
 
@@ -46,7 +48,7 @@ impl Parameters {
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(FOREIGN)) {
             match name.as_str() {
                 "blockSize" => found.block_bytes = Some(number(name, value)?),
-                MAKE_OPTIONS | ENCRYPTION => {
+                MAKE_OPTIONS | NFS_OPTIONS | ENCRYPTION => {
                     drop(found.context.insert(name.clone(), value.clone()))
                 }
                 _ if backup_policy::NAMES.contains(&name.as_str()) => {}
@@ -127,6 +129,12 @@ impl Parameters {
                 )
             })
     }
+}
+
+/// The options for `mkfs` in a volume's context.
+pub(crate) fn make_options(context: &HashMap<String, String>) -> Vec<String> {
+    let options = context.get(MAKE_OPTIONS).map_or("", String::as_str);
+    options.split_whitespace().map(str::to_owned).collect()
 }
 
 /// The parameters of a snapshot class or a group snapshot class.

@@ -35,6 +35,8 @@ pub struct Config {
     pub devices: holdfast_device::DeviceChoice,
     /// Take a volume from a node that has not answered anybody for so long.
     pub gone_after: Duration,
+    /// Provides ReadWriteMany file systems, which are refused without it.
+    pub shares: Option<holdfast_kubernetes::Shares>,
 }
 
 /// Serves until `end`. What is under way then goes on to its end.
@@ -53,13 +55,26 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
         devices,
         gone_after,
         socket,
+        shares,
     } = config;
     if mounts && !needs_supervisor {
         std::thread::spawn(holdfast_device::take_up);
     }
-    let controller = controls.then(|| ControllerService::new(client.clone(), gone_after));
+    if mounts {
+        // The kubelet has the driver's name in each staging path.
+        let is_staged = |dir: &std::path::Path| dir.iter().any(|part| part == crate::DRIVER);
+        std::thread::spawn(move || holdfast_share::client::keep_alive(is_staged));
+    }
+    let controller =
+        controls.then(|| ControllerService::new(client.clone(), gone_after, shares.clone()));
     let node = mounts.then(|| {
-        NodeServer::new(NodeService::new(client.clone(), node_name, needs_supervisor, devices))
+        NodeServer::new(NodeService::new(
+            client.clone(),
+            node_name,
+            needs_supervisor,
+            devices,
+            shares,
+        ))
     });
     let served = Server::builder()
         .add_service(IdentityServer::new(IdentityService { client }))

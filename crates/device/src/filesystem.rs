@@ -12,7 +12,7 @@ use holdfast_io::{
     signature::{DetectedSignature, SignatureUsage},
 };
 use rustix::fs::{Mode, OFlags, open};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::{
     fs::File,
     io::{self, Seek as _, SeekFrom},
@@ -24,7 +24,7 @@ use std::{
 const GROWTH_BYTES_MIN: u64 = 4 << 20;
 
 /// One that can be made.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fs {
     /// The ext4 file system.

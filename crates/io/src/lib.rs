@@ -20,6 +20,7 @@ pub mod loop_device;
 pub mod mountinfo;
 pub mod net;
 pub mod netlink;
+pub mod netns;
 pub mod signature;
 pub mod text;
 pub mod ublk;

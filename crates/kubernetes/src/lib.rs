@@ -4,6 +4,7 @@
 //! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
 //! - [`control`]: fails over the pods of lost nodes, guards nodes against drains and scale-downs,
 //!   and labels volumes with their claims and pods.
+//! - [`Shares`] and [`serve_shares`]: export ReadWriteMany file systems over NFS.
 //! - [`Targets`]: adds the chart's backup targets from their Secrets.
 //! - [`Restore`]: restores the volumes of claims from a backup target.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
@@ -22,6 +23,7 @@ mod prepare;
 mod record;
 mod restore;
 mod scheduling;
+mod shares;
 mod spread;
 mod standby;
 mod targets;
@@ -34,6 +36,7 @@ pub use guards::Guards;
 pub use lost_devices::{LostMount, restart_pods};
 pub use prepare::{Prepare, prepare};
 pub use restore::{Outcome, Restore, RestoredClaim};
+pub use shares::{ShareRecord, Shares, agent::serve_shares, placement::SharePlacement};
 pub use spread::Spread;
 pub use standby::{Standby, await_standby};
 pub use targets::Targets;
@@ -89,12 +92,14 @@ pub async fn control(
     lost: Option<FailoverConfig>,
     guards: Option<Guards>,
     spread: Option<Spread>,
+    shares: Option<SharePlacement>,
 ) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
     tokio::select! {
         Some(never) = async { Some(lost?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(guards?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(spread?.run(&kube).await) } => Ok(never),
+        Some(never) = async { Some(shares?.run(&kube).await) } => Ok(never),
         never = claims::run(&kube, client) => Ok(never),
         never = minimums::run(&kube, client) => Ok(never),
     }

@@ -20,7 +20,10 @@ const WATCH_MAX: Duration = Duration::from_secs(WATCH_S as u64 + 10);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// By name: what matters of an object, and since when it is known to be so. Nothing is known while the server is away.
-pub(crate) struct WatchCache<T>(RefCell<BTreeMap<String, Entry<T>>>);
+pub(crate) struct WatchCache<T> {
+    entries: RefCell<BTreeMap<String, Entry<T>>>,
+    selector: &'static str,
+}
 
 struct Entry<T> {
     value: T,
@@ -31,24 +34,29 @@ struct Entry<T> {
 
 impl<T: Clone + PartialEq> WatchCache<T> {
     pub(crate) fn new() -> Self {
-        Self(RefCell::default())
+        Self::selecting("")
+    }
+
+    /// A cache of only the objects that match a label selector.
+    pub(crate) fn selecting(selector: &'static str) -> Self {
+        Self { entries: RefCell::default(), selector }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<(T, Instant)> {
-        self.0.borrow().get(name).map(|entry| (entry.value.clone(), entry.since))
+        self.entries.borrow().get(name).map(|entry| (entry.value.clone(), entry.since))
     }
 
     pub(crate) fn has_changed(&self, name: &str) -> bool {
-        self.0.borrow().get(name).is_some_and(|entry| entry.has_changed)
+        self.entries.borrow().get(name).is_some_and(|entry| entry.has_changed)
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
-        self.0.borrow().keys().cloned().collect()
+        self.entries.borrow().keys().cloned().collect()
     }
 
     /// That an object is so by now; `None`: it is gone, or of no interest.
     pub(crate) fn note(&self, name: String, now: Option<T>) {
-        let mut all = self.0.borrow_mut();
+        let mut all = self.entries.borrow_mut();
         match now {
             Some(now) if all.get(&name).is_some_and(|before| before.value == now) => {}
             Some(value) => {
@@ -65,11 +73,11 @@ impl<T: Clone + PartialEq> WatchCache<T> {
     {
         loop {
             let list = async || {
-                let listed = api.list(&ListParams::default()).await;
-                listed.inspect_err(|_| self.0.borrow_mut().clear()).map_err(Error::from)
+                let listed = api.list(&ListParams::default().labels(self.selector)).await;
+                listed.inspect_err(|_| self.entries.borrow_mut().clear()).map_err(Error::from)
             };
             let all = crate::persist(PAUSE, list).await;
-            self.0
+            self.entries
                 .borrow_mut()
                 .retain(|name, _| all.iter().any(|it| it.meta().name.as_ref() == Some(name)));
             all.iter().for_each(|it| self.note(it.name_any(), of(it)));
@@ -92,7 +100,8 @@ impl<T: Clone + PartialEq> WatchCache<T> {
         K: Resource + Clone + DeserializeOwned + Debug,
     {
         let broke = |error: &kube::Error| tracing::debug!(%error, "a Kubernetes watch failed");
-        let events = api.watch(&WatchParams::default().timeout(WATCH_S), &version).await;
+        let params = WatchParams::default().labels(self.selector).timeout(WATCH_S);
+        let events = api.watch(&params, &version).await;
         let mut events = pin!(events.inspect_err(broke).ok()?);
         while let Some(event) = events.next().await {
             version = match event.inspect_err(broke).ok()? {

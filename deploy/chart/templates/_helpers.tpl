@@ -83,7 +83,11 @@ securityContext:
 {{- if or (eq $switch "true") (and (eq $switch "auto") ((first .).Capabilities.APIVersions.Has (last .))) }}true{{ end }}
 {{- end }}
 
-{{/* `helm upgrade --reuse-values` of an earlier chart has no `snapshots`. */}}
+{{/* `helm upgrade --reuse-values` of an earlier chart has neither `shares` nor `snapshots`. */}}
+{{- define "holdfast.shares" -}}
+{{ if (.Values.shares).enabled }}true{{ end }}
+{{- end }}
+
 {{- define "holdfast.snapshots" -}}
 {{ include "holdfast.switchedOn" (list . (.Values.snapshots).enabled "snapshot.storage.k8s.io/v1") }}
 {{- end }}

@@ -25,7 +25,7 @@ spec:
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
           command: [holdfast, csi, --part=controller, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
-          args: [--gone-after={{ .Values.controller.goneAfter }}, --token-file=/tokens/viewer]
+          args: [--gone-after={{ .Values.controller.goneAfter }}, --token-file=/tokens/viewer{{ if include "holdfast.shares" . }}, --shares{{ end }}]
           startupProbe:
             exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
             periodSeconds: 3
@@ -51,6 +51,9 @@ spec:
             - --token-file=/tokens/viewer
             - --controllers=holdfast-controller
             - --nodes=holdfast-node
+            {{- if include "holdfast.shares" . }}
+            - --shares
+            {{- end }}
             {{- if .Values.guard.enabled }}
             - --guards=holdfast-guard
             {{- end }}

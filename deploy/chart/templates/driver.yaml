@@ -21,7 +21,11 @@ spec:
       labels: {{ include "holdfast.labels" "driver" }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
+      {{- if include "holdfast.shares" . }}
+      serviceAccountName: holdfast-driver
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       # The kernel's NBD client is spoken to in the machine's own network only. Nothing listens there.
       hostNetwork: true
       # A file system that is being made is made to the end.
@@ -30,7 +34,7 @@ spec:
         - name: driver
           {{- include "holdfast.image" . | nindent 10 }}
           command: [holdfast, csi, --part=node, --keeper, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
-          args: [--node-name=$(NODE)]
+          args: [--node-name=$(NODE){{ if include "holdfast.shares" . }}, --shares{{ end }}]
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: HOLDFAST_DEVICE_KIND, value: {{ .Values.devices.kind | default "auto" | quote }}}

@@ -60,8 +60,8 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
 {{- end }}
-{{- if or $lost .Values.guard.enabled }}
-  # Taints of lost nodes, and annotations for the cluster autoscaler.
+{{- if or $lost .Values.guard.enabled (include "holdfast.shares" .) }}
+  # Taints of lost nodes, annotations for the cluster autoscaler, and the label that starts the shares' pods.
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
 {{- end }}
 {{- if $lost }}
@@ -84,4 +84,9 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
 {{- if .Values.guard.enabled }}
   - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [holdfast-guard], verbs: [patch]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [holdfast-guard], verbs: [get, patch]}
+{{- end }}
+{{- if include "holdfast.shares" . }}
+  - {apiGroups: [""], resources: [services], verbs: [get, list, create, patch, delete]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-share-clients], verbs: [get]}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, update, delete]}
 {{- end }}

@@ -1,14 +1,14 @@
 # shellcheck shell=bash
 # A write is an upload: a row in the database and a file on the other volume. It is found by the row, then read.
 call() {
-    http http://wordpress/xmlrpc.php -H 'Content-Type: text/xml' --data-binary \
+    http "http://$APPLICATION/xmlrpc.php" -H 'Content-Type: text/xml' --data-binary \
         "<methodCall><methodName>$1</methodName><params>$(printf '<param><value>%s</value></param>' \
             '<int>1</int>' '<string>admin</string>' "<string>$PASSWORD</string>" "<struct>$2</struct>")</params></methodCall>"
 }
 member() { echo "<member><name>$1</name><value><$2>$3</$2></value></member>"; }
 
 prepare() {
-    http 'http://wordpress/wp-admin/install.php?step=2' -o /dev/null -d weblog_title=Test -d user_name=admin -d blog_public=0 \
+    http "http://$APPLICATION/wp-admin/install.php?step=2" -o /dev/null -d weblog_title=Test -d user_name=admin -d blog_public=0 \
         -d admin_email=admin@wordpress.invalid -d "admin_password=$PASSWORD" -d "admin_password2=$PASSWORD"
 }
 put() {

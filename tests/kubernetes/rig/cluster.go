@@ -23,12 +23,16 @@ type Cluster struct {
 	t      testing.TB
 	number int32
 	bridge string
+	hung   *time.Timer
 }
 
 var clusters atomic.Int32
 
 // Address is one of its network; the test itself has the first.
 func (c *Cluster) Address(host int) string { return fmt.Sprintf("10.77.%d.%d", c.number, host) }
+
+// Allow gives the test this much time instead of five minutes.
+func (c *Cluster) Allow(limit time.Duration) { c.hung.Reset(limit) }
 
 // Bare makes machines on which nothing runs. They go with the test.
 func Bare(t testing.TB, machines int) *Cluster {
@@ -43,7 +47,7 @@ func Bare(t testing.TB, machines int) *Cluster {
 	Run(t, "ip", "link", "add", c.bridge, "address", "02:00:00:00:00:01", "up", "type", "bridge")
 	Run(t, "ip", "address", "add", c.Address(1)+"/24", "dev", c.bridge)
 	// I/O that waits for a volume would keep the test's process from ending, and only fails when its device does.
-	hung := time.AfterFunc(5*time.Minute, func() {
+	c.hung = time.AfterFunc(5*time.Minute, func() {
 		t.Error("the test hangs")
 		showLogs(t, dir)
 		for _, m := range c.Machines {
@@ -51,7 +55,7 @@ func Bare(t testing.TB, machines int) *Cluster {
 		}
 	})
 	t.Cleanup(func() {
-		hung.Stop()
+		c.hung.Stop()
 		if t.Failed() {
 			showLogs(t, dir)
 		}

@@ -29,6 +29,10 @@ pub(crate) struct CsiArgs {
     /// The kernel interface that provides new devices.
     #[arg(long, value_enum, default_value_t = KindArg::Auto, env = "HOLDFAST_DEVICE_KIND")]
     pub(crate) device_kind: KindArg,
+    /// Provide ReadWriteMany file systems through the NFS servers of the Helm chart. Needs access to
+    /// the Kubernetes API.
+    #[arg(long)]
+    pub(crate) shares: bool,
     /// The name of this machine's node, so that the driver can register before that node has
     /// started [default: the name that the node reports]
     #[arg(long, value_name = "NAME")]

@@ -1,7 +1,7 @@
 //! `holdfast kubernetes …`
 
 use super::{
-    ApiArgs, AtArgs, FromArg,
+    ApiArgs, AtArgs, FromArg, ShareServerArgs,
     backup::{grace, rate},
     restore::Overrides,
     values::{DurationArg, label},
@@ -33,6 +33,14 @@ pub(crate) enum KubernetesCommand {
         /// The Kubernetes name of this node.
         #[arg(long)]
         name: String,
+    },
+    /// Run the NFS servers of the shares that are assigned to this pod. Runs until SIGTERM or Ctrl-C.
+    Shares {
+        /// The name of this pod.
+        #[arg(long)]
+        pod: String,
+        #[command(flatten)]
+        server: ShareServerArgs,
     },
     /// Keep a valid join token and viewer token in a Secret while the cluster is secure. Runs until
     /// SIGTERM or Ctrl-C.
@@ -145,6 +153,9 @@ pub(crate) struct ControlArgs {
     /// The DaemonSet of the nodes.
     #[arg(long, value_name = "NAME")]
     pub(crate) nodes: Option<String>,
+    /// Assign ReadWriteMany file systems to the pods that serve them.
+    #[arg(long)]
+    pub(crate) shares: bool,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

@@ -71,6 +71,7 @@ impl SizeRange {
 pub(super) struct VolumeRequest {
     pub(super) create: CreateVolume,
     size: SizeRange,
+    usages: Vec<VolumeUsageMode>,
     parameters: Parameters,
     source: Option<proto::VolumeContentSource>,
 }
@@ -107,7 +108,7 @@ impl VolumeRequest {
             source: None,
             qos: parameters.qos,
         };
-        Ok(Self { create, size, parameters, source })
+        Ok(Self { create, size, usages, parameters, source })
     }
 
     /// Checks that an existing volume of the requested name satisfies the request.
@@ -133,6 +134,7 @@ impl ControllerService {
     /// Has a volume there. One of that name that is already what is asked for is it.
     pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
+        self.check_usable(&asked.usages, &asked.parameters.context)?;
         let policy = asked.parameters.backups.as_ref();
         if let Some(policy) = policy {
             self.check_policy(policy).await?;

@@ -9,8 +9,12 @@ use holdfast_api::types::{
     BackupStatus, HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus, VolumePhase,
     VolumeStatus,
 };
+use holdfast_kubernetes::ShareRecord;
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
 use tonic::Status;
 
 /// How a token begins that continues a list; the position in the list follows.
@@ -66,8 +70,11 @@ fn timestamp(unix_ms: u64) -> prost_types::Timestamp {
 }
 
 /// The nodes that a volume was given to.
-pub(super) fn published(volume: &VolumeStatus) -> Vec<String> {
-    volume.attached.iter().flat_map(|at| at.users.keys().cloned()).collect()
+pub(super) fn published(volume: &VolumeStatus, share: Option<&ShareRecord>) -> Vec<String> {
+    match share {
+        Some(share) => share.nodes.iter().cloned().collect(),
+        None => volume.attached.iter().flat_map(|at| at.users.keys().cloned()).collect(),
+    }
 }
 
 /// What is wrong with a volume.
@@ -139,11 +146,17 @@ impl Page {
         (volumes, next)
     }
 
-    pub(super) fn of_volumes(&self, volumes: Vec<VolumeStatus>) -> proto::ListVolumesResponse {
+    pub(super) fn of_volumes(
+        &self,
+        volumes: Vec<VolumeStatus>,
+        shares: &BTreeMap<String, ShareRecord>,
+    ) -> proto::ListVolumesResponse {
         let (volumes, next_token) = self.cut(volumes);
         let entry = |it: &VolumeStatus| list_volumes_response::Entry {
             volume: Some(volume(it)),
-            status: Some(list_volumes_response::VolumeStatus { published_node_ids: published(it) }),
+            status: Some(list_volumes_response::VolumeStatus {
+                published_node_ids: published(it, shares.get(&it.id)),
+            }),
         };
         proto::ListVolumesResponse { entries: volumes.iter().map(entry).collect(), next_token }
     }

@@ -12,13 +12,14 @@ mod describe;
 mod group;
 mod metadata;
 mod publish;
+mod share;
 mod snapshot;
 mod source;
 
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
-    parameters::Parameters,
+    parameters::{Parameters, is_encrypted},
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
     status::{is_gone, missing, of_api},
     topology,
@@ -28,7 +29,8 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{Expect, ResizeVolume, SetPlacement, SetReplicas, VolumePhase, VolumeStatus},
 };
-use std::time::Duration;
+use holdfast_kubernetes::Shares;
+use std::{collections::HashMap, time::Duration};
 use tonic::{Request, Response, Status};
 
 /// What is claimed to orchestrators.
@@ -56,15 +58,45 @@ const CAPABILITIES: [rpc::Type; 16] = [
 pub(crate) struct ControllerService {
     client: Client,
     gone_after: Duration,
+    shares: Option<Shares>,
     turns: VolumeLocks,
     /// By the name of a snapshot or group. Creating one does not block other calls on its volumes.
     snapshot_turns: VolumeLocks,
 }
 
 impl ControllerService {
-    pub(crate) fn new(client: Client, gone_after: Duration) -> Self {
+    pub(crate) fn new(client: Client, gone_after: Duration, shares: Option<Shares>) -> Self {
         let (turns, snapshot_turns) = Default::default();
-        Self { client, gone_after, turns, snapshot_turns }
+        Self { client, gone_after, shares, turns, snapshot_turns }
+    }
+
+    /// Checks that this driver can provide a volume with this context in all of these modes.
+    fn check_usable(
+        &self,
+        usages: &[VolumeUsageMode],
+        context: &HashMap<String, String>,
+    ) -> Result<(), Status> {
+        if usages.iter().any(|usage| usage.share().is_some()) {
+            self.shares()?;
+            if is_encrypted(context)? {
+                return Err(Status::invalid_argument(
+                    "a ReadWriteMany file system cannot use LUKS, because its NFS server does not \
+                     receive the passphrase",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the id of a volume, or `None` if the handle has no id and there is no such volume.
+    async fn id_of(&self, volume: &VolumeHandle) -> Result<Option<String>, Status> {
+        if volume.id.is_some() || self.shares.is_none() {
+            return Ok(volume.id.clone());
+        }
+        match self.client.volume(&volume.name).await {
+            Err(error) if is_gone(&error) => Ok(None),
+            found => Ok(Some(found.map_err(|error| of_api(&error))?.id)),
+        }
     }
 
     /// Does something to a volume, given by its handle or name, to the end and by itself.
@@ -107,9 +139,11 @@ impl ControllerService {
     async fn delete(&self, volume_id: &str) -> Result<(), Status> {
         // Not by `find`: a node may not have heard of the volume yet, and only changes ask the metadata group.
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
-        match self.only(volume.id).delete_volume(&volume.name).await {
-            Err(error) if !is_gone(&error) => Err(of_api(&error)),
-            _ => Ok(()),
+        let id = self.id_of(&volume).await?;
+        match (self.only(volume.id).delete_volume(&volume.name).await, id) {
+            (Err(error), _) if !is_gone(&error) => Err(of_api(&error)),
+            (_, Some(id)) => self.delete_share(&id).await,
+            (_, None) => Ok(()),
         }
     }
 
@@ -200,7 +234,8 @@ impl Controller for ControllerService {
         }
         self.find(&asked.volume_id).await?;
         let usable = VolumeUsageMode::of_all(&asked.volume_capabilities)
-            .and_then(|_| Parameters::of_new(&asked.parameters, &asked.mutable_parameters));
+            .and_then(|usages| self.check_usable(&usages, &asked.volume_context))
+            .and_then(|()| Parameters::of_new(&asked.parameters, &asked.mutable_parameters));
         let answer = match usable {
             Err(why) => proto::ValidateVolumeCapabilitiesResponse {
                 confirmed: None,
@@ -226,7 +261,7 @@ impl Controller for ControllerService {
         let proto::ListVolumesRequest { max_entries, starting_token } = request.into_inner();
         let page = describe::Page::of(max_entries, &starting_token)?;
         let volumes = self.client.volumes().await.map_err(|error| of_api(&error))?;
-        Ok(Response::new(page.of_volumes(volumes)))
+        Ok(Response::new(page.of_volumes(volumes, &self.shares_in_use().await?)))
     }
 
     async fn get_capacity(
@@ -235,8 +270,11 @@ impl Controller for ControllerService {
     ) -> Result<Response<proto::GetCapacityResponse>, Status> {
         let asked = request.into_inner();
         let parameters = Parameters::of_new(&asked.parameters, &[].into())?;
-        let usable =
-            asked.volume_capabilities.iter().all(|it| VolumeUsageMode::of(Some(it)).is_ok());
+        let usable = asked.volume_capabilities.iter().all(|it| {
+            VolumeUsageMode::of(Some(it))
+                .and_then(|usage| self.check_usable(&[usage], &parameters.context))
+                .is_ok()
+        });
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
         // Every member can use every volume. A driver can register before its node has joined.
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
@@ -284,7 +322,8 @@ impl Controller for ControllerService {
         request: Request<proto::ControllerGetVolumeRequest>,
     ) -> Result<Response<proto::ControllerGetVolumeResponse>, Status> {
         let volume = self.find(&request.into_inner().volume_id).await?;
-        let published_node_ids = describe::published(&volume);
+        let published_node_ids =
+            describe::published(&volume, self.share_of(&volume.id).await?.as_ref());
         Ok(Response::new(proto::ControllerGetVolumeResponse {
             volume: Some(describe::volume(&volume)),
             status: Some(proto::controller_get_volume_response::VolumeStatus {

@@ -5,6 +5,7 @@ use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
     node::ATTACHMENT,
+    parameters::make_options,
     proto,
     status::{missing, of_api},
 };
@@ -19,7 +20,8 @@ use tonic::Status;
 pub(super) struct AttachRequest {
     node: String,
     read_only: bool,
-    shared: bool,
+    usage: VolumeUsageMode,
+    context: HashMap<String, String>,
 }
 
 impl AttachRequest {
@@ -35,7 +37,10 @@ impl AttachRequest {
         }
         let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let read_only = request.readonly || usage.read_only;
-        Ok((request.volume_id, Self { node: request.node_id, read_only, shared: usage.shared }))
+        Ok((
+            request.volume_id,
+            Self { node: request.node_id, read_only, usage, context: request.volume_context },
+        ))
     }
 }
 
@@ -46,7 +51,8 @@ impl ControllerService {
         volume_id: &str,
         asked: &AttachRequest,
     ) -> Result<HashMap<String, String>, Status> {
-        let AttachRequest { node, read_only, shared } = asked;
+        let AttachRequest { node, read_only, usage, context } = asked;
+        self.check_usable(std::slice::from_ref(usage), context)?;
         let (volume, nodes) = tokio::join!(self.find(volume_id), self.client.nodes());
         let (volume, nodes) = (volume?, nodes.map_err(|error| of_api(&error))?);
         match nodes.iter().find(|it| it.name == *node) {
@@ -57,12 +63,21 @@ impl ControllerService {
             }
             Some(_) => {}
         }
+        if let Some(files) = usage.share() {
+            return self.publish_share(&volume, node, files, &make_options(context)).await;
+        }
+        if self.share_of(&volume.id).await?.is_some() {
+            return Err(Status::failed_precondition(format!(
+                "volume {} is in use as a ReadWriteMany file system",
+                volume.name
+            )));
+        }
         self.make_way(&volume, asked).await?;
         // What was seen may be old by now: the metadata group decides.
-        let expect = Expect { if_id: Some(volume.id), if_free: !shared, ..Expect::default() };
+        let expect = Expect { if_id: Some(volume.id), if_free: !usage.shared, ..Expect::default() };
         let client = self.client.expecting(expect);
         let to = AttachVolume { node: Some(node.clone()), read_only: *read_only };
-        let given = match shared {
+        let given = match usage.shared {
             true => client.share_volume(&volume.name, &to).await,
             false => client.attach_volume(&volume.name, &to).await,
         };
@@ -77,7 +92,8 @@ impl ControllerService {
     async fn make_way(&self, volume: &VolumeStatus, asked: &AttachRequest) -> Result<(), Status> {
         let (name, Some(now)) = (&volume.name, &volume.attached) else { return Ok(()) };
         let has_it = now.users.contains_key(&asked.node);
-        if (now.shared, now.read_only) == (asked.shared, asked.read_only) && (has_it || now.shared)
+        if (now.shared, now.read_only) == (asked.usage.shared, asked.read_only)
+            && (has_it || now.shared)
         {
             return Ok(());
         }
@@ -115,6 +131,11 @@ impl ControllerService {
     /// Takes a volume from a node, or from all if none is named.
     pub(super) async fn unpublish(&self, volume_id: &str, node: &str) -> Result<(), Status> {
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
+        if let Some(id) = self.id_of(&volume).await?
+            && let Some(record) = self.share_of(&id).await?
+        {
+            return self.unpublish_share(&record.share, node).await;
+        }
         let client = self.only(volume.id);
         let taken = match node {
             "" => client.detach_volume(&volume.name).await,

@@ -5,6 +5,7 @@
 //! says; nothing else is kept.
 
 mod publish;
+mod share;
 mod stage;
 mod stats;
 
@@ -18,11 +19,14 @@ use crate::{
 use holdfast_api::client::Client;
 use holdfast_device::{DeviceChoice, ListedDevice, bound};
 use holdfast_io::mountinfo::resolved;
+use holdfast_kubernetes::Shares;
 use std::path::{Path, PathBuf};
 use tonic::{Request, Response, Status};
 
 /// Where the number of an attachment is passed on.
 pub(crate) const ATTACHMENT: &str = "attachment";
+/// Where the address of a share's server is passed on instead, as `IP:PORT`.
+pub(crate) const NFS_SERVER: &str = "nfsServer";
 /// What is claimed to orchestrators.
 const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::StageUnstageVolume,
@@ -39,6 +43,7 @@ pub(crate) struct NodeService {
     name: Option<String>,
     needs_supervisor: bool,
     devices: DeviceChoice,
+    shares: Option<Shares>,
     turns: VolumeLocks,
 }
 
@@ -48,8 +53,16 @@ impl NodeService {
         name: Option<String>,
         needs_supervisor: bool,
         devices: DeviceChoice,
+        shares: Option<Shares>,
     ) -> Self {
-        Self { client, name, needs_supervisor, devices, turns: VolumeLocks::default() }
+        Self { client, name, needs_supervisor, devices, shares, turns: VolumeLocks::default() }
+    }
+
+    async fn node_name(&self) -> Result<String, Status> {
+        match &self.name {
+            Some(name) => Ok(name.clone()),
+            None => Ok(self.client.status().await.map_err(|error| of_api(&error))?.name),
+        }
     }
 
     /// Does something to a volume, given by its handle, to the end and by itself.
@@ -101,8 +114,17 @@ impl Node for NodeService {
         &self,
         request: Request<proto::NodeStageVolumeRequest>,
     ) -> Result<Response<proto::NodeStageVolumeResponse>, Status> {
-        let (id, asked) = stage::StageRequest::of(request.into_inner())?;
-        self.change(&id, |this, volume| async move { this.stage(&volume, asked).await }).await?;
+        let request = request.into_inner();
+        if let Some(mount) = share::ShareMount::of(&request)? {
+            let dir = path(&request.staging_target_path, "staging path")?;
+            let work =
+                |this: Self, volume| async move { this.stage_share(&volume, &dir, mount).await };
+            self.change(&request.volume_id, work).await?;
+        } else {
+            let (id, asked) = stage::StageRequest::of(request)?;
+            self.change(&id, |this, volume| async move { this.stage(&volume, asked).await })
+                .await?;
+        }
         Ok(Response::new(proto::NodeStageVolumeResponse {}))
     }
 
@@ -186,10 +208,7 @@ impl Node for NodeService {
         &self,
         _: Request<proto::NodeGetInfoRequest>,
     ) -> Result<Response<proto::NodeGetInfoResponse>, Status> {
-        let name = match &self.name {
-            Some(name) => name.clone(),
-            None => self.client.status().await.map_err(|error| of_api(&error))?.name,
-        };
+        let name = self.node_name().await?;
         Ok(Response::new(proto::NodeGetInfoResponse {
             node_id: name.clone(),
             // As many as the machine has memory for.

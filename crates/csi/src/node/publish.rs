@@ -1,6 +1,6 @@
 //! Where containers see a volume.
 
-use super::{NodeService, blocking, device, path, published, stage};
+use super::{NFS_SERVER, NodeService, blocking, device, path, published, share, stage};
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
@@ -50,12 +50,24 @@ impl NodeService {
         volume: VolumeHandle,
         asked: PublishRequest,
     ) -> Result<(), Status> {
+        if asked.again.publish_context.contains_key(NFS_SERVER) {
+            return blocking(move || show_share(&volume, &asked)).await;
+        }
         // The kubelet does not stage a volume again for a pod that follows another at once.
         if device(&volume).is_some_and(|device| !device.works()) {
             self.stage(&volume, stage::StageRequest::of(asked.again.clone())?.1).await?;
         }
         blocking(move || show(&volume, &asked)).await
     }
+}
+
+fn show_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
+    if !share::is_mounted(volume, &asked.staged) {
+        let message =
+            format!("volume {} is not mounted at {}", volume.name, asked.staged.display());
+        return Err(Status::failed_precondition(message));
+    }
+    bind(&asked.staged, &asked.target, asked.read_only).map_err(|error| of_device(&error))
 }
 
 fn show(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {

@@ -1,10 +1,10 @@
 //! The device of a volume, and the file system on it.
 
-use super::{ATTACHMENT, NodeService, blocking, device, path, published};
+use super::{ATTACHMENT, NodeService, blocking, device, path, published, share};
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
-    parameters::{MAKE_OPTIONS, is_encrypted},
+    parameters::{is_encrypted, make_options},
     proto,
     status::{missing, of_api, of_device},
 };
@@ -40,8 +40,10 @@ impl StageRequest {
         let number = request.publish_context.get(ATTACHMENT).and_then(|number| number.parse().ok());
         let attachment =
             number.ok_or_else(|| missing("attachment number in its publish context"))?;
-        let options = request.volume_context.get(MAKE_OPTIONS).map_or("", String::as_str);
-        let make_options = options.split_whitespace().map(str::to_owned).collect();
+        if usage.share().is_some() {
+            return Err(missing("NFS server in its publish context"));
+        }
+        let make_options = make_options(&request.volume_context);
         let passphrase = match request.secrets.get(PASSPHRASE) {
             _ if !is_encrypted(&request.volume_context)? => None,
             Some(text) if (1..=PASSPHRASE_BYTES_MAX).contains(&text.len()) => Some(text.clone()),
@@ -104,6 +106,9 @@ impl NodeService {
         at: PathBuf,
         least: i64,
     ) -> Result<u64, Status> {
+        if share::is_mounted(&volume, &at) {
+            return self.await_share_growth(&volume, least).await;
+        }
         let Some(staged) = device(&volume) else {
             return Err(Status::not_found(format!(
                 "volume {} has no device on this machine",
@@ -178,7 +183,11 @@ fn check_unused(device: &ListedDevice, dir: &Path) -> Result<(), Status> {
 
 /// Takes a volume's device away, unless containers still have it.
 pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
-    let Some(device) = device(volume) else { return Ok(()) };
+    if share::is_mounted(volume, dir) {
+        return share::unstage(volume, dir);
+    }
+    // The device of a share's server is not staged, and a repeated call must leave it alone.
+    let Some(device) = device(volume).filter(|it| !holdfast_share::owns(it)) else { return Ok(()) };
     check_unused(&device, dir)?;
     detach(&volume.name, false).map(drop).map_err(|error| of_device(&error))
 }

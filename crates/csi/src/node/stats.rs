@@ -1,6 +1,6 @@
 //! How full a volume is, and how it is.
 
-use super::device;
+use super::{device, share};
 use crate::{
     ids::VolumeHandle,
     proto::{
@@ -25,9 +25,8 @@ fn find(volume: &VolumeHandle) -> Result<ListedDevice, Status> {
 
 /// What is taken and free, of a file system or a device that is shown at `at`.
 pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>, Status> {
-    let staged = find(volume)?;
     let path = at.to_owned();
-    if staged.mounted.contains(&path) {
+    if share::is_mounted(volume, at) || find(volume)?.mounted.contains(&path) {
         let seen = statvfs(&path).map_err(|error| Status::internal(error.to_string()))?;
         let (blocks, unit) = (seen.f_blocks, seen.f_frsize);
         let of = |total: u64, free: u64, available: u64, unit: Unit| VolumeUsage {
@@ -41,6 +40,7 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
             of(seen.f_files, seen.f_ffree, seen.f_favail, Unit::Inodes),
         ]);
     }
+    let staged = find(volume)?;
     if bound(staged.top()).contains(&path) {
         let size = File::open(staged.top()).and_then(|mut file| file.seek(SeekFrom::End(0)))?;
         let usage = VolumeUsage {
@@ -59,6 +59,11 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
 
 /// Whether I/O goes on.
 pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeHealth, Status> {
+    // The controller reports the health of the volume behind a share.
+    let is_share = |mount| holdfast_share::client::is_share(mount, &volume.name);
+    if holdfast_io::mountinfo::all()?.iter().any(is_share) {
+        return Ok(proto::VolumeHealth { volume_id: id, health_statuses: Vec::new() });
+    }
     let staged = find(volume)?;
     let undersized = growth_failure(&staged).map(|why| VolumeHealthEntry {
         status: VolumeHealthErrorType::Degraded as i32,

@@ -1,0 +1,107 @@
+//! Mounts ReadWriteMany file systems from their NFS servers.
+
+use super::{NFS_SERVER, NodeService};
+use crate::{
+    capability::VolumeUsageMode,
+    ids::VolumeHandle,
+    parameters::NFS_OPTIONS,
+    proto,
+    status::{missing, of_api, of_device},
+};
+use holdfast_io::mountinfo;
+use holdfast_share::{Error, SIZE_LABEL, client};
+use std::{net::SocketAddr, path::Path, time::Duration};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+/// The mount options that apply to a pod's mount. The server's file system gets all of them.
+const CLIENT_OPTIONS: [&str; 5] = ["ro", "sync", "nodev", "noexec", "nosuid"];
+/// The server looks for growth every 2 s.
+const GROWTH_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How to mount a share.
+pub(super) struct ShareMount {
+    server: SocketAddr,
+    options: Vec<String>,
+}
+
+impl ShareMount {
+    /// The publish context decides, because the kubelet passes only a volume's first access mode.
+    pub(super) fn of(request: &proto::NodeStageVolumeRequest) -> Result<Option<Self>, Status> {
+        let Some(server) = request.publish_context.get(NFS_SERVER) else { return Ok(None) };
+        let server = server.parse().map_err(|_| missing("valid NFS server address"))?;
+        let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
+        let mut options = usage.files.ok_or_else(|| missing("file system access type"))?.options;
+        options.retain(|option| CLIENT_OPTIONS.contains(&option.as_str()));
+        options.extend(request.volume_context.get(NFS_OPTIONS).cloned());
+        Ok(Some(Self { server, options }))
+    }
+}
+
+/// Whether the share of a volume is mounted on `dir`.
+pub(super) fn is_mounted(volume: &VolumeHandle, dir: &Path) -> bool {
+    mountinfo::on(dir).is_some_and(|mount| client::is_share(&mount, &volume.name))
+}
+
+fn of_share(error: Error) -> Status {
+    match error {
+        Error::Device(error) => of_device(&error),
+        Error::Refused(cause) => Status::failed_precondition(cause),
+        Error::Waiting(cause) => Status::unavailable(format!(
+            "{cause}; see the state and the logs of the holdfast-shares pods"
+        )),
+        error => Status::internal(error.to_string()),
+    }
+}
+
+impl NodeService {
+    pub(super) async fn stage_share(
+        &self,
+        volume: &VolumeHandle,
+        dir: &Path,
+        ShareMount { server, options }: ShareMount,
+    ) -> Result<(), Status> {
+        if let Some(shares) = &self.shares {
+            let announced = shares.announce(&self.node_name().await?).await;
+            announced.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        client::mount(server, &volume.name, dir, &options).await.map_err(of_share)
+    }
+
+    /// Waits until the share's server has grown the file system to at least `least` bytes.
+    pub(super) async fn await_share_growth(
+        &self,
+        volume: &VolumeHandle,
+        least: i64,
+    ) -> Result<u64, Status> {
+        let until = Instant::now() + GROWTH_MAX;
+        while Instant::now() < until {
+            let status = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
+            let grown = status.labels.get(SIZE_LABEL).and_then(|bytes| bytes.parse::<u64>().ok());
+            if let Some(bytes) = grown.filter(|bytes| bytes.cast_signed() >= least) {
+                return Ok(bytes);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        // After any other code, the kubelet would refuse to start pods.
+        Err(Status::failed_precondition(format!(
+            "the file system of volume {} stays usable at its previous size, because its NFS server \
+             has not expanded it; see the logs of the holdfast-shares pods",
+            volume.name
+        )))
+    }
+}
+
+/// Unmounts a share, unless pods still have it.
+pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
+    let numbers = mountinfo::on(dir).map(|staged| staged.numbers);
+    let mut mounts = mountinfo::all()?.into_iter();
+    if let Some(other) = mounts.find(|it| Some(it.numbers) == numbers && it.dir != dir) {
+        let (name, other) = (&volume.name, other.dir.display());
+        return Err(Status::failed_precondition(format!(
+            "volume {name} is still published at {other}"
+        )));
+    }
+    client::unmount(dir).map_err(of_share)
+}

@@ -1,0 +1,90 @@
+//! Obtains a new attachment of a share's volume, by compare-and-swap in the catalogue.
+
+use crate::{Error, Share};
+use holdfast_api::{
+    client::Client,
+    types::{AttachVolume, ChangeLabels, Expect, VolumeStatus},
+};
+use std::time::{Duration, Instant};
+
+/// This label names the attachment whose server should stop. It reaches a server that is cut off
+/// from Kubernetes, whose clients would get I/O errors if it were fenced while it runs.
+const YIELD_LABEL: &str = "share-yield";
+/// A server that has not stopped by then is fenced. This exceeds its limit for a clean unmount.
+const YIELD_MAX: Duration = Duration::from_secs(20);
+
+/// Whether this machine should serve a share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It serves when the volume is free, or when the volume's node is gone.
+    Standby,
+    /// It also asks a running server to stop.
+    Assigned,
+}
+
+/// What is known across the attempts to claim a volume.
+#[derive(Debug, Default)]
+pub(crate) struct Claim {
+    /// The attachment that was asked to yield, and when.
+    asked: Option<(u64, Instant)>,
+}
+
+impl Claim {
+    /// Makes one attempt. `role` is asked after the volume has been read, so a machine that has lost
+    /// its assignment cannot take the volume from a successor that attached it in the meantime.
+    pub(crate) async fn attempt(
+        &mut self,
+        client: &Client,
+        share: &Share,
+        gone_after: Duration,
+        role: impl AsyncFnOnce() -> Result<Role, Error>,
+    ) -> Result<VolumeStatus, Error> {
+        let name = &share.volume;
+        let volume = client.volume(name).await?;
+        let role = role().await?;
+        let same = Expect { if_id: Some(share.volume_id.clone()), ..Expect::default() };
+        if let Some(attached) = &volume.attached {
+            let holder = if attached.home.is_empty() { &attached.node } else { &attached.home };
+            let is_abandoned = match volume.state.as_str() {
+                // This machine has restarted. Another machine's server may not have connected yet.
+                "serving" => volume.sessions == 0 && client.status().await?.name == *holder,
+                _ => client.silence_of(holder).await?.is_some_and(|silence| silence >= gone_after),
+            };
+            if !is_abandoned && !(role == Role::Assigned && self.ask(client, &volume).await) {
+                return Err(Error::Waiting(format!("the volume is attached to {holder}")));
+            }
+            let seen = Expect { if_attachment: Some(volume.attachment), ..same.clone() };
+            client.expecting(seen).detach_volume(name).await?;
+        }
+        let free = client.expecting(Expect { if_free: true, ..same });
+        Ok(free.attach_volume(name, &AttachVolume { node: None, read_only: false }).await?.volume)
+    }
+
+    /// Asks the volume's server to stop. Returns true once it has had enough time.
+    async fn ask(&mut self, client: &Client, volume: &VolumeStatus) -> bool {
+        let earlier = self.asked.filter(|(attachment, _)| *attachment == volume.attachment);
+        let (_, since) = *self.asked.insert(earlier.unwrap_or((volume.attachment, Instant::now())));
+        if !must_yield(volume) {
+            label(client, volume, YIELD_LABEL, yield_request(volume)).await;
+        }
+        since.elapsed() > YIELD_MAX
+    }
+}
+
+fn yield_request(volume: &VolumeStatus) -> String {
+    format!("{}/{}", volume.id, volume.attachment)
+}
+
+/// Whether a successor waits for the end of the volume's current attachment.
+pub(crate) fn must_yield(volume: &VolumeStatus) -> bool {
+    volume.labels.get(YIELD_LABEL) == Some(&yield_request(volume))
+}
+
+/// Sets a label. Callers compare it at each poll, and so try again after a failure.
+pub(crate) async fn label(client: &Client, volume: &VolumeStatus, key: &str, value: String) {
+    let same = client.expecting(Expect { if_id: Some(volume.id.clone()), ..Expect::default() });
+    let change = ChangeLabels { labels: [(key.to_owned(), Some(value))].into() };
+    if let Err(error) = same.label_volume(&volume.name, &change).await {
+        tracing::debug!(key, %error, "cannot label the volume");
+    }
+}
