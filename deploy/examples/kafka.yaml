@@ -36,6 +36,9 @@ data:
     log.dirs=/var/lib/kafka/data/log
     # By default Kafka answers before it flushes, and relies on other brokers. There are none.
     log.flush.interval.messages=1
+    # After a crash, the broker cannot register until its previous session has expired, which takes 9 s by default.
+    broker.session.timeout.ms=2000
+    broker.heartbeat.interval.ms=500
     offsets.topic.replication.factor=1
     transaction.state.log.replication.factor=1
     transaction.state.log.min.isr=1
@@ -93,9 +96,9 @@ spec:
                 fieldRef: {fieldPath: metadata.namespace}
           startupProbe:
             tcpSocket: {port: 9092}
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 30
-            failureThreshold: 900
+            failureThreshold: 1800
           readinessProbe:
             tcpSocket: {port: 9092}
             periodSeconds: 5

@@ -83,9 +83,9 @@ spec:
           startupProbe:
             exec:
               command: [sh, -c, 'MYSQL_PWD=$MARIADB_PASSWORD mariadb -h 127.0.0.1 -u "$MARIADB_USER" -e "DO 1" && sync -f /var/lib/mysql']
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 30
-            failureThreshold: 900
+            failureThreshold: 1800
           readinessProbe:
             exec:
               command: [sh, -c, 'MYSQL_PWD=$MARIADB_PASSWORD mariadb -h 127.0.0.1 -u "$MARIADB_USER" -e "DO 1"']
@@ -114,9 +114,9 @@ spec:
           # A file, since pages redirect to the site's public name.
           startupProbe:
             httpGet: {path: /wp-includes/images/blank.gif, port: 80}
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 30
-            failureThreshold: 900
+            failureThreshold: 1800
           readinessProbe:
             httpGet: {path: /wp-includes/images/blank.gif, port: 80}
             periodSeconds: 5
