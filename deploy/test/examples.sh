@@ -31,7 +31,7 @@ start_client() {
     # Each write starts a process, so all clients together would saturate two cores.
     ((${#examples[@]} <= 2)) || pause=0.5
     case $1 in
-    etcd | s3 | wordpress) ;;
+    etcd | minio | opensearch | s3 | wordpress) ;;
     *) client_image=$(sed -n 's/^ *image: //p' "$here/../examples/$1.yaml") ;;
     esac
     k create -f - <<END
@@ -114,11 +114,24 @@ figures() {
     fail "the client of $1 could not check its writes; its result is \"$said\""
 }
 
+save_figures() { figures "$1" >"$scratch/$1.figures"; }
+
+# for_all_examples FUNCTION: calls it with each example's name, in parallel because the clients mostly wait.
+for_all_examples() {
+    local name pid pids=()
+    for name in "${examples[@]}"; do
+        "$1" "$name" &
+        pids+=($!)
+    done
+    for pid in "${pids[@]}"; do wait "$pid"; done
+}
+
 # check_examples AFTER: each example takes writes again, and has every write that it ever acknowledged.
 check_examples() {
     local name said pause acknowledged found failed=()
+    for_all_examples save_figures
     for name in "${examples[@]}"; do
-        said=$(figures "$name")
+        said=$(<"$scratch/$name.figures")
         read -r pause acknowledged found <<<"$said"
         record "$name" "$1" "$pause" "$acknowledged" "$found"
         ((acknowledged > ${checked[$name]-0})) || fail "$name has acknowledged no write since the previous check"

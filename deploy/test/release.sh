@@ -4,7 +4,7 @@
 refuse_a_used_cluster() {
     local found
     k get nodes "${nodes[@]}"
-    found=$(k get csidriver/csi.holdfast.internal namespace/"$NAMESPACE" storageclass/holdfast{,-sync} --ignore-not-found -o name)
+    found=$(k get csidriver/csi.holdfast.internal namespace/"$NAMESPACE" storageclass/holdfast{,-sync,-local} --ignore-not-found -o name)
     [ -z "$found" ] || fail "the cluster has ${found//$'\n'/, } already; this test needs one without Holdfast"
     silent k get nodes "${nodes[@]}" -o 'jsonpath={.items[*].spec.unschedulable}' || fail "one of the nodes is cordoned"
 }

@@ -62,14 +62,14 @@ start_postgresql() {
 
 await_snapshot() { eventually matches "$1" .status.readyToUse true; }
 
-# restore CLAIM SNAPSHOT SIZE
+# restore CLAIM SNAPSHOT SIZE [CLASS]
 restore() {
     k create -f - <<END
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: $1}
 spec:
-  storageClassName: holdfast
+  storageClassName: ${4:-holdfast}
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: $3}}
   dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: $2}
