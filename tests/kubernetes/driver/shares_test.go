@@ -40,8 +40,9 @@ func TestAShareKeepsItsAddressAndItsFilesWhenItsServerIsLost(t *testing.T) {
 
 	first := share.Server()
 	// Its address is not allowed.
-	said, err := first.Command("timeout", "30", "nfs-ls", share.URL("")).CombinedOutput()
-	rig.Must(t, rig.Unless(!strings.Contains(string(said), "lost+found") && strings.Contains(string(said), "not accepted"), string(said), err))
+	refused := first.Command("timeout", "30", "nfs-ls", share.URL("")).Run()
+	logged, err := os.ReadFile(first.Processes["share"].Log)
+	rig.Must(t, rig.Unless(refused != nil && strings.Contains(string(logged), "refused an NFS client"), refused, err))
 
 	first.PowerCut()
 	second := share.Server()
