@@ -106,7 +106,7 @@ have_shared_example() {
         eventually is_served_on $SHARED "$victim"
         k uncordon "$refuge" "$spared"
     fi
-    check_shared_example "server moved"
+    check_shared_example "preparation"
 }
 
 check_shared_example() {
@@ -117,7 +117,6 @@ check_shared_example() {
 # survives WHAT COMMAND...: WordPress writes through the command, and none of its containers restarts.
 survives() {
     local before
-    have_shared_example
     before=$(incarnations)
     "${@:2}"
     check_shared_example "$1"
@@ -163,11 +162,15 @@ drain_server() {
 }
 
 step_share_drain() {
+    have_shared_example
     survives "server drained" drain_server
     restore_victim
 }
 
-step_share_upgrade() { survives "helm upgrade" upgrade; }
+step_share_upgrade() {
+    have_shared_example
+    survives "helm upgrade" upgrade
+}
 
 kill_server() {
     excuse_restarts 1 app.kubernetes.io/component=shares
@@ -178,4 +181,7 @@ kill_server() {
 
 has_restarted() { [ "$(system get "$1" -o 'jsonpath={.status.containerStatuses[0].restartCount}')" -gt 0 ]; }
 
-step_share_kill() { survives "server killed" kill_server; }
+step_share_kill() {
+    have_shared_example
+    survives "server killed" kill_server
+}

@@ -20,7 +20,8 @@ pub(crate) const ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 
 /// The clients' recovery records. Applications already expect `lost+found` in a volume's root.
 const RECOVERY_DIR: &str = "lost+found/holdfast-nfs";
 /// At each start, Ganesha complains about these services, which a share does not use.
-const UNUSED: [&str; 6] = [":DBUS :", "RADOS", "krb5", "keytab", "Cannot register NFS", ":LOG :"];
+const UNUSED: [&str; 7] =
+    [":DBUS :", "RADOS", "krb5", "ccache", "keytab", "Cannot register NFS", ":LOG :"];
 
 /// Checks that the server is installed, so that a machine without it never claims a volume.
 pub(crate) fn check_installed() -> Result<(), Error> {

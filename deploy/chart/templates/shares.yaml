@@ -45,10 +45,13 @@ spec:
             - {name: run, mountPath: /run/holdfast}
             - {name: dev, mountPath: /dev}
             - {name: tokens, mountPath: /tokens, readOnly: true}
+            # NFS-Ganesha tests the kernel's file locks there.
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev}}
+        - {name: tmp, emptyDir: {}}
         - name: tokens
           secret: {secretName: {{ include "holdfast.tokens" . }}, optional: true, items: [{key: viewer, path: viewer}]}
 {{- range list "driver" "shares" }}

@@ -25,6 +25,7 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     ops::Range,
+    time::Duration,
 };
 
 /// The annotation of a Service that has its [`ShareRecord`], and of a slice that has its assignment.
@@ -34,6 +35,9 @@ const SELECTOR: &str = "app.kubernetes.io/name=holdfast,app.kubernetes.io/compon
 /// The ConfigMap with a list of addresses for each node. It also owns the Services, so that they are
 /// deleted with the release.
 const ADDRESSES: &str = "holdfast-share-clients";
+/// The CSI controller asks for a record whenever it attaches or detaches a volume. An API server that
+/// has lost its power must not hold up that failover.
+const REQUEST_MAX: Duration = Duration::from_secs(5);
 const NFS_PORT: u16 = 2049;
 /// The ports on the pods, below the ephemeral range. A share keeps its port for life, so that a stale
 /// forwarding rule cannot lead a client to another share.
@@ -79,7 +83,10 @@ impl Shares {
     /// # Errors
     /// There is no Kubernetes configuration.
     pub async fn connect() -> Result<Self, Error> {
-        Ok(Self::new(&kube::Client::try_default().await?))
+        let config = kube::Config::infer().await;
+        let mut config = config.map_err(|error| Error::Other(error.to_string()))?;
+        (config.connect_timeout, config.read_timeout) = (Some(REQUEST_MAX), Some(REQUEST_MAX));
+        Ok(Self::new(&config.try_into()?))
     }
 
     fn new(kube: &kube::Client) -> Self {

@@ -10,7 +10,10 @@ use crate::{
         known_disks::{self, KnownDisks},
     },
 };
-use std::path::{Path, absolute};
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, absolute},
+};
 
 const PREFIX: &str = "part-";
 
@@ -35,7 +38,8 @@ pub(crate) fn whole_of(path: &Path) -> &Path {
 }
 
 /// Only a new, empty directory is divided into `wanted` parts. An existing disk stays whole. A
-/// divided directory never loses a part, and gains parts if `wanted` is higher.
+/// divided directory never loses a part, and gains parts if `wanted` is higher and the data of each
+/// part fits into the smaller share.
 fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec<DiskConfig> {
     let path = &disk.path;
     let is_directory = if path.exists() { path.is_dir() } else { !is_device_name(path) };
@@ -44,7 +48,7 @@ fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec
     }
     let part = |number: u16| path.join(format!("{PREFIX}{number}"));
     let last = (0..SHARDS_MAX).rfind(|number| part(*number).is_dir() || is_disk(&part(*number)));
-    let count = match last {
+    let mut count = match last {
         // A first start may have been interrupted before it created all parts.
         Some(last) => wanted.max(last + 1),
         None if wanted > 1 && check_new_disk(path).is_ok() => wanted,
@@ -53,8 +57,25 @@ fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec
     let place = absolute(path).unwrap_or_else(|_| path.clone());
     let size_bytes = place.ancestors().find_map(|it| size_and_free(it).ok()).map(|(size, _)| size);
     let whole_bytes = size_bytes.into_iter().chain(disk.capacity_bytes).min();
+    if let Some((last, whole_bytes)) = last.filter(|last| last + 1 < count).zip(whole_bytes)
+        && (0..=last).any(|number| used_bytes(&part(number)) > whole_bytes / u64::from(count))
+    {
+        let path = path.display();
+        tracing::warn!(%path, "--disk-parts is not raised, because a part exceeds the smaller share");
+        count = last + 1;
+    }
     let capacity_bytes = whole_bytes.map(|bytes| bytes / u64::from(count));
     (0..count).map(|number| DiskConfig { path: part(number), capacity_bytes }).collect()
+}
+
+/// The space that the files below `path` take.
+fn used_bytes(path: &Path) -> u64 {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let of = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => used_bytes(&entry.path()),
+        found => found.map_or(0, |found| found.blocks() * 512),
+    };
+    entries.map(of).sum()
 }
 
 #[cfg(test)]
@@ -74,5 +95,15 @@ mod tests {
         assert_eq!([whole_of(&parts[1].path), whole_of(&whole.path)], [&whole.path; 2]);
         std::fs::create_dir_all(whole.path.join("photos")).unwrap();
         assert_eq!(divide(whole.clone(), 2, |_| false), kept, "the node refuses it as it is");
+    }
+
+    #[test]
+    fn parts_are_added_only_if_the_data_fits_the_smaller_share() {
+        let dir = tempfile::tempdir().unwrap();
+        let whole = DiskConfig { path: dir.path().into(), capacity_bytes: Some(12 << 20) };
+        std::fs::create_dir_all(whole.path.join("part-1/wal")).unwrap();
+        let data = vec![1; 7 << 19];
+        std::fs::write(whole.path.join("part-1/wal/segment"), data).unwrap();
+        assert_eq!([3, 4].map(|wanted| divide(whole.clone(), wanted, |_| false).len()), [3, 2]);
     }
 }
