@@ -43,6 +43,7 @@ impl Claim {
         let volume = client.volume(name).await?;
         let role = role().await?;
         let same = Expect { if_id: Some(share.volume_id.clone()), ..Expect::default() };
+        let mut expect = Expect { if_free: true, ..same.clone() };
         if let Some(attached) = &volume.attached {
             let holder = if attached.home.is_empty() { &attached.node } else { &attached.home };
             let is_abandoned = match volume.state.as_str() {
@@ -53,11 +54,17 @@ impl Claim {
             if !is_abandoned && !(role == Role::Assigned && self.ask(client, &volume).await) {
                 return Err(Error::Waiting(format!("the volume is attached to {holder}")));
             }
-            let seen = Expect { if_attachment: Some(volume.attachment), ..same.clone() };
-            client.expecting(seen).detach_volume(name).await?;
+            let seen = Expect { if_attachment: Some(volume.attachment), ..same };
+            // Attaching to the same node would keep the old number. For another node, a detach would
+            // wait for that node's confirmation.
+            if client.status().await?.name == *holder {
+                client.expecting(seen).detach_volume(name).await?;
+            } else {
+                expect = seen;
+            }
         }
-        let free = client.expecting(Expect { if_free: true, ..same });
-        Ok(free.attach_volume(name, &AttachVolume { node: None, read_only: false }).await?.volume)
+        let attach = AttachVolume { node: None, read_only: false };
+        Ok(client.expecting(expect).attach_volume(name, &attach).await?.volume)
     }
 
     /// Asks the volume's server to stop. Returns true once it has had enough time.

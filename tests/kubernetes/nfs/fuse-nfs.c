@@ -32,6 +32,12 @@ static char cause[256];
 // Whether the current operation is being repeated, and so may already have taken effect.
 static int repeated;
 
+// The context leaks, because destroying it runs the callbacks of failed calls, whose stack frames are gone.
+static void disconnect(void) {
+    close(nfs_get_fd(nfs));
+    nfs = NULL;
+}
+
 static int connect_to_server(void) {
     static int connections;
     char name[320], node[256] = "";
@@ -47,8 +53,7 @@ static int connect_to_server(void) {
     nfs4_set_verifier(nfs, (char *)verifier);
     if (nfs_mount(nfs, host, export) == 0) return 1;
     snprintf(cause, sizeof cause, "%s", nfs_get_error(nfs));
-    nfs_destroy_context(nfs);
-    nfs = NULL;
+    disconnect();
     return 0;
 }
 
@@ -60,10 +65,7 @@ static int must_repeat(int result) {
         const char *error = nfs_get_error(nfs) ? nfs_get_error(nfs) : "";
         for (size_t i = 0; i < sizeof FINAL / sizeof *FINAL; i++)
             if (strstr(error, FINAL[i]) && result != -EFAULT && result != -EINTR) return 0;
-        if (!strstr(error, "GRACE") && !strstr(error, "DELAY")) {
-            nfs_destroy_context(nfs);
-            nfs = NULL;
-        }
+        if (!strstr(error, "GRACE") && !strstr(error, "DELAY")) disconnect();
     }
     usleep(RETRY_US);
     return repeated = 1;
