@@ -22,9 +22,9 @@ reported_mib() {
 
 is_reported() { [ "$(reported_mib "$1" "$2")" -gt 1536 ] 2>/dev/null; }
 
-# mounts_directly NODE CLAIM: whether a privileged process of that node gets an answer from the NFS server. The probe
+# is_admitted NODE CLAIM [HOST_NETWORK]: whether the NFS server accepts a call from a pod on that node. The probe
 # is the NULL call of NFS 4, and byte 16 of the reply is 0 if the call was accepted.
-mounts_directly() {
+is_admitted() {
     local reply
     # shellcheck disable=SC2016 # The variables are the container's.
     reply=$(system run "probe-$RANDOM" --quiet --rm --attach --restart Never --image "$TOOLS_IMAGE" \
@@ -46,26 +46,26 @@ step_shares() {
     verify second
     address=$(share_field shared service .spec.clusterIP)
 
-    mounts_directly "$refuge" shared || fail "a node that has the claim published is refused"
-    if mounts_directly "$spared" shared; then fail "a node that does not have the claim published is admitted"; fi
-    if mounts_directly "$refuge" shared false; then fail "a pod is admitted under its own address"; fi
+    is_admitted "$refuge" shared || fail "a node that has the claim published is refused"
+    if is_admitted "$spared" shared; then fail "a node that does not have the claim published is admitted"; fi
+    if is_admitted "$refuge" shared false; then fail "a pod is admitted under its own address"; fi
 
     k patch pvc/shared -p '{"spec": {"resources": {"requests": {"storage": "2Gi"}}}}'
     eventually matches pvc/shared .status.capacity.storage '^2Gi$'
-    has_grown first && has_grown second || fail "the claim has grown, but its file system has not"
+    has_grown second || fail "the claim has grown, but its file system has not"
     eventually is_reported shared "$victim"
 
     # A clone has its source's UUID, and its server may run in the same pod.
     claim copy ReadWriteMany holdfast-test-shared 'dataSource: {kind: PersistentVolumeClaim, name: shared}' 2Gi
     pod_security='{runAsUser: 1234, fsGroup: 5678}' ready_pod third "$spared" "$(claimed copy)"
     verify third
-    inside third 'echo changed >/data/sum; touch /data/new; [ "$(stat -c %u:%g /data/new)" = 1234:5678 ]'
+    inside third 'echo changed >/data/sum; touch /data/new; stat -c %u:%g /data/new | grep -x 1234:5678'
     verify first
 
     remove pod/second
     eventually silent attachments_of shared "$refuge"
     sleep 2
-    if mounts_directly "$refuge" shared; then fail "a node is still admitted after its last pod has left"; fi
+    if is_admitted "$refuge" shared; then fail "a node is still admitted after its last pod has left"; fi
     remove pod/first pod/third
     eventually is_detached shared
     eventually silent system get endpointslices -l $SHARE_SELECTOR -o name

@@ -61,7 +61,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
 		{"node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "storageClasses.holdfast=null"},
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
-		{"tokenSecret=mine", "secure=null", "seLinuxType=null", "controller.lostNodes=out-of-service"},
+		{"tokenSecret=mine", "secure=null", "shares=null", "seLinuxType=null", "controller.lostNodes=out-of-service"},
 	}
 	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups"} {
 		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})
@@ -152,6 +152,20 @@ func TestWrongValuesAreRefusedByName(t *testing.T) {
 	}
 }
 
+// An installation that has never pushed the servers' image must still become ready.
+func TestShareServersStartOnlyOnLabelledNodes(t *testing.T) {
+	t.Parallel()
+	_, pods := render(t, "image.tag=7")
+	pod := pods["shares"].Spec
+	required := pod.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms[0].MatchExpressions[0]
+	if required.Key != rig.Driver+"/shares" || pod.Containers[0].Image != "holdfast-share:7" {
+		t.Error(required, pod.Containers[0].Image)
+	}
+	if manifest, _ := render(t, "shares.enabled=false"); strings.Contains(manifest, "--shares") || strings.Contains(manifest, "endpointslices") {
+		t.Error("disabled shares leave flags or permissions behind")
+	}
+}
+
 func TestDefaultsAreSafe(t *testing.T) {
 	t.Parallel()
 	manifest, pods := render(t)
@@ -175,11 +189,11 @@ func TestDefaultsAreSafe(t *testing.T) {
 			}
 		}
 		stays := slices.ContainsFunc(pod.Spec.Tolerations, func(it core.Toleration) bool { return it.Key == core.TaintNodeOutOfService })
-		if stays != (name == "node" || name == "driver" || name == "devices") || stays != (pod.Spec.PriorityClassName == "system-node-critical") {
+		if stays != (name == "node" || name == "driver" || name == "devices" || name == "shares") || stays != (pod.Spec.PriorityClassName == "system-node-critical") {
 			t.Error(name, "has", pod.Spec.Tolerations, pod.Spec.PriorityClassName)
 		}
 	}
-	if slices.Sort(rights); strings.Join(rights, " ") != "devices:privileged driver:privileged node:IPC_LOCK" {
+	if slices.Sort(rights); strings.Join(rights, " ") != "devices:privileged driver:privileged node:IPC_LOCK shares:privileged" {
 		t.Error(rights)
 	}
 	for what, wanted := range map[string]any{

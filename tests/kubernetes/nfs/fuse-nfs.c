@@ -7,7 +7,9 @@
 #include <errno.h>
 #include <fuse.h>
 #include <limits.h>
+#include <netinet/tcp.h>
 #include <poll.h>
+#include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +29,7 @@ enum { TIMEOUT_MS = 2000, RETRY_US = 200000, OPERATIONS_MAX = 64 };
 enum { WRITE_BYTES_MAX = 3072 };
 
 static char *host, *export;
-static struct nfs_context *nfs;
+static struct nfs_context *_Atomic nfs;
 static char cause[256];
 // Whether the current operation is being repeated, and so may already have taken effect.
 static int repeated;
@@ -186,7 +188,21 @@ static int do_truncate(const char *path, off_t size, struct fuse_file_info *) { 
 static int do_statfs(const char *path, struct statvfs *to) { return CALL(nfs_statvfs(nfs, path, to)); }
 static int do_utimens(const char *, const struct timespec[2], struct fuse_file_info *) { return 0; }
 
+// libnfs does not time all calls out, and opens its sockets by itself. These options make the kernel end a silent one.
+static void *limit_sockets(void *) {
+    for (;; usleep(RETRY_US)) {
+        struct nfs_context *current = nfs;
+        int socket = current ? nfs_get_fd(current) : -1;
+        setsockopt(socket, IPPROTO_TCP, TCP_USER_TIMEOUT, &(int){TIMEOUT_MS}, sizeof(int));
+        setsockopt(socket, IPPROTO_TCP, TCP_KEEPINTVL, &(int){1}, sizeof(int));
+        setsockopt(socket, IPPROTO_TCP, TCP_KEEPIDLE, &(int){1}, sizeof(int));
+        setsockopt(socket, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
+    }
+    return NULL;
+}
+
 static void *do_init(struct fuse_conn_info *connection, struct fuse_config *) {
+    pthread_create(&(pthread_t){0}, NULL, limit_sockets, NULL);
     connection->want &= ~FUSE_CAP_ATOMIC_O_TRUNC;
     return NULL;
 }

@@ -1,6 +1,6 @@
 //go:build kernel
 
-// Package shares tests the driver's NFS mounts with the kernel's client, in a virtual machine. See README.md.
+// Package shares tests the driver's NFS mounts with the kernel's client, in a virtual machine. See ../README.md.
 package shares
 
 import (
