@@ -185,3 +185,51 @@ step_share_kill() {
     have_shared_example
     survives "server killed" kill_server
 }
+
+replica_on() { k get pods -l app.kubernetes.io/name=$SHARED --field-selector "spec.nodeName=$1" -o name; }
+
+has_replica_on() {
+    local pod
+    pod=$(replica_on "$1") && [ -n "$pod" ] && is_ready "$pod"
+}
+
+# The first node has a replica of WordPress as well as the server, so one NFS client never returns.
+step_share_client_power_cut() {
+    have_shared_example
+    k cordon "$refuge" "$spared"
+    remove "$(replica_on "$refuge")"
+    eventually has_replica_on "$victim"
+    k uncordon "$refuge" "$spared"
+    check_shared_example "replica moved"
+    excuse_boot
+    lose_server "$power_off" "$power_on"
+    eventually has_replica_on "$refuge"
+    check_shared_example "power cut of the server and a replica"
+    recover_server_node
+}
+
+# Restores the share and the database from one group snapshot, as `step_restore` does for the other examples.
+step_share_restore() {
+    local claim snapshot volumes=() database=data-$SHARED-database-0
+    local -A modes=(["$SHARED"]=ReadWriteMany ["$database"]=ReadWriteOnce)
+    have_shared_example
+    k label --overwrite pvc "${!modes[@]}" app.kubernetes.io/name=$SHARED
+    snapshot_under_writes $SHARED
+    k scale deployment/$SHARED statefulset/$SHARED-database --replicas 0
+    for claim in "${!modes[@]}"; do volumes+=("$(field "pvc/$claim" .spec.volumeName)"); done
+    k delete pvc "${!modes[@]}" --timeout "${timeout_s}s"
+    to_client $SHARED roll-back
+    for claim in "${!modes[@]}"; do
+        snapshot=$(field volumesnapshots ".items[?(@.spec.source.persistentVolumeClaimName==\"$claim\")].metadata.name")
+        await_snapshot "volumesnapshot/$snapshot"
+        claim "$claim" "${modes[$claim]}" holdfast "dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: $snapshot}" 2Gi
+    done
+    k cordon "$victim"
+    k scale statefulset/$SHARED-database --replicas 1
+    k scale deployment/$SHARED --replicas 2
+    k rollout status --timeout "${timeout_s}s" deployment/$SHARED
+    k uncordon "$victim"
+    check_shared_example "restore from a snapshot"
+    delete_volumes "${volumes[@]}"
+    k delete --timeout "${timeout_s}s" volumegroupsnapshots -l "$MARK"
+}

@@ -34,15 +34,13 @@ impl FloatingAddress {
             let ip = self.ip.to_string();
             run("arping", &["-U", "-c", ANNOUNCEMENTS, "-I", &self.interface, &ip]).await
         };
-        let keep = async {
+        let keep = async || -> Result<Infallible, Error> {
             loop {
                 sleep(RENEWAL_INTERVAL).await;
-                if let Err(error) = renew().await {
-                    return Err::<Infallible, _>(error);
-                }
+                renew().await?;
             }
         };
-        tokio::try_join!(announce, keep).map(|((), never)| never)
+        tokio::try_join!(announce, keep()).map(|((), never)| never)
     }
 
     pub(crate) async fn remove(&self) {

@@ -51,7 +51,9 @@ impl Claim {
                 "serving" => volume.sessions == 0 && client.status().await?.name == *holder,
                 _ => client.silence_of(holder).await?.is_some_and(|silence| silence >= gone_after),
             };
-            if !is_abandoned && !(role == Role::Assigned && self.ask(client, &volume).await) {
+            let may_take =
+                is_abandoned || role == Role::Assigned && self.ask(client, &volume).await;
+            if !may_take {
                 return Err(Error::Waiting(format!("the volume is attached to {holder}")));
             }
             let seen = Expect { if_attachment: Some(volume.attachment), ..same };
