@@ -165,11 +165,15 @@ impl Running {
         if ended.is_ok() {
             self.gate.drain().await;
         }
+        // Clients reconnect at once if they see their connections close before the address goes.
+        let withdraw = async {
+            self.gate.drain().await;
+            if let Some(address) = &self.address {
+                address.remove().await;
+            }
+        };
         // SIGKILL leaves the clients' recovery records as they are, and the unmount flushes the rest.
-        tokio::join!(async { drop(timeout(EXIT_MAX, server.kill()).await) }, self.gate.drain());
-        if let Some(address) = &self.address {
-            address.remove().await;
-        }
+        tokio::join!(async { drop(timeout(EXIT_MAX, server.kill()).await) }, withdraw);
         ended
     }
 

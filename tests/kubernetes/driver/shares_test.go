@@ -18,7 +18,7 @@ import (
 func TestAShareKeepsItsAddressAndItsFilesWhenItsServerIsLost(t *testing.T) {
 	t.Parallel()
 	c := rig.Start(t, 3)
-	share, written := c.Share("files", "--allow", c.Address(1), "--lease-seconds", "4", "--gone-after", "4s"), 0
+	share, written := c.Share("files", "--allow", c.Address(1), "--lease-seconds", "4"), 0
 	source := t.TempDir() + "/source"
 	rig.Must(t, os.WriteFile(source, []byte("contents"), 0o644))
 	check := func() {
@@ -31,7 +31,11 @@ func TestAShareKeepsItsAddressAndItsFilesWhenItsServerIsLost(t *testing.T) {
 			return err
 		})
 		written++
-		listed := rig.Run(t, "timeout", "30", "nfs-ls", share.URL(""))
+		var listed string
+		rig.Eventually(t, "list", func() (err error) {
+			listed, err = rig.Output(exec.Command("timeout", "5", "nfs-ls", share.URL("")))
+			return err
+		})
 		for round := range written {
 			rig.Must(t, rig.Unless(strings.Contains(listed, fmt.Sprint(" 8 ", round, "-")), "file ", round, " is missing in ", listed))
 		}
