@@ -29,7 +29,10 @@ fn start(cluster: &Cluster, node: usize, release: Release) {
         }
         Release::Current(policy) => {
             cluster.set_program(node, None);
-            cluster.start_with(node, &["--feature-level".into(), policy.into()])
+            // A node with several shards must also work with peers that know only one.
+            let shards = if node == 0 { "2" } else { "1" };
+            cluster
+                .start_with(node, &["--feature-level", policy, "--shards", shards].map(Into::into))
         }
     };
     started.unwrap();
