@@ -248,7 +248,10 @@ async fn watch_device(volume: &str) -> Error {
         }
         // Without a supervisor, nothing else restarts the helper of an NBD or ublk device.
         if !device.helper_lives && !holdfast_device::supervisor::is_there() {
-            drop(spawn_blocking(move || holdfast_device::attach(&device.record.order)).await);
+            let restart = move || holdfast_device::attach(&device.record.order);
+            if let Ok(Err(error)) = spawn_blocking(restart).await {
+                tracing::warn!(%error, "cannot restart the device's helper process yet");
+            }
         }
     }
 }
@@ -257,7 +260,9 @@ async fn sync(root: &Path) -> Infallible {
     loop {
         sleep(SYNC_INTERVAL).await;
         let root = root.to_owned();
-        // An error means that the device has failed, which `watch_device` reports.
-        drop(spawn_blocking(|| File::open(root).map(rustix::fs::syncfs)).await);
+        let flush = || std::io::Result::Ok(rustix::fs::syncfs(File::open(root)?)?);
+        if let Ok(Err(error)) = spawn_blocking(flush).await {
+            tracing::warn!(%error, "cannot flush the shared file system");
+        }
     }
 }
