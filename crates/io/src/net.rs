@@ -11,6 +11,7 @@ mod shutdown;
 mod silence;
 mod stream;
 pub mod tls;
+mod writable;
 
 pub use address::Address;
 pub use listener::Listener;

@@ -5,17 +5,15 @@
 //! says when to try again: after a short read its readiness is cleared
 //! without the extra system call that would have answered `EAGAIN`.
 //!
-//! Room for more bytes is watched for only once there was none. Otherwise a unix
-//! socket would wake its server each time the client has read an answer.
-//!
 //! After a TLS handshake the same calls read and write what is inside the records.
 
 use super::{
     Address, ShutdownHandle,
     silence::silence,
     tls::{self, TlsSession},
+    writable::WritableWatch,
 };
-use crate::watch::{watch, watch_shared};
+use crate::watch::watch_shared;
 use rustix::{
     event::{PollFd, PollFlags, Timespec},
     io::retry_on_intr,
@@ -30,7 +28,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     pin::Pin,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -53,8 +51,7 @@ const KEEPALIVE_PROBES: u32 = 6;
 pub struct Stream {
     /// Registered for what there is to read.
     socket: AsyncFd<Arc<OwnedFd>>,
-    /// The same socket, registered for room since the first time that it had none.
-    writable_fd: OnceLock<AsyncFd<OwnedFd>>,
+    writable: WritableWatch,
     tls: Option<Box<TlsSession>>,
 }
 
@@ -237,7 +234,7 @@ impl Stream {
     /// # Errors
     /// The runtime is shutting down, or there are no file descriptors left.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.watch_writable()?.poll_write_ready(cx).map_ok(drop)
+        self.writable.poll(self.as_fd(), cx, |room, cx| room.poll_write_ready(cx).map_ok(drop))
     }
 
     /// The next [`Self::poll_readable`] waits for news from the kernel. For who has just read
@@ -250,20 +247,8 @@ impl Stream {
     /// The next [`Self::poll_writable`] waits for news from the kernel. For who has just
     /// written less than it had, as [`Self::forget_readable`].
     pub fn forget_writable(&self) {
-        if let Some(room) = self.writable_fd.get() {
+        if let Some(room) = &*self.writable.lock() {
             forget(room, Interest::WRITABLE);
-        }
-    }
-
-    /// Begins to watch for room, unless that has begun. The reactor also reports room that there is
-    /// by then.
-    fn watch_writable(&self) -> io::Result<&AsyncFd<OwnedFd>> {
-        match self.writable_fd.get() {
-            Some(room) => Ok(room),
-            None => {
-                let room = watch(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?;
-                Ok(self.writable_fd.get_or_init(|| room))
-            }
         }
     }
 
@@ -283,6 +268,7 @@ impl Stream {
     /// # Errors
     /// Those of writev(2) and of TLS.
     pub fn write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.writable.note_write();
         match &self.tls {
             None => Ok(rustix::io::writev(self, bufs)?),
             Some(tls) => tls.write(bufs),
@@ -295,16 +281,18 @@ impl Stream {
         cx: &mut Context<'_>,
         send: impl Fn() -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
+        self.writable.note_write();
         match send() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             outcome => return Poll::Ready(outcome),
         }
-        loop {
-            let mut writable = ready!(self.watch_writable()?.poll_write_ready(cx))?;
-            if let Ok(outcome) = writable.try_io(|_| send()) {
-                return Poll::Ready(outcome);
+        self.writable.poll(self.as_fd(), cx, |room, cx| {
+            loop {
+                if let Ok(outcome) = ready!(room.poll_write_ready(cx))?.try_io(|_| send()) {
+                    return Poll::Ready(outcome);
+                }
             }
-        }
+        })
     }
 
     /// The address of this machine that the peer is connected to; `None` for a unix socket.
@@ -352,7 +340,7 @@ impl DetachedStream {
     /// Outside a tokio runtime.
     pub fn attach(self) -> io::Result<Stream> {
         let socket = watch_shared(self.socket, Interest::READABLE)?;
-        Ok(Stream { socket, writable_fd: OnceLock::new(), tls: self.tls })
+        Ok(Stream { socket, writable: WritableWatch::default(), tls: self.tls })
     }
 }
 
@@ -425,137 +413,5 @@ impl AsyncWrite for Stream {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::net::Listener;
-    use std::{
-        io::{Read as _, Write as _},
-        sync::atomic::{AtomicUsize, Ordering},
-    };
-    use tempfile::tempdir;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-    fn runtime() -> tokio::runtime::Runtime {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
-    }
-
-    /// Bytes both ways: accepted in one runtime, served in another on another
-    /// thread, written as a vector, the end of the stream seen.
-    async fn echo_across_runtimes(address: Address) {
-        let listener = Listener::bind(&address).await.unwrap();
-        let (client, accepted) =
-            tokio::join!(Stream::connect(listener.local_addr()), listener.accept());
-        let served = accepted.unwrap().0.detach();
-        let mut client = client.unwrap();
-        if matches!(address, Address::Tcp(_)) {
-            assert!(sockopt::tcp_nodelay(&client).unwrap());
-        }
-        client.write_all(b"holdfast").await.unwrap();
-        client.shutdown().await.unwrap();
-        let server = std::thread::spawn(move || {
-            runtime().block_on(async {
-                let mut stream = served.attach().unwrap();
-                assert_eq!(stream.hangup(), Hangup::Half, "the client will send no more");
-                let mut all = Vec::new();
-                stream.read_to_end(&mut all).await.unwrap();
-                let (left, right) = all.split_at(3);
-                let slices = [IoSlice::new(left), IoSlice::new(right)];
-                assert_eq!(stream.write_vectored(&slices).unwrap(), all.len());
-            });
-        });
-        let mut back = Vec::new();
-        client.read_to_end(&mut back).await.unwrap();
-        assert_eq!(back, b"holdfast");
-        let heard = client.silence().map(|silence| silence < Duration::from_secs(5));
-        assert_eq!(heard, matches!(address, Address::Tcp(_)).then_some(true));
-        server.join().unwrap();
-    }
-
-    #[test]
-    fn tcp_streams_move_between_runtimes() {
-        runtime().block_on(echo_across_runtimes("127.0.0.1:0".parse().unwrap()));
-    }
-
-    #[test]
-    fn dialling_takes_names_and_says_where_it_failed() {
-        runtime().block_on(async {
-            let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
-            let Address::Tcp(address) = listener.local_addr() else { unreachable!() };
-            let port = address.port();
-            for host in ["127.0.0.1", "localhost"] {
-                Stream::dial(&format!("{host}:{port}")).await.unwrap();
-                listener.accept().await.unwrap();
-            }
-            drop(listener);
-            let closed = format!("127.0.0.1:{port}");
-            let error = Stream::dial(&closed).await.unwrap_err();
-            assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
-            assert!(error.to_string().contains(&closed), "{error}");
-            assert!(Stream::dial("no port").await.is_err());
-        });
-    }
-
-    #[test]
-    fn unix_streams_move_between_runtimes() {
-        let dir = tempdir().unwrap();
-        runtime().block_on(echo_across_runtimes(Address::Unix(dir.path().join("socket"))));
-    }
-
-    /// More than any socket holds, for a reader that comes late.
-    async fn send_what_does_not_fit(address: Address) {
-        const BYTES: usize = 32 << 20;
-        let listener = Listener::bind(&address).await.unwrap();
-        let (client, accepted) =
-            tokio::join!(Stream::connect(listener.local_addr()), listener.accept());
-        let (mut client, mut server) = (client.unwrap(), accepted.unwrap().0);
-        let send = async {
-            server.write_all(&vec![7; BYTES]).await.unwrap();
-            server.shutdown().await.unwrap();
-        };
-        let receive = async {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            let mut all = Vec::new();
-            client.read_to_end(&mut all).await.unwrap();
-            assert!(all.len() == BYTES && all.iter().all(|byte| *byte == 7));
-        };
-        tokio::join!(send, receive);
-    }
-
-    #[test]
-    fn a_full_socket_is_waited_for() {
-        let dir = tempdir().unwrap();
-        runtime().block_on(async {
-            send_what_does_not_fit("127.0.0.1:0".parse().unwrap()).await;
-            send_what_does_not_fit(Address::Unix(dir.path().join("socket"))).await;
-        });
-    }
-
-    #[test]
-    fn a_client_that_reads_its_answer_wakes_nobody() {
-        const QUESTIONS: usize = 50;
-        static WAKES: AtomicUsize = AtomicUsize::new(0);
-        let (client, server) = std::os::unix::net::UnixStream::pair().unwrap();
-        server.set_nonblocking(true).unwrap();
-        let asking = std::thread::spawn(move || {
-            for _ in 0..QUESTIONS {
-                (&client).write_all(b"?").unwrap();
-                (&client).read_exact(&mut [0]).unwrap();
-                // The server has nothing to do by now but to sleep.
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        runtime.enable_all().on_thread_unpark(|| {
-            WAKES.fetch_add(1, Ordering::Relaxed);
-        });
-        runtime.build().unwrap().block_on(async {
-            let mut server = Stream::unix(UnixStream::from_std(server).unwrap()).unwrap();
-            while server.read(&mut [0]).await.unwrap() > 0 {
-                server.write_all(b"!").await.unwrap();
-            }
-        });
-        asking.join().unwrap();
-        let wakes = WAKES.load(Ordering::Relaxed);
-        assert!(wakes < QUESTIONS * 3 / 2, "{wakes} wake-ups for {QUESTIONS} questions");
-    }
-}
+#[path = "stream_tests.rs"]
+mod tests;
