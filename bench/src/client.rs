@@ -61,6 +61,11 @@ impl ClientReport {
         self.0[kind]["lat_ns"]["percentile"]["99.000000"].as_f64().unwrap_or(f64::NAN) / 1e6
     }
 
+    /// The latency of the slowest `read` or `write` request.
+    pub(crate) fn longest_ms(&self, kind: &str) -> f64 {
+        self.0[kind]["lat_ns"]["max"].as_f64().unwrap_or(f64::NAN) / 1e6
+    }
+
     /// Reads and writes per second.
     pub(crate) fn iops(&self) -> f64 {
         ["read", "write"].iter().filter_map(|kind| self.0[kind]["iops"].as_f64()).sum()

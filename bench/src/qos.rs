@@ -101,22 +101,21 @@ impl QosBench {
     }
 
     fn limits(&self) -> Result<Round> {
-        let rate = |limit: &str, load: &str, iops: f64| {
+        let limited = |limit: &str, load: &str| {
             self.set_qos(limit)?;
             let load = format!("{load} --ramp_time=500ms");
-            let found = self.start((VOLUME, 0), &load, self.seconds)?.wait()?.iops();
-            self.set_qos("--max-iops none --max-bandwidth none").map(|()| found / iops)
+            let report = self.start((VOLUME, 0), &load, self.seconds)?.wait()?;
+            self.set_qos("--max-iops none --max-bandwidth none").map(|()| report)
         };
+        let light = limited("--max-iops 500", LIGHT)?;
+        let mix = limited("--max-iops 5000", "--rw=randrw --bs=4k --iodepth=32")?;
+        let large = limited("--max-bandwidth 50MiB", "--rw=write --bs=1M --iodepth=4")?;
         Ok(vec![
-            ("4k writes at QD1, to 500 IOPS", rate("--max-iops 500", LIGHT, 500.0)?),
-            (
-                "4k mix at QD32, to 5,000 IOPS",
-                rate("--max-iops 5000", "--rw=randrw --bs=4k --iodepth=32", 5000.0)?,
-            ),
-            (
-                "1M writes at QD4, to 50 MiB/s",
-                rate("--max-bandwidth 50MiB", "--rw=write --bs=1M --iodepth=4", 50.0)?,
-            ),
+            ("4k writes at QD1, to 500 IOPS", light.iops() / 500.0),
+            // A client makes up for at most 50 ms of a stall.
+            ("the longest of those writes, ms", light.longest_ms("write")),
+            ("4k mix at QD32, to 5,000 IOPS", mix.iops() / 5000.0),
+            ("1M writes at QD4, to 50 MiB/s", large.iops() / 50.0),
         ])
     }
 

@@ -8,6 +8,7 @@ use holdfast_types::{BLOCK_BYTES, VolumeId};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use tokio::time::interval_at;
 
 /// The requests in flight on each volume.
 pub(super) const DEPTH: u64 = 32;
@@ -21,6 +22,8 @@ pub(super) struct Load {
     /// Submit a batch at this interval, so that every layout gets the same rate. Without it, each
     /// completion is replaced at once.
     pub(super) pace: Option<Duration>,
+    /// The delay of the first batch.
+    pub(super) phase: Duration,
 }
 
 struct Client {
@@ -71,7 +74,7 @@ pub(super) async fn fill(shard: Shard, volume: VolumeId) -> Result<()> {
 /// Runs a load on random blocks, and returns the number of completed requests.
 pub(super) async fn run(shard: Shard, volume: VolumeId, load: Load, until: Instant) -> Result<u64> {
     let client = Client::new(&shard, volume)?;
-    let mut pace = load.pace.map(tokio::time::interval);
+    let mut pace = load.pace.map(|pace| interval_at((Instant::now() + load.phase).into(), pace));
     let (mut submitted, mut completed) = (0_u64, 0);
     while Instant::now() < until {
         if let Some(pace) = &mut pace {

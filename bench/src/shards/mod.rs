@@ -17,11 +17,17 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 /// The interval between the batches of a paced load, which one shard can easily sustain.
 const PACE: Duration = Duration::from_millis(2);
-const LOADS: [(&str, Load); 4] = [
-    ("4k writes", Load { writes: true, pace: None }),
-    ("4k writes, paced", Load { writes: true, pace: Some(PACE) }),
-    ("4k reads", Load { writes: false, pace: None }),
-    ("4k reads, paced", Load { writes: false, pace: Some(PACE) }),
+const WRITES: Load = Load { writes: true, pace: None, phase: Duration::ZERO };
+/// The second volume's loads. The first volume's have no phase.
+const LOADS: [(&str, Load); 5] = [
+    ("4k writes", WRITES),
+    ("4k writes, paced", Load { pace: Some(PACE), ..WRITES }),
+    (
+        "4k writes, paced in turns",
+        Load { pace: Some(PACE), phase: Duration::from_millis(1), ..WRITES },
+    ),
+    ("4k reads", Load { writes: false, ..WRITES }),
+    ("4k reads, paced", Load { writes: false, pace: Some(PACE), ..WRITES }),
 ];
 /// The first layout is the base of all ratios.
 const LAYOUTS: [(&str, Layout); 3] = [
@@ -85,7 +91,7 @@ async fn measure(dir: &Path, layout: Layout, load: Load, length: Duration) -> Re
     let shards = node::start(disks.path(), layout).await?;
     let (start, cpu_before) = (Instant::now(), cpu_time());
     let (first, second) = tokio::join!(
-        client(&shards, 0, load, start + length),
+        client(&shards, 0, Load { phase: Duration::ZERO, ..load }, start + length),
         client(&shards, 1, load, start + length)
     );
     let (took, cpu) = (start.elapsed(), cpu_time() - cpu_before);

@@ -17,6 +17,8 @@ use std::time::Duration;
 pub(super) const HERE: usize = 0;
 /// Most that is waited for all that was logged to be applied.
 const SETTLE_WITHIN: Duration = Duration::from_secs(120);
+/// The pause between two queries meanwhile. The CPU time that answers them counts as the job's.
+const SETTLE_POLL: Duration = Duration::from_millis(700);
 /// The first of each cluster's loopback addresses, so that all can be up at a time.
 mod address {
     pub(super) const ONE: usize = 3;
@@ -205,7 +207,11 @@ impl Subject for Nodes {
         for name in &self.names {
             let applied = |volume: &Value| {
                 let done = |replica: &Value| replica["applied_lsn"] == volume["commit_lsn"];
-                volume["replicas"].as_array().is_some_and(|all| all.iter().all(done))
+                let is_done = volume["replicas"].as_array().is_some_and(|all| all.iter().all(done));
+                if !is_done {
+                    std::thread::sleep(SETTLE_POLL);
+                }
+                is_done
             };
             let show = ["volume", "show", name];
             self.cluster.wait(HERE, &show, SETTLE_WITHIN, "all applied", applied)?;

@@ -4,8 +4,7 @@ use super::clients::ClientActivity;
 
 /// After this long without changes, all remaining records are applied.
 const IDLE_MS: u64 = 2000;
-/// After this long without changes, the disk counts as quiet and background work runs at full
-/// speed.
+/// After this long without changes, the disk counts as quiet.
 const QUIET_MS: u64 = 300;
 
 /// The time of the last tick, and how long the disk has been idle.

@@ -10,8 +10,12 @@
 //! instead of allocating them.
 
 use holdfast_types::{BlockMask, IdMap, Lsn, SlotNo};
+use smallvec::SmallVec;
+use std::hint::black_box;
 
 const NIL: u32 = u32::MAX;
+/// The number of chains to prefetch together. A CPU has about this many cache misses in flight.
+pub(super) const PREFETCHED: usize = 16;
 
 /// What a record does to a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +154,33 @@ impl SlotIndex {
     /// The entry of a slot, to be changed.
     pub(super) fn get_mut(&mut self, slot: SlotNo) -> Option<&mut SlotEntry> {
         self.slots.get_mut(&slot)
+    }
+
+    /// Loads the entries of `slots` into the CPU cache. The misses overlap in this short loop, but
+    /// would follow each other between the longer steps that use the entries.
+    pub(super) fn prefetch(&self, slots: impl Iterator<Item = SlotNo>) {
+        for slot in slots {
+            black_box(self.slots.get(&slot).map(|entry| entry.head));
+        }
+    }
+
+    /// Walks the chains of `slots` side by side, so that their cache misses overlap.
+    pub(super) fn prefetch_chains(
+        &self,
+        nodes: &IndexNodes,
+        slots: &[SlotNo],
+        mut visit: impl FnMut(Lsn),
+    ) {
+        let mut cursors: SmallVec<[u32; PREFETCHED]> =
+            slots.iter().filter_map(|slot| Some(self.slots.get(slot)?.head)).collect();
+        while !cursors.is_empty() {
+            cursors.retain(|at| {
+                let Some(node) = nodes.slab.get(*at as usize) else { return false };
+                visit(node.lsn);
+                *at = node.uncovered;
+                true
+            });
+        }
     }
 
     /// Iterates over the LSNs of a slot's records that store data, newest first.

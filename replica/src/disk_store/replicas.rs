@@ -140,6 +140,15 @@ impl ReplicaTable {
         volume.index.chain(&self.nodes, slot, seen)
     }
 
+    /// Loads a replica's records for `slots` into the CPU cache.
+    pub(super) fn prefetch_records(&self, at: VolIx, slots: impl AsRef<[SlotNo]>) {
+        let Some(volume) = self.get(at) else { return };
+        volume.index.prefetch_chains(&self.nodes, slots.as_ref(), |lsn| {
+            let record = volume.log.record(lsn);
+            std::hint::black_box(record.map(|it| (it.logged.is_some(), it.op.stores_data())));
+        });
+    }
+
     #[cfg(test)]
     pub(super) fn nodes_used(&self) -> usize {
         self.nodes.used()

@@ -1,10 +1,12 @@
 //! libiscsi's tools, QEMU, and fio on what QEMU attaches.
 
 use crate::{Bridge, serve, url};
+use holdfast_testkit::Wait;
 use holdfast_tests::{command, tools};
 use std::{
     io::{Read, Write},
     net::TcpStream,
+    time::Duration,
 };
 
 fn ok(command: &mut std::process::Command) -> String {
@@ -79,6 +81,28 @@ fn a_session_sees_the_holes_that_another_client_makes() {
         by_nbd(change);
         assert_eq!(map(&bridge.uri), map(fixture.unix()), "{change}");
     }
+}
+
+#[test]
+fn a_throttled_session_stays_up_and_loses_nothing() {
+    let fixture = serve(&[]);
+    let holdfast = |line: &str| fixture.holdfast(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    let bridge = Bridge::start(&url(&fixture, "demo"), &fixture.path("bridge.sock"));
+    assert_eq!(holdfast("volume qos demo --max-iops 10").code, 0);
+    // At that limit, the job takes 7 minutes.
+    let mut fio = command!("fio", "--name=client", "--ioengine=nbd", "--rw=randwrite", "--size=8M");
+    fio.args(["--iodepth=64", "--verify=crc32c", "--verify_state_save=0", "--uri", &bridge.uri]);
+    let client = std::thread::spawn(move || ok(&mut fio));
+    Wait::new(Duration::from_secs(30), 100).until("a second of throttling", || {
+        let shown = holdfast("volume show demo -o json").out;
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        shown["qos"]["throttled"]["limit_ms"].as_u64() > Some(1000)
+    });
+    let described = ok(&mut command!("iscsi-inq", url(&fixture, "demo")));
+    assert!(described.contains("Vendor:HOLDFAST"), "{described}");
+    assert!(!client.is_finished());
+    assert_eq!(holdfast("volume qos demo --max-iops none").code, 0);
+    client.join().unwrap();
 }
 
 #[test]

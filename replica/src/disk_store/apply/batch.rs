@@ -6,6 +6,7 @@
 //! over several turns.
 
 use crate::disk_store::{
+    index::PREFETCHED,
     log::{LogTransition, VolumeLog},
     record::LogOp,
     replica::{VolIx, is_logged_upto},
@@ -20,6 +21,7 @@ use holdfast_types::{
 };
 use holdfast_wal::EntryId;
 use holdfast_wire::snapshot::SnapshotOp;
+use smallvec::SmallVec;
 
 /// Maximum number of slots in a piece (4 GiB of data). The last record may exceed it.
 const SLOTS_MAX: usize = 65_536;
@@ -53,6 +55,8 @@ pub(crate) struct ApplyBatch {
     order: Vec<BatchLeaf>,
     next: usize,
     given_out: usize,
+    /// The value of `given_out` up to which the slots' records are prefetched.
+    prefetched: usize,
     /// What its records count against the unapplied limit.
     charge: u64,
     /// The LSN up to which each volume is applied.
@@ -73,6 +77,7 @@ impl ApplyBatch {
     pub(crate) fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
         (self.given_out, self.charge, self.deletions, self.copies) = (0, 0, 0, 0);
+        self.prefetched = 0;
         self.leaves.clear();
         self.order.clear();
         self.targets.clear();
@@ -96,6 +101,16 @@ impl ApplyBatch {
         self.next += usize::from(leaf.slots == 0);
         self.given_out += 1;
         Some(found)
+    }
+
+    /// Returns the next few slots, unless an earlier call has returned the first of them.
+    pub(crate) fn slots_to_prefetch(&mut self) -> Option<(VolIx, SmallVec<[SlotNo; PREFETCHED]>)> {
+        let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.given_out)?;
+        let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);
+        let slots: SmallVec<_> =
+            numbers.take(PREFETCHED).map(|nth| leaf.format.slot(leaf.leaf, nth)).collect();
+        self.prefetched = self.given_out + slots.len();
+        Some((leaf.volume, slots))
     }
 
     /// Whether every slot has been started.

@@ -171,8 +171,13 @@ impl ApplyPacer<'_> {
             || self.journal.wal_queue.is_blocked()
             || self.is_space_awaited()
             || self.is_apply_pass_awaited();
-        if self.clock.is_quiet() || is_waited_for {
+        let (is_quiet, has_clients) = (self.clock.is_quiet(), self.clock.clients.are_there());
+        if is_waited_for || is_quiet && !has_clients {
             return APPLY_IN_FLIGHT_MAX;
+        }
+        // Clients only read, so the pass has no deadline, and must not lengthen their queue.
+        if is_quiet {
+            return APPLY_IN_FLIGHT_BACKGROUND;
         }
         let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_passes_due());
         if taken < PAUSED_TAKEN && fresh == 0 && !self.apply_pass.is_prompt {

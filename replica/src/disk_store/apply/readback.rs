@@ -18,7 +18,7 @@ use holdfast_types::BLOCK_BYTES;
 use slab::Slab;
 use smallvec::SmallVec;
 use std::{
-    cmp::Reverse,
+    cmp::Ordering,
     collections::{BinaryHeap, VecDeque},
 };
 
@@ -29,15 +29,32 @@ const GAP_BLOCKS_MAX: usize = 8;
 /// Runs that are read ahead for each write that may be in flight, so that writes do not wait.
 const READ_AHEAD: usize = 2;
 
-/// A run of blocks and the key of its slot in [`Readback::slots`], ordered by offset in the WAL.
+/// A run of blocks and the key of its slot in [`Readback::slots`].
 type Transfer = (LogRun, u32);
+
+/// Orders transfers so that the lowest offset is the greatest. No two have the same offset, and a
+/// comparison of one field has no branch to mispredict.
+#[derive(Debug, PartialEq, Eq)]
+struct LowestFirst(Transfer);
+
+impl Ord for LowestFirst {
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.0.0.offset.cmp(&self.0.0.offset)
+    }
+}
+
+impl PartialOrd for LowestFirst {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// The planned slots of the current piece, and the progress of their blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Readback {
     /// Each slot with the number of its runs that are not written yet.
     slots: Slab<(SlotUpdate, usize)>,
-    unread: BinaryHeap<Reverse<Transfer>>,
+    unread: BinaryHeap<LowestFirst>,
     /// The reads in flight.
     reads: Slab<SmallVec<[Transfer; READ_BLOCKS_MAX]>>,
     /// Verified data that waits to be written.
@@ -57,7 +74,7 @@ impl Readback {
         }
         self.added = (self.added.0 + 1, self.added.1 + runs.len());
         let key = self.slots.insert((update, runs.len())) as u32;
-        self.unread.extend(runs.iter().map(|run| Reverse((*run, key))));
+        self.unread.extend(runs.iter().map(|run| LowestFirst((*run, key))));
     }
 
     /// Returns the number of slots that are not completely written.
@@ -84,7 +101,7 @@ impl Readback {
     fn next_read(&mut self) -> SmallVec<[Transfer; READ_BLOCKS_MAX]> {
         let bytes = |blocks: usize| (blocks * BLOCK_BYTES) as u64;
         let mut read = SmallVec::<[Transfer; READ_BLOCKS_MAX]>::new();
-        while let Some(Reverse((next, _))) = self.unread.peek() {
+        while let Some(LowestFirst((next, _))) = self.unread.peek() {
             if let (Some((first, _)), Some((last, _))) = (read.first(), read.last())
                 && (next.offset > last.end() + bytes(GAP_BLOCKS_MAX)
                     || next.end() > first.offset + bytes(READ_BLOCKS_MAX))

@@ -96,7 +96,7 @@ impl SlotUpdate {
 }
 
 /// Blocks that are adjacent both in their slot and in the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogRun {
     /// Byte offset in the log's file.
     pub(super) offset: u64,
@@ -163,6 +163,9 @@ impl Applier<'_> {
             && self.batch.copies < COPIES_IN_FLIGHT_MAX
             && started - planned + planned / PLANNED_PER_APPLIED < APPLY_IN_TURN_MAX
         {
+            if let Some((at, slots)) = self.batch.slots_to_prefetch() {
+                self.replicas.prefetch_records(at, slots);
+            }
             let Some((at, slot)) = self.batch.next_slot() else { break };
             started += 1;
             let Some(volume) = self.replicas.get(at) else {

@@ -65,6 +65,17 @@ fn a_round_hurries_when_nobody_writes_or_someone_waits() {
     assert_eq!(at_a_time(3, |rig| rig.disk_store.drain()), APPLY_IN_FLIGHT_MAX);
 }
 
+#[test]
+fn a_pass_does_not_hurry_while_clients_read() {
+    let reading = |rig: &mut Rig| {
+        rig.disk_store.tick(1);
+        rig.disk_store.clock.clients.call();
+        rig.disk_store.tick(2001);
+    };
+    let depth = at_a_time(3, reading);
+    assert!(depth <= APPLY_IN_FLIGHT_MAX / 4, "{depth} at a time");
+}
+
 /// A device that does so much in a step, and a writer who gets what rounds leave of it.
 #[test]
 fn a_writer_who_never_pauses_keeps_a_level_rate() {

@@ -43,6 +43,8 @@ impl Appender<'_> {
         }
         let accepted = volume.log.accept(volume.history, append)?;
         self.may_take(at, volume, &append.records[accepted.known..])?;
+        let ranges = append.records[accepted.known..].iter().filter_map(Record::range);
+        volume.index.prefetch(ranges.filter_map(|range| Some(range.slots().next()?.0)));
         let plenty = self.has_slots_for(at, &append.records[accepted.known..])?;
         if append.records.len() > accepted.known
             && let Some(volume) = self.replicas.get_mut(at)
