@@ -10,8 +10,10 @@ export HOLDFAST_DATA_DIR=/tmp/node
 export RATE=128k LINES_EACH=4
 REQUESTS=1000
 
+NODE=(holdfast node --wal-segment-mib 4 --wal-segments 16 --poll-us 0)
+
 start_node() {
-    holdfast node --name node1 --wal-segment-mib 4 --wal-segments 16 --poll-us 0 >>/tmp/node.log 2>&1 &
+    "${NODE[@]}" --name node1 >>/tmp/node.log 2>&1 &
     node=$!
 }
 stop_node() {
@@ -22,10 +24,31 @@ volume() { holdfast volume "$@" >/dev/null; }
 attach() { holdfast device attach db --kind "$kind" "$@" >/dev/null; }
 kernel_is() { printf '%s\n' "$1" "$(uname -r)" | sort -VC; }
 
-only_nbd_direct() {
+stop_helper() {
     kill -STOP "$(helper_pid)"
     goes_on "its process is stopped, and the kernel does not need it"
     kill -CONT "$(helper_pid)"
+}
+
+# A reply of 1 MiB takes several sends, so a kill is likely to cut one off.
+only_nbd_direct() {
+    stop_helper
+    local expected reader attempt
+    read_large() { dd if=/srv/db/large bs=1M iflag=direct status=none | cksum; }
+    head -c 4M /dev/urandom >/srv/db/large
+    expected=$(read_large)
+    (until [ -e /tmp/enough ]; do [ "$(read_large)" = "$expected" ] || exit 1; done) &
+    reader=$!
+    for attempt in $(seq 20); do
+        stop_node KILL
+        start_node
+        goes_on "its node is killed under large reads, attempt $attempt"
+        if dmesg | grep 'Receive data failed'; then break; fi
+    done
+    touch /tmp/enough
+    wait $reader || fail "a read has failed or returned other data"
+    says 'Receive data failed' dmesg || say "no reply was cut off"
+    rm /srv/db/large
 }
 
 # Every tag is in flight when the helper dies, so the kernel has no command left to cancel.
@@ -121,6 +144,55 @@ prove() {
     soon volume show db
 }
 
+# start_peer N
+start_peer() {
+    "${NODE[@]}" --name "node$1" --data-dir "/tmp/node$1" --listen "127.0.0.$1:10819" \
+        --api "127.0.0.$1:10829" --nbd "127.0.0.$1:10809" --seed 127.0.0.1:10819 >>"/tmp/node$1.log" 2>&1 &
+    peers[$1]=$!
+}
+is_healthy() { thrice streaming holdfast volume show db; }
+
+# The default kind of device, on a volume with three replicas.
+cluster() {
+    kind=auto
+    say "=== three nodes"
+    for n in 2 3; do start_peer $n; done
+    soon thrice 'node[123]' holdfast disk list
+    soon volume replicas db 3
+    soon is_healthy
+    attach --mount /srv/db
+    start_load
+    stop_helper
+    kill -KILL "${peers[@]}"
+    soon says waiting holdfast device list
+    sleep 10
+    for n in 2 3; do start_peer $n; done
+    goes_on "no quorum for more than 10 s"
+    soon is_healthy
+    goes_on "the replicas catch up"
+    soon volume move db node2
+    goes_on "the engine moves to another node"
+    stop_helper
+    kill -KILL "${peers[2]}"
+    goes_on "that node is killed, and the engine fails over"
+    start_peer 2
+    soon is_healthy
+    soon volume move db node3
+    soon volume move db node1
+    goes_on "the engine moves away and back"
+    stop_load
+    if dmesg | grep -E 'I/O error|WARNING|EXT4-fs error'; then fail "an error has got through"; fi
+    holdfast device detach db
+    attach --mount /srv/db
+    seq "$(acknowledged)" | cmp - /srv/db/lines
+    say "$(acknowledged) lines acknowledged, $(wc -l </srv/db/lines) found"
+
+    say "it fails when another node takes the volume over"
+    volume attach db --node node3
+    if write_block db; then fail "it still writes"; fi
+    holdfast device detach db
+}
+
 # The system calls that a tracing instance has seen.
 calls() { awk '/^(entries|overrun):/ { n += $2 } END { print n }' "$tracing/$1"/per_cpu/*/stats; }
 switches() { awk '$1 == "ctxt" { print $2 }' /proc/stat; }
@@ -160,6 +232,9 @@ soon says "^ready" cat /tmp/node.log
 say "the node is ready"
 volume create db --size ${size_mib}MiB --replicas 1
 for kind in "$@"; do
-    if [ "$kind" = count ]; then count; else prove; fi
+    case $kind in
+    count | cluster) "$kind" ;;
+    *) prove ;;
+    esac
 done
 say "all is well"

@@ -1,8 +1,8 @@
 #!/bin/bash
 # `holdfast device` beside its node, as pods have it: runs local.sh in a guest.
 #   prove-local.sh PATH/TO/holdfast [options of guest/run]
-# STEPS chooses among nbd-direct, ublk and count. With OLDER=PATH/TO/holdfast, the first also hands its
-# device to that release. Needs root.
+# STEPS chooses among nbd-direct, ublk, count and cluster, which must be last. With
+# OLDER=PATH/TO/holdfast, the first also hands its device to that release. Needs root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 share=$(mktemp -d -t prove-local.XXXXXX)
@@ -10,4 +10,4 @@ trap 'rm -rf "$share"' EXIT
 strip -o "$share/holdfast" "${1:?the program}"
 [ -z "${OLDER-}" ] || strip -o "$share/older" "$OLDER"
 cp "$here"/{lib,load,local}.sh "$share/"
-"$here/guest/run" --share "$share" --timeout 1500 "${@:2}" -- "cd /share && bash local.sh ${STEPS:-nbd-direct ublk count}"
+"$here/guest/run" --share "$share" --timeout 1500 "${@:2}" -- "cd /share && bash local.sh ${STEPS:-nbd-direct ublk count cluster}"

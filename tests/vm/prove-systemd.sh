@@ -56,8 +56,10 @@ is_back() {
 # kernel_is_quiet BOOT
 kernel_is_quiet() {
     guest "journalctl -k -b $1 -p warning" >"$work/kernel.log"
-    # A device's regular end is a warning to the kernel.
-    if grep -E '(nbd|loop)[0-9]' "$work/kernel.log" | grep -Ev 'shutting down sockets|Disconnected due to user request'; then
+    # The kernel warns of a device's regular end, and of each lost connection to the node.
+    local expected='shutting down sockets|Disconnected due to user request'
+    expected+='|(Send|Receive) (control|data) failed|Request send failed|Dead connection'
+    if grep -E '(nbd|loop)[0-9]' "$work/kernel.log" | grep -Ev "$expected"; then
         fail "the kernel complains"
     fi
 }

@@ -8,12 +8,18 @@ use holdfast_api::{
 use std::path::{Path, absolute};
 
 /// The user's choice of a kernel interface. The default is the best one that the kernel has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceChoice {
     /// See [`DeviceSpec::kind`].
     pub kind: Option<DeviceKind>,
     /// See [`DeviceSpec::direct`].
     pub direct: bool,
+}
+
+impl Default for DeviceChoice {
+    fn default() -> Self {
+        Self { kind: None, direct: true }
+    }
 }
 
 impl DeviceSpec {
@@ -47,7 +53,7 @@ impl DeviceSpec {
                 ApiEndpoint::Tcp(address) => format!("http://{address}"),
             },
             kind: None,
-            direct: false,
+            direct: true,
             wait_s: None,
             reader: is_reader.then(|| status.name.clone()),
         })

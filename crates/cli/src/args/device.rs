@@ -123,7 +123,7 @@ impl From<FsArg> for Fs {
 /// What a device is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KindArg {
-    /// nbd if the kernel has it, else fuse.
+    /// nbd-direct if the kernel has an NBD client, else fuse.
     Auto,
     /// the kernel's NBD client, connected through a helper process.
     Nbd,
@@ -143,7 +143,7 @@ impl From<KindArg> for DeviceChoice {
             KindArg::Ublk => Some(DeviceKind::Ublk),
             KindArg::Fuse => Some(DeviceKind::Fuse),
         };
-        Self { kind, direct: arg == KindArg::NbdDirect }
+        Self { kind, direct: matches!(arg, KindArg::Auto | KindArg::NbdDirect) }
     }
 }
 

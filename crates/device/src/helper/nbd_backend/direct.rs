@@ -27,7 +27,7 @@ use holdfast_io::net::Stream;
 use rustix::net::{Shutdown, shutdown, sockopt::set_socket_send_buffer_size_force};
 use std::{
     cell::RefCell,
-    io,
+    fs, io,
     os::fd::{AsFd as _, OwnedFd},
     thread,
     time::Duration,
@@ -42,6 +42,9 @@ use tokio::{
 const RESEND_AFTER_MS: &str = "2000";
 /// The longest wait for the engine to fence the previous connection. It needs a quorum for that.
 const IDENTIFY_MAX: Duration = Duration::from_secs(15);
+/// The oldest Linux that is tested. Some older ones fail a read whose reply is cut off, or never
+/// resend the requests of a lost connection.
+const KERNEL_MIN: (u32, u32) = (6, 1);
 
 /// The reason why a helper stops supervising a direct device.
 pub(super) enum Outcome {
@@ -50,11 +53,18 @@ pub(super) enum Outcome {
     Relay(Option<String>),
 }
 
-/// Returns whether the kernel may get the node's socket, as far as the order can tell.
+/// Returns whether the kernel may get the node's socket. The node can still rule that out.
 pub(super) fn is_allowed(order: &DeviceSpec) -> bool {
     let source = &order.source;
     let is_local = source.address.starts_with("unix:") && source.certificates.is_none();
-    is_local && order.wait_s.is_none() && order.direct
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    is_local && order.wait_s.is_none() && order.direct && resends_reliably(&release)
+}
+
+/// Returns whether a kernel of this release is at least [`KERNEL_MIN`].
+fn resends_reliably(release: &str) -> bool {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
+    matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= KERNEL_MIN)
 }
 
 /// Returns an identified connection, or `None` if this export cannot be used directly. The socket is
@@ -278,5 +288,16 @@ impl DirectDevice<'_> {
 
     fn is_gone(&self) -> bool {
         self.maker.is_none() || maker_of(self.index) != self.maker
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_unknown_kernels_are_relayed() {
+        let releases = ["6.1.0-41-amd64\n", "6.12+deb13", "7.0", "6.0.19", "5.15.0-91-generic", ""];
+        assert_eq!(releases.map(resends_reliably), [true, true, true, false, false, false]);
     }
 }
