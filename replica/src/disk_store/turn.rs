@@ -311,7 +311,7 @@ impl DiskStore {
     /// Starts applying more slots of the current piece, and ends the piece when all are done.
     fn apply_more(&mut self) {
         let at_a_time = self.pace().apply_at_a_time();
-        self.apply_pass.started_after = self.journal.wal.durable();
+        self.apply_pass.note_start(self.journal.wal.durable());
         if let Err(error) = self.applier().apply_more(at_a_time) {
             return self.fail(error);
         }

@@ -48,6 +48,9 @@ pub(crate) const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// Number of slots applied concurrently when there is no urgency. Each one delays the flush that
 /// completes a WAL write.
 const APPLY_IN_FLIGHT_BACKGROUND: usize = 4;
+/// While the WAL has room, a group has at most this many writes for each entry of recent frames.
+/// That is enough to reduce the debt, and a light writer does not pay for a heavy one's backlog.
+const WRITES_PER_ENTRY_MAX: usize = APPLY_IN_FLIGHT_BACKGROUND;
 /// The range of debt over which concurrency rises from its minimum to its maximum.
 const URGENT_DEBT: RangeInclusive<f64> = 1.0 / APPLY_AT_DIVISOR as f64..=0.47;
 /// The same ramp for actual WAL usage, regardless of debt.
@@ -147,7 +150,7 @@ impl ApplyPacer<'_> {
     pub(crate) fn apply_at_a_time(&self) -> usize {
         let depth = self.depth();
         let awaits_frame = self.journal.wal_queue.under_way() > 0
-            && self.journal.wal.durable() == self.apply_pass.started_after;
+            && self.journal.wal.durable() == self.apply_pass.started_after();
         if awaits_frame && self.alternates(depth) { 0 } else { depth }
     }
 
@@ -189,7 +192,14 @@ impl ApplyPacer<'_> {
             .fold(0.0, f64::max)
             .min(1.0);
         let more = (APPLY_IN_FLIGHT_MAX - APPLY_IN_FLIGHT_BACKGROUND) as f64 * urgency;
-        APPLY_IN_FLIGHT_BACKGROUND + more as usize
+        let depth = APPLY_IN_FLIGHT_BACKGROUND + more as usize;
+        let is_pressed = taken >= *URGENT_TAKEN.end()
+            || fresh as f64 > *URGENT_FRESH.start()
+            || self.apply_pass.is_prompt;
+        match self.journal.wal.is_flushing() && !is_pressed {
+            true => depth.min(WRITES_PER_ENTRY_MAX * self.apply_pass.frame_entries()),
+            false => depth,
+        }
     }
 
     /// Whether the pass can make progress without waiting for I/O.

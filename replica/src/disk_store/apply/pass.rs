@@ -30,6 +30,7 @@ use crate::disk_store::{
     apply::batch::{ApplyBatch, is_begun},
     apply::carry_forward::CarryForward,
     apply::commit_note::{cut_known, note_commits, start_known},
+    apply::pace::APPLY_IN_FLIGHT_MAX,
     apply::readback::Readback,
     apply::slot::SlotTask,
     control::PendingControlOps,
@@ -97,7 +98,9 @@ pub(crate) struct ApplyPass {
     /// Whether anything has needed this pass to end, so that it must not pause for a light load.
     pub(crate) is_prompt: bool,
     /// The last entry that was durable when the pass last started writes.
-    pub(crate) started_after: EntryId,
+    started_after: EntryId,
+    /// A decaying maximum of the entries that became durable between two such starts.
+    frame_entries: usize,
 }
 
 impl ApplyPass {
@@ -121,6 +124,7 @@ impl ApplyPass {
             checkpointed_ms: 0,
             is_prompt: false,
             started_after: EntryId::ZERO,
+            frame_entries: 1,
         }
     }
 
@@ -204,6 +208,24 @@ impl ApplyPass {
     /// Returns the number of slots and `readback` requests that wait for the disk.
     pub(crate) fn in_flight(&self) -> usize {
         self.tasks.len() + self.readback.in_flight()
+    }
+
+    pub(crate) fn started_after(&self) -> EntryId {
+        self.started_after
+    }
+
+    /// Returns the number of entries in recent frames, which is at least 1.
+    pub(crate) fn frame_entries(&self) -> usize {
+        self.frame_entries
+    }
+
+    /// Records that the pass starts writes while the WAL is durable up to `durable`.
+    pub(crate) fn note_start(&mut self, durable: EntryId) {
+        let before = std::mem::replace(&mut self.started_after, durable);
+        let entries = durable.0.saturating_sub(before.0) as usize;
+        if entries > 0 {
+            self.frame_entries = entries.max(self.frame_entries * 7 / 8).min(APPLY_IN_FLIGHT_MAX);
+        }
     }
 
     /// Returns the part of the piece's charge that corresponds to the writes started so far.

@@ -182,3 +182,32 @@ fn a_pass_and_the_log_alternate_only_on_a_disk_that_flushes() {
     assert_eq!(turns_with_overlap(true), 0);
     assert!(turns_with_overlap(false) > 0);
 }
+
+#[test]
+fn a_light_writer_does_not_wait_for_long_groups_because_of_a_backlog() {
+    const SLOTS: u64 = 4096;
+    let options =
+        DiskStoreOptions { unapplied_bytes_max: 40 * MIB, map_cache_bytes: 16 * MIB, ..options() };
+    let mut rig = Rig::with_log(7, 512 * MIB, 96, options);
+    rig.disk_store.journal.wal.set_flushing(true);
+    rig.create(VOLUME, SLOTS * SLOT_BLOCKS as u64);
+    let mut writer = Writer::attach(&mut rig, VOLUME, 1);
+    let pool = BufPool::new(0);
+    let backlog = rig.disk_store.journal.limits().unapplied_max * 48 / 100 / 8192;
+    let block = |nth| write_op(&pool, nth * SLOT_BLOCKS as u64, 1, nth);
+    for start in (0..backlog).step_by(16) {
+        writer.append(&mut rig, (start..start + 16).map(block).collect());
+        rig.settle();
+    }
+    let mut groups = Vec::new();
+    for nth in backlog..backlog + 60 {
+        rig.disk_store.advance_commit(VOLUME, Lsn::new(rig.acked_lsn(VOLUME)));
+        let (lsn, mut most) = (writer.append(&mut rig, vec![block(nth)]), 0);
+        while rig.acked_lsn(VOLUME) < lsn {
+            rig.turn_with_all_ended();
+            most = most.max(rig.disk_store.apply_pass.in_flight());
+        }
+        groups.push(most);
+    }
+    assert!(groups[30..].iter().all(|writes| (1..=5).contains(writes)), "{groups:?}");
+}
