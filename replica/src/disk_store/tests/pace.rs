@@ -209,5 +209,5 @@ fn a_light_writer_does_not_wait_for_long_groups_because_of_a_backlog() {
         }
         groups.push(most);
     }
-    assert!(groups[30..].iter().all(|writes| (1..=5).contains(writes)), "{groups:?}");
+    assert!(groups[22..].iter().all(|writes| (1..=5).contains(writes)), "{groups:?}");
 }
