@@ -141,9 +141,9 @@ impl ReplicaTable {
     }
 
     /// Loads a replica's records for `slots` into the CPU cache.
-    pub(super) fn prefetch_records(&self, at: VolIx, slots: impl AsRef<[SlotNo]>) {
+    pub(super) fn prefetch_records(&self, at: VolIx, slots: &[SlotNo]) {
         let Some(volume) = self.get(at) else { return };
-        volume.index.prefetch_chains(&self.nodes, slots.as_ref(), |lsn| {
+        volume.index.prefetch_chains(&self.nodes, slots, |lsn| {
             let record = volume.log.record(lsn);
             std::hint::black_box(record.map(|it| (it.logged.is_some(), it.op.stores_data())));
         });

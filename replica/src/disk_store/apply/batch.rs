@@ -103,7 +103,7 @@ impl ApplyBatch {
         Some(found)
     }
 
-    /// Returns the next few slots, unless an earlier call has returned the first of them.
+    /// Returns the next few slots, or `None` while those of the last call are still being started.
     pub(crate) fn slots_to_prefetch(&mut self) -> Option<(VolIx, SmallVec<[SlotNo; PREFETCHED]>)> {
         let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.given_out)?;
         let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);

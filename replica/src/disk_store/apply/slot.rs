@@ -164,7 +164,7 @@ impl Applier<'_> {
             && started - planned + planned / PLANNED_PER_APPLIED < APPLY_IN_TURN_MAX
         {
             if let Some((at, slots)) = self.batch.slots_to_prefetch() {
-                self.replicas.prefetch_records(at, slots);
+                self.replicas.prefetch_records(at, &slots);
             }
             let Some((at, slot)) = self.batch.next_slot() else { break };
             started += 1;
