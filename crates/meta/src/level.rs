@@ -21,8 +21,11 @@ impl FeatureLevel {
     pub const V4: Self = Self(4);
     /// Release 0.5: backups, continuous protection and live diagnostics.
     pub const V5: Self = Self(5);
+    /// Release 0.6: checks of backup targets, restore drills, calendar schedules, and replica labels
+    /// that record restores and standbys.
+    pub const V6: Self = Self(6);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::V5;
+    pub const NEWEST: Self = Self::V6;
 
     /// The level with this number, which this release need not support.
     #[must_use]
@@ -100,7 +103,8 @@ impl Command {
             | Self::DrainDisk { .. }
             | Self::MoveWithinNode { .. } => FeatureLevel::V3,
             Self::Snapshot(_) => FeatureLevel::V4,
-            Self::LabelVolume { .. } | Self::Backup(_) | Self::SetQos { .. } => FeatureLevel::V5,
+            Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
+            Self::Backup(change) => change.minimum_level(),
             // An ordinary proposal therefore cannot raise the level.
             Self::RaiseFeatureLevel { level } => FeatureLevel::V3.max(*level),
         }

@@ -168,14 +168,14 @@ const THERE_AND_BACK: &[Step] = &[
         cluster.stop(2).unwrap();
         assert_refused(cluster, 0, &["cluster", "raise-level"], "node3 does not answer");
         cluster.cli(0, &["cluster", "raise-level", "--without", "node3"]).unwrap();
-        assert_eq!(level(cluster, 0), 5);
+        assert_eq!(level(cluster, 0), 6);
         start(cluster, 2, Release::Previous);
         wait_logged(cluster, &[0, 1], "node node3 runs an older release");
         wait_logged(cluster, &[2], "node node3 runs an older release");
         replace(cluster, 2, MANUAL);
         // The node reports its own copy of the catalogue, which has yet to catch up.
-        let risen = |status: &Value| status["feature_level"]["current"] == 5;
-        cluster.wait(2, &["status"], COME_UP_MAX, "level 5", risen).unwrap();
+        let risen = |status: &Value| status["feature_level"]["current"] == 6;
+        cluster.wait(2, &["status"], COME_UP_MAX, "level 6", risen).unwrap();
     }),
 ];
 
@@ -202,8 +202,8 @@ fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
         }),
         ("upgrade node3, which raises the level", |cluster| {
             replace(cluster, 2, AUTO);
-            let risen = |status: &Value| status["feature_level"]["current"] == 5;
-            cluster.wait(2, &["status"], COME_UP_MAX, "level 5", risen).unwrap();
+            let risen = |status: &Value| status["feature_level"]["current"] == 6;
+            cluster.wait(2, &["status"], COME_UP_MAX, "level 6", risen).unwrap();
             cluster
                 .cli(0, &["volume", "attach", VOLUME, "--node", "node2", "--read-only"])
                 .unwrap();

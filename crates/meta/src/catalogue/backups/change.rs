@@ -1,8 +1,8 @@
 //! The commands that concern backups, and their rejections. Variants are only ever appended.
 
 use crate::{
-    BackupJob, BackupSchedule, BackupTarget, Inflow, InflowStage, NewClone, PlacementRules,
-    SnapshotName, TargetName, VolumeName, VolumeSummary,
+    BackupJob, BackupSchedule, BackupTarget, FeatureLevel, Inflow, InflowStage, NewClone,
+    PlacementRules, SnapshotName, TargetName, VolumeName, VolumeSummary,
 };
 use holdfast_types::{Epoch, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -101,6 +101,28 @@ pub enum BackupChange {
         /// The retention with which a promoted standby is protected from now on.
         keep_s: Option<u64>,
     },
+}
+
+impl BackupChange {
+    /// See [`Command::minimum_level`](crate::Command::minimum_level).
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn minimum_level(&self) -> FeatureLevel {
+        match self {
+            Self::PutTarget(..)
+            | Self::RemoveTarget(_)
+            | Self::Begin(_)
+            | Self::End { .. }
+            | Self::NoteError { .. }
+            | Self::SetSchedule { .. }
+            | Self::Protect { .. }
+            | Self::SetNeedsBase { .. }
+            | Self::CreateFrom { .. }
+            | Self::Demote { .. }
+            | Self::Advance { .. }
+            | Self::Promote(_)
+            | Self::EndInflow { .. } => FeatureLevel::V5,
+        }
+    }
 }
 
 /// Why a command that concerns backups changed nothing.
