@@ -2,11 +2,12 @@
 //!
 //! Within a run, the follower replays log objects. To get anywhere else, it copies the slots that
 //! differ. If it does not know what the volume holds, it finds those by comparing hashes, which also
-//! serves the first copy, a resumed copy, and a failback.
+//! serves the first copy, a resumed copy, and a failback. It never copies a state that is older than
+//! the one that it has reached.
 
 use crate::{
-    BLOCK, Blocks, Error, Image, LEAF_SLOTS, Owner, Point, Progress, Repository, Result, SLOT,
-    Timeline,
+    BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Repository,
+    Result, SLOT, Timeline,
     blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, runs, settle},
     image::PIECES_MAX,
     log::{self, Summary},
@@ -18,32 +19,16 @@ use futures_util::{
     future::{BoxFuture, ready},
     stream,
 };
-use serde::{Deserialize, Serialize};
 use std::{ops::Range, sync::OnceLock};
 
 /// How often the root is read while the log continues or is idle. Listings cost more than reads.
 const ROOT_INTERVAL_MS: u64 = 15_000;
 /// How often a position within a run is stored. A new engine replays that much again.
 const POSITION_INTERVAL_MS: u64 = 30_000;
+/// A position is also stored when no log object has followed it for this long.
+const QUIET_MS: u64 = 6_000;
 /// The writes of a log object that are in flight at the same time.
 const WRITES_MAX: usize = 64;
-
-/// What a standby holds. After a crash it can also hold any of the later changes of the same run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Position {
-    /// Anything.
-    #[default]
-    Unknown,
-    /// The backup with this id.
-    Backup(u64),
-    /// A run up to a log object.
-    Log {
-        /// The run's id.
-        run: u64,
-        /// The number of the first object that is not applied.
-        next: u64,
-    },
-}
 
 /// The standby volume.
 pub trait Standby: Send + Sync {
@@ -51,8 +36,9 @@ pub trait Standby: Send + Sync {
     fn blocks(&self) -> &dyn Blocks;
     /// Grows it to at least this size.
     fn grow(&self, size_bytes: u64) -> BoxFuture<'_, Result<()>>;
-    /// Durably records its position, unless a later engine has started.
-    fn store(&self, position: Position) -> BoxFuture<'_, Result<()>>;
+    /// Durably records that it holds `held` now, unless a later engine has started. An unknown
+    /// position announces a copy.
+    fn store(&self, held: Held) -> BoxFuture<'_, Result<()>>;
 }
 
 /// Follows a repository. After an error, any call can be repeated.
@@ -60,29 +46,54 @@ pub struct Follower<'a> {
     repository: &'a Repository,
     standby: &'a dyn Standby,
     progress: &'a Progress,
-    position: Position,
-    /// The time of the volume's state, while that is consistent.
-    time_ms: Option<u64>,
+    /// The last state that the volume has reached.
+    held: Held,
+    /// Whether the volume has been written since.
+    is_mixed: bool,
+    /// Whether the repository has lost that state, and has no newer one.
+    is_ahead: bool,
+    /// The run that this follower's promotion has found open.
+    fenced: Option<u64>,
+    stored: Held,
     root_ms: u64,
     stored_ms: u64,
 }
 
 impl<'a> Follower<'a> {
-    /// Starts from the stored `position`.
+    /// Starts from a state that the volume equals, or from a stored [`Position`].
     #[must_use]
     pub fn new(
         repository: &'a Repository,
         standby: &'a dyn Standby,
         progress: &'a Progress,
-        position: Position,
+        held: Held,
     ) -> Self {
-        Self { repository, standby, progress, position, time_ms: None, root_ms: 0, stored_ms: 0 }
+        let (is_mixed, is_ahead, fenced) = (held.position == Position::Unknown, false, None);
+        Self {
+            repository,
+            standby,
+            progress,
+            held,
+            is_mixed,
+            is_ahead,
+            fenced,
+            stored: held,
+            root_ms: 0,
+            stored_ms: 0,
+        }
     }
 
-    /// The volume has every write that was acknowledged before this time.
+    /// The state that the volume equals, unless a change is incomplete. This is also right after a
+    /// call was cancelled.
     #[must_use]
-    pub fn time_ms(&self) -> Option<u64> {
-        self.time_ms
+    pub fn state(&self) -> Option<Held> {
+        (!self.is_mixed).then_some(self.held)
+    }
+
+    /// Whether the volume had a newer state than the repository, when its root was last read.
+    #[must_use]
+    pub fn is_ahead(&self) -> bool {
+        self.is_ahead
     }
 
     /// Applies what is new. Returns `false`, and changes nothing, if `me` has already written to the
@@ -92,16 +103,33 @@ impl<'a> Follower<'a> {
     /// The store or the volume fails, or an object is missing or damaged.
     pub async fn poll(&mut self, me: Owner) -> Result<bool> {
         let now_ms = self.repository.target.host.now_ms();
-        if now_ms.abs_diff(self.root_ms) < ROOT_INTERVAL_MS && self.replay().await? {
-            return Ok(true);
+        let polled: Result<bool> = async {
+            if now_ms.abs_diff(self.root_ms) < ROOT_INTERVAL_MS && self.replay().await? {
+                return Ok(true);
+            }
+            let timeline = self.repository.timeline().await?;
+            if timeline.root.owner == Some(me) {
+                return Ok(false);
+            }
+            self.catch_up(&timeline, false).await?;
+            self.root_ms = now_ms;
+            Ok(true)
         }
-        let timeline = self.repository.timeline().await?;
-        if timeline.root.owner == Some(me) {
-            return Ok(false);
+        .await;
+        // The source may have been lost, in which case nothing can be replayed again.
+        if polled.is_err() || now_ms.saturating_sub(self.held.time_ms) >= QUIET_MS {
+            self.store().await?;
         }
-        self.catch_up(&timeline, false).await?;
-        self.root_ms = now_ms;
-        Ok(true)
+        polled
+    }
+
+    /// Stores the volume's state, if that is complete and new.
+    async fn store(&mut self) -> Result<()> {
+        if let Some(held) = self.state().filter(|held| *held != self.stored) {
+            self.standby.store(held).await?;
+            (self.stored, self.stored_ms) = (held, self.repository.target.host.now_ms());
+        }
+        Ok(())
     }
 
     /// Makes `me` the owner, fences the old owner's log, and applies the rest of it. Returns the final
@@ -109,7 +137,7 @@ impl<'a> Follower<'a> {
     ///
     /// # Errors
     /// The same as for [`Self::poll`].
-    pub async fn promote(&mut self, me: Owner, epoch: u64) -> Result<Point> {
+    pub async fn promote(&mut self, me: Owner, epoch: u64) -> Result<Held> {
         let repository = self.repository;
         // From this commit on, the old owner can neither publish a backup nor start a run.
         let take_over = |root: &mut crate::Root| {
@@ -121,6 +149,7 @@ impl<'a> Follower<'a> {
         // Its shipper does not read the root while it appends, so its next name is taken instead.
         let mut timeline = repository.timeline().await?;
         while let Some(run) = timeline.runs.last().filter(|run| !run.closed).cloned() {
+            self.fenced = Some(run.id);
             let mut summary =
                 Summary { salt: repository.target.host.random(), ..Summary::default() };
             let [index, _] = log::seal(&repository.target.key, &mut summary, &[], &[]);
@@ -136,57 +165,78 @@ impl<'a> Follower<'a> {
             timeline = repository.timeline().await?;
         }
         timeline.root.check_owner(me)?;
-        let point = self.catch_up(&timeline, true).await?;
-        let note = |root: &mut crate::Root| {
-            root.check_owner(me).map(|()| root.taken_over = Some((point.time_ms, point.stopped)))
-        };
-        repository.update(note).await.map(|()| point)
+        self.catch_up(&timeline, true).await?;
+        // A stop mark proves nothing if another engine or another owner has followed it.
+        let is_complete = timeline.runs.last().is_some_and(|run| {
+            run.head.stopped
+                && self.fenced == Some(run.id)
+                && self.held.position == Position::Log { run: run.id, next: run.head.next }
+        });
+        let taken_over = Some((self.held.time_ms, is_complete));
+        let note =
+            |root: &mut crate::Root| root.check_owner(me).map(|()| root.taken_over = taken_over);
+        repository.update(note).await.map(|()| self.held)
     }
 
     /// Brings the volume to the newest state of `timeline`, or beyond it within a run.
-    async fn catch_up(&mut self, timeline: &Timeline, exact: bool) -> Result<Point> {
+    async fn catch_up(&mut self, timeline: &Timeline, exact: bool) -> Result<()> {
+        let before = self.held;
         // A stale shipper can append beyond the end of a closed run. The volume may hold such changes
         // although the collector has deleted their object, unless another object follows the position.
-        let is_certain = !self.replay().await? || !matches!(self.position, Position::Log { .. });
+        let has_ended = !self.replay().await?;
+        let is_certain = has_ended
+            || self.held.version.is_some()
+            || !matches!(self.held.position, Position::Log { .. });
         let latest = timeline.latest().await?;
-        let goal = match &latest.log {
-            Some(log) => Position::Log { run: log.run, next: log.objects.end },
-            None => Position::Backup(latest.backup),
-        };
+        let goal = Held::of(&latest, timeline);
+        self.is_ahead = before.is_newer_than(&goal);
+        if self.held.is_newer_than(&goal) {
+            let lost = "the target has lost the state that the standby was copying; make a backup \
+                        in the other cluster, or promote the standby with --accept-data-loss";
+            return self.state().map(drop).ok_or_else(|| Error::NotRestorable(lost.to_owned()));
+        }
         let open_run = timeline.runs.last().filter(|run| !run.closed && !exact);
-        let is_current = match (self.position, open_run) {
+        let is_there = self.held.position == goal.position && !goal.is_newer_than(&self.held);
+        let is_current = match (self.held.position, open_run) {
             // A backup can be ahead of the open run for a few seconds, unless its shipper has failed.
             (Position::Log { run, next }, Some(open)) if run == open.id => {
                 next >= open.head.next
+                    && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
                     && latest.time_ms <= open.head.time_ms.saturating_add(4 * ROOT_INTERVAL_MS)
             }
-            _ => self.position == goal && (is_certain || !exact),
+            _ => is_there && is_certain,
         };
-        if is_current {
-            self.time_ms = self.time_ms.max(Some(latest.time_ms));
-            return Ok(latest);
+        if is_current && !self.is_mixed {
+            if is_there {
+                self.held = goal;
+            }
+            return Ok(());
         }
-        let held = if is_certain { self.held(timeline).await? } else { None };
+        let held = if is_certain && !self.is_mixed { self.image(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;
-        (self.position, self.time_ms) = (Position::Unknown, None);
-        self.standby.store(Position::Unknown).await?;
+        self.store().await?;
+        (self.held.position, self.is_mixed) = (Position::Unknown, true);
+        self.stored = self.held;
+        self.standby.store(self.held).await?;
         self.copy(&image, held.as_ref()).await?;
-        self.standby.store(goal).await?;
-        (self.position, self.time_ms) = (goal, Some(latest.time_ms));
-        Ok(latest)
+        (self.held, self.is_mixed) = (goal, false);
+        self.store().await
     }
 
     /// The image that the volume equals, if the repository still has it.
-    async fn held(&self, timeline: &Timeline) -> Result<Option<Image>> {
+    async fn image(&self, timeline: &Timeline) -> Result<Option<Image>> {
         let image = async {
-            let point = match self.position {
+            let point = match self.held.position {
                 Position::Unknown => None,
                 Position::Backup(id) => {
                     timeline.root.live().find(|it| it.id == id).map(Point::from)
                 }
                 Position::Log { run, next } => {
-                    let is_held = |it: &&crate::root::Run| (it.id, it.head.next) == (run, next);
+                    let is_held = |it: &&crate::root::Run| {
+                        (it.id, it.head.next) == (run, next)
+                            && self.held.version.is_none_or(|(_, lsn)| lsn == it.head.lsn)
+                    };
                     match timeline.runs.iter().find(is_held) {
                         Some(run) => timeline.replay(run, run.head).await?,
                         None => None,
@@ -202,7 +252,7 @@ impl<'a> Follower<'a> {
     /// Applies the log objects that follow the position. Returns whether the run may continue.
     async fn replay(&mut self) -> Result<bool> {
         let (repository, blocks) = (self.repository, self.standby.blocks());
-        while let Position::Log { run, next } = self.position {
+        while let Position::Log { run, next } = self.held.position {
             let (object, changes) = match repository.log_object(next).await {
                 Ok((object, _)) if object.summary.run != run => return Ok(false),
                 Err(Error::Missing(_)) => return Ok(true),
@@ -210,6 +260,10 @@ impl<'a> Follower<'a> {
                 found => found?,
             };
             let (summary, mut overlay) = (object.summary, Overlay::default());
+            // A shipper uses the numbers of lost objects again.
+            if self.held.version.is_some_and(|(_, lsn)| lsn != summary.after_lsn) {
+                return Ok(false);
+            }
             overlay.push(object, &changes);
             let all = 0..summary.size_bytes / BLOCK;
             let patches = match overlay.fetch(repository, &[all], false).await {
@@ -221,14 +275,17 @@ impl<'a> Follower<'a> {
                 Some(data) => blocks.write(at.start * BLOCK, data),
                 None => blocks.discard(at.start * BLOCK..at.end * BLOCK),
             };
+            self.is_mixed = true;
             let applied = stream::iter(patches).map(apply).buffer_unordered(WRITES_MAX).boxed();
             applied.collect::<Vec<_>>().await.into_iter().collect::<Result<()>>()?;
-            self.position = Position::Log { run, next: next + 1 };
-            self.time_ms = Some(summary.until_ms);
-            let now_ms = repository.target.host.now_ms();
-            if now_ms >= self.stored_ms + POSITION_INTERVAL_MS {
-                self.standby.store(self.position).await?;
-                self.stored_ms = now_ms;
+            self.is_mixed = false;
+            self.held.position = Position::Log { run, next: next + 1 };
+            self.held.time_ms = summary.until_ms;
+            self.held.version.iter_mut().for_each(|(_, lsn)| *lsn = summary.last_lsn);
+            if summary.stopped
+                || repository.target.host.now_ms() >= self.stored_ms + POSITION_INTERVAL_MS
+            {
+                self.store().await?;
             }
         }
         Ok(true)

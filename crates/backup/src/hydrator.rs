@@ -5,7 +5,8 @@
 //!
 //! - Before a client's request reaches a slot, [`Hydrator::ensure`] makes the slot present.
 //! - A slot is written whole, under a lock, and only if it is not present.
-//! - From the cursor on, the caller turns a discard of the image's data into a write of zeroes.
+//! - Until the restore has ended, the caller turns a discard of the image's data into a write of
+//!   zeroes. A cursor that a recovery has set back therefore only costs time.
 
 use crate::{
     Blocks, Image, Progress, Result, SLOT,
@@ -76,11 +77,20 @@ impl Hydrator {
     /// The store or the volume fails, or an object is missing or damaged.
     pub async fn ensure(&self, slots: Range<u64>) -> Result<Vec<Range<u64>>> {
         let _demand = self.demands.clone();
-        let data =
-            self.image.data_slots(slots.start.max(self.cursor.load(SeqCst))..slots.end).await?;
+        let data = self.image.data_slots(slots).await?;
         let pieces = self.image.fetch(&self.absent(&data).await?, false).await?;
         settle(pieces.into_iter().map(|piece| self.install(piece))).await?;
         Ok(runs(&data))
+    }
+
+    /// Whether all `slots` of a volume have data, so that clients can use them without the image.
+    ///
+    /// # Errors
+    /// The volume fails.
+    pub async fn are_allocated(blocks: &dyn Blocks, slots: Range<u64>) -> Result<bool> {
+        let size_bytes = blocks.size_bytes().await?;
+        let slots = slots.start..slots.end.min(size_bytes.div_ceil(SLOT));
+        Ok(allocated_slots(blocks, slots.clone(), size_bytes).await?.into_iter().eq(slots))
     }
 
     /// Copies everything from the cursor on. The caller then stores that the restore is complete. After
@@ -147,7 +157,6 @@ impl Hydrator {
         };
         let size_bytes = self.image.point.size_bytes;
         let allocated = allocated_slots(&*self.blocks, first..last + 1, size_bytes).await?;
-        // The cursor is read last: a slot that a client has deallocated was below it by then.
         let cursor = self.cursor.load(SeqCst);
         let is_absent = |slot: &u64| *slot >= cursor && allocated.binary_search(slot).is_err();
         Ok(slots.iter().copied().filter(is_absent).collect())

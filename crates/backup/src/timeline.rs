@@ -16,11 +16,20 @@ pub struct Point {
     pub time_ms: u64,
     /// The volume's size.
     pub size_bytes: u64,
-    /// Whether the volume's engine stopped in this state.
+    /// Whether the volume's engine stopped in this state, and no other is known to have followed it.
     pub stopped: bool,
     pub(crate) backup: u64,
     pub(crate) contents: Contents,
     pub(crate) log: Option<LogRange>,
+}
+
+impl Point {
+    /// Whether both are the same backup with the same logged changes.
+    #[must_use]
+    pub fn has_same_data(&self, other: &Self) -> bool {
+        let key = |it: &Self| (it.backup, it.log.as_ref().map(|log| log.last_lsn));
+        key(self) == key(other)
+    }
 }
 
 impl From<&Backup> for Point {
@@ -121,6 +130,12 @@ impl Timeline {
         Some((run.head.time_ms, self.head_epoch))
     }
 
+    /// The time that the log has reached, if it has changes after `latest` that cannot be restored.
+    #[must_use]
+    pub fn unrestorable_after(&self, latest: &Point) -> Option<u64> {
+        self.runs.last().map(|run| run.head.time_ms).filter(|head_ms| *head_ms > latest.time_ms)
+    }
+
     /// The state at `time_ms`.
     ///
     /// # Errors
@@ -178,7 +193,7 @@ impl Timeline {
         Ok(Some(Point {
             time_ms: end.time_ms,
             size_bytes: size_bytes.max(base.size_bytes),
-            stopped: end.stopped,
+            stopped: end.stopped && !run.closed,
             log: Some(LogRange { run: run.id, objects, after_lsn, last_lsn }),
             ..base.into()
         }))

@@ -96,9 +96,17 @@ async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
     let at = args.at.resolve().map_err(Failure::usage)?;
     let at_ms = at.inspect(|(_, how)| remark(how)).map(|(at_ms, _)| at_ms);
     let (client, target) = connect_to_target(&args.api, args.from.from.as_deref()).await?;
+    let cluster = args.cluster.map(|id| id.to_string());
     let ClaimRestoreArgs { namespace, claim, dry_run, overrides, .. } = args;
-    let restore =
-        Restore { target, at_ms, namespace, claim, dry_run, overrides: overrides.request() };
+    let restore = Restore {
+        target,
+        cluster,
+        at_ms,
+        namespace,
+        claim,
+        dry_run,
+        overrides: overrides.request(),
+    };
     let (claims, mut code) = (restore.run(&client).await?, ExitCode::SUCCESS);
     for claim in &claims {
         let verb = if dry_run { "would be restored" } else { "is being restored" };

@@ -79,7 +79,7 @@ fn shown(survey: &RecoverySurvey) -> String {
     }
     let headings = ["VOLUME", "SIZE", "EPOCH", "ATTACHED", "REPLICAS ON"];
     let mut volumes = Table::new(&headings, &[1, 2]);
-    for volume in catalogue.volumes() {
+    for volume in catalogue.volumes().filter(|it| !it.is_internal()) {
         let on: Vec<String> = volume.set.members.iter().map(|copy| name(copy.node)).collect();
         volumes.row([
             volume.name.to_string(),

@@ -36,7 +36,11 @@ async fn reconcile(kube: &Client, client: &holdfast_api::client::Client) -> Resu
     for node in nodes.list_metadata(&ListParams::default()).await? {
         let name = node.name_any();
         let mut members = status.nodes.iter().filter(|it| it.name == name);
-        let mut replicas = status.volumes.iter().flat_map(|volume| &volume.replicas);
+        let mut replicas = status
+            .volumes
+            .iter()
+            .chain(&status.internal_volumes)
+            .flat_map(|volume| &volume.replicas);
         let is_needed = members.any(|it| matches!(it.role, NodeRole::Leader | NodeRole::Voter))
             || replicas.any(|replica| replica.node == name);
         if let Some(annotations) = change(node.annotations(), is_needed) {

@@ -21,6 +21,8 @@ pub struct Restore {
     pub namespace: Option<String>,
     /// Restores only the claims of this name.
     pub claim: Option<String>,
+    /// Restores only the claims of the Holdfast cluster with this id.
+    pub cluster: Option<String>,
     /// Changes nothing.
     pub dry_run: bool,
     /// Placement settings that replace the stored ones.
@@ -52,17 +54,20 @@ pub enum Outcome {
 }
 
 /// A restorable state of a stored volume. Without a backup and a time, it is the newest.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct State {
     time_ms: u64,
     backup: Option<String>,
     at_ms: Option<u64>,
 }
 
+#[derive(Clone)]
 struct Candidate {
     stored: StoredVolume,
     record: Record,
     state: Option<State>,
+    /// Names the rivals, if other clusters have stored the same claim or volume.
+    ambiguity: Option<String>,
 }
 
 impl Restore {
@@ -92,10 +97,10 @@ impl Restore {
     }
 
     /// Returns one stored volume for each selected claim, and reports those without a claim. A claim
-    /// that was recreated or restored has several, of which the one with the latest state wins.
+    /// that a cluster has recreated has several, of which the one with the latest state wins.
     fn choose(&self, stored: Vec<StoredVolume>) -> (Vec<Candidate>, Vec<RestoredClaim>) {
         let (mut candidates, mut others) = (Vec::new(), Vec::new());
-        for stored in stored {
+        for stored in stored.into_iter().filter(|it| it.is_of(self.cluster.as_deref())) {
             let (name, outcome) =
                 match (Record::from_labels(&stored.settings.labels), &stored.error) {
                     (_, Some(error)) => (&stored.id, Outcome::Failed(error.clone())),
@@ -104,6 +109,7 @@ impl Restore {
                             state: state(&stored, self.at_ms),
                             stored,
                             record,
+                            ambiguity: None,
                         });
                         continue;
                     }
@@ -120,6 +126,7 @@ impl Restore {
             Reverse((it.state.as_ref().map(|state| state.time_ms), it.stored.newest_ms()))
         });
         let key = |it: &Candidate| (it.record.namespace.clone(), it.record.claim.clone());
+        let all = candidates.clone();
         let (mut claims, mut names) = (BTreeSet::new(), BTreeSet::new());
         candidates
             .retain(|it| names.insert(it.stored.settings.name.clone()) && claims.insert(key(it)));
@@ -130,13 +137,20 @@ impl Restore {
                 && self.claim.as_ref().is_none_or(|it| it == claim)
         };
         candidates.retain(is_selected);
+        for chosen in &mut candidates {
+            let is_rival = |it: &&Candidate| {
+                it.stored.settings.name == chosen.stored.settings.name || key(it) == key(chosen)
+            };
+            let rivals = all.iter().filter(is_rival).map(|it| &it.stored);
+            chosen.ambiguity = StoredVolume::ambiguity(rivals, None, self.at_ms);
+        }
         (candidates, others)
     }
 
     async fn restore(
         &self,
         client: &Client,
-        Candidate { stored, record, state }: &Candidate,
+        Candidate { stored, record, state, ambiguity }: &Candidate,
         existing: &[VolumeStatus],
     ) -> Result<(Outcome, Option<VolumeStatus>), String> {
         let name = &stored.settings.name;
@@ -169,6 +183,9 @@ impl Restore {
                 return Err(format!("a volume named {name} exists, and does not belong to it"));
             }
             return Ok((Outcome::Exists, Some(volume).filter(|_| !self.dry_run)));
+        }
+        if let Some(ambiguity) = ambiguity {
+            return Err(format!("{ambiguity}; choose a cluster with --cluster"));
         }
         let (Some(state), Some(request)) = (state, request) else {
             return Err(format!("that time cannot be restored; see `holdfast backup list {name}`"));
@@ -250,6 +267,22 @@ mod tests {
             [found(Some(99)), found(None)],
             [Some((90, None, None)), Some((90, None, None))]
         );
+    }
+
+    #[test]
+    fn a_claim_of_two_clusters_needs_a_choice() {
+        let of = |owner: &str, at| StoredVolume {
+            owner: owner.to_owned(),
+            ..stored("a", "shop/data", &[at], &[])
+        };
+        let chosen = |restore: Restore| {
+            let chosen = restore.choose(vec![of("real", 10), of("drill", 20)]).0.remove(0);
+            chosen.ambiguity.is_none().then_some(chosen.stored.owner)
+        };
+        let real = Some("real".to_owned());
+        assert_eq!(chosen(Restore::default()), None);
+        assert_eq!(chosen(Restore { at_ms: Some(15), ..Restore::default() }), real);
+        assert_eq!(chosen(Restore { cluster: real.clone(), ..Restore::default() }), real);
     }
 
     #[test]

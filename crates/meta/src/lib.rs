@@ -38,6 +38,7 @@ pub use catalogue::{
     SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
     VolumeReservations, VolumeTotals, ZonePolicy,
 };
+pub use catalogue::{InflowGuard, VolumeRole};
 pub use command::Command;
 pub use export::{CatalogueExport, ExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};

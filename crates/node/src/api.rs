@@ -183,7 +183,8 @@ impl ClusterApi for ApiService {
                 feature_level: self.member.meta.cluster().map(|_| level),
                 nodes: view.nodes(),
                 disks: view.disks(),
-                volumes: view.volumes(true),
+                volumes: view.volumes(|it| !it.is_internal()),
+                internal_volumes: view.volumes(|it| it.is_internal()),
             };
             Ok(status.visible_to(&caller))
         })
@@ -223,7 +224,9 @@ impl ClusterApi for ApiService {
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for ApiService {
     fn volumes(&self) -> ServiceFuture<'_, Vec<VolumeStatus>> {
-        Box::pin(async { Ok(ClusterView::collect(&self.member).await.volumes(false)) })
+        Box::pin(async {
+            Ok(ClusterView::collect(&self.member).await.volumes(|it| it.is_listed()))
+        })
     }
 
     fn search_volumes(&self, search: VolumeSearch) -> ServiceFuture<'_, VolumePage> {

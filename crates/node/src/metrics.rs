@@ -130,7 +130,7 @@ impl MetricSources {
     fn volume(&self, id: VolumeId) -> String {
         self.catalogue
             .volume(id)
-            .filter(|it| !it.retained)
+            .filter(|it| !it.is_retained())
             .map_or_else(|| id.to_string(), |volume| volume.name.to_string())
     }
 

@@ -82,6 +82,8 @@ pub enum VoterStatus {
 /// What one node can tell.
 #[derive(Debug)]
 pub struct RecoverySurvey {
+    /// Whether the node's metadata store can be read.
+    has_store: bool,
     /// The node.
     pub node: NodeId,
     /// Everything that was found. The first is what a new group would begin with.
@@ -179,7 +181,8 @@ pub async fn survey(
     uncertain.extend(unread);
     uncertain.extend(disks::uncertain(export, &disks));
     let earliest = recover::earliest(disks.iter().map(|found| &found.disk));
-    Ok(RecoverySurvey { node, sources, voters, uncertain, earliest })
+    let has_store = matches!(recover::load(&data.meta(), node), Ok(Some(_)));
+    Ok(RecoverySurvey { node, has_store, sources, voters, uncertain, earliest })
 }
 
 impl RecoverySurvey {
@@ -207,7 +210,8 @@ impl RecoverySurvey {
                 "the metadata group is working without this node; start the node and it will rejoin".to_owned(),
             );
         }
-        (there > all / 2).then(|| {
+        // A sole voter that has lost its store has no peer to get it back from.
+        (there > all / 2 && (self.has_store || all > 1)).then(|| {
             format!(
                 "{there} of {all} voters are available, which is a majority; start this node \
                  and the group will resume"

@@ -2,7 +2,7 @@
 //! among them, because the requesting node coordinates it.
 
 use crate::AttachMode;
-use holdfast_meta::{Catalogue, Command, FoundSnapshot, SnapshotChange, SnapshotLabel};
+use holdfast_meta::{Catalogue, Command, FoundSnapshot, Inflow, SnapshotChange, SnapshotLabel};
 use holdfast_types::{BLOCK_BYTES, Epoch, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::{CLONE_EPOCH, SnapshotReport};
 use std::collections::BTreeSet;
@@ -62,7 +62,8 @@ pub fn check_commands(
     let ready = catalogue.snapshots_of(volume).filter(|it| it.lsn().is_some());
     let mut lost: Vec<_> = ready.map(|it| it.id).filter(|id| !held.contains(id)).collect();
     let unknown = holds.iter().filter(|report| catalogue.snapshot(report.id).is_none());
-    let found: Vec<_> = unknown.map(found).collect();
+    let found: Vec<_> =
+        unknown.filter(|it| Inflow::from_marker(&it.label).is_none()).map(found).collect();
     let count = found.len().div_ceil(BATCH_SNAPSHOTS).max(1);
     let mut batches = found.chunks(BATCH_SNAPSHOTS);
     let command = |number| {

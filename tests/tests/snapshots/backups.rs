@@ -3,6 +3,9 @@
 
 mod contents;
 mod failures;
+mod newest;
+mod outdated_catalogue;
+mod promotion;
 mod protection;
 mod restores;
 mod secrets;

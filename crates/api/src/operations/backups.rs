@@ -8,7 +8,7 @@ use crate::{
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, GarbageCollected, PromoteStandby, Promotion,
-        ProtectVolume, ProtectionStatus, RestoreVolume,
+        ProtectVolume, ProtectionStatus, ResolveVolume, RestoreVolume,
         Role::{Operator, User, Viewer},
         SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
     },
@@ -63,7 +63,7 @@ operations! {
         = Route::post("/v1/backup-targets/{target}/collect").roles(&[Operator]).long_running();
 
     /// Creates a volume from a target. It can be attached at once, while its data still arrives.
-    /// Repeating the request returns the same volume.
+    /// Repeating the request returns the same volume, unless the request now means other data.
     fn restore_volume(path target, body restore: RestoreVolume) -> Json<Changed>
         = Route::post("/v1/backup-targets/{target}/restore").roles(&[Operator]);
 
@@ -99,7 +99,12 @@ operations! {
         = Route::delete("/v1/volumes/{name}/protection").roles(&[Operator]);
 
     /// Promotes a standby: takes the stored volume over, which stops the old cluster from shipping,
-    /// applies the rest of its log, and makes the volume attachable.
+    /// applies the rest of its log, and makes the volume attachable. If the target cannot be read or
+    /// written, `accept_data_loss` promotes the standby with the data that it has.
     fn promote_standby(path name, body promote: PromoteStandby) -> Json<Promotion>
         = Route::post("/v1/volumes/{name}/promote").roles(&[Operator]).long_running();
+
+    /// Decides whether a restore or a standby had ended, if a recovered catalogue cannot tell.
+    fn resolve_volume(path name, body resolve: ResolveVolume) -> Null
+        = Route::post("/v1/volumes/{name}/resolve").roles(&[Operator]);
 }

@@ -177,6 +177,44 @@ impl StoredVolume {
             && at_ms.is_none_or(covers)
     }
 
+    /// Its id and its cluster, by which an error tells it from a volume of the same name.
+    #[must_use]
+    pub fn candidate(&self) -> String {
+        format!("{} of cluster {}", self.id, self.owner)
+    }
+
+    /// Names the `namesakes` that a request can mean, if they belong to several clusters. Those are
+    /// the ones that have the backup, and existed at the time. No rule can choose among them,
+    /// because the newest one may be the copy of a rehearsal.
+    #[must_use]
+    pub fn ambiguity<'a>(
+        namesakes: impl IntoIterator<Item = &'a Self>,
+        backup: Option<&str>,
+        at_ms: Option<u64>,
+    ) -> Option<String> {
+        let is_meant = |it: &&Self| {
+            let backups = it.backups.iter().map(|backup| backup.taken_ms);
+            let mut times = backups.chain(it.restorable.iter().map(|span| span.from_ms));
+            !it.owner.is_empty()
+                && it.has(backup, None)
+                && at_ms.is_none_or(|at_ms| times.any(|ms| ms <= at_ms))
+        };
+        let meant: Vec<_> = namesakes.into_iter().filter(is_meant).collect();
+        let first = meant.first().filter(|first| meant.iter().any(|it| it.owner != first.owner))?;
+        let candidates: Vec<_> = meant.iter().map(|it| it.candidate()).collect();
+        Some(format!(
+            "several clusters have stored a volume named {}: {}",
+            first.settings.name,
+            candidates.join(", ")
+        ))
+    }
+
+    /// Whether it may belong to `cluster`, if that is given. An unreadable entry may belong to any.
+    #[must_use]
+    pub fn is_of(&self, cluster: Option<&str>) -> bool {
+        cluster.is_none_or(|cluster| self.owner == cluster || self.owner.is_empty())
+    }
+
     /// Chooses what a restore of a whole target restores, sorted by name: for each name, the newest
     /// volume that [`has`](Self::has) the backup or the time, or the newest if none does. Entries
     /// with an [`error`](Self::error) have no name, and are all kept for the caller to report.

@@ -28,8 +28,11 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// All disks, by node.
     pub disks: Vec<DiskStatus>,
-    /// All volumes, by name.
+    /// The users' volumes by name, including deleted ones that still hold snapshots.
     pub volumes: Vec<VolumeStatus>,
+    /// The temporary volumes through which the cluster reads snapshots, such as for a backup.
+    #[serde(default)]
+    pub internal_volumes: Vec<VolumeStatus>,
 }
 
 impl Status {
@@ -40,6 +43,7 @@ impl Status {
             self.volumes.retain(|volume| {
                 volume.phase == VolumePhase::Active && caller.volume.as_ref() == Some(&volume.name)
             });
+            self.internal_volumes.clear();
             self.disks.clear();
             self.security.warnings.clear();
             self.security.expiry_warnings.clear();

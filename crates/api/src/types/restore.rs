@@ -99,6 +99,15 @@ pub struct PromoteStandby {
     pub accept_data_loss: bool,
 }
 
+/// A decision about a restore or a standby that a cluster recovery has left in doubt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResolveVolume {
+    /// Whether the restore was complete or the standby was promoted, so that the volume stays as it
+    /// is. Otherwise the copy continues.
+    pub ended: bool,
+}
+
 /// What a promotion keeps and loses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Promotion {

@@ -107,6 +107,7 @@ pub(crate) fn status() -> Status {
         nodes: Vec::new(),
         disks: Vec::new(),
         volumes: vec![volume("demo")],
+        internal_volumes: Vec::new(),
     }
 }
 

@@ -98,6 +98,10 @@ pub(crate) struct ClaimRestoreArgs {
     /// Restore only the claim of this name.
     #[arg(long, value_name = "NAME", requires = "namespace")]
     pub(crate) claim: Option<String>,
+    /// Restore only the claims of this Holdfast cluster. A claim that several clusters have stored,
+    /// as after a rehearsal, is otherwise refused.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<holdfast_types::ClusterId>,
     /// Only list what would be restored.
     #[arg(long)]
     pub(crate) dry_run: bool,

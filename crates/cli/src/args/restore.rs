@@ -37,6 +37,10 @@ pub(crate) struct RestoreArgs {
     /// With --all, restore each volume's backup of this name.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["source", "at"], value_parser = name)]
     pub(crate) backup: Option<String>,
+    /// With --all, restore only the volumes of this cluster. A name that several clusters have
+    /// stored, as after a rehearsal, is otherwise refused.
+    #[arg(long, value_name = "ID", conflicts_with = "source")]
+    pub(crate) cluster: Option<holdfast_types::ClusterId>,
     /// With --all, only list what would be restored.
     #[arg(long, conflicts_with_all = ["source", "wait"])]
     pub(crate) dry_run: bool,
@@ -154,7 +158,8 @@ pub(crate) enum StandbyCommand {
         /// Only report what would be lost.
         #[arg(long)]
         dry_run: bool,
-        /// Promote it although the old cluster may have writes that it has not shipped.
+        /// Promote it although the old cluster may have writes that it has not shipped. If the target
+        /// is lost or read-only, promote it with the data that it has.
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]

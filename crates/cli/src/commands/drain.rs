@@ -41,7 +41,8 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
     let (mut said, mut progressed, mut unblocked) = (String::new(), Instant::now(), Instant::now());
     loop {
         // The status also lists the deleted volumes whose replicas hold snapshots.
-        let volumes = client.status().await?.volumes;
+        let status = client.status().await?;
+        let volumes = [status.volumes, status.internal_volumes].concat();
         let mut left = data_left(client, &volumes, target).await?;
         let has_data = !left.is_empty();
         if let (DrainTarget::Node(node), false) = (target, has_data) {

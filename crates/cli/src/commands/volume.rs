@@ -77,6 +77,21 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// After `cluster recover`, decide whether a restore or a standby had ended.
+    ///
+    /// `holdfast backup status` asks for this if the replicas cannot tell.
+    Resolve {
+        /// The volume.
+        name: VolumeName,
+        /// The restore was complete, or the standby was promoted. The volume stays as it is.
+        #[arg(long, required_unless_present = "resume")]
+        ended: bool,
+        /// The copy was still running, and continues.
+        #[arg(long, conflicts_with = "ended")]
+        resume: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// List all volumes.
     ///
     /// USED estimates the disk space of one replica. It leaves out data that is only in the
@@ -402,6 +417,10 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         VolumeCommand::Protect(args) => backup::protect(args).await?,
         VolumeCommand::Protection { name, output, api } => {
             backup::protection(name.as_str(), api, output.output).await?;
+        }
+        VolumeCommand::Resolve { name, ended, api, .. } => {
+            let resolve = holdfast_api::types::ResolveVolume { ended: *ended };
+            api.client().await?.resolve_volume(name.as_str(), &resolve).await?;
         }
         VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
         VolumeCommand::List { wide, api, output } => {

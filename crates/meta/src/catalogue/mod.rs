@@ -38,11 +38,13 @@ pub use attachment_generations::AttachmentGeneration;
 pub use backups::{BACKUP_LABEL, BackupChange, BackupRejection};
 pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
+use model::RoleChange;
 pub use model::{
     Attachment, BackupJob, BackupKind, BackupResult, BackupSchedule, BackupTarget, CloneOrigin,
     Disk, Inflow, InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember,
     ReplicaSet, Schedule, Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
 };
+pub use model::{InflowGuard, VolumeRole};
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };

@@ -126,6 +126,8 @@ impl Catalogue {
         self.doubt_snapshots(&mut held);
         held.break_protection();
         held.rewind_inflow();
+        // The replica may date from before the end of an inflow, and still hold its marker.
+        held.snapshots_unchecked |= held.copied_state.is_some();
         self.mark_dropped(volume, lost);
         Ok(self.store(held))
     }

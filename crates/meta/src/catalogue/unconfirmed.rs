@@ -54,6 +54,7 @@ impl Catalogue {
             let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
             volume.unconfirmed.get_or_insert(new).reported.clear();
             self.doubt_snapshots(&mut volume);
+            self.doubt_inflow(&mut volume);
             self.volumes.put(volume);
         }
     }

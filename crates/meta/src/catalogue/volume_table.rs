@@ -49,13 +49,12 @@ pub(super) enum IndexKey {
 
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
-    if volume.phase == LifecyclePhase::Active && !volume.retained {
+    if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
-        let is_idle_export =
-            volume.name.is_export() && volume.attached.is_none() && volume.backup_jobs.is_empty();
+        let is_idle_export = volume.is_internal() && volume.backup_jobs.is_empty();
         keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
     }
-    if volume.retained && !volume.snapshots_unchecked {
+    if volume.is_retained() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
     for copy in volume.set.all() {

@@ -103,7 +103,9 @@ impl Catalogue {
         if !volume.backup_jobs.is_empty() {
             return Err(crate::BackupRejection::Uploading(volume.name.clone()).into());
         }
-        if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked {
+        if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked
+            || self.is_forgettable(volume)
+        {
             return Ok(self.purge_volume(volume.clone()));
         }
         self.retain_volume(id)

@@ -1,6 +1,7 @@
 //! The API's operations on backups, restores, protection and standbys (ADR 0054).
 
 mod create;
+mod promotion;
 mod protection;
 mod restore;
 mod schedules;
@@ -17,8 +18,8 @@ use holdfast_api::{
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, GarbageCollected,
-        PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason, RestoreVolume,
-        SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
+        PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason, ResolveVolume,
+        RestoreVolume, SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
     },
 };
 use holdfast_backup::{Error, Target};
@@ -138,7 +139,11 @@ impl BackupApi for ApiService {
         name: String,
         promote: PromoteStandby,
     ) -> ServiceFuture<'_, Promotion> {
-        Box::pin(async move { protection::promote(&self.member, &name, promote).await })
+        Box::pin(async move { promotion::promote(&self.member, &name, promote).await })
+    }
+
+    fn resolve_volume(&self, name: String, resolve: ResolveVolume) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { promotion::resolve(&self.member, &name, resolve).await })
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn role(right: &Right) -> Option<Role> {
 pub(super) fn volume_name(catalogue: &Catalogue, volume: VolumeId) -> Option<String> {
     catalogue
         .volume(volume)
-        .filter(|it| it.phase == LifecyclePhase::Active && !it.retained)
+        .filter(|it| it.phase == LifecyclePhase::Active && !it.is_retained())
         .map(|it| it.name.to_string())
 }
 

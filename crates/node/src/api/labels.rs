@@ -29,7 +29,7 @@ pub(super) async fn search(member: &NodeContext, search: &VolumeSearch) -> Volum
             || volume.labels.values().any(|value| value.to_ascii_lowercase().contains(word))
     };
     let words: std::collections::BTreeSet<_> = text.split_whitespace().collect();
-    let matches = |it: &&Volume| !it.retained && words.iter().all(|word| contains(it, word));
+    let matches = |it: &&Volume| it.is_listed() && words.iter().all(|word| contains(it, word));
     let mut found: Vec<_> = catalogue.volumes().filter(matches).collect();
     found.sort_unstable_by_key(|volume| (volume.name.as_str(), volume.id));
     let (total, limit) = (found.len(), search.limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX));

@@ -28,7 +28,7 @@ impl ApiService {
                 self.metrics.publish(None);
             } else if Instant::now() >= due {
                 let view = ClusterView::collect(&self.member).await;
-                let volumes = view.volumes(true);
+                let volumes = view.volumes(|it| !it.is_internal());
                 let count = volumes.len().try_into().unwrap_or(u32::MAX);
                 due = Instant::now() + PAUSE_PER_VOLUME.saturating_mul(count).max(PAUSE_MIN);
                 self.metrics.publish(Some(Survey::new(view.nodes(), volumes)));

@@ -293,9 +293,9 @@ impl ClusterView {
         DiskLimits { nearly_full, full, own: own.is_some() }
     }
 
-    /// All volumes by name. Drains and health checks must also see the `retained` ones.
-    pub(super) fn volumes(&self, retained: bool) -> Vec<VolumeStatus> {
-        let shown = self.catalogue.volumes().filter(|volume| retained || !volume.retained);
+    /// The volumes that match, by name.
+    pub(super) fn volumes(&self, matches: fn(&Volume) -> bool) -> Vec<VolumeStatus> {
+        let shown = self.catalogue.volumes().filter(|volume| matches(volume));
         let mut all: Vec<_> = shown.map(|volume| self.status(volume)).collect();
         all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         all
@@ -326,7 +326,8 @@ impl ClusterView {
         let failed: Vec<String> = failed.map(|copy| copy.disk.to_string()).collect();
         let wanted = usize::from(volume.replicas);
         // Another volume may have the name of a retained one.
-        let name = if volume.retained { volume.id.to_string() } else { volume.name.to_string() };
+        let name =
+            if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() };
         VolumeStatus {
             health: health::assess(&name, &replicas, wanted, &failed),
             name,
@@ -411,7 +412,7 @@ impl ClusterView {
     fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> String {
         let Some(attached) = volume.attached else {
             return match volume.phase {
-                LifecyclePhase::Active if volume.retained => {
+                LifecyclePhase::Active if volume.is_retained() => {
                     format!("retained: holds the snapshots of {}", volume.name)
                 }
                 LifecyclePhase::Active => "detached".to_owned(),

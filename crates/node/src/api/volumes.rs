@@ -400,13 +400,15 @@ pub(super) async fn delete(
         Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
         found => found?,
     };
-    if volume.name.is_export() || volume.retained {
+    if volume.name.is_export()
+        || volume.is_retained() && !member.catalogue().is_forgettable(&volume)
+    {
         let message = format!("{name} is not a volume that can be deleted");
         let remedy = "delete the snapshots instead (holdfast snapshot delete)";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     }
     preconditions::propose(member, volume.id, expect, VolumeChange::Delete).await?;
-    if member.volume(volume.id).is_some_and(|it| it.retained) {
+    if member.volume(volume.id).is_some_and(|it| it.is_retained()) {
         member
             .events
             .record(format!("volume {name}: deleted; its snapshots stay, and keep using space"));

@@ -82,6 +82,8 @@ enum AttachFailure {
     Engine(#[from] AttachError),
     #[error(transparent)]
     Shard(#[from] ShardGone),
+    #[error("cannot check its recovered replicas: {0}")]
+    Check(#[from] snapshots::local::StepError),
 }
 
 impl AttachFailure {
@@ -254,7 +256,7 @@ impl AttachmentTask {
         let Some(held) = held.filter(|held| held.epoch == epoch) else { return Ok(None) };
         let mut spec = attach_spec(&granted, &cluster.catalogue(), wanted.access, encryption);
         let read_only = spec.read_only;
-        spec.read_only &= held.inflow.is_none();
+        spec.read_only &= held.inflow().is_none();
         let attaching = cluster.shard.attach(spec);
         tokio::pin!(attaching);
         let attached = loop {
@@ -277,6 +279,14 @@ impl AttachmentTask {
             }
         };
         attached?;
+        // No client may see recovered replicas whose restore is incomplete.
+        if held.snapshots_unchecked && cluster.catalogue().marks_inflows() {
+            let engine =
+                snapshots::local::LocalEngine { cluster: &cluster, volume: held.id, epoch };
+            if engine.reconcile_markers(&held, &engine.snapshots().await?).await? {
+                return Ok(None);
+            }
+        }
         tracing::info!(volume = %granted.id, name = %granted.name, %epoch, "volume attached");
         if for_clients {
             cluster.events.record(format!("volume {}: is served here", granted.name));

@@ -2,6 +2,7 @@
 
 mod blocks;
 pub(crate) mod collector;
+pub(crate) mod detached;
 mod inflow;
 mod protect;
 mod registry;

@@ -94,7 +94,8 @@ impl Reconciler {
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
                 open = open && self.reconcile_replica(catalogue, volume, copy, status).await;
-                open = open && self.search_for_snapshots(catalogue, volume, copy).await;
+                open = open
+                    && self.search_for_snapshots(catalogue, volume, copy.disk, copy.replica).await;
             }
         }
         Ok(open)

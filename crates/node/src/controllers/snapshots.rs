@@ -4,6 +4,7 @@ pub(crate) mod create;
 pub(crate) mod intents;
 pub(crate) mod leader;
 mod leftovers;
+pub(crate) mod local;
 pub(crate) mod members;
 
 use crate::cluster::Cluster;

@@ -39,7 +39,7 @@ pub(crate) struct Demand {
 /// Connects a gate to the task that restores its volume.
 #[derive(Clone)]
 pub(crate) struct GateLink {
-    /// All slots below this one are present for good. It is `u64::MAX` after the restore.
+    /// All slots below this one are present. It is `u64::MAX` after the restore.
     pub(crate) cursor: Arc<AtomicU64>,
     /// The clients' limits on their requests in flight bound this channel.
     pub(crate) demands: mpsc::UnboundedSender<Demand>,
@@ -95,7 +95,15 @@ impl BlockDevice for RestoreGate {
             return session.complete(Completion { tag, result: Err(BlockError::ReadOnly) });
         }
         let bytes = offset..offset.saturating_add(len);
-        if bytes.end.div_ceil(SLOT) <= gate.link.cursor.load(SeqCst) || !gate.is_valid(&bytes) {
+        let cursor = gate.link.cursor.load(SeqCst);
+        // A recovery can set the cursor back, so no slot may look absent before the restore has ended.
+        let is_free = match request.op {
+            Op::Discard { .. } | Op::WriteZeroes { keep_allocated: false, .. } => {
+                cursor == u64::MAX
+            }
+            _ => bytes.end.div_ceil(SLOT) <= cursor,
+        };
+        if is_free || !gate.is_valid(&bytes) {
             return gate.forward(session, request);
         }
         match request.op {

@@ -37,7 +37,7 @@ pub(super) fn write(member: &NodeContext, page: &mut MetricsPage) {
     for (metric, help, value) in each {
         let mut family = page.family(metric, Gauge, help);
         // A standby makes no backups until it is promoted.
-        let is_reported = |it: &&Volume| leads && !it.retained && !it.is_standby();
+        let is_reported = |it: &&Volume| leads && !it.is_retained() && !it.is_standby();
         for volume in catalogue.volumes_with_backups().filter(is_reported) {
             let scheduled = volume.backup_schedules.values().map(|it| &it.target);
             for target in volume.backup_results.keys().chain(scheduled).collect::<BTreeSet<_>>() {

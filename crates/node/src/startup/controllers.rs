@@ -54,6 +54,7 @@ pub(super) fn spawn(
     tasks.spawn(infallible(data_dir_monitor.run(data)));
     tasks.spawn(infallible(expiry::announce(cluster())));
     tasks.spawn(infallible(node.diagnostics.usage.clone().record(node.shard.clone())));
+    tasks.spawn(infallible(backups::detached::run(node.backups.clone())));
     tasks.spawn(infallible(voter_events::run(cluster())));
     tasks.spawn(infallible(snapshots::leader::run(cluster())));
     tasks.spawn(infallible(backups::collector::run(node.backups.clone())));

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 /// Waits until the only standby has every write from before `at`.
 #[track_caller]
-fn wait_for_standby(rig: &Rig, at: Timestamp) {
+pub(super) fn wait_for_standby(rig: &Rig, at: Timestamp) {
     rig.until("standby list", |all| all[0]["until_ms"].as_i64() >= Some(at.as_millisecond()));
 }
 

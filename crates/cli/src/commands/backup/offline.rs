@@ -90,6 +90,10 @@ async fn choose(
     source: &BackupRef,
     at_ms: Option<u64>,
 ) -> Result<(VolumeId, Point), Failure> {
+    let namesakes = all.iter().map(|it| &it.volume);
+    if let Some(ambiguity) = StoredVolume::ambiguity(namesakes, source.backup.as_deref(), at_ms) {
+        return Err(format!("{ambiguity}; give one of these ids instead").into());
+    }
     let matching = all.iter().filter(|it| it.volume.has(source.backup.as_deref(), at_ms));
     let matching: Vec<_> = matching.filter_map(|it| Some((it.id, it.timeline.as_ref()?))).collect();
     if let [(id, timeline)] = matching[..] {

@@ -80,19 +80,28 @@ async fn restore_all(
     request: RestoreVolume,
 ) -> Result<ExitCode, Failure> {
     let (backup, at_ms) = (request.backup.as_deref(), request.at_ms);
-    let stored = client.stored_volumes(target, VolumeFilter::default()).await?;
+    let mut stored = client.stored_volumes(target, VolumeFilter::default()).await?;
+    let cluster = args.cluster.map(|id| id.to_string());
+    stored.retain(|it| it.is_of(cluster.as_deref()));
     if !stored.iter().any(|it| it.has(backup, None) || it.error.is_some()) {
         let what = backup.map_or("volumes".to_owned(), |name| format!("backup named {name}"));
-        return Err(format!("target {target} has no {what}; see `holdfast backup list`").into());
+        let of = cluster.map(|id| format!(" of cluster {id}")).unwrap_or_default();
+        return Err(format!("target {target} has no {what}{of}; see `holdfast backup list`").into());
     }
     let existing = client.volumes().await?;
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
+    let all = stored.clone();
     for stored in StoredVolume::one_of_each_name(stored, backup, at_ms) {
         let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
+        let namesakes = all.iter().filter(|it| it.settings.name == *name);
+        let ambiguity = StoredVolume::ambiguity(namesakes, backup, at_ms);
         let (result, reason) = match backup {
             _ if stored.error.is_some() => ("failed", stored.error.clone()),
             _ if existing.iter().any(|it| it.name == *name) => {
                 ("skipped", Some("a volume of that name exists".to_owned()))
+            }
+            _ if ambiguity.is_some() => {
+                ("failed", ambiguity.map(|it| it + "; choose a cluster with --cluster"))
             }
             Some(backup) if !has_state => ("skipped", Some(format!("it has no backup {backup}"))),
             _ if args.dry_run && has_state => ("would restore", None),

@@ -226,6 +226,7 @@ impl ClusterApi for Daemon {
     fn status(&self, _: Caller) -> ServiceFuture<'_, Status> {
         self.asked("status");
         answer(Ok(Status {
+            internal_volumes: Vec::new(),
             security: Default::default(),
             version: "0".to_owned(),
             node: NODE.to_string(),

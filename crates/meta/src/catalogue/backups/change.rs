@@ -1,5 +1,6 @@
 //! The commands that concern backups, and their rejections. Variants are only ever appended.
 
+use crate::InflowGuard;
 use crate::{
     BackupJob, BackupSchedule, BackupTarget, FeatureLevel, Inflow, InflowStage, NewClone,
     PlacementRules, SnapshotName, TargetName, VolumeName, VolumeSummary,
@@ -101,6 +102,33 @@ pub enum BackupChange {
         /// The retention with which a promoted standby is protected from now on.
         keep_s: Option<u64>,
     },
+    /// Changes the guard of an inflow, if it still has the value `from`.
+    SetGuard {
+        /// The volume.
+        volume: VolumeId,
+        /// The value that the proposer has seen.
+        from: InflowGuard,
+        /// The new value.
+        to: InflowGuard,
+    },
+    /// Brings back the inflow whose marker the replicas hold.
+    FindInflow {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// The inflow in the marker.
+        inflow: Box<Inflow>,
+    },
+    /// Completes the promotion of a standby that has not taken its stored volume over.
+    PromoteLocally {
+        /// The volume.
+        volume: VolumeId,
+        /// The epoch of the engine that reports.
+        epoch: Epoch,
+        /// A new id, under which the volume's backups are stored in that target.
+        repository: VolumeId,
+    },
 }
 
 impl BackupChange {
@@ -121,6 +149,9 @@ impl BackupChange {
             | Self::Advance { .. }
             | Self::Promote(_)
             | Self::EndInflow { .. } => FeatureLevel::V5,
+            Self::SetGuard { .. } | Self::FindInflow { .. } | Self::PromoteLocally { .. } => {
+                FeatureLevel::V6
+            }
         }
     }
 }

@@ -2,28 +2,25 @@
 //! a new engine reads after its epoch grant is final.
 
 use super::BackupRejection;
-use crate::{Catalogue, Inflow, InflowStage, Protection, Rejected, TargetName, Volume};
+use crate::{
+    Catalogue, FeatureLevel, Inflow, InflowGuard, InflowStage, Protection, Rejected, TargetName,
+    Volume, VolumeRole, catalogue::RoleChange,
+};
 use holdfast_types::{Epoch, VolumeId};
 
 impl Volume {
-    /// Whether the volume follows a stored one.
-    #[must_use]
-    pub fn is_standby(&self) -> bool {
-        self.inflow.as_ref().is_some_and(|it| matches!(it.stage, InflowStage::Standby { .. }))
-    }
-
     /// Refuses an operation that needs all of the volume's data on its replicas.
     pub(crate) fn check_no_inflow(&self) -> Result<(), BackupRejection> {
-        match self.inflow {
-            None => Ok(()),
-            Some(_) if self.is_standby() => Err(BackupRejection::Standby(self.name.clone())),
-            Some(_) => Err(BackupRejection::Restoring(self.name.clone())),
+        match self.role {
+            VolumeRole::Standby(_) => Err(BackupRejection::Standby(self.name.clone())),
+            VolumeRole::Restoring(_) => Err(BackupRejection::Restoring(self.name.clone())),
+            VolumeRole::Primary | VolumeRole::Export | VolumeRole::Retained => Ok(()),
         }
     }
 
     /// Forgets the progress of the inflow, because the replicas may have lost their last writes.
     pub(in crate::catalogue) fn rewind_inflow(&mut self) {
-        match self.inflow.as_mut().map(|inflow| &mut inflow.stage) {
+        match self.inflow_stage_mut() {
             Some(InflowStage::Restore { cursor, done_bytes, .. }) => {
                 (*cursor, *done_bytes) = (0, 0)
             }
@@ -34,13 +31,74 @@ impl Volume {
 }
 
 impl Catalogue {
+    /// Whether engines keep a marker on the replicas of each inflow.
+    #[must_use]
+    pub fn marks_inflows(&self) -> bool {
+        self.feature_level() >= FeatureLevel::V6
+    }
+
+    /// Voids the intents of an inflow in a catalogue that has gone back in time.
+    pub(in crate::catalogue) fn doubt_inflow(&mut self, volume: &mut Volume) {
+        match volume.inflow_stage_mut() {
+            None => return,
+            Some(InflowStage::Standby { position, promote }) => {
+                (*position, *promote) = (String::new(), false);
+            }
+            Some(InflowStage::Restore { .. }) => {}
+        }
+        volume.inflow_guard = match volume.inflow_guard {
+            InflowGuard::Unmarked | InflowGuard::Doubtful => InflowGuard::Doubtful,
+            InflowGuard::Marked | InflowGuard::Released => InflowGuard::Marked,
+        };
+        // A node of release 0.5 would ignore the guard, and copy over newer data.
+        let level = &mut self.cluster_mut().stored_level;
+        *level = FeatureLevel::V6.max(*level);
+    }
+
     pub(super) fn begin_inflow(&mut self, id: VolumeId, inflow: &Inflow) -> Result<(), Rejected> {
         self.backup_target(&inflow.target)?;
-        let begin = |volume: &mut Volume| {
-            volume.inflow = Some(Box::new(inflow.clone()));
-            volume.ensure_engine();
+        let mut volume = self.active(id)?;
+        volume.change_role(RoleChange::BeginInflow(inflow.clone()))?;
+        if let InflowStage::Restore { point, .. } = &inflow.stage {
+            volume.copied_state = self.marks_inflows().then(|| point.clone());
+        }
+        volume.ensure_engine();
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    /// The catalogue need not know the target. The inflow then waits until it is added.
+    pub(super) fn find_inflow(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        inflow: &Inflow,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        volume.check_epoch(epoch)?;
+        volume.change_role(RoleChange::FindInflow(inflow.clone()))?;
+        volume.inflow_guard = InflowGuard::Marked;
+        if volume.is_standby() {
+            volume.protection = None;
+            volume.replace_attachment(None);
+        }
+        volume.ensure_engine();
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    pub(super) fn set_guard(
+        &mut self,
+        id: VolumeId,
+        from: InflowGuard,
+        to: InflowGuard,
+    ) -> Result<(), Rejected> {
+        let set = |volume: &mut Volume| {
+            if volume.inflow().is_some() && volume.inflow_guard == from {
+                volume.inflow_guard = to;
+            }
         };
-        self.update(id, begin).map(drop)
+        self.update(id, set).map(drop)
     }
 
     pub(super) fn demote(
@@ -73,7 +131,7 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_epoch(epoch)?;
-        match (volume.inflow.as_mut().map(|inflow| &mut inflow.stage), new) {
+        match (volume.inflow_stage_mut(), new) {
             (
                 Some(InflowStage::Standby { position, .. }),
                 InflowStage::Standby { position: new, .. },
@@ -95,33 +153,37 @@ impl Catalogue {
 
     pub(super) fn request_promotion(&mut self, id: VolumeId) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
-        let Some(Inflow { target, stage: InflowStage::Standby { promote, .. }, .. }) =
-            volume.inflow.as_deref_mut()
-        else {
+        let VolumeRole::Standby(inflow) = &volume.role else {
             return Err(BackupRejection::NoStandby(volume.name).into());
         };
-        self.writable_target(target)?;
-        *promote = true;
+        self.writable_target(&inflow.target)?;
+        if let Some(InflowStage::Standby { promote, .. }) = volume.inflow_stage_mut() {
+            *promote = true;
+        }
         self.volumes.put(volume);
         Ok(())
     }
 
+    /// A promoted standby writes to `repository` from now on, by default the one that it followed.
     pub(super) fn end_inflow(
         &mut self,
         id: VolumeId,
         epoch: Epoch,
         keep_s: Option<u64>,
+        repository: Option<VolumeId>,
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_epoch(epoch)?;
-        let was_standby = volume.is_standby();
-        if let Some(inflow) = volume.inflow.take().filter(|_| was_standby) {
-            volume.repositories.insert(inflow.target.clone(), inflow.repository);
-            volume.backup_results.entry(inflow.target.clone()).or_default().error = None;
-            let inherited =
-                keep_s.map(|keep_s| Protection { target: inflow.target, keep_s, needs_base: true });
+        if let Some(Inflow { target, repository: followed, stage }) = volume.inflow().cloned()
+            && let InflowStage::Standby { position, .. } = stage
+        {
+            volume.copied_state = self.marks_inflows().then_some(position);
+            volume.repositories.insert(target.clone(), repository.unwrap_or(followed));
+            volume.backup_results.entry(target.clone()).or_default().error = None;
+            let inherited = keep_s.map(|keep_s| Protection { target, keep_s, needs_base: true });
             volume.protection = volume.protection.or(inherited);
         }
+        volume.change_role(RoleChange::EndInflow)?;
         self.volumes.put(volume);
         Ok(())
     }

@@ -97,7 +97,7 @@ impl Catalogue {
         }
         let Some(snapshot) = snapshot else { return Ok(()) };
         let mut source = self.active(snapshot.volume)?;
-        let is_retained = source.retained;
+        let is_retained = source.is_retained();
         if is_complete {
             let result = source.backup_results.entry(job.target.clone()).or_default();
             result.error = None;

@@ -23,7 +23,7 @@ impl Volume {
     /// Whether the volume's engine must be able to read and write its data even without clients.
     #[must_use]
     pub fn has_transfer(&self) -> bool {
-        !self.backup_jobs.is_empty() || self.inflow.is_some()
+        !self.backup_jobs.is_empty() || self.inflow().is_some()
     }
 
     /// Whether the volume needs an engine for a transfer or for its protection.
@@ -43,7 +43,7 @@ impl Volume {
         let schedules = self.backup_schedules.values().map(|it| &it.target);
         let jobs = self.backup_jobs.iter().map(|it| &it.target);
         let protection = self.protection.iter().map(|it| &it.target);
-        schedules.chain(jobs).chain(protection).chain(self.inflow.iter().map(|it| &it.target))
+        schedules.chain(jobs).chain(protection).chain(self.inflow().map(|it| &it.target))
     }
 
     /// Notes that the contents have changed in a way that the shipped log does not show.
@@ -120,7 +120,14 @@ impl Catalogue {
             }
             BackupChange::Promote(volume) => self.request_promotion(*volume),
             BackupChange::EndInflow { volume, epoch, keep_s } => {
-                self.end_inflow(*volume, *epoch, *keep_s)
+                self.end_inflow(*volume, *epoch, *keep_s, None)
+            }
+            BackupChange::SetGuard { volume, from, to } => self.set_guard(*volume, *from, *to),
+            BackupChange::FindInflow { volume, epoch, inflow } => {
+                self.find_inflow(*volume, *epoch, inflow)
+            }
+            BackupChange::PromoteLocally { volume, epoch, repository } => {
+                self.end_inflow(*volume, *epoch, None, Some(*repository))
             }
         }?;
         Ok(CommandOutcome::Done)

@@ -3,7 +3,9 @@
 
 mod backup;
 mod cluster;
+mod marker;
 mod node;
+mod role;
 mod snapshot;
 mod volume;
 
@@ -12,6 +14,9 @@ pub use backup::{
     Protection, TargetKey, TargetName,
 };
 pub(crate) use cluster::Cluster;
+pub use marker::InflowGuard;
 pub use node::{Disk, Node};
+pub(crate) use role::RoleChange;
+pub use role::VolumeRole;
 pub use snapshot::{CloneOrigin, Lineage, Schedule, Snapshot, SnapshotLabel, SnapshotStage};
 pub use volume::{Attachment, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};

@@ -165,6 +165,6 @@ pub struct Lineage {
     pub origin: Option<CloneOrigin>,
     /// See [`Volume::key_owner`](crate::Volume::key_owner).
     pub key_owner: Option<VolumeId>,
-    /// See [`Volume::retained`](crate::Volume::retained).
+    /// See [`VolumeRole::Retained`](crate::VolumeRole::Retained).
     pub retained: bool,
 }

@@ -1,8 +1,9 @@
 //! Volumes and their replica sets.
 
+use super::{InflowGuard, VolumeRole, role};
 use crate::{
-    AttachmentGeneration, BackupJob, BackupResult, BackupSchedule, CloneOrigin, Inflow,
-    PlacementRules, Protection, Schedule, SnapshotName, TargetName, UnconfirmedVolume, VolumeName,
+    AttachmentGeneration, BackupJob, BackupResult, BackupSchedule, CloneOrigin, PlacementRules,
+    Protection, Schedule, SnapshotName, TargetName, UnconfirmedVolume, VolumeName,
     VolumeReservations, VolumeSummary, record::fields,
 };
 use holdfast_types::{
@@ -66,9 +67,8 @@ pub struct Volume {
     pub origin: Option<CloneOrigin>,
     /// The volume that first had the key, if this is an encrypted clone. See [`Self::key_id`].
     pub key_owner: Option<VolumeId>,
-    /// Whether the user has deleted the volume, and it stays only for its snapshots. Its name is
-    /// free, and it cannot be attached, but it is still repaired.
-    pub retained: bool,
+    /// What the record stands for.
+    pub role: VolumeRole,
     /// The snapshot that an engine has yet to revert the volume to. It cannot be attached meanwhile.
     pub revert: Option<SnapshotId>,
     /// The target of the last revert, once that has succeeded.
@@ -88,8 +88,11 @@ pub struct Volume {
     pub backup_schedules: BTreeMap<SnapshotName, BackupSchedule>,
     /// The continuous protection. It begins when the inflow has ended.
     pub protection: Option<Protection>,
-    /// Present while the volume is being restored or is a standby.
-    pub inflow: Option<Box<Inflow>>,
+    /// What is known about the marker of the inflow.
+    pub inflow_guard: InflowGuard,
+    /// The state that a restore has copied, or in which a standby was promoted, as JSON that
+    /// `holdfast-backup` defines.
+    pub copied_state: Option<String>,
     /// The stored volumes that this one has taken over as a standby. See [`Self::repository`].
     pub repositories: BTreeMap<TargetName, VolumeId>,
     /// What the volume was restored from, by which a repeated request is recognised.
@@ -127,7 +130,6 @@ fields!(Volume {
         23 => readers,
         24 => origin,
         25 => key_owner,
-        26 => retained,
         27 => revert,
         28 => reverted_to,
         29 => snapshots_unchecked,
@@ -137,11 +139,13 @@ fields!(Volume {
         33 => backup_results,
         34 => backup_schedules,
         35 => protection,
-        36 => inflow,
         37 => repositories,
         38 => restored_from,
         39 => qos,
+        40 => inflow_guard,
+        41 => copied_state,
     }
+    custom: { role in role }
 });
 
 /// The fields that a summary lacks get their defaults. For a summary from an outcome, read those
@@ -150,6 +154,7 @@ impl From<VolumeSummary> for Volume {
     fn from(summary: VolumeSummary) -> Self {
         Self {
             id: summary.id,
+            role: VolumeRole::initial(&summary.name),
             name: summary.name,
             size_bytes: summary.size_bytes,
             logical_block_bytes: summary.logical_block_bytes,
@@ -174,7 +179,6 @@ impl From<VolumeSummary> for Volume {
             readers: BTreeSet::new(),
             origin: None,
             key_owner: None,
-            retained: false,
             revert: None,
             reverted_to: None,
             snapshots_unchecked: false,
@@ -184,7 +188,8 @@ impl From<VolumeSummary> for Volume {
             backup_results: BTreeMap::new(),
             backup_schedules: BTreeMap::new(),
             protection: None,
-            inflow: None,
+            inflow_guard: InflowGuard::Unmarked,
+            copied_state: None,
             repositories: BTreeMap::new(),
             restored_from: None,
             qos: Qos::default(),

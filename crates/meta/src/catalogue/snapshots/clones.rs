@@ -31,7 +31,11 @@ impl Volume {
     }
 
     pub(crate) fn lineage(&self) -> Lineage {
-        Lineage { origin: self.origin.clone(), key_owner: self.key_owner, retained: self.retained }
+        Lineage {
+            origin: self.origin.clone(),
+            key_owner: self.key_owner,
+            retained: self.is_retained(),
+        }
     }
 }
 
@@ -39,7 +43,7 @@ impl Catalogue {
     /// The volume or export with this name, or the retained volume with this id, which has no name.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
-        let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.retained);
+        let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.is_retained());
         VolumeName::parse_export(text).and_then(|name| self.by_name(&name)).or_else(retained)
     }
 

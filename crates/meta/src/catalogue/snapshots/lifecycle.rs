@@ -5,7 +5,7 @@ use super::{
 };
 use crate::{
     Attachment, BackupRejection, Catalogue, Rejected, Snapshot, SnapshotLabel, SnapshotStage,
-    Volume, VolumeName,
+    Volume, VolumeName, VolumeRole,
 };
 use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
@@ -17,10 +17,10 @@ const LABELS_BYTES_MAX: usize = 512;
 impl Volume {
     /// Refuses to change a snapshot's export or a retained volume.
     pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
-        match (self.retained, self.name.is_export()) {
-            (true, _) => Err(SnapshotRejection::Retained(self.name.clone())),
-            (_, true) => Err(SnapshotRejection::ReadOnly(self.name.clone())),
-            _ => Ok(()),
+        match self.role {
+            VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
+            VolumeRole::Export => Err(SnapshotRejection::ReadOnly(self.name.clone())),
+            VolumeRole::Primary | VolumeRole::Restoring(_) | VolumeRole::Standby(_) => Ok(()),
         }
     }
 
@@ -28,7 +28,7 @@ impl Volume {
         if self.is_standby() {
             return Err(BackupRejection::Standby(self.name.clone()).into());
         }
-        if self.retained || !attachment.read_only {
+        if self.is_retained() || !attachment.read_only {
             self.check_writable()?;
         }
         self.revert.map_or(Ok(()), |_| Err(SnapshotRejection::Busy(self.name.clone()).into()))
@@ -172,7 +172,7 @@ impl Catalogue {
             return Err(SnapshotRejection::Exported(export.name.clone()).into());
         }
         match self.volume(snapshot.volume) {
-            Some(volume) if volume.revert == Some(snapshot.id) && !volume.retained => {
+            Some(volume) if volume.revert == Some(snapshot.id) && !volume.is_retained() => {
                 Err(SnapshotRejection::Busy(volume.name.clone()).into())
             }
             _ => Ok(()),
@@ -221,7 +221,9 @@ impl Catalogue {
         held.check_epoch(epoch)?;
         if held.revert.take_if(|target| *target == snapshot).is_some() {
             held.reverted_to = succeeded.then_some(snapshot);
-            held.break_protection();
+            if succeeded || self.feature_level() < crate::FeatureLevel::V6 {
+                held.break_protection();
+            }
             self.volumes.put(held);
         }
         Ok(())

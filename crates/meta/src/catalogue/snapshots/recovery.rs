@@ -14,7 +14,7 @@ impl Catalogue {
     pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
         let volume = self.volume(report.volume).filter(|it| it.unconfirmed.is_some())?;
         let label = report.replica_label.as_ref()?;
-        let is_missing = label.lineage.retained && !volume.retained
+        let is_missing = label.lineage.retained && !volume.is_retained()
             || label.lineage.origin.is_some() && volume.origin.is_none();
         is_missing.then(|| {
             let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));

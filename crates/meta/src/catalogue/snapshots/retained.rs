@@ -1,31 +1,46 @@
 //! Deleted volumes that stay for their snapshots.
 
 use crate::{
-    Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotStage, Volume, catalogue::IndexKey,
+    Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotStage, Volume,
+    catalogue::{IndexKey, RoleChange},
 };
 use holdfast_types::{SnapshotId, VolumeId};
 
 impl Catalogue {
     /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its replicas.
     pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
-        let outcome = self.update(id, |volume| {
-            if !std::mem::replace(&mut volume.retained, true) {
-                volume.replace_attachment(None);
-                volume.schedules.clear();
-                volume.backup_schedules.clear();
-                (volume.protection, volume.inflow) = (None, None);
-                volume.reverted_to = None;
-            }
-        })?;
+        let mut volume = self.active(id)?;
+        if !volume.is_retained() {
+            // The check deletes the marker of an inflow.
+            volume.snapshots_unchecked |= volume.inflow().is_some() && self.marks_inflows();
+            volume.change_role(RoleChange::Retain)?;
+            volume.replace_attachment(None);
+            volume.schedules.clear();
+            volume.backup_schedules.clear();
+            (volume.protection, volume.reverted_to) = (None, None);
+        }
+        let outcome = self.store(volume);
         self.delete_backup_snapshots(id, |_, _| true)?;
         self.settle_retained(id);
         Ok(outcome)
     }
 
+    /// Whether a deleted volume stays only for a check of its snapshots that no engine can make. After
+    /// a cluster recovery, that is the state of a volume whose replicas were already deleted.
+    #[must_use]
+    pub fn is_forgettable(&self, volume: &Volume) -> bool {
+        self.feature_level() >= crate::FeatureLevel::V6
+            && volume.is_retained()
+            && volume.unconfirmed.is_some()
+            && !self.snapshots_of(volume.id).any(Snapshot::is_listed)
+    }
+
     /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
     /// newest snapshot, so that it holds no space of its own.
     pub(super) fn settle_retained(&mut self, id: VolumeId) {
-        let Some(mut volume) = self.volume(id).filter(|it| it.retained).cloned() else { return };
+        let Some(mut volume) = self.volume(id).filter(|it| it.is_retained()).cloned() else {
+            return;
+        };
         if volume.snapshots_unchecked {
             return;
         }

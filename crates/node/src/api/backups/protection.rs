@@ -1,26 +1,21 @@
-//! Starts, ends and describes continuous protection, and promotes standbys.
+//! Starts, ends and describes continuous protection.
 
-use super::{Opened, failed, open, propose, rejected, stored, transfers};
+use super::{failed, open, propose, stored, transfers};
 use crate::{
     api::{errors, snapshots::latest, volumes},
-    clock::{format_time, now_ms},
     context::NodeContext,
+    controllers::backups::detached,
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
-    ErrorBody, ErrorCode, PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason,
-    TimeSpan,
+    ErrorBody, ErrorCode, ProtectVolume, ProtectionStatus, Reason, TimeSpan,
 };
-use holdfast_meta::{BackupChange, BackupRejection, InflowStage, Volume};
-use holdfast_types::VolumeId;
+use holdfast_meta::{BackupChange, TargetName, Volume};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The wait for the target when a status is read. The client waits ten seconds in all.
 const READ_MAX: Duration = Duration::from_secs(6);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A promotion that has been failing for this many polls is reported. It goes on in the background.
-const FAILED_POLLS_MAX: u32 = 100;
 
 pub(super) async fn protect(
     member: &NodeContext,
@@ -49,9 +44,28 @@ pub(super) async fn protect(
         (None, Some(_)) => Some("its protection is turned off".to_owned()),
         _ => None,
     };
+    let is_left = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
+    let left = volume.protection.as_ref().map(|it| &it.target).filter(is_left);
     propose(member, BackupChange::Protect { volume: volume.id, protection }).await?;
+    if let Some(target) = left {
+        // If this fails, the leader stores the settings when the target is back.
+        let _ = timeout(READ_MAX / 2, note_unprotected(member, &volume, target)).await;
+    }
     event.into_iter().for_each(|event| member.events.record(format!("volume {name}: {event}")));
     Ok(())
+}
+
+/// Tells standbys that the end of the log is no longer the end of the volume's writes.
+async fn note_unprotected(
+    member: &NodeContext,
+    volume: &Volume,
+    target: &TargetName,
+) -> holdfast_backup::Result<()> {
+    let repository =
+        member.backups.targets.open(target).await?.repository(volume.repository(target));
+    let mut settings = repository.root().await?.settings.clone();
+    settings.get_mut("protection_keep_s").map(serde_json::Value::take);
+    repository.store_settings(member.backups.owner(volume.id), &settings).await
 }
 
 pub(super) async fn status(
@@ -97,8 +111,9 @@ pub(super) async fn status(
         }
         Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => "behind",
         Some(_) => "current",
-        None if member.catalogue().engine_node(&volume).is_none() => "idle",
-        None => "unknown",
+        None if member.catalogue().engine_node(&volume).is_some() => "unknown",
+        None if timeline.as_ref().is_ok_and(|it| !detached::is_shipped(&volume, it)) => "behind",
+        None => "idle",
     };
     let gap = |pair: &[TimeSpan]| TimeSpan {
         from_ms: pair[0].until_ms + 1,
@@ -113,74 +128,4 @@ pub(super) async fn status(
         gaps: restorable.windows(2).map(gap).filter(|gap| gap.from_ms <= gap.until_ms).collect(),
         restorable,
     })
-}
-
-pub(super) async fn promote(
-    member: &NodeContext,
-    name: &str,
-    promote: PromoteStandby,
-) -> Result<Promotion, ErrorBody> {
-    let volume = volumes::current(member, name).await?;
-    let Some(inflow) = volume.inflow.clone().filter(|_| volume.is_standby()) else {
-        return Err(rejected(member, BackupRejection::NoStandby(volume.name)));
-    };
-    let opened = open(member, inflow.target.as_str()).await?;
-    let outlook = assess(&opened, inflow.repository, false).await?;
-    if promote.dry_run {
-        return Ok(outlook);
-    }
-    let is_requested = matches!(inflow.stage, InflowStage::Standby { promote: true, .. });
-    if !(outlook.complete || promote.accept_data_loss || is_requested) {
-        let remedy = "detach the volume in the old cluster first, or give --accept-data-loss";
-        return Err(ErrorBody::new(ErrorCode::Conflict, outlook.summary, remedy)
-            .because(Reason::WouldLoseData));
-    }
-    propose(member, BackupChange::Promote(volume.id)).await?;
-    let mut failed_polls = 0;
-    while let Some(volume) = member.volume(volume.id).filter(Volume::is_standby) {
-        let report = transfers::report(
-            member,
-            &volume,
-            TransferRole::Inflow,
-            BackupQuery::Transfers(Some(volume.id)),
-        );
-        let cause = report.await.map_or(Some("the volume has no engine".to_owned()), |it| it.error);
-        failed_polls = if cause.is_some() { failed_polls + 1 } else { 0 };
-        if let Some(cause) = cause.filter(|_| failed_polls >= FAILED_POLLS_MAX) {
-            let message = format!("the promotion of volume {name} is not complete yet: {cause}");
-            return Err(ErrorBody::new(
-                ErrorCode::Timeout,
-                message,
-                "it continues in the background",
-            ));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    // The old cluster may have shipped more until it was fenced.
-    assess(&opened, inflow.repository, true).await
-}
-
-async fn assess(
-    opened: &Opened<'_>,
-    repository: VolumeId,
-    promoted: bool,
-) -> Result<Promotion, ErrorBody> {
-    let timeline = opened.read(repository).await.map_err(failed)?.timeline;
-    let (until_ms, complete) = match timeline.root.taken_over.filter(|_| promoted) {
-        Some(taken) => taken,
-        None => timeline.latest().await.map(|it| (it.time_ms, it.stopped)).map_err(failed)?,
-    };
-    let (time, age_s) = (format_time(until_ms), now_ms().saturating_sub(until_ms) / 1000);
-    let summary = match (complete, promoted) {
-        (true, _) => format!(
-            "the old cluster detached the volume at {time} and shipped all its writes; nothing is lost unless it has been attached there since"
-        ),
-        (false, false) => format!(
-            "the target has the volume as of {time}, {age_s} s ago; any write that the old cluster acknowledged later would be lost"
-        ),
-        (false, true) => format!(
-            "the volume has every write up to {time}; any write that the old cluster acknowledged later is not in it"
-        ),
-    };
-    Ok(Promotion { promoted, until_ms, complete, summary })
 }

@@ -8,24 +8,31 @@ use super::{
 use crate::{
     api::{ApiService, errors, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
-    controllers::{backups::stored_settings, snapshots::create::create},
+    controllers::{
+        backups::{detached, stored_settings},
+        snapshots::create::create,
+    },
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::{
     BackupApi as _, SnapshotApi as _,
     types::{
-        CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, SetBackupSchedule,
+        CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, SetBackupSchedule, StoredVolume,
         VolumeSettings,
     },
 };
 use holdfast_backup::{Point, Timeline};
-use holdfast_meta::{BackupChange, Command, Inflow, InflowStage, Rejected, SnapshotLabel, Volume};
+use holdfast_meta::{
+    BackupChange, Command, Inflow, InflowGuard, InflowStage, Rejected, SnapshotLabel, Volume,
+};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// How long a restore waits for a running volume's log to reach the requested time.
 const FLUSH_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits for the first marker of its inflow.
+const MARKER_MAX: Duration = Duration::from_secs(3);
 /// The most recent spans that an error lists.
 const SPANS_SHOWN: usize = 5;
 
@@ -43,14 +50,14 @@ pub(super) async fn restore(
     if *overwrite && !standby {
         return Err(invalid("only a standby can overwrite a volume; restore under another name"));
     }
-    if let Some(at_ms) = *at_ms {
-        if at_ms > now_ms() {
-            return Err(invalid(format!(
-                "{} is in the future; check the time zone",
-                format_time(at_ms)
-            )));
-        }
-        flush(opened, &request.source, at_ms).await;
+    if let Some(at_ms) = at_ms.filter(|at_ms| *at_ms > now_ms()) {
+        return Err(invalid(format!(
+            "{} is in the future; check the time zone",
+            format_time(at_ms)
+        )));
+    }
+    if backup.is_none() && !standby {
+        flush(opened, &request.source, at_ms.unwrap_or_else(now_ms)).await;
     }
     let has = |timeline: &Timeline| match (backup, at_ms) {
         (Some(name), _) => timeline.root.backup(name).is_some(),
@@ -58,24 +65,24 @@ pub(super) async fn restore(
         _ => true,
     };
     let stored = opened.find(&request.source, has).await?;
+    if at_ms.is_some() {
+        check_cluster(opened, &stored, &request).await?;
+    }
     let (settings, repository) = (stored_settings(&stored.timeline.root), stored.repository.id());
     let name = request.name.clone().unwrap_or_else(|| settings.name.clone());
     let point = point(opened, &stored, &request).await?;
     let suffix = backup.clone().or(at_ms.map(|at_ms| at_ms.to_string())).map(|it| format!("@{it}"));
     let source = format!("{}/{repository}{}", opened.name, suffix.unwrap_or_default());
     let existing = member.catalogue().by_name(&errors::parse(&name)?).cloned();
-    let follows = |it: &Volume| {
-        it.is_standby() && it.inflow.as_ref().is_some_and(|it| it.repository == repository)
-    };
+    let follows =
+        |it: &Volume| it.is_standby() && it.inflow().is_some_and(|it| it.repository == repository);
     let notice = match existing {
         Some(held) if *standby && follows(&held) => None,
-        Some(held)
-            if !standby && !held.is_standby() && held.restored_from.as_ref() == Some(&source) =>
-        {
+        Some(held) if is_repeated(&held, &request, &source, &point) => {
             let notice =
                 format!("volume {name} was already restored from there, and is left as it is");
             // A request that failed after the creation still lacks its settings.
-            if held.inflow.is_some() {
+            if held.inflow().is_some() {
                 apply_settings(service, opened, &held, &settings, &request).await?;
             }
             return Ok((name, Some(notice)));
@@ -85,7 +92,7 @@ pub(super) async fn restore(
             let remedy = if *standby {
                 "choose another name with --as, or give --overwrite"
             } else {
-                "choose another name with --as"
+                "delete it, or choose another name with --as"
             };
             let message = format!("a volume named {name} exists");
             return Err(
@@ -104,17 +111,89 @@ pub(super) async fn restore(
             let inflow = Inflow { target: opened.name.clone(), repository, stage };
             let new = specify(&name, &settings, &point, &request)?;
             let created = volumes::create_from(member, new, Some((inflow, source))).await?;
+            wait_for_marker(opened, &name).await;
             let state = format!("{} ({repository}) in {}", settings.name, opened.name);
             let what = match standby {
                 true => format!("follows {state} as a standby"),
                 false => format!("restoring {state} as of {}", format_time(point.time_ms)),
             };
             member.events.record(format!("volume {name}: {what}"));
-            volumes::both(Some(what), created)
+            let is_newest = backup.is_none() && at_ms.is_none();
+            let lacking = lacks_changes(opened, &stored, &point).filter(|_| is_newest);
+            volumes::both(volumes::both(Some(what), lacking), created)
         }
     };
     apply_settings(service, opened, &errors::volume(member, &name)?, &settings, &request).await?;
     Ok((name, notice))
+}
+
+/// Whether `held` is the result of the same request. The newest state changes, and the name of a
+/// deleted backup can be used again.
+fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Point) -> bool {
+    let running = held.inflow().and_then(|it| match &it.stage {
+        InflowStage::Restore { point, .. } => Some(point),
+        InflowStage::Standby { .. } => None,
+    });
+    let has_same_data = match running.or(held.copied_state.as_ref()) {
+        Some(json) => serde_json::from_str::<Point>(json)
+            .is_ok_and(|it| request.at_ms.is_some() || it.has_same_data(point)),
+        // Release 0.5 did not keep the state.
+        None => request.at_ms.is_some() || request.backup.is_some(),
+    };
+    !request.standby
+        && !held.is_standby()
+        && held.restored_from.as_deref() == Some(source)
+        && has_same_data
+}
+
+/// Refuses a time at which several clusters had a volume of that name. The only log that covers the
+/// time may be that of a rehearsal.
+async fn check_cluster(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> Result<(), ErrorBody> {
+    let (catalogue, id) = (opened.member.catalogue(), stored.repository.id());
+    let is_own = |it: &Volume| {
+        it.repository(&opened.name) == id || it.inflow().is_some_and(|it| it.repository == id)
+    };
+    if catalogue.find_volume(&request.source).is_some_and(is_own) {
+        return Ok(());
+    }
+    let namesakes = stored::list(opened, Some(request.source.clone())).await?;
+    match StoredVolume::ambiguity(&namesakes, None, request.at_ms) {
+        Some(message) => Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            message,
+            "give one of these ids instead of the name",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A warning, if the source is known to have changed after the target's newest restorable state.
+fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option<String> {
+    let (catalogue, timeline) = (opened.member.catalogue(), &stored.timeline);
+    let is_behind = |it: &Volume| {
+        it.protection.as_ref().is_some_and(|protection| {
+            let is_unshipped = it.attached.is_none() && !detached::is_shipped(it, timeline);
+            protection.target == opened.name && (protection.needs_base || is_unshipped)
+        })
+    };
+    let local = timeline.root.owner.and_then(|owner| catalogue.volume(owner.volume));
+    (timeline.unrestorable_after(latest).is_some() || local.is_some_and(is_behind)).then(|| {
+        "the source may have later changes, which the target cannot restore yet".to_owned()
+    })
+}
+
+/// Waits briefly, so that an export of the catalogue that follows the request knows the marker.
+async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
+    let is_waiting =
+        |it: &Volume| it.inflow().is_some() && it.inflow_guard == InflowGuard::Unmarked;
+    let mut catalogues = opened.member.meta.catalogue();
+    let marked = catalogues
+        .wait_for(|it| !it.marks_inflows() || !it.find_volume(name).is_some_and(is_waiting));
+    let _ = timeout(MARKER_MAX, marked).await;
 }
 
 /// Has this cluster's protected volume ship everything up to `at_ms`, as far as it can.
@@ -241,6 +320,7 @@ async fn demote(
     create(member, &[volume.id], &label).await.map_err(|error| snapshots::failed(member, error))?;
     let (target, repository) = (opened.name.clone(), stored.repository.id());
     propose(member, BackupChange::Demote { volume: volume.id, target, repository }).await?;
+    wait_for_marker(opened, name.as_str()).await;
     let notice =
         format!("is a standby now, and snapshot {name}@{snapshot} keeps its previous contents");
     member.events.record(format!("volume {name}: {notice}"));

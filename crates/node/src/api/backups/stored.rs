@@ -57,7 +57,7 @@ impl Opened<'_> {
         volume: &str,
         has: impl Fn(&Timeline) -> bool,
     ) -> Result<Stored, ErrorBody> {
-        let local = self.member.catalogue().find_volume(volume).map(|it| match &it.inflow {
+        let local = self.member.catalogue().find_volume(volume).map(|it| match it.inflow() {
             Some(inflow) if it.is_standby() => inflow.repository,
             _ => it.repository(&self.name),
         });
@@ -78,7 +78,10 @@ impl Opened<'_> {
         let (mut matching, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|it| has(&it.timeline));
         if matching.len() > 1 {
-            let ids: Vec<_> = matching.iter().map(|it| it.repository.id().to_string()).collect();
+            let ids: Vec<_> = matching
+                .iter()
+                .map(|it| stored_volume("", it.repository.id(), Ok(&it.timeline)).candidate())
+                .collect();
             let message = format!(
                 "target {} has several volumes named {volume}: {}",
                 self.name,

@@ -18,7 +18,7 @@ pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
         last_ms: results().filter_map(|(target, it)| Some((target, it.last_ms?))).collect(),
         errors: results().filter_map(|(target, it)| Some((target, it.error.clone()?))).collect(),
         protected_to: volume.protection.as_ref().map(|it| it.target.to_string()),
-        restoring: volume.inflow.is_some() && !volume.is_standby(),
+        restoring: volume.inflow().is_some() && !volume.is_standby(),
         standby: volume.is_standby(),
         restored_from: volume.restored_from.clone(),
     }
@@ -72,7 +72,7 @@ pub(super) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transf
                 Transfer { backup, ..new(TransferKind::Backup, &job.target) },
             );
         }
-        if let Some(inflow) = &volume.inflow {
+        if let Some(inflow) = volume.inflow() {
             add(
                 TransferRole::Inflow,
                 match inflow.stage {

@@ -55,7 +55,9 @@ impl ClusterHealth {
         for (node, exceptions) in join_all(asked.collect::<Vec<_>>()).await {
             found.add(node, exceptions);
         }
-        let active = || catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active);
+        let active = || {
+            catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active && !it.is_internal())
+        };
         let (mut counts, mut unhealthy) = (HealthCounts::default(), Vec::new());
         // After a node failure, thousands of volumes are in the same few situations.
         let (mut known, all_agree) = (BTreeMap::new(), found.is_empty());
@@ -79,7 +81,7 @@ impl ClusterHealth {
         }
         let states = unhealthy.iter().map(|(_, volume, state)| (volume.id, *state)).collect();
         keep_first(&mut unhealthy, UNHEALTHY_MAX, |&(rank, volume, _)| (rank, &volume.name));
-        let mut by_name: Vec<&Volume> = active().filter(|volume| !volume.retained).collect();
+        let mut by_name: Vec<&Volume> = active().filter(|volume| !volume.is_retained()).collect();
         keep_first(&mut by_name, LISTED_MAX, |&volume| &volume.name);
         let listed = unhealthy.iter().map(|(_, volume, _)| UnhealthyVolume {
             name: shown_name(volume),
@@ -119,7 +121,7 @@ impl ClusterHealth {
 
 /// Another volume may have the name of a retained one.
 pub(super) fn shown_name(volume: &Volume) -> String {
-    if volume.retained { volume.id.to_string() } else { volume.name.to_string() }
+    if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
 }
 
 /// Sorts the `count` lowest items and drops the others, without sorting those.

@@ -42,6 +42,7 @@ pub(in crate::api) fn placeholder(catalogue: &Catalogue, name: &str) -> Option<V
         name,
         size_bytes,
         attached: None,
+        role: holdfast_meta::VolumeRole::Export,
         origin: Some(origin),
         ..source.summary().into()
     })
@@ -81,9 +82,7 @@ pub(in crate::api) async fn clean_up(
         return Ok(Some(format!("snapshot {name} was not attached")));
     }
     let notice = detached?;
-    if let Some(idle) =
-        catalogue.find_volume(name).filter(|it| it.name.is_export() && it.attached.is_none())
-    {
+    if let Some(idle) = catalogue.find_volume(name).filter(|it| it.is_internal()) {
         // This is refused if it has been attached again. After any other failure, the leader deletes it.
         let _ = member.propose(Command::DeleteVolume { volume: idle.id }).await;
     }

@@ -67,7 +67,7 @@ pub(super) async fn revert(member: &NodeContext, text: &str) -> Result<VolumeNam
         let remedy = "it continues when a majority of the replicas is available, and the volume cannot be attached until then";
         return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
     };
-    match catalogue.volume(volume.id).filter(|it| !it.retained) {
+    match catalogue.volume(volume.id).filter(|it| !it.is_retained()) {
         Some(now) if now.reverted_to == Some(snapshot.id) => Ok(volume.name),
         Some(now) if now.revert.is_none() && !now.snapshots_unchecked => {
             Err(failed(member, CreateError::NoSpace(volume.name)))

@@ -20,7 +20,7 @@ pub(super) fn snapshot(catalogue: &Catalogue, snapshot: &Snapshot) -> SnapshotSt
         id: snapshot.id.to_string(),
         volume: snapshot.volume_name.to_string(),
         volume_id: snapshot.volume.to_string(),
-        volume_deleted: volume.is_none_or(|volume| volume.retained),
+        volume_deleted: volume.is_none_or(|volume| volume.is_retained()),
         state: snapshot.lsn().map_or(SnapshotState::Creating, |_| SnapshotState::Ready),
         created: format_time(label.created_ms),
         created_ms: label.created_ms,

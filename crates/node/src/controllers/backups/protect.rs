@@ -29,7 +29,7 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The target that the volume's changes are to be shipped to now.
 pub(super) fn wanted(volume: &Volume) -> Option<&TargetName> {
-    volume.protection.as_ref().filter(|_| volume.inflow.is_none()).map(|it| &it.target)
+    volume.protection.as_ref().filter(|_| volume.inflow().is_none()).map(|it| &it.target)
 }
 
 /// Starts to copy the engine's commits. The feed ends with the engine, or when the protection does.

@@ -42,8 +42,9 @@ pub(crate) async fn run(backups: Backups) {
 async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut Stored) -> bool {
     let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
     // A deleted volume keeps the settings that it had in use.
-    let is_live =
-        |it: &&Volume| it.phase == LifecyclePhase::Active && !it.retained && it.inflow.is_none();
+    let is_live = |it: &&Volume| {
+        it.phase == LifecyclePhase::Active && !it.is_retained() && it.inflow().is_none()
+    };
     for volume in catalogue.volumes_with_backups().filter(is_live) {
         for target in volume.backup_results.keys() {
             // A running backup ends by storing the settings from its start.

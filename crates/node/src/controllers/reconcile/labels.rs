@@ -33,7 +33,17 @@ impl Reconciler {
                         let state = (restored, volume.set.generation, volume.history, owner);
                         if self.reported_labels.get(&held.replica) != Some(&state) {
                             // The report may confirm the volume, after which this is refused.
-                            if !self.restore_lineage(catalogue, &report).await {
+                            // The first engine must also know whether to check the snapshots.
+                            if !self.restore_lineage(catalogue, &report).await
+                                || !self
+                                    .search_for_snapshots(
+                                        catalogue,
+                                        volume,
+                                        disk.disk,
+                                        held.replica,
+                                    )
+                                    .await
+                            {
                                 return false;
                             }
                             reminders.push((report, state));

@@ -3,11 +3,11 @@
 use super::Reconciler;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, ReplicaMember,
-    SnapshotChange, Volume,
+    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, SnapshotChange,
+    Volume,
 };
 use holdfast_replica::NewVolume;
-use holdfast_types::{Backoff, DiskId, SnapshotId};
+use holdfast_types::{Backoff, DiskId, ReplicaId, SnapshotId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -71,16 +71,17 @@ impl Reconciler {
         &mut self,
         catalogue: &Catalogue,
         volume: &Volume,
-        member: &ReplicaMember,
+        disk: DiskId,
+        replica: ReplicaId,
     ) -> bool {
         if self.cluster.meta.status().incarnation == Incarnation::FIRST
             || catalogue.feature_level() < FeatureLevel::V4
-            || self.searched.contains(&member.replica)
+            || self.searched.contains(&replica)
         {
             return true;
         }
         if !volume.snapshots_unchecked {
-            let Ok(held) = self.cluster.shard.snapshots(member.disk, volume.id).await else {
+            let Ok(held) = self.cluster.shard.snapshots(disk, volume.id).await else {
                 return true;
             };
             let request = Command::Snapshot(SnapshotChange::RequestCheck(volume.id));
@@ -89,7 +90,7 @@ impl Reconciler {
                 return false;
             }
         }
-        self.searched.insert(member.replica);
+        self.searched.insert(replica);
         true
     }
 }

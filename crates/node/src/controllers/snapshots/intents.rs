@@ -1,12 +1,13 @@
 //! Carries out the step that [`snapshot_work`] chooses for an engine on this node.
 
-use super::propose;
-use crate::cluster::{Cluster, SnapshotCallError};
-use holdfast_engine::runtime::{ShardGone, SnapshotAction, SnapshotError};
-use holdfast_meta::{Catalogue, Command, ProposeError, ReplicaMember, SnapshotChange, Volume};
+use super::{
+    local::{LocalEngine, StepError},
+    propose,
+};
+use crate::cluster::Cluster;
+use holdfast_meta::{Catalogue, Command, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
-use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
-use holdfast_wire::snapshot::SnapshotReport;
+use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
 use std::time::Duration;
 use tokio::{sync::watch, time::sleep};
 
@@ -15,21 +16,6 @@ const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The lost snapshots that an event names.
 const NAMED_MAX: usize = 10;
-
-/// Why a step has to be repeated.
-#[derive(Debug, thiserror::Error)]
-enum StepError {
-    #[error(transparent)]
-    Engine(#[from] SnapshotError),
-    #[error(transparent)]
-    Call(#[from] SnapshotCallError),
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    #[error(transparent)]
-    Shard(#[from] ShardGone),
-    #[error("no replica knows all committed records yet")]
-    NoCurrentReplica,
-}
 
 /// Works for the engine of `epoch`, and returns only if that engine has to be replaced. `touched`
 /// signals a change of the volume.
@@ -40,7 +26,7 @@ pub(crate) async fn follow(
     access: AttachMode,
     mut touched: watch::Receiver<()>,
 ) {
-    let mut worker = Worker { cluster, epoch, reverts: 0, unreported: None };
+    let mut worker = Worker { engine: LocalEngine { cluster, volume, epoch }, unreported: None };
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         touched.mark_unchanged();
@@ -62,7 +48,7 @@ pub(crate) async fn follow(
         };
         let result = match work {
             SnapshotWork::Check => worker.check(&catalogue, held).await,
-            SnapshotWork::Delete(snapshots) => worker.delete(held, snapshots).await,
+            SnapshotWork::Delete(snapshots) => worker.delete(snapshots).await,
             SnapshotWork::Revert(snapshot) => worker.revert(&catalogue, held, snapshot).await,
         };
         match result {
@@ -76,22 +62,18 @@ pub(crate) async fn follow(
 }
 
 struct Worker<'a> {
-    cluster: &'a Cluster,
-    epoch: Epoch,
-    /// The number of reverts that were sent to the engine.
-    reverts: u64,
+    engine: LocalEngine<'a>,
     /// The target and the outcome of a revert whose report may or may not have been stored. Deciding
     /// again could revert a volume after its user was told that nothing changed.
     unreported: Option<(SnapshotId, bool)>,
 }
 
 impl Worker<'_> {
-    async fn delete(&self, volume: &Volume, snapshots: Vec<SnapshotId>) -> Result<(), StepError> {
+    async fn delete(&self, snapshots: Vec<SnapshotId>) -> Result<(), StepError> {
         for &id in &snapshots {
-            let delete = SnapshotAction::Delete { id };
-            self.cluster.shard.snapshot_action(volume.id, self.epoch, delete).await?;
+            self.engine.delete(id).await?;
         }
-        Ok(propose(self.cluster, SnapshotChange::Forget(snapshots)).await?)
+        Ok(propose(self.engine.cluster, SnapshotChange::Forget(snapshots)).await?)
     }
 
     /// Without room the revert is given up, because it keeps the volume from being attached.
@@ -106,9 +88,9 @@ impl Worker<'_> {
             _ => self.log_revert(catalogue, volume, snapshot).await?,
         };
         self.unreported = Some((snapshot, succeeded));
-        let (volume, epoch) = (volume.id, self.epoch);
+        let (volume, epoch) = (volume.id, self.engine.epoch);
         let end = SnapshotChange::EndRevert { volume, epoch, snapshot, succeeded };
-        propose(self.cluster, end).await?;
+        propose(self.engine.cluster, end).await?;
         self.unreported = None;
         Ok(())
     }
@@ -120,14 +102,12 @@ impl Worker<'_> {
         volume: &Volume,
         snapshot: SnapshotId,
     ) -> Result<bool, StepError> {
-        let (cluster, epoch) = (self.cluster, self.epoch);
-        let succeeded = cluster.quorum_has_room_for_snapshot(volume).await?;
-        if succeeded {
-            self.reverts += 1;
-            let revert = SnapshotAction::Revert { id: snapshot, serial: self.reverts };
-            cluster.shard.snapshot_action(volume.id, epoch, revert).await?;
-        }
-        if !volume.retained {
+        let cluster = self.engine.cluster;
+        let succeeded = match self.engine.revert(snapshot).await {
+            Err(StepError::NoSpace) => false,
+            reverted => reverted.map(|()| true)?,
+        };
+        if !volume.is_retained() {
             let target = name_of(catalogue, snapshot);
             cluster.events.record(match succeeded {
                 true => format!("volume {}: reverted to snapshot {target}", volume.name),
@@ -141,9 +121,10 @@ impl Worker<'_> {
     }
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
-        let held = self.committed_snapshots(volume).await?;
-        for command in check_commands(catalogue, volume.id, self.epoch, &held) {
-            self.cluster.propose(command.clone()).await?;
+        let held = self.engine.snapshots().await?;
+        self.engine.reconcile_markers(volume, &held).await?;
+        for command in check_commands(catalogue, volume.id, self.engine.epoch, &held) {
+            self.engine.cluster.propose(command.clone()).await?;
             let Command::Snapshot(SnapshotChange::Checked { found, lost, .. }) = command else {
                 continue;
             };
@@ -151,7 +132,7 @@ impl Worker<'_> {
                 let names: Vec<_> =
                     lost.iter().take(NAMED_MAX).map(|id| name_of(catalogue, *id)).collect();
                 let more = if lost.len() > NAMED_MAX { " and others" } else { "" };
-                self.cluster.events.record(format!(
+                self.engine.cluster.events.record(format!(
                     "volume {}: the recovered replicas do not have these snapshots, which are no \
                      longer listed: {}{more}",
                     volume.name,
@@ -160,37 +141,12 @@ impl Worker<'_> {
             }
             if !found.is_empty() {
                 let (name, count) = (&volume.name, found.len());
-                self.cluster.events.record(format!(
+                self.engine.cluster.events.record(format!(
                     "volume {name}: snapshots restored from its replicas: {count}"
                 ));
             }
         }
         Ok(())
-    }
-
-    /// Lists the snapshots of a voter that knows every record that the engine has committed so far.
-    async fn committed_snapshots(&self, volume: &Volume) -> Result<Vec<SnapshotReport>, StepError> {
-        let status = self.cluster.shard.status_of(vec![volume.id]).await?;
-        let engine =
-            status.volumes.iter().find(|it| (it.volume, it.epoch) == (volume.id, self.epoch));
-        let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
-        for member in &volume.set.members {
-            if !self.holds(volume, member, commit).await {
-                continue;
-            }
-            // A replica that is reset or refilled meanwhile lists too few, which would count as lost.
-            if let Ok(held) = self.cluster.replica_snapshots(volume.id, member).await
-                && self.holds(volume, member, commit).await
-            {
-                return Ok(held);
-            }
-        }
-        Err(StepError::NoCurrentReplica)
-    }
-
-    async fn holds(&self, volume: &Volume, member: &ReplicaMember, commit: Lsn) -> bool {
-        let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
-        state.is_ok_and(|it| it.holds(volume.history, commit))
     }
 }
 

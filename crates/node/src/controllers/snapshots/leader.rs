@@ -118,7 +118,7 @@ impl Leader {
 /// A volume's snapshot and backup schedules. They rest while its data is arriving.
 fn schedules(volume: &Volume) -> impl Iterator<Item = &Schedule> {
     let backups = volume.backup_schedules.values().map(|it| &it.schedule);
-    volume.schedules.values().chain(backups).filter(|_| volume.inflow.is_none())
+    volume.schedules.values().chain(backups).filter(|_| volume.inflow().is_none())
 }
 
 /// Runs each of a volume's schedules that is due. Missed runs are not made up.

@@ -11,7 +11,9 @@ use crate::invariants::{
     Violation, ensure,
 };
 use futures_util::TryStreamExt as _;
-use holdfast_backup::{Backup, Error, Image, Point, Progress, Repository, Timeline};
+use holdfast_backup::{
+    Backup, Error, Held, Image, Point, Position, Progress, Repository, Timeline,
+};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
@@ -35,10 +37,9 @@ fn wrong(invariant: Invariant, what: &str, how: &str) -> Violation {
     Violation { invariant, what: format!("{what} is wrong: {how}") }
 }
 
-/// The id of the backup that a point starts from, and whether a log is replayed on top of it.
-fn origin(point: &Point) -> (u64, bool) {
-    let point = json!(point);
-    (point["backup"].as_u64().unwrap_or(0), !point["log"].is_null())
+/// The id of the backup that a point starts from.
+fn origin(point: &Point) -> u64 {
+    json!(point)["backup"].as_u64().unwrap_or(0)
 }
 
 impl<'a> Audit<'a> {
@@ -126,7 +127,7 @@ impl<'a> Audit<'a> {
         let state = self.read(invariant, &what, &point)?;
         self.sim.count(|it| &mut it.times_verified);
         self.sim.with(|world| {
-            let history = &world.histories[world.jobs[&origin(&point).0].history];
+            let history = &world.histories[world.jobs[&origin(&point)].history];
             let found = history.find(&state, time_ms, world.skew_ms);
             let first = found.map_err(|how| wrong(invariant, &what, &how))?[0];
             ensure(I18CopiesAreExact, history.promoted_at.is_none_or(|last| first <= last), || {
@@ -186,9 +187,9 @@ pub(super) fn latest(sim: &Sim) -> Checked<Option<State>> {
 }
 
 /// Checks that `volume` holds the state that its promotion reports, and ends the earlier histories.
-pub(super) fn check_promotion(sim: &Sim, volume: usize, point: &Point) -> Checked {
+pub(super) fn check_promotion(sim: &Sim, volume: usize, held: &Held) -> Checked {
     let backups: BTreeSet<_> = Audit::new(sim)?.backups().iter().map(|it| it.id).collect();
-    let (backup, has_log) = origin(point);
+    let (backup, has_log) = (held.backup, matches!(held.position, Position::Log { .. }));
     let checked = sim.with(|world| {
         for history in &mut world.histories {
             history.final_backups.get_or_insert_with(|| backups.clone());
@@ -196,7 +197,7 @@ pub(super) fn check_promotion(sim: &Sim, volume: usize, point: &Point) -> Checke
         let (state, job) = (&world.volumes[volume].state, &world.jobs[&backup]);
         let history = &mut world.histories[job.history];
         history.promoted_at = match has_log {
-            true => history.find(state, point.time_ms, world.skew_ms)?.pop(),
+            true => history.find(state, held.time_ms, world.skew_ms)?.pop(),
             false => history.entries.iter().position(|entry| entry.lsn == job.backup.lsn),
         };
         state.difference(&job.state).filter(|_| !has_log).map_or(Ok(()), Err)

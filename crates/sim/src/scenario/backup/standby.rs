@@ -8,7 +8,7 @@ use super::{
     world::{Duty, Sim},
 };
 use futures_util::future::BoxFuture;
-use holdfast_backup::{Blocks, Follower, Point, Position, Progress, Result, Standby};
+use holdfast_backup::{Blocks, Follower, Held, Position, Progress, Result, Standby};
 
 /// Takes the cluster that does not own the repository one step further: its volume becomes a
 /// standby, whatever it holds, or that standby is promoted.
@@ -50,7 +50,7 @@ pub(super) fn start(engine: &Engine, position: Position) {
 async fn run(engine: Engine, position: Position) {
     let Engine { ref sim, volume, epoch, process } = engine;
     let (repository, progress) = (sim.repository(process), Progress::default());
-    let mut follower = Follower::new(&repository, &engine, &progress, position);
+    let mut follower = Follower::new(&repository, &engine, &progress, position.into());
     while let Ok(role) = engine.now(|volume| volume.role.clone()) {
         let result = match role {
             Role::Standby { promote: true, .. } => {
@@ -58,20 +58,20 @@ async fn run(engine: Engine, position: Position) {
             }
             _ => follower.poll(owner(volume)).await.map(|_| None),
         };
-        sim.note(format!("{process}: the follower has {:?}: {result:?}", follower.time_ms()));
-        if let Ok(Some(point)) = &result
+        sim.note(format!("{process}: the follower has {:?}: {result:?}", follower.state()));
+        if let Ok(Some(held)) = &result
             && engine.now(|_| ()).is_ok()
         {
-            return promoted(&engine, point);
+            return promoted(&engine, held);
         }
         sim.sleep(if result.is_ok() { 1_000 } else { 250 }).await;
     }
     sim.exit(process);
 }
 
-fn promoted(engine: &Engine, point: &Point) {
+fn promoted(engine: &Engine, held: &Held) {
     let sim = &engine.sim;
-    sim.check(audit::check_promotion(sim, engine.volume, point));
+    sim.check(audit::check_promotion(sim, engine.volume, held));
     sim.count(|it| &mut it.promotions);
     sim.with(|world| {
         let volume = &mut world.volumes[engine.volume];
@@ -92,11 +92,11 @@ impl Standby for Engine {
         })
     }
 
-    fn store(&self, new: Position) -> BoxFuture<'_, Result<()>> {
+    fn store(&self, new: Held) -> BoxFuture<'_, Result<()>> {
         self.sim.note(format!("{}: the standby stores {new:?}", self.process));
         self.request(move |volume| {
             if let Role::Standby { position, .. } = &mut volume.role {
-                *position = new;
+                *position = new.position;
             }
         })
     }

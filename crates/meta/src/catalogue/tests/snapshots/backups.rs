@@ -112,7 +112,7 @@ fn a_deleted_volume_stays_until_its_running_backup_ends() {
     run(&mut catalogue, end(1, true));
     begin_backup(&mut catalogue, 2, true);
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
-    assert!(demo(&catalogue).retained);
+    assert!(demo(&catalogue).is_retained());
     assert_eq!(listed(&catalogue), ["demo@s2"]);
     run(&mut catalogue, end(2, true));
     assert_eq!(demo(&catalogue).phase, LifecyclePhase::Deleting);
@@ -136,7 +136,7 @@ fn a_standby_is_not_attached_and_only_its_current_engine_reports() {
         Rejected::EpochMoved { .. }
     ));
     run(&mut catalogue, advance(1));
-    assert_eq!(demo(&catalogue).inflow.as_ref().unwrap().stage, stage(true));
+    assert_eq!(demo(&catalogue).inflow().unwrap().stage, stage(true));
 
     run(
         &mut catalogue,
@@ -160,4 +160,52 @@ fn a_revert_keeps_an_engine_until_the_new_state_has_a_base() {
     apply(&mut catalogue, SnapshotChange::Revert { snapshot: id(1), engine: node_id(1) });
     apply(&mut catalogue, end_revert(0, 1, true));
     assert!(catalogue.has_snapshot_work(demo(&catalogue)));
+}
+
+#[test]
+fn roles_change_only_along_the_table_and_are_stored() {
+    use crate::{Inflow, VolumeRole as Role, catalogue::RoleChange, record::Fields as _};
+    let inflow = |stage| Inflow { target: target(), repository: VOLUME, stage };
+    let restore = inflow(InflowStage::Restore { point: "p".into(), cursor: 1, done_bytes: 2 });
+    let follow = inflow(InflowStage::Standby { position: "p".into(), promote: true });
+    let roles = [
+        ('P', Role::Primary, "RSPD"),
+        ('E', Role::Export, "--ED"),
+        ('D', Role::Retained, "--DD"),
+        ('R', Role::Restoring(restore.clone().into()), "-SPD"),
+        ('S', Role::Standby(follow.clone().into()), "-SPD"),
+    ];
+    let changes = [
+        RoleChange::BeginInflow(restore),
+        RoleChange::FindInflow(follow),
+        RoleChange::EndInflow,
+        RoleChange::Retain,
+    ];
+    for (letter, role, expected) in &roles {
+        let name =
+            crate::VolumeName::parse_export(if *letter == 'E' { "a@b" } else { "a" }).unwrap();
+        let volume = crate::Volume { name, role: role.clone(), ..demo(&sample()).clone() };
+        let mut bytes = Vec::new();
+        volume.write(&mut bytes);
+        assert_eq!(crate::Volume::read(&bytes).unwrap(), volume);
+        let result = |change| {
+            let mut volume = volume.clone();
+            let changed = volume.change_role(change).is_ok();
+            roles.iter().find(|it| changed && it.1 == volume.role).map_or('-', |it| it.0)
+        };
+        assert_eq!(String::from_iter(changes.clone().map(result)), *expected, "{role:?}");
+    }
+}
+
+#[test]
+fn a_recovery_doubts_an_unmarked_standby_and_voids_its_promotion() {
+    let mut catalogue = with_target();
+    run(&mut catalogue, Change::Demote { volume: VOLUME, target: target(), repository: VOLUME });
+    run(&mut catalogue, Change::Promote(VOLUME));
+    assert!(!catalogue.marks_inflows());
+    catalogue.mark_all_unconfirmed(crate::Incarnation::FIRST);
+    assert!(catalogue.marks_inflows());
+    assert_eq!(demo(&catalogue).inflow_guard, crate::InflowGuard::Doubtful);
+    let stage = &demo(&catalogue).inflow().unwrap().stage;
+    assert!(matches!(stage, InflowStage::Standby { promote: false, .. }));
 }

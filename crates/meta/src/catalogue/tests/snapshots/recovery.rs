@@ -53,7 +53,7 @@ fn labels_restore_a_retained_volume_and_a_clone_that_has_taken_its_name() {
         volume: volume.id,
         replica: volume.set.members[0].replica,
         history: volume.history,
-        promised: Epoch::new(if volume.retained { 9 } else { 2 }),
+        promised: Epoch::new(if volume.is_retained() { 9 } else { 2 }),
         blocks: 0,
         replica_label: ReplicaLabel::from_bytes(
             &ReplicaLabel::of(&catalogue, volume, Incarnation::FIRST).unwrap().to_bytes(),
@@ -70,7 +70,7 @@ fn labels_restore_a_retained_volume_and_a_clone_that_has_taken_its_name() {
     );
     let retained = demo(recovered);
     assert_eq!((retained.name.as_str(), retained.phase), ("demo", LifecyclePhase::Active));
-    assert!(retained.retained && retained.snapshots_unchecked);
+    assert!(retained.is_retained() && retained.snapshots_unchecked);
 }
 
 #[test]
@@ -79,5 +79,5 @@ fn a_late_label_cannot_delete_a_confirmed_volume() {
     let lineage = Box::new(Lineage { retained: true, ..Lineage::default() });
     let name = demo(&catalogue).name.clone();
     apply(&mut catalogue, SnapshotChange::RestoreLineage { volume: VOLUME, name, lineage });
-    assert!(!demo(&catalogue).retained);
+    assert!(!demo(&catalogue).is_retained());
 }

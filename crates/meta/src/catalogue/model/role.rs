@@ -1,0 +1,132 @@
+//! What a volume's record stands for, and how that can change (ADR 0064).
+
+use crate::{
+    BackupRejection, Inflow, InflowStage, Rejected, SnapshotRejection, Volume, VolumeName,
+    raft::snapshot::DecodeError,
+    record::{self, Records},
+};
+
+/// The tags of the two fields as which a role is stored. An export is known by its name.
+const RETAINED_TAG: u16 = 26;
+const INFLOW_TAG: u16 = 36;
+
+/// The role of a volume. The deletion of its replicas can end any role.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum VolumeRole {
+    /// A user's volume whose replicas have all its data.
+    #[default]
+    Primary,
+    /// The read-only clone through which clients or backups read a snapshot.
+    Export,
+    /// A deleted volume that stays for its snapshots. Its name is free, and it cannot be attached,
+    /// but it is still repaired.
+    Retained,
+    /// A user's volume whose data is still arriving from a backup target.
+    Restoring(Box<Inflow>),
+    /// A volume that follows a stored one, and cannot be attached.
+    Standby(Box<Inflow>),
+}
+
+/// An event that changes a volume's role.
+#[derive(Clone, Debug)]
+pub(crate) enum RoleChange {
+    /// A user asks for a restore or a standby.
+    BeginInflow(Inflow),
+    /// The replicas hold the marker of an inflow that the catalogue does not know.
+    FindInflow(Inflow),
+    /// The restore is complete, or the standby is promoted.
+    EndInflow,
+    /// A user deletes a volume that has snapshots.
+    Retain,
+}
+
+impl VolumeRole {
+    /// The role with which a volume of this name is created.
+    pub(crate) fn initial(name: &VolumeName) -> Self {
+        if name.is_export() { Self::Export } else { Self::Primary }
+    }
+
+    fn with(inflow: Inflow) -> Self {
+        match inflow.stage {
+            InflowStage::Restore { .. } => Self::Restoring(Box::new(inflow)),
+            InflowStage::Standby { .. } => Self::Standby(Box::new(inflow)),
+        }
+    }
+}
+
+impl Volume {
+    /// The table of transitions. Nothing else changes the role of an active volume.
+    pub(crate) fn change_role(&mut self, change: RoleChange) -> Result<(), Rejected> {
+        use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain};
+        use VolumeRole::{Export, Primary, Restoring, Retained, Standby};
+        let name = self.name.clone();
+        self.role = match (&self.role, change) {
+            (Primary, BeginInflow(inflow))
+            | (Primary | Restoring(_) | Standby(_), FindInflow(inflow)) => VolumeRole::with(inflow),
+            (Restoring(_) | Standby(_), EndInflow) => Primary,
+            (_, Retain) => Retained,
+            // An engine repeats a report whose outcome it has not learned.
+            (Primary | Export | Retained, EndInflow) => return Ok(()),
+            (Restoring(_), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
+            (Standby(_), BeginInflow(_)) => return Err(BackupRejection::Standby(name).into()),
+            (Export, _) => return Err(SnapshotRejection::ReadOnly(name).into()),
+            (Retained, _) => return Err(SnapshotRejection::Retained(name).into()),
+        };
+        self.inflow_guard = Default::default();
+        Ok(())
+    }
+
+    /// Whether the user has deleted the volume, and it stays only for its snapshots.
+    #[must_use]
+    pub fn is_retained(&self) -> bool {
+        self.role == VolumeRole::Retained
+    }
+
+    /// Whether the volume follows a stored one.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        matches!(self.role, VolumeRole::Standby(_))
+    }
+
+    /// Whether the cluster keeps the volume for itself: it is an export that no user has attached.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.role == VolumeRole::Export && self.attached.is_none()
+    }
+
+    /// Whether lists of the user's volumes include this one.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        !self.is_retained() && !self.is_internal()
+    }
+
+    /// The source and the progress of a restore or a standby.
+    #[must_use]
+    pub fn inflow(&self) -> Option<&Inflow> {
+        match &self.role {
+            VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(inflow),
+            VolumeRole::Primary | VolumeRole::Export | VolumeRole::Retained => None,
+        }
+    }
+
+    /// The progress of the inflow. The caller must keep its variant.
+    pub(crate) fn inflow_stage_mut(&mut self) -> Option<&mut InflowStage> {
+        match &mut self.role {
+            VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(&mut inflow.stage),
+            VolumeRole::Primary | VolumeRole::Export | VolumeRole::Retained => None,
+        }
+    }
+}
+
+pub(super) fn write(volume: &Volume, out: &mut Vec<u8>) {
+    record::write_optional(out, RETAINED_TAG, &volume.is_retained());
+    record::write_optional(out, INFLOW_TAG, &volume.inflow());
+}
+
+pub(super) fn read(volume: &Volume, records: &mut Records<'_>) -> Result<VolumeRole, DecodeError> {
+    let inflow: Option<Inflow> = records.optional(INFLOW_TAG)?;
+    Ok(match records.optional(RETAINED_TAG)? {
+        true => VolumeRole::Retained,
+        false => inflow.map_or_else(|| VolumeRole::initial(&volume.name), VolumeRole::with),
+    })
+}

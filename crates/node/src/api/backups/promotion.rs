@@ -1,0 +1,220 @@
+//! Promotes standbys, and resolves the inflows that a cluster recovery has left in doubt.
+
+use super::{failed, open, propose, rejected, transfers};
+use crate::{
+    api::{errors, volumes},
+    clock::{format_time, now_ms},
+    context::NodeContext,
+    controllers::backups::stored_settings,
+    peer::{BackupQuery, TransferReport, TransferRole},
+};
+use holdfast_api::types::{ErrorBody, ErrorCode, PromoteStandby, Promotion, Reason, ResolveVolume};
+use holdfast_backup::{Held, Position, Timeline};
+use holdfast_meta::{
+    BackupChange, BackupRejection, FeatureLevel, Inflow, InflowGuard, InflowStage, Volume,
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// A target counts as lost if it takes this long to answer, or a promotion fails for this long.
+const TARGET_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn promote(
+    node: &NodeContext,
+    name: &str,
+    PromoteStandby { dry_run, accept_data_loss }: PromoteStandby,
+) -> Result<Promotion, ErrorBody> {
+    let volume = volumes::current(node, name).await?;
+    let Some(inflow @ Inflow { stage: InflowStage::Standby { promote: is_requested, .. }, .. }) =
+        volume.inflow()
+    else {
+        return Err(rejected(node, BackupRejection::NoStandby(volume.name)));
+    };
+    let standby = Standby { node, volume: &volume, inflow };
+    let would_lose = |outlook: Promotion, first: &str| {
+        let remedy = format!("{first}, or give --accept-data-loss");
+        ErrorBody::new(ErrorCode::Conflict, outlook.summary, remedy).because(Reason::WouldLoseData)
+    };
+    let cause = match standby.assess().await {
+        Ok(outlook) if dry_run => return Ok(outlook),
+        Ok(outlook) if !(outlook.complete || accept_data_loss || *is_requested) => {
+            let first =
+                "detach the volume in the old cluster, and wait until its protection is idle";
+            return Err(would_lose(outlook, first));
+        }
+        Ok(_) => {
+            propose(node, BackupChange::Promote(volume.id)).await?;
+            match standby.wait().await {
+                Ok(()) => return standby.result().await,
+                Err(error) if accept_data_loss => error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(error) => error,
+    };
+    let outlook = standby.assess_locally(&cause.message).await?;
+    if dry_run {
+        return Ok(outlook);
+    }
+    if !accept_data_loss {
+        return Err(would_lose(outlook, "make the target usable"));
+    }
+    errors::require_level(node, FeatureLevel::V6).await?;
+    let (from, to) = (errors::volume(node, name)?.inflow_guard, InflowGuard::Released);
+    propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
+    standby.wait().await?;
+    standby.result().await
+}
+
+struct Standby<'a> {
+    node: &'a NodeContext,
+    /// The record at the start of the request.
+    volume: &'a Volume,
+    inflow: &'a Inflow,
+}
+
+impl Standby<'_> {
+    async fn report(&self) -> Option<TransferReport> {
+        let volume = self.node.volume(self.volume.id)?;
+        let query = BackupQuery::Transfers(Some(volume.id));
+        transfers::report(self.node, &volume, TransferRole::Inflow, query).await
+    }
+
+    /// The time of the standby's state, if it has a complete one. The time is 0 if it is not known.
+    async fn held_ms(&self) -> Option<u64> {
+        let reported_ms = self.report().await.map_or(0, |it| it.until_ms);
+        let volume = self.node.volume(self.volume.id)?;
+        let InflowStage::Standby { position, .. } = &volume.inflow()?.stage else { return None };
+        let held = Held::parse(position);
+        (held.position != Position::Unknown || reported_ms > 0)
+            .then_some(held.time_ms.max(reported_ms))
+    }
+
+    async fn timeline(&self) -> Result<Timeline, ErrorBody> {
+        let read = async {
+            let opened = open(self.node, self.inflow.target.as_str()).await?;
+            opened.writable()?;
+            opened.target.repository(self.inflow.repository).timeline().await.map_err(failed)
+        };
+        let silent = |_| ErrorBody::new(ErrorCode::Timeout, "the target does not answer", "");
+        timeout(TARGET_MAX, read).await.map_err(silent)?
+    }
+
+    /// What a promotion that takes the stored volume over would keep.
+    async fn assess(&self) -> Result<Promotion, ErrorBody> {
+        let (held_ms, timeline) = (self.held_ms().await.unwrap_or(0), self.timeline().await?);
+        let latest = timeline.latest().await.map_err(failed)?;
+        let complete = latest.stopped && held_ms <= latest.time_ms && is_protected(&timeline);
+        let mut outlook = describe(false, latest.time_ms.max(held_ms), complete);
+        if let Some(head_ms) = timeline.unrestorable_after(&latest) {
+            outlook.summary += &format!(
+                ". It has shipped writes up to {}, which need a complete base backup",
+                format_time(head_ms)
+            );
+        }
+        Ok(outlook)
+    }
+
+    /// What a promotion would keep that does without the target, for the reason `cause`.
+    async fn assess_locally(&self, cause: &str) -> Result<Promotion, ErrorBody> {
+        let Some(held_ms) = self.held_ms().await else {
+            let cause = self.report().await.and_then(|it| it.error).unwrap_or(cause.to_owned());
+            let message = format!("standby {} has no complete copy yet: {cause}", self.volume.name);
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, ""));
+        };
+        let mut outlook = describe(false, held_ms, false);
+        outlook.summary += &format!(". It cannot take its backups over ({cause})");
+        Ok(outlook)
+    }
+
+    /// Waits until the volume is promoted, for as long as that makes progress.
+    async fn wait(&self) -> Result<(), ErrorBody> {
+        let mut progressed = Instant::now();
+        while let Some(volume) = self.node.volume(self.volume.id).filter(Volume::is_standby) {
+            let stage = volume.inflow().map(|it| &it.stage);
+            let is_requested = matches!(stage, Some(InflowStage::Standby { promote: true, .. }))
+                || volume.inflow_guard == InflowGuard::Released;
+            let cause = match self.report().await {
+                None => Some("the volume has no engine".to_owned()),
+                Some(_) if !is_requested => Some("the request was withdrawn".to_owned()),
+                Some(report) => report.error,
+            };
+            match cause {
+                None => progressed = Instant::now(),
+                Some(_) if progressed.elapsed() < TARGET_MAX => {}
+                Some(cause) => {
+                    let message = format!(
+                        "the promotion of volume {} is not complete yet: {cause}",
+                        volume.name
+                    );
+                    let remedy = "it continues in the background; if the target is lost, repeat \
+                                  the command with --accept-data-loss";
+                    return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// What the promotion has kept. The old cluster may have shipped more until it was fenced.
+    async fn result(&self) -> Result<Promotion, ErrorBody> {
+        let volume = errors::volume(self.node, self.volume.name.as_str())?;
+        let held_ms = volume.copied_state.as_deref().map(|it| Held::parse(it).time_ms);
+        let mut result = describe(true, held_ms.unwrap_or(0), false);
+        if volume.repository(&self.inflow.target) != self.inflow.repository {
+            result.summary += ". It has not taken its backups over, so the old cluster can still \
+                               write to them, and this volume needs backups and protection of its own";
+        } else if let Ok(timeline) = self.timeline().await
+            && let Some((until_ms, complete)) = timeline.root.taken_over
+            && held_ms.is_none_or(|held_ms| held_ms == until_ms)
+        {
+            result = describe(true, until_ms, complete && is_protected(&timeline));
+        }
+        Ok(result)
+    }
+}
+
+/// Without protection, the old cluster attaches and writes the volume without a trace in the target.
+fn is_protected(timeline: &Timeline) -> bool {
+    stored_settings(&timeline.root).protection_keep_s.is_some()
+}
+
+fn describe(promoted: bool, until_ms: u64, complete: bool) -> Promotion {
+    let (time, age_s) = (format_time(until_ms), now_ms().saturating_sub(until_ms) / 1000);
+    let summary = match (complete, promoted) {
+        _ if until_ms == 0 => {
+            "the volume has a state whose time is not known, and lacks any later write".to_owned()
+        }
+        (true, _) => format!(
+            "the old cluster detached the volume at {time} and shipped all its writes; nothing is lost unless it has been attached there since"
+        ),
+        (false, false) => format!(
+            "the volume would have its state of {time}, {age_s} s ago; any write that the old cluster acknowledged later would be lost"
+        ),
+        (false, true) => format!(
+            "the volume has every write up to {time}; any write that the old cluster acknowledged later is not in it"
+        ),
+    };
+    Promotion { promoted, until_ms, complete, summary }
+}
+
+pub(super) async fn resolve(
+    node: &NodeContext,
+    name: &str,
+    resolve: ResolveVolume,
+) -> Result<(), ErrorBody> {
+    let (volume, from) = (volumes::current(node, name).await?, InflowGuard::Doubtful);
+    if volume.inflow_guard != from {
+        let message = format!("volume {name} has no restore or standby that waits for a decision");
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast backup status`"));
+    }
+    let (to, what) = match resolve.ended {
+        true => (InflowGuard::Marked, "had ended"),
+        false => (InflowGuard::Unmarked, "continues"),
+    };
+    propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
+    node.events.record(format!("volume {name}: an operator has decided that its copy {what}"));
+    Ok(())
+}

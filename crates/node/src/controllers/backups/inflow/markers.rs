@@ -1,0 +1,100 @@
+//! Keeps a marker on the replicas for exactly as long as an inflow may write to them (ADR 0065).
+
+use super::Task;
+use crate::controllers::{
+    backups::{Engine, lock},
+    snapshots::local::{LocalEngine, StepError, markers},
+};
+use holdfast_backup::{Error, Result};
+use holdfast_meta::{BackupChange, Inflow, InflowGuard, InflowStage};
+use holdfast_types::SnapshotId;
+
+/// What the replicas say about an inflow.
+pub(super) enum Start {
+    /// It goes on. This is the newest marker that an earlier engine has left.
+    Run(Option<(SnapshotId, Inflow)>),
+    /// It has ended, and clients may have written since.
+    Ended,
+    /// They belong to a later inflow, which the catalogue now knows.
+    Replaced,
+}
+
+impl From<StepError> for Error {
+    fn from(error: StepError) -> Self {
+        match error {
+            StepError::NoSpace => Self::NoSpace,
+            error => Self::Volume(format!("cannot update the volume's replicas: {error}")),
+        }
+    }
+}
+
+impl Task<'_> {
+    pub(super) fn replicas(&self) -> LocalEngine<'_> {
+        let Engine { ref backups, volume, epoch, .. } = *self.engine;
+        LocalEngine { cluster: &backups.cluster, volume, epoch }
+    }
+
+    /// Decides whether the inflow may write, and creates its first marker.
+    pub(super) async fn start(&self) -> Result<Start> {
+        if !self.is_marked {
+            return Ok(Start::Run(None));
+        }
+        let replicas = self.replicas();
+        let (volume, snapshots) = (replicas.record()?, replicas.snapshots().await?);
+        if replicas.reconcile_markers(&volume, &snapshots).await? {
+            return Ok(Start::Replaced);
+        }
+        let (mut found, from) = (markers(&snapshots), volume.inflow_guard);
+        *lock(&self.markers) = found.iter().map(|(id, _)| *id).collect();
+        match from {
+            _ if !found.is_empty() => {}
+            InflowGuard::Unmarked => self.mark(self.first_stage()).await?,
+            InflowGuard::Marked | InflowGuard::Released => return Ok(Start::Ended),
+            InflowGuard::Doubtful if volume.is_standby() && self.owned_root().await.is_some() => {
+                return Ok(Start::Ended);
+            }
+            InflowGuard::Doubtful => {
+                return Err(Error::Volume(format!(
+                    "the catalogue was recovered, and does not know whether this copy had ended; \
+                     run `holdfast volume resolve {} --ended` if it had, and otherwise give --resume",
+                    volume.name
+                )));
+            }
+        }
+        // The marker is committed first, because from now on its absence means that the inflow has ended.
+        if matches!(from, InflowGuard::Unmarked | InflowGuard::Doubtful) {
+            let (volume, to) = (volume.id, InflowGuard::Marked);
+            self.engine.propose(BackupChange::SetGuard { volume, from, to }).await?;
+        }
+        Ok(Start::Run(found.pop()))
+    }
+
+    fn first_stage(&self) -> InflowStage {
+        let mut stage = self.inflow.stage.clone();
+        if let InflowStage::Standby { promote, .. } = &mut stage {
+            *promote = false;
+        }
+        stage
+    }
+
+    /// Replaces the markers by one that holds the volume's present contents, and records `stage`.
+    pub(super) async fn mark(&self, stage: InflowStage) -> Result<()> {
+        let (id, replicas) = (SnapshotId::random(), self.replicas());
+        replicas.check_room().await?;
+        // The marker is noted first, so that it is deleted even if this call is cancelled.
+        lock(&self.markers).push_back(id);
+        replicas.create(id, Inflow { stage, ..self.inflow.clone() }.to_marker()).await?;
+        self.unmark(Some(id)).await
+    }
+
+    /// Deletes the markers that are older than `kept`, or all. The oldest goes first, so that a crash
+    /// leaves the newest.
+    pub(super) async fn unmark(&self, kept: Option<SnapshotId>) -> Result<()> {
+        let oldest = || lock(&self.markers).front().copied().filter(|id| Some(*id) != kept);
+        while let Some(id) = oldest() {
+            self.replicas().delete(id).await?;
+            lock(&self.markers).pop_front();
+        }
+        Ok(())
+    }
+}

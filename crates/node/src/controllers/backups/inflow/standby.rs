@@ -1,0 +1,193 @@
+//! Keeps a standby current, and promotes it with or without its target.
+
+use super::{Task, markers::Start};
+use crate::{
+    clock::format_time,
+    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, lock, stored_settings},
+};
+use futures_util::future::BoxFuture;
+use holdfast_backup::{Blocks, Error, Follower, Held, Position, Repository, Result, Root, Standby};
+use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, Volume};
+use holdfast_types::{Backoff, VolumeId};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// How often a standby looks for the next log object.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a standby waits for its engine to grow.
+const GROW_MAX: Duration = Duration::from_secs(30);
+/// The wait for a root that a promotion can do without.
+const ROOT_MAX: Duration = Duration::from_secs(3);
+
+impl Task<'_> {
+    /// Returns whether the standby is promoted. Otherwise its engine has to be replaced.
+    pub(super) async fn stand_by(&self, position: &str) -> bool {
+        let held = match self.retry(|| self.start()).await {
+            Start::Replaced => return false,
+            Start::Ended => return self.finish(None, self.owned_root().await).await,
+            Start::Run(Some((id, Inflow { stage: InflowStage::Standby { position, .. }, .. }))) => {
+                let held = Held::parse(&position);
+                // The last engine may have stopped halfway through a change. A first copy is resumed.
+                if held.position != Position::Unknown {
+                    self.retry(|| async { Ok(self.replicas().revert(id).await?) }).await;
+                }
+                self.retry(|| self.advance(stage(held))).await;
+                held
+            }
+            Start::Run(_) => Held::parse(position).position.into(),
+        };
+        self.report(held);
+        let mut touched = self.touched.clone();
+        let is_released = |it: &Volume| (it.inflow_guard == InflowGuard::Released).then_some(());
+        let repository = tokio::select! {
+            biased;
+            () = self.engine.wait_for(&mut touched, is_released) => return self.release(held).await,
+            repository = self.retry(|| self.repository()) => repository,
+        };
+        let mut follower = Follower::new(&repository, self, &self.transfer.progress, held);
+        let root = tokio::select! {
+            biased;
+            () = self.engine.wait_for(&mut touched, is_released) => None,
+            root = self.follow(&repository, &mut follower) => Some(root),
+        };
+        match (root, follower.state()) {
+            (Some(root), held) => self.finish(held, Some(root)).await,
+            (None, Some(held)) => self.release(held).await,
+            // Writes may be in flight. The next engine returns to the last marker.
+            (None, None) => false,
+        }
+    }
+
+    /// Follows the stored volume until this one owns it, and returns its root.
+    async fn follow(&self, repository: &Repository, follower: &mut Follower<'_>) -> Arc<Root> {
+        let (engine, mut touched) = (self.engine, self.touched.clone());
+        let me = engine.backups.owner(engine.volume);
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        let promote = |it: &Volume| {
+            matches!(it.inflow()?.stage, InflowStage::Standby { promote: true, .. }).then_some(())
+        };
+        loop {
+            let was_ahead = follower.is_ahead();
+            let is_promoted =
+                engine.backups.cluster.volume(engine.volume).and_then(|it| promote(&it)).is_some();
+            let step = async {
+                if !is_promoted {
+                    let is_bulk = follower.state().is_none();
+                    let _permit =
+                        if is_bulk { engine.backups.downloads.acquire().await.ok() } else { None };
+                    if follower.poll(me).await? {
+                        return Ok(None);
+                    }
+                }
+                // A marker proves that no client has written, so an interrupted promotion can go on.
+                if is_promoted || self.is_marked {
+                    follower.promote(me, engine.epoch.get()).await?;
+                }
+                repository.root().await.map(Some)
+            };
+            let step = self.check(step.await);
+            if let Some(held) = follower.state() {
+                self.report(held);
+                if follower.is_ahead() && !was_ahead {
+                    engine.note(format!(
+                        "{} no longer has the state of {}, so the standby keeps it until a newer one arrives",
+                        self.inflow.target,
+                        format_time(held.time_ms)
+                    ));
+                }
+            }
+            match step {
+                Some(Some(root)) => return root,
+                Some(None) => backoff.reset(),
+                None => {}
+            }
+            let pause = if step.is_some() { POLL_INTERVAL } else { backoff.next_delay() };
+            let is_news = |it: &Volume| promote(it).filter(|()| !is_promoted);
+            let _ = timeout(pause, engine.wait_for(&mut touched, is_news)).await;
+        }
+    }
+
+    fn report(&self, held: Held) {
+        *lock(&self.transfer.time_ms) = Some(held.time_ms).filter(|ms| *ms > 0);
+    }
+
+    /// The root of the stored volume, if it can be read and this volume has taken it over.
+    pub(super) async fn owned_root(&self) -> Option<Arc<Root>> {
+        let root = timeout(ROOT_MAX, async { self.repository().await?.root().await }).await;
+        let me = self.engine.backups.owner(self.engine.volume);
+        root.ok()?.ok().filter(|root| root.owner == Some(me))
+    }
+
+    /// Promotes the standby in the state that it has, if it has one.
+    async fn release(&self, held: Held) -> bool {
+        if held.position != Position::Unknown {
+            return self.finish(Some(held), self.owned_root().await).await;
+        }
+        let (volume, from, to) = (self.engine.volume, InflowGuard::Released, InflowGuard::Marked);
+        self.retry(|| self.engine.propose(BackupChange::SetGuard { volume, from, to })).await;
+        false
+    }
+
+    /// Ends the standby in the state `held`. `root` is given if it has taken the stored volume over.
+    async fn finish(&self, held: Option<Held>, root: Option<Arc<Root>>) -> bool {
+        let (Engine { volume, epoch, .. }, target) = (self.engine.clone(), &self.inflow.target);
+        if let Some(held) = held.filter(|_| self.is_marked) {
+            self.retry(|| self.advance(stage(held))).await;
+        }
+        let (end, how) = match root.map(|root| stored_settings(&root).protection_keep_s) {
+            Some(keep_s) => (
+                BackupChange::EndInflow { volume, epoch, keep_s },
+                format!("has taken over its backups in {target}"),
+            ),
+            None => (
+                BackupChange::PromoteLocally { volume, epoch, repository: VolumeId::random() },
+                format!("has not taken over its backups or its protection in {target}"),
+            ),
+        };
+        self.end(end).await;
+        self.engine.note(format!("is promoted, and {how}"));
+        true
+    }
+}
+
+fn stage(position: impl serde::Serialize) -> InflowStage {
+    InflowStage::Standby { position: serde_json::json!(position).to_string(), promote: false }
+}
+
+impl Standby for Task<'_> {
+    fn blocks(&self) -> &dyn Blocks {
+        self.engine
+    }
+
+    fn grow(&self, size_bytes: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (engine, cluster) = (self.engine, &self.engine.backups.cluster);
+            let failed = |cause: String| Error::Volume(format!("cannot grow the standby: {cause}"));
+            if cluster.volume(engine.volume).is_some_and(|it| it.size_bytes < size_bytes) {
+                let resize = Command::Resize { volume: engine.volume, size_bytes };
+                cluster.propose(resize).await.map_err(|error| failed(error.to_string()))?;
+            }
+            let grown = async {
+                while engine.size_bytes().await? < size_bytes {
+                    sleep(RETRY_FIRST / 10).await;
+                }
+                Ok(())
+            };
+            tokio::time::timeout(GROW_MAX, grown).await.map_err(|late| failed(late.to_string()))?
+        })
+    }
+
+    fn store(&self, held: Held) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            match held.position {
+                position if !self.is_marked => self.advance(stage(position)).await,
+                // The last marker stays valid during the copy.
+                Position::Unknown => Ok(()),
+                _ => {
+                    self.mark(stage(held)).await?;
+                    self.advance(stage(held)).await
+                }
+            }
+        })
+    }
+}

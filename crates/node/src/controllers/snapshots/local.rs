@@ -1,0 +1,137 @@
+//! Lists and changes the snapshots on a volume's replicas, through its engine on this node.
+
+use crate::cluster::{Cluster, SnapshotCallError};
+use holdfast_engine::runtime::{ShardGone, SnapshotAction, SnapshotError};
+use holdfast_meta::{BackupChange, Command, Inflow, ProposeError, ReplicaMember, Volume};
+use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::SnapshotReport;
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// The wait for a replica to learn the engine's commit LSN, and the first and longest pause in it.
+const COMMIT_KNOWN_MAX: Duration = Duration::from_secs(5);
+const POLL_FIRST: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(100);
+
+/// Why a step has to be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    #[error(transparent)]
+    Engine(#[from] SnapshotError),
+    #[error(transparent)]
+    Call(#[from] SnapshotCallError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+    #[error("no replica knows all committed records yet")]
+    NoCurrentReplica,
+    #[error("too few of the volume's disks have free space")]
+    NoSpace,
+}
+
+/// The engine of one epoch.
+pub(crate) struct LocalEngine<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) volume: VolumeId,
+    pub(crate) epoch: Epoch,
+}
+
+/// The inflow markers among `snapshots`, in the same order (ADR 0065).
+pub(crate) fn markers(snapshots: &[SnapshotReport]) -> Vec<(SnapshotId, Inflow)> {
+    snapshots.iter().filter_map(|it| Some((it.id, Inflow::from_marker(&it.label)?))).collect()
+}
+
+impl LocalEngine<'_> {
+    pub(crate) fn record(&self) -> Result<Volume, StepError> {
+        Ok(self.cluster.volume(self.volume).ok_or(SnapshotError::NoEngine)?)
+    }
+
+    async fn run(&self, action: SnapshotAction) -> Result<(), StepError> {
+        self.cluster.shard.snapshot_action(self.volume, self.epoch, action).await?;
+        Ok(())
+    }
+
+    /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
+    pub(crate) async fn check_room(&self) -> Result<(), StepError> {
+        let has_room = self.cluster.quorum_has_room_for_snapshot(&self.record()?).await?;
+        has_room.then_some(()).ok_or(StepError::NoSpace)
+    }
+
+    /// The caller has passed [`Self::check_room`].
+    pub(crate) async fn create(&self, id: SnapshotId, label: Vec<u8>) -> Result<(), StepError> {
+        self.run(SnapshotAction::Create { id, label, paused: false }).await
+    }
+
+    pub(crate) async fn delete(&self, id: SnapshotId) -> Result<(), StepError> {
+        self.run(SnapshotAction::Delete { id }).await
+    }
+
+    pub(crate) async fn revert(&self, id: SnapshotId) -> Result<(), StepError> {
+        /// An engine needs ascending numbers, whichever task asks it.
+        static SERIAL: AtomicU64 = AtomicU64::new(1);
+        self.check_room().await?;
+        self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
+    }
+
+    /// Lists the snapshots of a voter that knows every record that the engine has committed so far,
+    /// oldest first.
+    pub(crate) async fn snapshots(&self) -> Result<Vec<SnapshotReport>, StepError> {
+        let status = self.cluster.shard.status_of(vec![self.volume]).await?;
+        let engine =
+            status.volumes.iter().find(|it| (it.volume, it.epoch) == (self.volume, self.epoch));
+        let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
+        let (began, mut backoff) = (Instant::now(), Backoff::new(POLL_FIRST, POLL_MAX));
+        while began.elapsed() < COMMIT_KNOWN_MAX {
+            let mut volume = self.record()?;
+            volume.set.members.sort_by_key(|member| member.node != self.cluster.me.id);
+            for member in &volume.set.members {
+                // A replica that is reset or refilled meanwhile lists too few, which would count as lost.
+                if self.holds(&volume, member, commit).await
+                    && let Ok(held) = self.cluster.replica_snapshots(volume.id, member).await
+                    && self.holds(&volume, member, commit).await
+                {
+                    return Ok(held);
+                }
+            }
+            sleep(backoff.next_delay()).await;
+        }
+        Err(StepError::NoCurrentReplica)
+    }
+
+    async fn holds(&self, volume: &Volume, member: &ReplicaMember, commit: Lsn) -> bool {
+        let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
+        state.is_ok_and(|it| it.holds(volume.history, commit))
+    }
+
+    /// Tells the catalogue of an inflow that only the markers in `snapshots` know, and returns whether
+    /// there was one. A deleted volume loses its markers instead. `volume` was read before `snapshots`.
+    pub(crate) async fn reconcile_markers(
+        &self,
+        volume: &Volume,
+        snapshots: &[SnapshotReport],
+    ) -> Result<bool, StepError> {
+        let mut markers = markers(snapshots);
+        if volume.is_retained() {
+            for (id, _) in markers.drain(..) {
+                self.delete(id).await?;
+            }
+        }
+        let is_unknown = |it: &Inflow| !volume.inflow().is_some_and(|own| own.has_same_source(it));
+        let Some(inflow) = markers.pop().map(|(_, inflow)| inflow).filter(is_unknown) else {
+            return Ok(false);
+        };
+        let event = format!(
+            "volume {}: its replicas were still copying from backup target {}, and continue to",
+            volume.name, inflow.target
+        );
+        let (volume, epoch, inflow) = (self.volume, self.epoch, Box::new(inflow));
+        let found = BackupChange::FindInflow { volume, epoch, inflow };
+        self.cluster.propose(Command::Backup(found)).await?;
+        self.cluster.events.record(event);
+        Ok(true)
+    }
+}

@@ -1,0 +1,165 @@
+//! A catalogue that has gone back in time never overwrites newer data, and never hides missing data.
+
+use super::{
+    LEAF, access, cluster_with_store, is_empty, moment, number, second_cluster,
+    standby::wait_for_standby,
+};
+use crate::rig::{BYTES, MIB, Rig, WAIT, nodes};
+use holdfast_testkit::nbd::TRIM;
+use std::fs;
+
+/// Replaces the catalogue of a stopped cluster of one node by the file `export`.
+fn go_back(rig: &Rig) {
+    for part in ["meta", "catalogue"] {
+        fs::remove_dir_all(rig.dir(0).join(part)).unwrap();
+    }
+    rig.set_program(0, None);
+    rig.run("cluster recover --majority-is-lost --from export");
+    rig.start_with(0, &[]).unwrap();
+    rig.wait_formed().unwrap();
+}
+
+fn discard(rig: &Rig, model: &mut [u8], offset: usize) {
+    assert_eq!(rig.connect(0, "new").call(TRIM, 0, offset as u64, MIB as u64).error, 0);
+    model[offset..][..MIB].fill(0);
+}
+
+#[test]
+fn a_restore_neither_repeats_nor_undoes_a_discard() {
+    let (rig, store) = cluster_with_store(nodes(1), 2 * LEAF);
+    let mut model = vec![0; 2 * LEAF];
+    rig.write("demo", &mut model, 0, MIB);
+    rig.write("demo", &mut model, LEAF, 4 * MIB);
+    rig.run("backup create demo");
+    store.set(|faults| faults.hold_from_bytes = Some(MIB / 2));
+    rig.run("volume restore demo --as new");
+    rig.run("volume attach new");
+    rig.run("cluster export export");
+    // A restore stores its cursor with the first piece that arrives after two seconds.
+    WAIT.until("both downloads", || store.counts().held >= 2);
+    std::thread::sleep(std::time::Duration::from_millis(2100));
+    store.set(|faults| faults.hold_from_bytes = Some(2 * MIB));
+    rig.until("backup status new", |all| number(&all[0]["done_bytes"]) > 0);
+    discard(&rig, &mut model, 0);
+    rig.kill(0).unwrap();
+    store.set(|faults| faults.hold_from_bytes = None);
+    go_back(&rig);
+    rig.until("backup status", is_empty);
+
+    discard(&rig, &mut model, LEAF);
+    rig.kill(0).unwrap();
+    store.set(|faults| faults.outage = true);
+    go_back(&rig);
+    rig.until("backup status", is_empty);
+    rig.check_attached("new", &model);
+}
+
+#[test]
+fn an_adopted_restore_continues_and_a_deleted_volume_can_be_forgotten() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let model = rig.fill();
+    rig.run("backup create demo");
+    rig.run("volume detach demo");
+    let id = rig.show("volume show demo")["id"].as_str().unwrap().to_owned();
+    rig.run("cluster export export");
+    store.set(|faults| faults.hold_from_bytes = Some(MIB));
+    rig.run("volume restore demo --as new");
+    rig.run("volume delete demo");
+    rig.until("status", |status| status["volumes"][1].is_null());
+    rig.stop(0).unwrap();
+    store.set(|faults| faults.hold_from_bytes = None);
+    go_back(&rig);
+    rig.run("volume adopt new");
+    rig.check_attached("new", &model);
+
+    rig.run("volume delete demo");
+    rig.run(&format!("volume delete {id}"));
+    rig.until("status", |status| status["volumes"][1].is_null());
+}
+
+#[test]
+fn a_promoted_standby_does_not_follow_again() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let (new, before) = (second_cluster(&store), moment());
+    let mut model = old.fill();
+    old.run("backup create demo --name one");
+    new.run(&format!("backup target add vault {} --read-only", access(&store)));
+    new.run("standby create demo");
+    wait_for_standby(&new, before);
+    new.run("cluster export export");
+    new.run("standby promote demo --accept-data-loss");
+    new.run("volume attach demo");
+    new.change(0, "demo", &mut model, 1);
+    new.kill(0).unwrap();
+    old.fill();
+    old.run("backup create demo --name two");
+    go_back(&new);
+    new.until("standby list", is_empty);
+    new.check_attached("demo", &model);
+}
+
+#[test]
+fn a_replica_from_the_middle_of_a_restore_completes_it() {
+    let (rig, store) = cluster_with_store(nodes(3), BYTES);
+    let model = rig.fill();
+    rig.run("backup create demo");
+    store.set(|faults| faults.hold_from_bytes = Some(MIB));
+    rig.run("volume restore demo --as new");
+    rig.run("volume attach new");
+    assert_eq!(rig.connect(0, "new").read(0, 512), model[..512]);
+    rig.run("volume verify new");
+    rig.stop(2).unwrap();
+    store.set(|faults| faults.hold_from_bytes = None);
+    rig.until("backup status", is_empty);
+    for node in 0..2 {
+        rig.kill(node).unwrap();
+        rig.exchange_disk(node, rig.root().join(format!("blank{node}")));
+    }
+    (0..3).for_each(|node| rig.start_with(node, &[]).unwrap());
+    rig.wait_formed().unwrap();
+    rig.run("volume recover new --accept-data-loss --from node3");
+    rig.check_attached("new", &model);
+}
+
+#[test]
+#[ignore = "needs release 0.5: run tests/upgrade"]
+fn copies_that_release_0_5_began_survive_an_upgrade_and_an_old_export() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let (first, before) = (old.fill(), moment());
+    old.run("backup create demo");
+    let rig = Rig::prepare(holdfast_tests::cluster::Setup { first_address: 8, ..nodes(1) });
+    rig.set_program(
+        0,
+        Some(std::env::var_os("HOLDFAST_0_5_BIN").expect("run tests/upgrade").into()),
+    );
+    rig.bootstrap(|node| rig.start_with(node, &[])).unwrap();
+    rig.until("status", |status| status["feature_level"]["current"] == 5);
+    for file in ["key", "secret"] {
+        fs::copy(old.root().join(file), rig.root().join(file)).unwrap();
+    }
+    rig.run(&format!("backup target add vault {}", access(&store)));
+    rig.run("standby create demo");
+    wait_for_standby(&rig, before);
+    store.set(|faults| faults.hold_from_bytes = Some(MIB));
+    rig.run("volume restore demo --as new");
+    rig.run("cluster export export");
+    store.set(|faults| faults.hold_from_bytes = None);
+    rig.run("volume attach new");
+    rig.until("backup status new", is_empty);
+    let mut model = first.clone();
+    discard(&rig, &mut model, 0);
+    rig.stop(0).unwrap();
+
+    go_back(&rig);
+    let asks = |all: &serde_json::Value| all.to_string().matches("volume resolve").count() == 2;
+    rig.until("backup status", asks);
+    rig.run("volume attach new");
+    assert_eq!(rig.connect(0, "new").read(MIB as u64, 512), model[MIB..][..512]);
+    rig.run("volume resolve new --ended");
+    rig.check(0, "new", &model);
+    rig.run("volume resolve demo --resume");
+    wait_for_standby(&rig, before);
+    store.set(|faults| faults.outage = true);
+    rig.run("standby promote demo --accept-data-loss");
+    rig.check_attached("demo", &first);
+}
