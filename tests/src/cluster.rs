@@ -6,6 +6,7 @@
 //! [`Setup::in_namespaces`] each node has a network namespace of its own instead;
 //! clients then reach it through its unix sockets, which namespaces do not divide.
 
+pub(crate) mod api;
 mod commands;
 mod secure;
 mod volume;
@@ -124,6 +125,8 @@ pub struct Cluster {
     _released: FileReleaseGuard,
     setup: Setup,
     network: Option<Network>,
+    /// The pause between two commands of [`Cluster::wait`].
+    pub(crate) poll: Duration,
 }
 
 impl Cluster {
@@ -145,7 +148,14 @@ impl Cluster {
             daemon: Mutex::new(None),
         });
         let (root, nodes) = (dir.to_owned(), nodes.collect());
-        Ok(Cluster { _released: FileReleaseGuard(root.clone()), root, nodes, setup, network })
+        Ok(Cluster {
+            _released: FileReleaseGuard(root.clone()),
+            root,
+            nodes,
+            setup,
+            network,
+            poll: commands::POLL,
+        })
     }
 
     /// A formed cluster with the volume [`VOLUME`] of `bytes`, attached on the first node.
@@ -249,7 +259,7 @@ impl Cluster {
         for seed in &self.nodes {
             command.args(["--seed", &format!("{}:{PEER_PORT}", seed.address())]);
         }
-        if let Some(disk) = &*node.disk.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(disk) = self.disk(index) {
             command.arg("--disk").arg(disk);
         }
         command.args(&self.setup.args);
@@ -275,6 +285,11 @@ impl Cluster {
     /// Gives a node another disk from its next start on.
     pub fn exchange_disk(&self, index: usize, disk: PathBuf) {
         *self.nodes[index].disk.lock().unwrap_or_else(PoisonError::into_inner) = Some(disk);
+    }
+
+    /// The disk that [`Cluster::exchange_disk`] gave the node last.
+    pub(crate) fn disk(&self, index: usize) -> Option<PathBuf> {
+        self.nodes[index].disk.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Runs a node with another binary from its next start on. `None` is the binary under test.

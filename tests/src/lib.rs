@@ -7,7 +7,7 @@
 //! - [`verify`]: the verifying client, which knows for every sector what a
 //!   server may answer, across crashes;
 //! - [`daemon`]: starts, stops and kills the daemon under test;
-//! - [`chaos`]: everything that can happen to a cluster, at random and at once;
+//! - [`operate`]: the model-based test of the whole product; [`chaos`]: its faults of nodes;
 //! - [`cluster`]: clusters of node processes; [`netns`]: networks that can be cut;
 //! - [`proxy`]: connections with added latency or limited bandwidth;
 //! - [`processes`]: the daemon's children, as the kernel knows them;
@@ -32,6 +32,7 @@ pub mod iscsi;
 pub mod loop_device;
 pub mod nbd;
 pub mod netns;
+pub mod operate;
 pub mod power_cut_fs;
 pub mod processes;
 pub mod proxy;

@@ -3,11 +3,14 @@
 //!
 //! Made with ip(8) and nft(8); everything goes with the [`Network`].
 
-use crate::{Result, command, tools};
+use crate::{Error, Result, command, tools};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsFd as _;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 /// The namespaces of one test.
@@ -25,7 +28,9 @@ impl Network {
     /// # Errors
     /// When the tools fail; they need root.
     pub fn new(nodes: usize) -> Result<Network> {
-        let prefix = format!("hf{}", std::process::id());
+        static NETWORKS: AtomicU32 = AtomicU32::new(0);
+        let prefix =
+            format!("hf{}-{}", std::process::id(), NETWORKS.fetch_add(1, Ordering::Relaxed));
         let network = Network { prefix, nodes, cuts: Mutex::default() };
         let hub = network.hub();
         ip(&["netns", "add", &hub])?;
@@ -72,6 +77,23 @@ impl Network {
         let mut command = command!("nsenter", format!("--net=/run/netns/{}", self.space(index)));
         command.arg(program);
         command
+    }
+
+    /// Listens on `address` in a node's namespace, so that the node reaches a server of this process.
+    ///
+    /// # Errors
+    /// The namespace cannot be entered, or the address is in use.
+    pub fn listen(&self, index: usize, address: &str) -> Result<TcpListener> {
+        let bind = || {
+            let space = std::fs::File::open(format!("/run/netns/{}", self.space(index)))?;
+            move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network))?;
+            TcpListener::bind(address)
+        };
+        // Only the temporary thread changes its namespace.
+        let bound = std::thread::scope(|threads| threads.spawn(bind).join());
+        bound
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            .map_err(Error::io("listen in a namespace"))
     }
 
     /// Nothing that `from` sends reaches `to` any more; the other way stays open.

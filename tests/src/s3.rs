@@ -110,9 +110,15 @@ impl S3Server {
         let address = listener.local_addr().map_err(Error::io("listen"))?;
         let endpoint = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
         let server = S3Server { endpoint, state: Arc::default() };
-        let accepting = server.clone();
+        server.accept(listener, tls);
+        Ok(server)
+    }
+
+    /// Serves the connections of `listener` until it is shut down.
+    pub(crate) fn accept(&self, listener: TcpListener, tls: Option<Arc<ServerConfig>>) {
+        let accepting = self.clone();
         std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
+            for stream in listener.incoming().map_while(std::io::Result::ok) {
                 let (server, tls) = (accepting.clone(), tls.clone());
                 std::thread::spawn(move || {
                     stream.set_nodelay(true).ok()?;
@@ -125,7 +131,11 @@ impl S3Server {
                 });
             }
         });
-        Ok(server)
+    }
+
+    /// Loses an object, or all of it after the first `kept_bytes`.
+    pub(crate) fn damage(&self, key: &str, kept_bytes: Option<usize>) {
+        self.lock().bucket.damage(key, kept_bytes);
     }
 
     /// Changes the faults.

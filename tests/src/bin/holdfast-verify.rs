@@ -1,10 +1,10 @@
 //! Kills a daemon at random instants, thousands of times, under a client that
 //! checks every byte. One command; see `--help`.
 
-use clap::{Parser, ValueEnum};
-use holdfast_tests::chaos::{self, Campaign};
+use clap::{ArgGroup, Parser, ValueEnum};
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
+use holdfast_tests::operate::{self, Scenario, Totals};
 use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
 use rand::SeedableRng;
@@ -23,6 +23,7 @@ use tempfile::TempDir;
 /// checks that every sector holds what was last acknowledged or was in flight,
 /// and that none ever changes back. Exit code 1 and the directory kept when not.
 #[derive(Debug, Parser)]
+#[command(group = ArgGroup::new("campaigns").conflicts_with_all(["cluster", "rounds", "backend", "fault", "disk", "block_size"]))]
 struct Args {
     /// Rounds, each of which ends the daemon's process.
     #[arg(long, default_value_t = 100)]
@@ -40,7 +41,7 @@ struct Args {
     #[arg(long, default_value_t = 8)]
     depth: usize,
     /// Milliseconds between an answer and the next request in its place, for long runs beside other work.
-    #[arg(long, default_value_t = 0, conflicts_with = "chaos")]
+    #[arg(long, default_value_t = 0, conflicts_with = "campaigns")]
     rest_ms: u64,
     /// Size of the volume, MiB.
     #[arg(long, default_value_t = 64)]
@@ -63,34 +64,47 @@ struct Args {
     /// replicas are compared.
     #[arg(long, conflicts_with_all = ["backend", "fault", "disk", "block_size"])]
     cluster: bool,
-    /// Three or five nodes, and everything that can happen to them at random and at once:
-    /// killed, stopped, cut off, on disks that are full, slow or fail; the volume moved.
-    /// One campaign after the other, each on a cluster of its own, until the time is over.
-    /// Needs root, for network namespaces and small file systems.
-    #[arg(long, conflicts_with_all = ["cluster", "rounds", "backend", "fault", "disk", "block_size"])]
+    /// Operate two clusters and a bucket: every operation of the API among faults, compared with a
+    /// model. Campaigns on new clusters follow each other until the time is over. Needs root, for
+    /// network namespaces and small file systems.
+    #[arg(long, group = "campaigns")]
+    operate: bool,
+    /// The part of --operate that concerns replication: one cluster with one volume under full
+    /// load, and the faults of nodes, disks and the network.
+    #[arg(long, group = "campaigns")]
     chaos: bool,
+    /// With --operate: the previous release's program. Campaigns with odd numbers start on it, and
+    /// upgrade.
+    #[arg(long, value_name = "PROGRAM", requires = "operate", conflicts_with = "chaos")]
+    previous: Option<PathBuf>,
+    /// With --operate: run only this tenant, as a failure printed it.
+    #[arg(long, requires = "operate", conflicts_with = "chaos")]
+    tenant: Option<u64>,
+    /// With --operate or --chaos: continue after a failure, and exit with 1 at the end.
+    #[arg(long, requires = "campaigns")]
+    keep_going: bool,
     /// Five nodes, of which one after the other is replaced by an empty one, gets an empty disk, or is
     /// drained and restarted, until the time is over.
-    #[arg(long, value_enum, conflicts_with_all = ["cluster", "chaos", "rounds", "backend", "fault", "disk", "block_size"])]
+    #[arg(long, value_enum, conflicts_with_all = ["cluster", "campaigns", "rounds", "backend", "fault", "disk", "block_size"])]
     upkeep: Option<Upkeep>,
-    /// With --chaos or --upkeep: how long; the campaign or work that is under way then is the last.
+    /// With --operate, --chaos or --upkeep: how long; the campaign or work that is under way then is the last.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// With --upkeep: seconds from one node to the next, at least.
     #[arg(long, default_value_t = 0, requires = "upkeep")]
     every: u64,
-    /// With --chaos: the first campaign's number, as a failed one printed it.
-    #[arg(long, default_value_t = 1, requires = "chaos")]
+    /// With --operate or --chaos: the first campaign's number, as a failed one printed it.
+    #[arg(long, default_value_t = 1, requires = "campaigns")]
     campaign: u64,
-    /// With --chaos: nodes of every campaign, instead of what the seed says.
-    #[arg(long, requires = "chaos")]
+    /// With --operate or --chaos: nodes of every campaign, instead of what the seed says.
+    #[arg(long, requires = "campaigns")]
     nodes: Option<usize>,
-    /// With --chaos: nodes join with a token and speak TLS, the volume is encrypted, and the
+    /// With --operate or --chaos: nodes join with a token and speak TLS, the volume is encrypted, and the
     /// nodes' keys are rotated among the blows.
-    #[arg(long, requires = "chaos")]
+    #[arg(long, requires = "campaigns")]
     secure: bool,
-    /// With --chaos: do not create, clone, delete and verify snapshots.
-    #[arg(long, requires = "chaos")]
+    /// With --operate or --chaos: do not create, clone, delete and verify snapshots.
+    #[arg(long, requires = "campaigns")]
     no_snapshots: bool,
     /// Send no discards.
     #[arg(long)]
@@ -146,8 +160,8 @@ fn run(args: &Args) -> Result<(), String> {
         rest: Duration::from_millis(args.rest_ms),
         ..Load::default()
     };
-    if args.chaos {
-        return run_chaos(args, dir);
+    if args.operate || args.chaos {
+        return run_campaigns(args, dir);
     }
     if let Some(upkeep) = args.upkeep {
         return run_upkeep(args, upkeep, load, dir);
@@ -221,38 +235,55 @@ fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(
     outcome.map_err(|message| format!("{message}\ndata kept in {}", dir.keep().display()))
 }
 
-fn run_chaos(args: &Args, dir: TempDir) -> Result<(), String> {
+fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
+    if let Some(program) = args.previous.as_ref().filter(|it| !it.is_file()) {
+        return Err(format!("--previous: {} is not a file", program.display()));
+    }
     let until = Instant::now() + Duration::from_secs(60 * args.minutes);
+    let (mut totals, mut failed) = (Totals::default(), Vec::new());
     let mut number = args.campaign;
     loop {
-        let campaign = Campaign::draw(args.seed, number);
-        let campaign = Campaign {
-            nodes: args.nodes.unwrap_or(campaign.nodes),
-            secure: args.secure,
-            snapshots: !args.no_snapshots,
-            ..campaign
-        };
         let place = dir.path().join(format!("campaign{number}"));
-        let outcome = std::fs::create_dir(&place).map_err(|error| error.to_string());
-        let outcome = outcome
-            .and_then(|()| chaos::run_alone(&place, &campaign).map_err(|error| error.to_string()));
-        match outcome {
-            Ok(outcome) => println!("{outcome}\n"),
-            Err(message) => {
-                let kept = dir.keep();
-                return Err(format!("{message}\ndata and logs kept in {}", kept.display()));
+        std::fs::create_dir(&place).map_err(|error| error.to_string())?;
+        match operate::run(&place, &args.scenario(number), &mut totals) {
+            Ok(outcome) => {
+                println!("{outcome}\n");
+                std::fs::remove_dir_all(&place).map_err(|error| error.to_string())?;
+            }
+            Err(error) => {
+                eprintln!("{error}\ndata and logs kept in {}\n", place.display());
+                dir.disable_cleanup(true);
+                failed.push(number);
             }
         }
-        std::fs::remove_dir_all(&place).map_err(|error| error.to_string())?;
-        if Instant::now() > until {
-            println!("campaigns {} to {number} of seed {} passed", args.campaign, args.seed);
-            return Ok(());
+        if args.operate {
+            println!("{totals}\n");
+        }
+        if Instant::now() > until || !(failed.is_empty() || args.keep_going) {
+            break;
         }
         number += 1;
     }
+    if !failed.is_empty() {
+        return Err(format!("campaigns {failed:?} of seed {} failed", args.seed));
+    }
+    println!("campaigns {} to {number} of seed {} passed", args.campaign, args.seed);
+    Ok(())
 }
 
 impl Args {
+    fn scenario(&self, number: u64) -> Scenario {
+        let draw = if self.operate { Scenario::draw } else { Scenario::chaos };
+        let mut scenario = draw(self.seed, number);
+        scenario.campaign.nodes = self.nodes.unwrap_or(scenario.campaign.nodes);
+        scenario.campaign.secure |= self.secure;
+        scenario.campaign.snapshots = !self.no_snapshots;
+        scenario.previous = self.previous.clone().filter(|_| number % 2 == 1);
+        scenario.tenants = self.tenant.map_or(scenario.tenants, |only| vec![only]);
+        scenario.keep_going = self.keep_going;
+        scenario
+    }
+
     /// Prints the report; says what is wrong with it.
     fn conclude(&self, report: &Report) -> Result<(), String> {
         match self.output {

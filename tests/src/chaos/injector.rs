@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, VOLUME};
 use crate::small_disk::SmallDisk;
 use crate::verify::client::Client;
 use crate::{Error, Result};
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ const ROTATE_AHEAD_MS: u64 = 400;
 
 /// The part of a blow that begins it, or the one that ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum FaultEdge {
+pub(crate) enum FaultEdge {
     Ends,
     Begins,
 }
@@ -41,11 +42,11 @@ struct NodeCondition {
 
 /// A cluster under attack. Acts from threads that may wait.
 #[derive(Debug)]
-pub(super) struct FaultInjector {
-    pub(super) cluster: Cluster,
-    pub(super) campaign: Campaign,
+pub(crate) struct FaultInjector {
+    pub(crate) cluster: Cluster,
+    pub(crate) campaign: Campaign,
     /// None where the machine does not allow loop mounts.
-    pub(super) disks: Vec<Option<Mutex<SmallDisk>>>,
+    pub(crate) disks: Vec<Option<Mutex<SmallDisk>>>,
     lives: Mutex<Vec<NodeCondition>>,
     /// Faults of the nodes' next starts differ by it.
     starts: Mutex<u64>,
@@ -58,7 +59,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl FaultInjector {
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: Cluster,
         campaign: Campaign,
         disks: Vec<Option<Mutex<SmallDisk>>>,
@@ -75,7 +76,7 @@ impl FaultInjector {
     }
 
     /// Starts a node, with these faults beside the campaign's, unless it runs.
-    pub(super) fn start(&self, index: usize, faults: Option<&str>) -> Result<()> {
+    pub(crate) fn start(&self, index: usize, faults: Option<&str>) -> Result<()> {
         if lock(&self.lives)[index].running {
             return Ok(());
         }
@@ -87,9 +88,6 @@ impl FaultInjector {
         }
         all.extend(faults.map(str::to_owned));
         let mut args = Vec::new();
-        if let Some(Some(disk)) = self.disks.get(index) {
-            args.extend(["--disk".into(), lock(disk).disk().into_os_string()]);
-        }
         if !all.is_empty() {
             args.extend(["--fault".into(), all.join(",").into()]);
         }
@@ -99,7 +97,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    fn kill(&self, index: usize) -> Result<()> {
+    pub(crate) fn kill(&self, index: usize) -> Result<()> {
         let life = std::mem::take(&mut lock(&self.lives)[index]);
         if !life.running {
             return Ok(());
@@ -112,7 +110,7 @@ impl FaultInjector {
         killed
     }
 
-    pub(super) fn stop(&self, index: usize) -> Result<()> {
+    pub(crate) fn stop(&self, index: usize) -> Result<()> {
         self.thaw(index)?;
         let life = lock(&self.lives)[index];
         if !life.running {
@@ -142,7 +140,7 @@ impl FaultInjector {
     }
 
     /// Undoes everything.
-    pub(super) fn heal(&self) -> Result<()> {
+    pub(crate) fn heal(&self) -> Result<()> {
         self.cluster.network().heal()?;
         for disk in self.disks.iter().flatten() {
             lock(disk).relieve()?;
@@ -161,7 +159,7 @@ impl FaultInjector {
         (0..self.cluster.len()).filter(move |other| *other != index)
     }
 
-    fn part(&self, what: &FaultKind, part: FaultEdge) -> Result<()> {
+    pub(crate) fn part(&self, what: &FaultKind, part: FaultEdge) -> Result<()> {
         let network = self.cluster.network();
         match (what, part) {
             (FaultKind::Kill(node), FaultEdge::Begins) => self.kill(*node),
@@ -211,7 +209,7 @@ impl FaultInjector {
     }
 
     /// Tight disks get a step more of room, the same on all nodes; or all that there is.
-    pub(super) fn add_free_space(&self, all: bool) -> Result<()> {
+    pub(crate) fn add_free_space(&self, all: bool) -> Result<()> {
         if !self.campaign.tight {
             return Ok(());
         }
@@ -227,10 +225,10 @@ impl FaultInjector {
     }
 
     /// Checks a stopped node's disk: every map, slot and checksum.
-    pub(super) fn inspect(&self, index: usize) -> Result<()> {
+    pub(crate) fn inspect(&self, index: usize) -> Result<()> {
         let mut args = vec!["replica".into(), "inspect".into(), "--deep".into()];
-        if let Some(Some(disk)) = self.disks.get(index) {
-            args.extend(["--disk".into(), lock(disk).disk().into_os_string()]);
+        if let Some(disk) = self.cluster.disk(index) {
+            args.extend(["--disk".into(), disk.into_os_string()]);
         }
         let said = self.cluster.offline(index, &args)?;
         if said.code != 0 {
@@ -241,7 +239,7 @@ impl FaultInjector {
     }
 
     /// Nodes that can be asked.
-    pub(super) fn awake(&self) -> Vec<usize> {
+    pub(crate) fn awake(&self) -> Vec<usize> {
         let lives = lock(&self.lives);
         let awake = |index: &usize| lives[*index].running && !lives[*index].frozen;
         (0..lives.len()).filter(awake).collect()
@@ -262,14 +260,14 @@ impl FaultInjector {
     }
 
     /// Where the newest of the answers says that the volume is attached, and whether it is served.
-    pub(super) fn attached(&self) -> Option<(usize, bool)> {
+    pub(crate) async fn attached(&self) -> Option<(usize, bool)> {
         let newest = |answer: &Value| {
             (answer["epoch"].as_u64(), answer["state"] == "serving", answer["generation"].as_u64())
         };
-        let answers = self.awake().into_iter();
+        let path = format!("/v1/volumes/{VOLUME}");
         let answers =
-            answers.filter_map(|at| self.cluster.json(at, &["volume", "show", VOLUME]).ok());
-        let best = answers.max_by_key(newest)?;
+            self.awake().into_iter().map(|at| self.cluster.request(at, "GET", &path, &Value::Null));
+        let best = join_all(answers).await.into_iter().flatten().max_by_key(newest)?;
         let name = best["attached"]["node"].as_str()?;
         let index = (0..self.cluster.len()).find(|index| self.cluster.name(*index) == name)?;
         Some((index, best["state"] == "serving"))
@@ -277,10 +275,10 @@ impl FaultInjector {
 }
 
 /// How often something was done.
-pub(super) type FaultCounts = BTreeMap<&'static str, u64>;
+pub(crate) type FaultCounts = BTreeMap<&'static str, u64>;
 
 /// Carries out a phase while the client's load goes on; undoes all of it.
-pub(super) async fn fight(
+pub(crate) async fn fight(
     field: &Arc<FaultInjector>,
     client: &Client,
     phase: &Phase,
@@ -355,15 +353,14 @@ async fn follow(field: Arc<FaultInjector>, client: Client) {
         if client.silence() < SILENT {
             continue;
         }
-        let found = blocking(&field, |field| Ok(field.attached())).await;
-        if let Ok(Some((index, _))) = found {
+        if let Some((index, _)) = field.attached().await {
             client.serve(field.cluster.target(index));
         }
     }
 }
 
 /// Runs what blocks while the load goes on.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     field: &Arc<FaultInjector>,
     act: impl FnOnce(&FaultInjector) -> Result<T> + Send + 'static,
 ) -> Result<T> {

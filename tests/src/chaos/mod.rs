@@ -1,7 +1,6 @@
-//! Chaos: everything that can happen to a cluster of real processes, at random and at
-//! once, under the verifying client.
+//! Overlapping faults of nodes, disks and the network, under the verifying client.
 //!
-//! A run is a row of campaigns, each on a cluster of its own, drawn from the run's seed
+//! [`operate`](crate::operate) runs the campaigns, which are drawn from the run's seed
 //! ([`plan`]). A campaign alternates between phases of blows that overlap and
 //! calms, in which everything is undone and then must hold, within a bound:
 //!
@@ -15,9 +14,9 @@
 //! Real processes are not deterministic: the same seed makes the same blows at the same times,
 //! not the same interleaving. What is deterministic is the simulator's.
 
-mod injector;
+pub(crate) mod injector;
 pub mod plan;
-mod quiescence;
+pub(crate) mod quiescence;
 mod snapshots;
 
 pub use plan::{Campaign, FaultKind};
@@ -30,6 +29,7 @@ use crate::verify::client::Client;
 use crate::verify::report::Report;
 use crate::{Error, Result};
 use injector::{FaultCounts, FaultInjector};
+use plan::Phase;
 use snapshots::{SNAPSHOTS_MAX, Snapshots};
 use std::cell::Cell;
 use std::fmt;
@@ -39,6 +39,10 @@ use std::time::Duration;
 
 /// Size of the volume.
 const VOLUME_BYTES: u64 = 128 << 20;
+/// The volume of a paced campaign, the part of it that the client uses, and the client's pause.
+const PACED_VOLUME_BYTES: u64 = 4 << 20;
+const PACED_AREA_BYTES: u64 = 256 << 10;
+const PACED_REST: Duration = Duration::from_millis(250);
 /// Size of the file system of each disk: the log, the volume with room for maps and what is
 /// not applied yet, and what ext4 and the store keep for themselves.
 const DISK_BYTES: u64 = 288 << 20;
@@ -57,7 +61,7 @@ const HANG: Duration = Duration::from_secs(120);
 pub const OPERATIONS_MIN: u64 = 200;
 
 /// What a campaign did and saw.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CampaignOutcome {
     /// What the client saw.
     pub report: Report,
@@ -105,43 +109,9 @@ impl fmt::Display for CampaignOutcome {
     }
 }
 
-/// Fights a campaign with its data below `dir`. Prints what it does.
-///
-/// # Errors
-/// With the nodes' logs, when the cluster does not recover, its replicas differ, or the
-/// volume answered what it must not.
-pub fn run_alone(dir: &Path, campaign: &Campaign) -> Result<CampaignOutcome> {
-    println!("{campaign}");
-    let field = Arc::new(prepare(dir, campaign)?);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(Error::io("start a runtime"))?;
-    let load = Load {
-        seed: campaign.seed << 16 | campaign.number,
-        moves: true,
-        identifies: true,
-        hang: HANG,
-        ..Load::default()
-    };
-    let fought = tokio::task::LocalSet::new().block_on(&runtime, fight(&field, load));
-    for index in 0..field.cluster.len() {
-        field.cluster.keep_log(index)?;
-    }
-    let outcome = fought.and_then(|outcome| {
-        let events = events(&field.cluster)?;
-        let outcome = CampaignOutcome { events, ..outcome };
-        match outcome.report.verdict(1) {
-            Ok(()) if outcome.events["panics"] == 0 => Ok(outcome),
-            Ok(()) => Err(Error::Server(format!("a node panicked\n{outcome}"))),
-            Err(message) => Err(Error::Server(message)),
-        }
-    });
-    outcome.map_err(|error| Error::Server(format!("{campaign}\n{error}\n{}", field.cluster.logs())))
-}
-
-/// What the logs tell of, also with zero.
-fn events(cluster: &Cluster) -> Result<FaultCounts> {
+/// Saves the nodes' logs, and counts the events in them.
+pub(crate) fn events(cluster: &Cluster) -> Result<FaultCounts> {
+    (0..cluster.len()).try_for_each(|index| cluster.keep_log(index))?;
     let mut counts: FaultCounts = EVENTS.iter().map(|(name, _)| (*name, 0)).collect();
     for index in 0..cluster.len() {
         let log = std::fs::read_to_string(cluster.log_path(index)).map_err(Error::io("a log"))?;
@@ -154,8 +124,9 @@ fn events(cluster: &Cluster) -> Result<FaultCounts> {
 }
 
 /// The cluster, not started, and its disks.
-fn prepare(dir: &Path, campaign: &Campaign) -> Result<FaultInjector> {
-    let mut setup = Setup::three()
+pub(crate) fn prepare(dir: &Path, campaign: &Campaign, setup: Setup) -> Result<FaultInjector> {
+    std::fs::create_dir(dir).map_err(Error::io("create a cluster's directory"))?;
+    let mut setup = setup
         .with(["--shrink-after-ms", &campaign.shrink_after_ms.to_string()])
         .with(["--backend", campaign.backend])
         // Replicas that move would be there twice when they are counted.
@@ -164,13 +135,19 @@ fn prepare(dir: &Path, campaign: &Campaign) -> Result<FaultInjector> {
         .in_namespaces();
     setup.nodes = campaign.nodes;
     setup.secure = campaign.secure;
-    let cluster = Cluster::prepare(dir, setup)?;
+    let mut cluster = Cluster::prepare(dir, setup)?;
+    if campaign.paced {
+        cluster.poll = PACED_REST;
+    }
     let mut disks = Vec::new();
     let disk_bytes = DISK_BYTES + if campaign.snapshots { SNAPSHOT_BYTES } else { 0 };
     for index in 0..campaign.nodes {
         let disk = SmallDisk::new(dir, &format!("disk{}", index + 1), disk_bytes);
         match disk {
-            Ok(disk) => disks.push(Some(Mutex::new(disk))),
+            Ok(disk) => {
+                cluster.exchange_disk(index, disk.disk());
+                disks.push(Some(Mutex::new(disk)));
+            }
             Err(error) if index == 0 => {
                 println!("disks are not filled up, this machine allows no loop mounts: {error}");
                 disks.resize_with(campaign.nodes, || None);
@@ -182,82 +159,109 @@ fn prepare(dir: &Path, campaign: &Campaign) -> Result<FaultInjector> {
     Ok(FaultInjector::new(cluster, campaign.clone(), disks))
 }
 
-async fn fight(field: &Arc<FaultInjector>, load: Load) -> Result<CampaignOutcome> {
-    let campaign = field.campaign.clone();
-    injector::blocking(field, come_up).await?;
-    let client = Client::new(load);
-    client.allow_full(campaign.tight);
-    let mut seen = CampaignOutcome {
-        report: Report::default(),
-        blows: FaultCounts::new(),
-        events: FaultCounts::new(),
-        blocks_compared: 0,
-        epochs: 0,
-        generations: 0,
-        key_generations: 0,
-        snapshots: SnapshotCounts::default(),
-    };
-    let mut snapshots = Snapshots::new(field, &client, load.seed);
-    seen.blocks_compared += quiescence::restore(field, &client, false).await?;
-    for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
-        println!("phase {}, {} ms:", phase.number, phase.lasts_ms);
-        for blow in &phase.faults {
-            println!("  {blow}");
+/// The verifying client on [`VOLUME`], through the phases of a campaign.
+pub(crate) struct Stress {
+    field: Arc<FaultInjector>,
+    pub(crate) client: Client,
+    snapshots: Snapshots,
+    /// Whether the current phase changes snapshots.
+    with_snapshots: bool,
+    seen: CampaignOutcome,
+}
+
+impl Stress {
+    /// Starts the cluster, the volume and the client.
+    pub(crate) async fn start(field: &Arc<FaultInjector>) -> Result<Stress> {
+        let campaign = &field.campaign;
+        let seed = campaign.seed << 16 | campaign.number;
+        let mut load = Load { seed, moves: true, identifies: true, hang: HANG, ..Load::default() };
+        if campaign.paced {
+            load =
+                Load { connections: 2, depth: 2, area: PACED_AREA_BYTES, rest: PACED_REST, ..load };
         }
-        let before = client.report();
+        injector::blocking(field, come_up).await?;
+        let client = Client::new(load);
+        client.allow_full(campaign.tight);
+        let blocks_compared = quiescence::restore(field, &client, false).await?;
+        let seen = CampaignOutcome { blocks_compared, ..CampaignOutcome::default() };
+        let snapshots = Snapshots::new(field, &client, seed);
+        Ok(Stress { field: field.clone(), client, snapshots, with_snapshots: false, seen })
+    }
+
+    /// Injects the faults of a phase, and ends them.
+    pub(crate) async fn inject(&mut self, phase: &Phase, may_snapshot: bool) -> Result<()> {
+        let Stress { field, client, snapshots, with_snapshots, seen } = self;
+        let campaign = &field.campaign;
+        println!("phase {}, {} ms:", phase.number, phase.lasts_ms);
+        for fault in &phase.faults {
+            println!("  {fault}");
+        }
         client.note(|report| report.longest_silence = Duration::ZERO);
-        let last = phase.number == campaign.phases;
         // Checking needs free space, which tight disks get only after the last phase.
-        let with_snapshots = campaign.snapshots && (last || !campaign.tight);
+        let has_space = phase.number == campaign.phases || !campaign.tight;
+        *with_snapshots = campaign.snapshots && may_snapshot && has_space;
         // After a snapshot, even an overwrite needs free space.
         let fills_a_disk = phase.faults.iter().any(|it| matches!(it.what, FaultKind::Full(_)));
-        client.allow_full(campaign.tight || (with_snapshots && fills_a_disk));
-        let stop = Cell::new(!with_snapshots);
+        client.allow_full(campaign.tight || (campaign.snapshots && fills_a_disk));
+        let stop = Cell::new(!*with_snapshots);
         let faults = async {
-            let counts = injector::fight(field, &client, &phase).await;
+            let counts = injector::fight(field, client, phase).await;
             stop.set(true);
             counts
         };
         let (counts, churned) = tokio::join!(faults, snapshots.churn(&stop));
-        churned?;
         for (kind, count) in counts? {
             *seen.blows.entry(kind).or_default() += count;
         }
-        seen.blocks_compared += quiescence::restore(field, &client, last).await?;
-        if with_snapshots {
+        churned
+    }
+
+    /// Checks the volume, its replicas and its snapshots after a phase.
+    pub(crate) async fn check(&mut self, phase: &Phase) -> Result<()> {
+        let Stress { field, client, snapshots, with_snapshots, seen } = self;
+        let last = phase.number == field.campaign.phases;
+        seen.blocks_compared += quiescence::restore(field, client, last).await?;
+        if *with_snapshots {
             snapshots.verify().await?;
         }
         if last {
             // Nothing was in flight when there was room for everything.
             client.allow_full(false);
-            seen.blocks_compared += quiescence::restore(field, &client, last).await?;
+            seen.blocks_compared += quiescence::restore(field, client, last).await?;
         }
-        let after = client.report();
+        let before = std::mem::replace(&mut seen.report, client.report());
         println!(
             "  {} operations, {} unanswered, {} refused for space, silence {} ms; calm again",
-            after.operations() - before.operations(),
-            after.unanswered - before.unanswered,
-            after.full - before.full,
-            after.longest_silence.as_millis()
+            seen.report.operations() - before.operations(),
+            seen.report.unanswered - before.unanswered,
+            seen.report.full - before.full,
+            seen.report.longest_silence.as_millis()
         );
+        Ok(())
     }
-    let volume =
-        injector::blocking(field, |field| field.cluster.json(0, &["volume", "show", VOLUME]))
-            .await?;
-    seen.epochs = volume["epoch"].as_u64().unwrap_or(0);
-    seen.generations = volume["generation"].as_u64().unwrap_or(0);
-    seen.key_generations = injector::blocking(field, quiescence::keys).await?;
-    injector::blocking(field, quiescence::inspect).await?;
-    seen.snapshots = snapshots.counts;
-    seen.report = client.report();
-    Ok(seen)
+
+    /// Stops the nodes and the client, and inspects the disks.
+    pub(crate) async fn finish(self) -> Result<CampaignOutcome> {
+        let Stress { field, client, snapshots, mut seen, .. } = self;
+        let show = |field: &FaultInjector| field.cluster.json(0, &["volume", "show", VOLUME]);
+        let volume = injector::blocking(&field, show).await?;
+        seen.epochs = volume["epoch"].as_u64().unwrap_or(0);
+        seen.generations = volume["generation"].as_u64().unwrap_or(0);
+        seen.key_generations = injector::blocking(&field, quiescence::keys).await?;
+        injector::blocking(&field, quiescence::inspect).await?;
+        client.pause().await;
+        seen.snapshots = snapshots.counts;
+        seen.report = client.report();
+        seen.report.verdict(1).map_err(Error::Server)?;
+        Ok(seen)
+    }
 }
 
 /// Has the cluster form and the volume be served by the first node.
 fn come_up(field: &FaultInjector) -> Result<()> {
     field.add_free_space(false)?;
     field.cluster.bootstrap(|index| field.start(index, None))?;
-    let size = VOLUME_BYTES.to_string();
+    let size = if field.campaign.paced { PACED_VOLUME_BYTES } else { VOLUME_BYTES }.to_string();
     let block = field.campaign.block_bytes.to_string();
     field.cluster.create_volume(&["--size", &size, "--block-size", &block])
 }

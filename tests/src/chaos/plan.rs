@@ -45,6 +45,8 @@ pub struct Campaign {
     pub secure: bool,
     /// Snapshots are created, cloned and deleted among the faults, and their contents are checked.
     pub snapshots: bool,
+    /// The volume is small and its client is paced, which leaves the machine to other work.
+    pub paced: bool,
 }
 
 impl Campaign {
@@ -64,6 +66,7 @@ impl Campaign {
             shrink_after_ms: if rng.random_ratio(1, 3) { 5000 } else { 1500 },
             secure: false,
             snapshots: true,
+            paced: false,
         }
     }
 

@@ -27,7 +27,9 @@ pub(super) async fn restore(field: &Arc<FaultInjector>, client: &Client, all: bo
     let engine = served(field, client).await?;
     sleep(LOAD).await;
     // Who asked for the campaign judges how many there were in all.
-    client.answers(OPERATIONS_MIN, LOAD_MAX).await;
+    if !field.campaign.paced {
+        client.answers(OPERATIONS_MIN, LOAD_MAX).await;
+    }
     client.pause().await;
     blocking(field, move |field| field.add_free_space(all)).await?;
     let blocks = blocking(field, move |field| field.cluster.identical(engine)).await?;
@@ -60,8 +62,7 @@ pub(super) fn keys(field: &FaultInjector) -> Result<u64> {
 async fn served(field: &Arc<FaultInjector>, client: &Client) -> Result<usize> {
     let deadline = Instant::now() + COME_UP_MAX;
     while Instant::now() < deadline {
-        let found = blocking(field, |field| Ok(field.attached())).await?;
-        if let Some((engine, true)) = found {
+        if let Some((engine, true)) = field.attached().await {
             client.serve(field.cluster.target(engine));
             if client.answers(1, ANSWER).await {
                 return Ok(engine);
@@ -73,7 +74,7 @@ async fn served(field: &Arc<FaultInjector>, client: &Client) -> Result<usize> {
 }
 
 /// Insists that each node is the process that was started last, and that there is no other.
-fn no_others(field: &FaultInjector) -> Result<()> {
+pub(crate) fn no_others(field: &FaultInjector) -> Result<()> {
     for index in 0..field.cluster.len() {
         if field.cluster.has_ended(index)? {
             let name = field.cluster.name(index);
@@ -91,7 +92,7 @@ fn no_others(field: &FaultInjector) -> Result<()> {
 }
 
 /// Stops all nodes the clean way, and checks what they left on their disks.
-pub(super) fn inspect(field: &FaultInjector) -> Result<()> {
+pub(crate) fn inspect(field: &FaultInjector) -> Result<()> {
     let all = 0..field.cluster.len();
     all.clone().try_for_each(|index| field.stop(index))?;
     let left = processes::about(field.cluster.root())?;

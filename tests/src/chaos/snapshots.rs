@@ -148,7 +148,8 @@ impl Snapshots {
             self.run(format!("snapshot detach {name}")).await?;
         }
         let listed =
-            blocking(&self.field, |field| field.cluster.json(0, &["snapshot", "list"])).await?;
+            blocking(&self.field, |field| field.cluster.json(0, &["snapshot", "list", VOLUME]))
+                .await?;
         for name in listed.as_array().into_iter().flatten().filter_map(|it| it["name"].as_str()) {
             let name = format!("{VOLUME}@{name}");
             if !self.snapshots.contains_key(&name) {

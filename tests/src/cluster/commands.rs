@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Between looks at whether something has come to be.
-const POLL: Duration = Duration::from_millis(50);
+pub(super) const POLL: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Runs a client command against a node; its standard output.
@@ -93,7 +93,7 @@ impl Cluster {
                     let logs = self.logs();
                     return Err(Error::Server(format!("waited for: {what}\nlast: {last}\n{logs}")));
                 }
-                _ => std::thread::sleep(POLL),
+                _ => std::thread::sleep(self.poll),
             }
         }
     }

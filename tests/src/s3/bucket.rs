@@ -21,6 +21,12 @@ impl Bucket {
         self.0.values().filter(|versions| matches!(versions.last(), Some(None))).count()
     }
 
+    pub(super) fn damage(&mut self, key: &str, kept_bytes: Option<usize>) {
+        let rest = self.find(key).zip(kept_bytes);
+        let rest = rest.map(|(data, bytes)| Arc::new(data[..bytes.min(data.len())].to_vec()));
+        self.0.insert(key.to_owned(), vec![rest]);
+    }
+
     fn find(&self, key: &str) -> Option<&Arc<Vec<u8>>> {
         self.0.get(key)?.last()?.as_ref()
     }

@@ -6,7 +6,6 @@
 use crate::cluster::{Cluster, VOLUME};
 use crate::{Error, Result};
 use serde_json::Value;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// A replica that is not built, or a node that is not emptied, by then never will be.
@@ -15,7 +14,7 @@ const SHOW: [&str; 3] = ["volume", "show", VOLUME];
 
 /// Someone's work on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MaintenanceTask {
+pub(crate) enum MaintenanceTask {
     /// It is killed, and never comes back; an empty node gets its name and address.
     ReplaceNode,
     /// Its disk is exchanged for an empty one.
@@ -26,7 +25,7 @@ pub(super) enum MaintenanceTask {
 
 impl MaintenanceTask {
     /// Does it to `node`, and returns when the cluster is whole again. `asked` is another node.
-    pub(super) fn begin(self, cluster: &Cluster, node: usize) -> Result<()> {
+    pub(crate) fn begin(self, cluster: &Cluster, node: usize) -> Result<()> {
         match self {
             Self::ReplaceNode => cluster.kill(node),
             Self::ExchangeDisk => cluster.stop(node),
@@ -39,20 +38,23 @@ impl MaintenanceTask {
     }
 
     /// What follows once the node's process is gone, until the cluster is whole again.
-    pub(super) fn finish(self, cluster: &Cluster, node: usize) -> Result<()> {
+    pub(crate) fn finish(self, cluster: &Cluster, node: usize) -> Result<()> {
         let asked = (node + 1) % cluster.len();
         match self {
             Self::ReplaceNode => {
                 let old = id_of(cluster, asked, node)?;
                 cluster.keep_log(node)?;
                 std::fs::remove_dir_all(cluster.dir(node)).map_err(Error::io("empty a node"))?;
+                if cluster.disk(node).is_some() {
+                    replace_disk(cluster, node)?;
+                }
                 cluster.start(node)?;
                 wait_healthy(cluster, asked)?;
                 cluster.cli(asked, &["node", "remove", "--force", &old])?;
             }
             Self::ExchangeDisk => {
                 let old = disks_of(cluster, asked, node)?;
-                cluster.exchange_disk(node, empty_disk(cluster, node)?);
+                replace_disk(cluster, node)?;
                 cluster.start(node)?;
                 // Until it is known, all may look well.
                 let new = |disks: &Value| {
@@ -63,12 +65,19 @@ impl MaintenanceTask {
                     disks.as_array().is_some_and(|disks| disks.iter().any(here))
                 };
                 cluster.wait(asked, &["disk", "list"], HEALTHY_TIMEOUT, "another disk", new)?;
-                let moved = |volume: &Value| {
-                    let on_old =
-                        |replica: &Value| old.iter().any(|old| replica["disk"] == old.as_str());
-                    volume["replicas"].as_array().is_some_and(|all| !all.iter().any(on_old))
+                let moved = |disks: &Value| {
+                    let is_used = |disk: &Value| {
+                        disk["replicas"] != 0 && old.iter().any(|old| disk["id"] == old.as_str())
+                    };
+                    disks.as_array().is_some_and(|all| !all.iter().any(is_used))
                 };
-                cluster.wait(asked, &SHOW, HEALTHY_TIMEOUT, "no replica on the old disk", moved)?;
+                cluster.wait(
+                    asked,
+                    &["disk", "list"],
+                    HEALTHY_TIMEOUT,
+                    "no replica on the old disk",
+                    moved,
+                )?;
                 wait_healthy(cluster, asked)?;
                 for disk in old {
                     cluster.cli(asked, &["disk", "remove", &disk])?;
@@ -118,11 +127,14 @@ fn disks_of(cluster: &Cluster, asked: usize, node: usize) -> Result<Vec<String>>
     Ok(all.filter_map(|disk| disk["id"].as_str()).map(str::to_owned).collect())
 }
 
-/// A directory beside the node's own that no disk was in before.
-fn empty_disk(cluster: &Cluster, node: usize) -> Result<PathBuf> {
-    let place = |number: usize| cluster.root().join(format!("{}-disk{number}", cluster.name(node)));
+/// Gives a stopped node an empty disk, on the file system of its present one.
+pub(crate) fn replace_disk(cluster: &Cluster, node: usize) -> Result<()> {
+    let beside = cluster.disk(node).unwrap_or_else(|| cluster.dir(node).to_owned());
+    let place =
+        |number: usize| beside.with_file_name(format!("{}-disk{number}", cluster.name(node)));
     let free = (1..).map(place).find(|path| !path.exists());
     let Some(path) = free else { unreachable!("numbers do not end") };
     std::fs::create_dir(&path).map_err(Error::io("a disk"))?;
-    Ok(path)
+    cluster.exchange_disk(node, path);
+    Ok(())
 }

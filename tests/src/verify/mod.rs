@@ -9,14 +9,14 @@
 //! - [`client`]: connections that carry the workload and check its answers;
 //! - [`rounds`]: starts a server, kills it, starts it again, many times;
 //! - [`faults`]: what can happen to a cluster, done to one;
-//! - `upkeep`: what people do to one over the years;
+//! - `maintenance`: what people do to one over the years;
 //! - [`report`]: what was done and what was found.
 
 pub mod client;
 pub mod faults;
 pub mod history;
 pub mod instant;
-mod maintenance;
+pub(crate) mod maintenance;
 pub mod pattern;
 pub mod report;
 pub mod rounds;

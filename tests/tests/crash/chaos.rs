@@ -1,8 +1,8 @@
-//! Campaigns of everything at once on whole clusters; `holdfast-verify --chaos` fights them
-//! by the hour.
+//! Short campaigns of `holdfast-verify --operate` and `--chaos`.
 
 use crate::in_scratch;
-use holdfast_tests::chaos::{self, Campaign, FaultKind, OPERATIONS_MIN};
+use holdfast_tests::chaos::{Campaign, FaultKind, OPERATIONS_MIN};
+use holdfast_tests::operate::{self, Event, Scenario, Totals};
 
 /// What the plan has of each kind of blow.
 fn planned(campaign: &Campaign) -> [u64; FaultKind::KINDS.len()] {
@@ -15,9 +15,10 @@ fn planned(campaign: &Campaign) -> [u64; FaultKind::KINDS.len()] {
     counts
 }
 
-fn survive(campaign: &Campaign) {
+fn survive(scenario: &Scenario) -> Totals {
+    let (campaign, mut totals) = (&scenario.campaign, Totals::default());
     in_scratch(|dir| {
-        let outcome = chaos::run_alone(dir, campaign);
+        let outcome = operate::run(dir, scenario, &mut totals);
         let outcome = outcome.unwrap_or_else(|error| panic!("{error}\nin {}", dir.display()));
         println!("{outcome}");
         let report = &outcome.report;
@@ -31,6 +32,7 @@ fn survive(campaign: &Campaign) {
             assert_eq!(struck, planned, "{kind}: {outcome}");
         }
     });
+    totals
 }
 
 /// Small disks that fill up, and kills that lose what is not flushed; with TLS and encryption.
@@ -50,17 +52,29 @@ fn on_three() -> Campaign {
 /// Two nodes more than the volume has replicas, and voters that survive two.
 fn on_five() -> Campaign {
     let (nodes, phases) = (5, 2);
-    Campaign { nodes, phases, tight: false, block_bytes: 4096, ..Campaign::draw(52, 1) }
+    Campaign {
+        nodes,
+        phases,
+        tight: false,
+        block_bytes: 4096,
+        paced: true,
+        ..Campaign::draw(52, 1)
+    }
 }
 
 #[test]
 fn everything_at_once_on_three_nodes() {
-    survive(&on_three());
+    survive(&Scenario { campaign: on_three(), ..Scenario::chaos(24, 1) });
 }
 
 #[test]
-fn everything_at_once_on_five_nodes() {
-    survive(&on_five());
+fn two_clusters_and_a_bucket_match_the_model() {
+    let events = vec![Event::Recover(1), Event::Nothing];
+    let totals = survive(&Scenario { campaign: on_five(), events, ..Scenario::draw(52, 1) });
+    println!("{totals}");
+    for check in ["volumes compared", "backups compared", "recoveries from an export"] {
+        assert!(totals.checks.contains_key(check), "no {check}");
+    }
 }
 
 #[test]

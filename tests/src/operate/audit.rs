@@ -1,0 +1,195 @@
+//! The comparison of all that a tenant has with the model, while no fault is active.
+
+use super::backups::{Point, intact_backups, spans};
+use super::failure::{Checked, Failure, eventually, require};
+use super::model::{self, History, Image, now_ms, time};
+use super::site::{NONE, items, text};
+use super::tenant::Tenant;
+use super::world::{CREDENTIAL, TARGET, URL};
+use crate::{Error, daemon};
+use holdfast_api::types::ProtectionStatus;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+impl Tenant<'_> {
+    pub(super) async fn audit(&mut self) -> Checked {
+        self.world.journal.trace(Some(&self.name), "# audit");
+        if self.is_damaged {
+            self.audited_ms = 0;
+            self.audit_offers().await?;
+            // The next backup must upload what the bucket has lost.
+            let name = self.start_backup(None, false).await?;
+            self.wait_for_backup(&name).await?;
+        } else {
+            self.wait_for_standby().await?;
+        }
+        self.wait_for_backups().await?;
+        self.audit_protection().await?;
+        self.audit_offers().await?;
+        self.audit_volumes().await?;
+        // Errors are tolerated on a damaged stored volume, so a tenant does not keep one for long.
+        if self.is_damaged {
+            self.promote().await?;
+            self.start_again().await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_backups(&self) -> Checked {
+        let running = async || self.primary.site.transfers(&self.name, "backup").await;
+        let started = running().await?;
+        eventually(async || {
+            for job in running().await? {
+                require!(
+                    started.iter().all(|it| it["backup"] != job["backup"]),
+                    Progress,
+                    "a backup does not end: {job}"
+                );
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn audit_volumes(&mut self) -> Checked {
+        for volume in self.copy.iter().chain([&self.primary]) {
+            volume.check().await?;
+            eventually(async || {
+                let report = volume.site.call("verify_volume", &[&volume.name], NONE).await?;
+                require!(report["verdict"] != "different", Bytes, "replicas differ: {report}");
+                require!(
+                    report["verdict"] == "identical",
+                    Progress,
+                    "replicas are missing: {report}"
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        if let Some(former) = self.secondary.as_ref().filter(|_| self.standby.is_none()) {
+            former.check().await?;
+            former.detach().await?;
+        }
+        for snapshot in &mut self.snapshots {
+            snapshot.check().await?;
+        }
+        Ok(())
+    }
+
+    /// Protection must catch up, and the bucket must then have what its state promises.
+    pub(super) async fn audit_protection(&mut self) -> Checked {
+        if self.primary.show().await?["backups"]["protected_to"].is_null() {
+            return Ok(());
+        }
+        let (state, promised) = eventually(async || {
+            let asked_ms = now_ms();
+            let status = self.primary.site.call("show_protection", &[&self.name], NONE).await?;
+            match text(&status["state"]) {
+                "idle" if status["error"].is_null() => {
+                    Ok(("idle", History::of(self.primary.image())))
+                }
+                "current" if status["error"].is_null() => {
+                    Ok(("current", self.primary.since(asked_ms - ProtectionStatus::CURRENT_LAG_MS)))
+                }
+                _ => Err(Failure::Progress(format!("protection does not catch up: {status}"))),
+            }
+        })
+        .await?;
+        let (stored, what) =
+            (self.stored().await?, format!("the newest state of a protection that is {state}"));
+        let found = self.download(&stored, &Point::Newest).await?;
+        promised.check(
+            &what,
+            &found
+                .map_err(|cause| Failure::Truth(format!("{what} cannot be restored: {cause}")))?,
+        )
+    }
+
+    /// Compares every backup that the cluster offers, and every restorable second since the last
+    /// audit. Of the seconds between two writes, it takes the first.
+    async fn audit_offers(&mut self) -> Checked {
+        let stored = self.stored().await?;
+        let backups: BTreeSet<_> =
+            intact_backups(&stored).iter().map(|it| text(&it["name"]).to_owned()).collect();
+        let lost: Vec<_> = self.kept_backups.difference(&backups).collect();
+        require!(
+            lost.is_empty(),
+            Truth,
+            "the complete backups {lost:?} are no longer offered: {stored}"
+        );
+        if let Some(name) = self.kept_backups.last() {
+            let report = self
+                .primary
+                .site
+                .get("verify_backup", &[TARGET, &format!("{}@{name}", self.name)])
+                .await?;
+            require!(
+                items(&report["problems"]).is_empty(),
+                Truth,
+                "backup {name} is offered, but is damaged: {report}"
+            );
+        }
+        let mut points: Vec<_> = backups.into_iter().map(Point::Backup).collect();
+        for span in spans(&stored) {
+            let mut seconds: Vec<_> =
+                (span.start.max(self.audited_ms)..span.end).step_by(1000).collect();
+            seconds.dedup_by_key(|ms| self.primary.history.borrow().position(*ms));
+            points.extend(seconds.into_iter().chain([span.end - 1]).map(Point::Time));
+            self.audited_ms = self.audited_ms.max(span.end);
+        }
+        for point in points.into_iter().chain([Point::Newest]) {
+            let Some(expected) = self.expected(&stored, &point) else { continue };
+            match self.download(&stored, &point).await? {
+                Ok(found) => {
+                    expected.check(&point.to_string(), &found)?;
+                    let is_backup = matches!(point, Point::Backup(_));
+                    self.world.journal.count(if is_backup {
+                        "backups compared"
+                    } else {
+                        "times compared"
+                    });
+                }
+                Err(cause) => {
+                    // A schedule may have deleted the backup.
+                    let stored = self.stored().await?;
+                    require!(
+                        self.expected(&stored, &point).is_none(),
+                        Truth,
+                        "{point} is offered, but cannot be restored: {cause}"
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a point from the bucket alone. The inner error is the message of `backup export`.
+    async fn download(&self, stored: &Value, point: &Point) -> Checked<Result<Image, String>> {
+        let (world, id) = (self.world, text(&stored["id"]));
+        let source = match point {
+            Point::Newest => id.to_owned(),
+            Point::Backup(name) => format!("{id}@{name}"),
+            Point::Time(ms) => format!("{id} --at {}", time(*ms)),
+        };
+        let line = format!(
+            "backup export {source} --url {URL} --endpoint {} --region us-east-1",
+            world.bucket.endpoint
+        );
+        world.journal.trace(Some(&self.name), &format!("holdfast {line}"));
+        let image = world.dir.join(&self.name);
+        let mut command = tokio::process::Command::new(daemon::binary()?);
+        command.args(line.split(' ')).arg(&image).arg("--key-file").arg(world.key_file());
+        command
+            .env_clear()
+            .env("AWS_ACCESS_KEY_ID", CREDENTIAL)
+            .env("AWS_SECRET_ACCESS_KEY", CREDENTIAL);
+        let output =
+            command.kill_on_drop(true).output().await.map_err(Error::io("export a backup"))?;
+        if !output.status.success() {
+            return Ok(Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+        }
+        let data = std::fs::read(&image).map_err(Error::io("read an export"))?;
+        std::fs::remove_file(&image).map_err(Error::io("delete an export"))?;
+        model::decode(&point.to_string(), &data).map(Ok)
+    }
+}

@@ -1,0 +1,133 @@
+//! The work on a whole cluster that follows the faults of a phase.
+
+use super::failure::{Checked, eventually, require};
+use super::scenario::Event;
+use super::site::{NONE, items, text};
+use super::tenant::Tenant;
+use super::world::World;
+use crate::Error;
+use crate::chaos::injector::blocking;
+use crate::cluster::VOLUME;
+use crate::verify::maintenance::{MaintenanceTask, replace_disk};
+use serde_json::json;
+
+impl World<'_> {
+    pub(super) async fn carry_out(&self, event: Event, tenants: &mut [Tenant<'_>]) -> Checked {
+        println!("  event: {event:?}");
+        match event {
+            Event::Nothing => Ok(()),
+            Event::Recover(site) => self.recover(&self.sites[site], tenants).await,
+            Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
+            Event::BorrowDisk => self.operate_during(tenants, 0, self.borrow_disk()).await,
+            Event::LoseQuorum => self.lose_quorum().await,
+            Event::Upgrade => self.operate_during(tenants, 0, self.upgrade()).await,
+        }
+    }
+
+    async fn upkeep(&self) -> Checked {
+        let site = &self.sites[0];
+        // The first node founds a secure cluster, so an empty one cannot take its place.
+        let node = 1 + self.random.index(site.nodes() - 1);
+        let spare = site.nodes() - site.replicas();
+        let task = self.random.weighted(&[
+            (1, MaintenanceTask::ReplaceNode),
+            (1, MaintenanceTask::ExchangeDisk),
+            (spare, MaintenanceTask::Service),
+        ]);
+        site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;
+        self.journal.fault(None, &format!("{task:?} on {}", site.path(node)));
+        blocking(&site.field, move |field| {
+            task.begin(&field.cluster, node)?;
+            task.finish(&field.cluster, node)
+        })
+        .await?;
+        self.journal.count("nodes maintained");
+        Ok(())
+    }
+
+    async fn borrow_disk(&self) -> Checked {
+        let site = &self.sites[self.random.index(2)];
+        let path = tempfile::tempdir_in(self.dir).map_err(Error::io("create a disk"))?.keep();
+        self.journal.record(
+            None,
+            &format!("# {} moves its replicas to a new disk and back", site.path(site.node())),
+        );
+        let new =
+            site.must("add_disk", &[], json!({"path": path, "capacity_bytes": 1 << 30})).await?;
+        let disks = site.get("list_disks", &[]).await?;
+        for old in
+            items(&disks).iter().filter(|it| it["node"] == new["node"] && it["id"] != new["id"])
+        {
+            site.must("drain_disk", &[text(&old["id"])], NONE).await?;
+            tokio::time::sleep(std::time::Duration::from_secs(super::DAY_S)).await;
+            site.must("cancel_disk_drain", &[text(&old["id"])], NONE).await?;
+        }
+        site.must("drain_disk", &[text(&new["id"])], NONE).await?;
+        site.remove("remove_disk", &[text(&new["id"])]).await
+    }
+
+    /// The clients are idle and the replicas are in sync, so the recovery must lose nothing.
+    async fn lose_quorum(&self) -> Checked {
+        let site = &self.sites[0];
+        let first = self.random.index(site.nodes());
+        let nodes = [first, (first + 1) % site.nodes()];
+        let (names, disks) =
+            (nodes.map(|it| site.node_name(it)), site.get("list_disks", &[]).await?);
+        self.journal.fault(None, &format!("east: {names:?} lose their disks"));
+        blocking(&site.field, move |field| {
+            nodes.iter().try_for_each(|node| field.kill(*node))?;
+            nodes.iter().try_for_each(|node| replace_disk(&field.cluster, *node))?;
+            field.heal()
+        })
+        .await?;
+        for lost in items(&disks).iter().filter(|it| names.contains(&text(&it["node"]))) {
+            eventually(async || {
+                for volume in items(&site.call("list_volumes", &[], NONE).await?) {
+                    let name = text(&volume["name"]);
+                    let state = site.call("show_recovery", &[name], NONE).await.unwrap_or_default();
+                    if state["needed"] == true {
+                        site.attempt(
+                            "recover_volume",
+                            &[name],
+                            json!({"accept_data_loss": true, "from": state["best"]}),
+                        )
+                        .await;
+                    }
+                }
+                Ok(site.call("remove_disk", &[text(&lost["id"])], NONE).await?)
+            })
+            .await?;
+        }
+        self.journal.count("losses of two disks");
+        Ok(())
+    }
+
+    async fn upgrade(&self) -> Checked {
+        let first = self.random.index(2);
+        for site in [&self.sites[first], &self.sites[1 - first]] {
+            for node in 0..site.nodes() {
+                self.journal.fault(None, &format!("{} is upgraded", site.path(node)));
+                blocking(&site.field, move |field| {
+                    field.stop(node)?;
+                    field.cluster.set_program(node, None);
+                    field.start(node, None)?;
+                    field.cluster.wait_formed()
+                })
+                .await?;
+            }
+            eventually(async || {
+                let level = site.call("raise_level", &[], NONE).await?;
+                require!(
+                    level["current"] == level["newest"],
+                    Progress,
+                    "the feature level does not rise: {level}"
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        self.is_upgraded.set(true);
+        self.journal.count("upgrades");
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! The three properties that a campaign checks, and the retries that decide about progress.
+
+use crate::cluster::api::ApiError;
+use std::time::{Duration, Instant};
+
+/// No fault lasts longer than 28 s. The rest of this time is for a starved machine.
+const PROGRESS_MAX: Duration = Duration::from_secs(120);
+/// The pause between two attempts doubles within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) type Checked<T = ()> = Result<T, Failure>;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("Bytes: {0}")]
+    Bytes(String),
+    #[error("Truth: {0}")]
+    Truth(String),
+    /// This and the errors below are failures only if they persist.
+    #[error("Progress: {0}")]
+    Progress(String),
+    #[error("Progress: {0}")]
+    Api(#[from] ApiError),
+    #[error(transparent)]
+    Other(#[from] crate::Error),
+}
+
+/// Returns a [`Failure`] of the given kind unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $kind:ident, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err($crate::operate::failure::Failure::$kind(format!($($message)+)));
+        }
+    };
+}
+pub(super) use require;
+
+/// Repeats `attempt` until it succeeds. Wrong data and false reports get no second attempt.
+pub(super) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Checked<T>) -> Checked<T> {
+    let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+    loop {
+        match Box::pin(attempt()).await {
+            Err(Failure::Progress(_) | Failure::Api(_) | Failure::Other(_))
+                if began.elapsed() < PROGRESS_MAX => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}

@@ -1,0 +1,133 @@
+//! The record of a campaign: its commands, its failures and its counts.
+
+use super::failure::Failure;
+use super::{DAY_S, Scenario, coverage};
+use crate::{Error, Result};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Instant;
+
+/// A failure prints at most this many commands. The file has all of them.
+const COMMANDS_SHOWN: usize = 50;
+/// The shell functions that the commands use.
+const FUNCTIONS: &str = r#"api() { curl --unix-socket "$1/api.sock" -X "$2" "http://localhost$3" --json "${4-}"; }
+io() { qemu-io -f raw "nbd+unix:///$2?socket=$1/nbd.sock" "${@:3}"; }"#;
+
+/// What the campaigns of a run have done.
+#[derive(Clone, Debug, Default)]
+pub struct Totals {
+    /// The successful requests, by operation id.
+    pub operations: BTreeMap<&'static str, u64>,
+    /// The comparisons and milestones, by name.
+    pub checks: BTreeMap<&'static str, u64>,
+    /// The injected faults.
+    pub faults: u64,
+    /// The simulated days.
+    pub days: u64,
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Totals { operations, checks, faults, days } = self;
+        let (count, kinds) = (operations.values().sum::<u64>(), operations.len());
+        let changes =
+            operations.iter().filter(|(id, _)| !coverage::is_read(coverage::operation(id)));
+        let changes: u64 = changes.map(|(_, count)| count).sum();
+        writeln!(
+            f,
+            "so far: {days} simulated days, {faults} faults, {count} operations of {kinds} kinds, {changes} of them changes"
+        )?;
+        let checks: Vec<_> = checks.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        let all = holdfast_api::operations::all().map(|it| it.id);
+        let missing: Vec<_> = all.filter(|id| !operations.contains_key(id)).collect();
+        write!(f, "{}\noperations without a success: {missing:?}", checks.join(", "))
+    }
+}
+
+pub(super) struct Journal {
+    file: File,
+    began: Instant,
+    rerun: String,
+    /// Each line with the volume of its tenant, or with `None` if it concerns all tenants.
+    lines: RefCell<Vec<(Option<String>, String)>>,
+    failures: RefCell<Vec<String>>,
+    totals: RefCell<Totals>,
+}
+
+impl Journal {
+    pub(super) fn new(dir: &Path, scenario: &Scenario, totals: Totals) -> Result<Journal> {
+        let Scenario { campaign, tenants, previous, .. } = scenario;
+        let mode = if tenants.is_empty() { "chaos" } else { "operate" };
+        let mut rerun = format!(
+            "holdfast-verify --{mode} --minutes 0 --seed {} --campaign {} --nodes {}",
+            campaign.seed, campaign.number, campaign.nodes
+        );
+        rerun.extend(campaign.secure.then_some(" --secure"));
+        rerun.extend((!campaign.snapshots).then_some(" --no-snapshots"));
+        rerun.extend(previous.iter().map(|it| format!(" --previous {}", it.display())));
+        let file =
+            File::create(dir.join("commands.log")).map_err(Error::io("create the journal"))?;
+        let (lines, failures) = Default::default();
+        Ok(Journal { file, began: Instant::now(), rerun, lines, failures, totals: totals.into() })
+    }
+
+    /// Writes a line only to the file.
+    pub(super) fn trace(&self, volume: Option<&str>, line: &str) {
+        let line = format!("{:.3} {} {line}\n", jiff::Timestamp::now(), volume.unwrap_or("-"));
+        // A failure prints its commands even if the file is incomplete.
+        let _ = (&self.file).write_all(line.as_bytes());
+    }
+
+    /// Records a step that a reproduction needs.
+    pub(super) fn record(&self, volume: Option<&str>, line: &str) {
+        self.trace(volume, line);
+        let line = format!("{line}  # {}", jiff::Timestamp::now().strftime("%T%.3f"));
+        self.lines.borrow_mut().push((volume.map(str::to_owned), line));
+    }
+
+    pub(super) fn fault(&self, volume: Option<&str>, what: &str) {
+        self.totals.borrow_mut().faults += 1;
+        self.record(volume, &format!("# fault: {what}"));
+    }
+
+    pub(super) fn count(&self, check: &'static str) {
+        *self.totals.borrow_mut().checks.entry(check).or_default() += 1;
+    }
+
+    pub(super) fn count_operation(&self, id: &'static str) {
+        *self.totals.borrow_mut().operations.entry(id).or_default() += 1;
+    }
+
+    /// Prints a failure, with the commands of the tenant (by number and volume) that found it.
+    pub(super) fn fail(&self, tenant: Option<(u64, &str)>, failure: &Failure) {
+        let (lines, volume) = (self.lines.borrow(), tenant.map(|it| it.1));
+        let summary = format!("{}: {failure}", volume.unwrap_or("campaign"));
+        self.trace(volume, &format!("FAILED {summary}"));
+        let only = tenant.map(|it| format!(" --tenant {}", it.0)).unwrap_or_default();
+        eprintln!("FAILED {summary}\nrepeat it with: {}{only}", self.rerun);
+        self.failures.borrow_mut().push(summary);
+        if tenant.is_some() {
+            let since = lines.iter().skip_while(|(of, _)| of.as_deref() != volume);
+            let own = since.filter(|(of, _)| of.is_none() || of.as_deref() == volume);
+            let own: Vec<_> = own.map(|(_, line)| line.as_str()).collect();
+            let omitted = own.len().saturating_sub(COMMANDS_SHOWN);
+            eprintln!(
+                "{FUNCTIONS}\n# {omitted} earlier lines are only in commands.log\n{}\n",
+                own[omitted..].join("\n")
+            );
+        }
+    }
+
+    pub(super) fn failures(&self) -> Vec<String> {
+        self.failures.borrow().clone()
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        let totals = self.totals.borrow().clone();
+        Totals { days: totals.days + self.began.elapsed().as_secs() / DAY_S, ..totals }
+    }
+}

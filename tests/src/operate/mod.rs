@@ -1,0 +1,129 @@
+//! The model-based test of the whole product, which `docs/operate.md` describes.
+//!
+//! A campaign runs two clusters and a bucket through phases. In each phase, *tenants* operate
+//! their volumes concurrently among the faults of [`chaos`] and of the bucket. An [`Event`]
+//! follows, and then an audit that compares everything with the model.
+
+mod audit;
+mod backups;
+mod chores;
+mod coverage;
+mod events;
+mod failure;
+mod faults;
+mod journal;
+mod model;
+mod recovery;
+mod scenario;
+mod site;
+mod snapshots;
+mod standby;
+mod tenant;
+mod volume;
+mod world;
+
+pub use journal::Totals;
+pub use scenario::{Event, Scenario};
+
+use crate::chaos::injector::FaultInjector;
+use crate::chaos::{self, CampaignOutcome, Stress};
+use crate::cluster::Setup;
+use crate::{Error, Result};
+use failure::Checked;
+use journal::Journal;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use tenant::Tenant;
+use world::World;
+
+/// The clusters' names. The first has three or five nodes, and the second has one.
+const SITES: [&str; 2] = ["east", "west"];
+/// The length of a simulated day, which makes a year of an hour. Schedules run daily.
+const DAY_S: u64 = 10;
+/// Settings with which several campaigns fit on a small machine, and lost nodes are soon replaced.
+const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0 \
+    --replace-after 20s --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
+
+/// Runs a campaign with its data below `dir`, prints what it does, and adds that to `totals`.
+///
+/// # Errors
+/// A check has failed, or the clusters could not be set up. The logs are in `dir`.
+pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<CampaignOutcome> {
+    println!("{}", scenario.campaign);
+    let mut fields = Vec::new();
+    for (name, campaign) in SITES.iter().zip(scenario.clusters()) {
+        let setup = match campaign.paced {
+            true => Setup::with_defaults().with(PACED_NODE.split(' ')),
+            false => Setup::three(),
+        };
+        let field = chaos::prepare(&dir.join(name), &campaign, setup)?;
+        (0..campaign.nodes)
+            .for_each(|node| field.cluster.set_program(node, scenario.previous.clone()));
+        fields.push(Arc::new(field));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(Error::io("start a runtime"))?;
+    let journal = Rc::new(Journal::new(dir, scenario, totals.clone())?);
+    let outcome =
+        tokio::task::LocalSet::new().block_on(&runtime, phases(dir, scenario, &fields, &journal));
+    let mut outcome =
+        outcome.inspect_err(|failure| journal.fail(None, failure)).unwrap_or_default();
+    *totals = journal.totals();
+    for field in &fields {
+        for (event, count) in chaos::events(&field.cluster)? {
+            *outcome.events.entry(event).or_default() += count;
+        }
+    }
+    let mut failures = journal.failures();
+    failures.extend((outcome.events["panics"] > 0).then(|| "a node panicked".to_owned()));
+    match failures.is_empty() {
+        true => Ok(outcome),
+        false => Err(Error::Tool(format!("{}\n{}", scenario.campaign, failures.join("\n")))),
+    }
+}
+
+async fn phases(
+    dir: &Path,
+    scenario: &Scenario,
+    fields: &[Arc<FaultInjector>],
+    journal: &Rc<Journal>,
+) -> Checked<CampaignOutcome> {
+    let phases = (1..=scenario.campaign.phases).map(|number| scenario.campaign.phase(number));
+    let [east, west] = fields else {
+        let mut stress = Stress::start(&fields[0]).await?;
+        for phase in phases {
+            stress.inject(&phase, true).await?;
+            stress.check(&phase).await?;
+        }
+        return Ok(stress.finish().await?);
+    };
+    let world = World::new(dir, scenario, [east, west], journal)?;
+    let mut stress = Stress::start(east).await?;
+    world.start().await?;
+    let mut tenants: Vec<_> =
+        scenario.tenants.iter().map(|it| Tenant::new(&world, *it, 1)).collect();
+    for phase in phases {
+        let event = scenario.event(phase.number);
+        let faults = async {
+            // That client's model of snapshots does not cover a catalogue that goes back.
+            let nodes = async { Ok(stress.inject(&phase, event != Event::Recover(0)).await?) };
+            tokio::try_join!(
+                nodes,
+                world.inject(&phase),
+                world.chores(&phase),
+                world.export(event, &phase)
+            )
+            .map(drop)
+        };
+        world.operate_during(&mut tenants, tenant::STEPS_MIN, faults).await?;
+        world.wait_healthy().await?;
+        stress.client.pause().await;
+        world.carry_out(event, &mut tenants).await?;
+        world.wait_healthy().await?;
+        tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
+    }
+    let outcome = stress.finish().await?;
+    world.delete_everything(&mut tenants).await?;
+    Ok(outcome)
+}

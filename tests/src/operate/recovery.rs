@@ -1,0 +1,141 @@
+//! The recovery of a cluster from an old export of its catalogue, by the steps of the runbook.
+
+use super::SITES;
+use super::failure::{Checked, eventually, require};
+use super::scenario::Event;
+use super::site::{NONE, Site, items, text};
+use super::tenant::Tenant;
+use super::volume::Volume;
+use super::world::World;
+use crate::Error;
+use crate::chaos::injector::blocking;
+use crate::chaos::plan::Phase;
+use crate::cluster::VOLUME;
+use serde_json::json;
+use std::time::Duration;
+
+const EXPORT: &str = "export.json";
+
+impl World<'_> {
+    /// Exports the catalogue at a random time of the phase, if `event` will need that.
+    pub(super) async fn export(&self, event: Event, phase: &Phase) -> Checked {
+        let Event::Recover(site) = event else { return Ok(()) };
+        tokio::time::sleep(Duration::from_millis(self.random.within(0..phase.lasts_ms))).await;
+        let export = eventually(async || {
+            let export = self.sites[site].call("export_cluster", &[], NONE).await?;
+            require!(
+                export["stale"].is_null(),
+                Progress,
+                "the export is stale: {}",
+                export["stale"]
+            );
+            Ok(export)
+        })
+        .await?;
+        self.journal.record(
+            None,
+            &format!("holdfast cluster export {EXPORT} --data-dir {}/node1", SITES[site]),
+        );
+        Ok(std::fs::write(self.dir.join(EXPORT), text(&export["text"]))
+            .map_err(Error::io("save an export"))?)
+    }
+
+    pub(super) async fn recover(&self, site: &Site, tenants: &mut [Tenant<'_>]) -> Checked {
+        let (node, export) = (self.random.index(site.nodes()), self.dir.join(EXPORT));
+        self.journal.fault(
+            None,
+            &format!("{} loses power, and the metadata of all nodes", SITES[site.index]),
+        );
+        self.journal.record(
+            None,
+            &format!(
+                "holdfast cluster recover --from {EXPORT} --majority-is-lost --data-dir {}",
+                site.path(node)
+            ),
+        );
+        blocking(&site.field, move |field| {
+            let cluster = &field.cluster;
+            (0..cluster.len()).try_for_each(|node| field.kill(node))?;
+            for dir in (0..cluster.len())
+                .flat_map(|node| ["meta", "catalogue"].map(|it| cluster.dir(node).join(it)))
+            {
+                std::fs::remove_dir_all(dir).map_err(Error::io("delete metadata"))?;
+            }
+            let mut args =
+                ["cluster", "recover", "--majority-is-lost", "--from"].map(Into::into).to_vec();
+            args.push(export.into_os_string());
+            let output = cluster.offline(node, &args)?;
+            if output.code != 0 {
+                return Err(Error::Tool(format!("cluster recover: {}{}", output.out, output.err)));
+            }
+            field.heal()?;
+            cluster.wait_formed()
+        })
+        .await?;
+        // The export may date from the middle of one of the administrator's chores.
+        for disk in items(&site.get("list_disks", &[]).await?) {
+            site.must("set_duty", &[text(&disk["node"])], json!({"duty": "full"})).await?;
+            site.must("cancel_disk_drain", &[text(&disk["id"])], NONE).await?;
+        }
+        let live: Vec<_> =
+            tenants.iter().flat_map(Tenant::volumes).map(|it| it.id.as_str()).collect();
+        let is_deleted = |it: &&serde_json::Value| {
+            it["name"] != VOLUME
+                && !text(&it["name"]).contains('@')
+                && !live.contains(&text(&it["id"]))
+        };
+        for volume in items(&site.get("list_volumes", &[]).await?).iter().filter(is_deleted) {
+            site.delete_volume(text(&volume["name"])).await?;
+            site.remove("delete_volume", &[text(&volume["id"])]).await?;
+        }
+        self.each(tenants, async |tenant| tenant.recover(site.index).await).await?;
+        self.journal.count("recoveries from an export");
+        Ok(())
+    }
+}
+
+impl Tenant<'_> {
+    fn volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.has_volume()
+            .then_some(&self.primary)
+            .into_iter()
+            .chain(&self.secondary)
+            .chain(&self.copy)
+    }
+
+    /// Brings the tenant's volumes back. The model of their contents stays as it is.
+    async fn recover(&mut self, index: usize) -> Checked {
+        let site = self.sites[index].clone();
+        let mut is_primary_adopted = false;
+        for volume in self.volumes().filter(|it| it.site.index == index) {
+            let is_standby =
+                self.standby.is_some() && volume.name == self.name && volume.id != self.primary.id;
+            eventually(async || {
+                if site
+                    .call("show_volume", &[&volume.name], NONE)
+                    .await
+                    .is_err_and(|it| it.is("no-volume"))
+                {
+                    is_primary_adopted |= volume.id == self.primary.id;
+                    site.call("adopt_volume", &[&volume.id], NONE).await?;
+                }
+                //RESOLVE
+                let status = site.call("show_volume", &[&volume.name], NONE).await?;
+                require!(
+                    status["backups"]["standby"] == is_standby,
+                    Progress,
+                    "a recovered volume keeps the wrong role: {status}"
+                );
+                Ok(())
+            })
+            .await?;
+            volume.detach().await?;
+        }
+        // An adopted volume has none of its settings, and so no link to another volume's backups.
+        if is_primary_adopted && self.stored().await?.is_null() {
+            self.kept_backups.clear();
+            self.delete_secondary().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! What a campaign does, drawn from its seed.
+
+use crate::chaos::Campaign;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use std::cell::RefCell;
+use std::ops::Range;
+use std::path::PathBuf;
+
+/// Enough tenants for their operations to overlap most of the time.
+const TENANTS: u64 = 4;
+
+/// Work on a whole cluster, which follows the faults of a phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The audit follows at once.
+    Nothing,
+    /// Cluster 0 or 1 loses its metadata, and is recovered from an export made during the phase.
+    Recover(usize),
+    /// A node is replaced, gets an empty disk, or is drained and restarted.
+    Upkeep,
+    /// A disk is added, drained and removed.
+    BorrowDisk,
+    /// Two disks are lost at once, and volumes are recovered from their last replica.
+    LoseQuorum,
+    /// One node after the other restarts with the program under test.
+    Upgrade,
+}
+
+/// The plan of a campaign.
+#[derive(Clone, Debug)]
+pub struct Scenario {
+    /// The first cluster and its faults.
+    pub campaign: Campaign,
+    /// The tenants' numbers. Without tenants, there is no second cluster and no bucket.
+    pub tenants: Vec<u64>,
+    /// The event of each phase.
+    pub events: Vec<Event>,
+    /// The program that the nodes run in the first phase, whose event is then the upgrade.
+    pub previous: Option<PathBuf>,
+    /// A tenant whose check fails starts again with a new volume, and the campaign continues.
+    pub keep_going: bool,
+}
+
+impl Scenario {
+    /// Campaign `number` of `--chaos`.
+    #[must_use]
+    pub fn chaos(seed: u64, number: u64) -> Scenario {
+        let campaign = Campaign::draw(seed, number);
+        Scenario {
+            campaign,
+            tenants: Vec::new(),
+            events: Vec::new(),
+            previous: None,
+            keep_going: false,
+        }
+    }
+
+    /// Campaign `number` of `--operate`.
+    #[must_use]
+    pub fn draw(seed: u64, number: u64) -> Scenario {
+        let chaos = Scenario::chaos(seed, number);
+        let random = chaos.random(Stream::Scenario);
+        let campaign =
+            Campaign { paced: true, tight: false, secure: random.one_in(4), ..chaos.campaign };
+        let weights = [
+            (3, Event::Recover(0)),
+            (3, Event::Recover(1)),
+            (2, Event::Upkeep),
+            (1, Event::BorrowDisk),
+            (1, Event::LoseQuorum),
+            (2, Event::Nothing),
+        ];
+        let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
+        Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }
+    }
+
+    pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {
+        let second = Campaign { nodes: 1, secure: false, ..self.campaign.clone() };
+        [self.campaign.clone()].into_iter().chain((!self.tenants.is_empty()).then_some(second))
+    }
+
+    pub(super) fn event(&self, phase: u64) -> Event {
+        match self.events[phase as usize - 1] {
+            _ if phase == 1 && self.previous.is_some() => Event::Upgrade,
+            // An old export lacks the keys of newer encrypted volumes, which is a documented loss.
+            Event::Recover(0) if self.campaign.secure => Event::Recover(1),
+            event => event,
+        }
+    }
+
+    pub(super) fn random(&self, stream: Stream) -> Random {
+        let (kind, index) = match stream {
+            Stream::Scenario => (0, 0),
+            Stream::Faults(phase) => (1, phase),
+            Stream::Chores(phase) => (2, phase),
+            Stream::Events => (3, 0),
+            Stream::Tenant { number, generation } => (4, number << 32 | generation),
+        };
+        let words = [self.campaign.seed, self.campaign.number, kind, index].map(u64::to_le_bytes);
+        Random(ChaCha8Rng::from_seed(std::array::from_fn(|at| words[at / 8][at % 8])).into())
+    }
+}
+
+/// Each concurrent task has its own random numbers, so that the others' timing does not change them.
+pub(super) enum Stream {
+    Scenario,
+    Faults(u64),
+    Chores(u64),
+    Events,
+    Tenant { number: u64, generation: u64 },
+}
+
+pub(super) struct Random(RefCell<ChaCha8Rng>);
+
+impl Random {
+    pub(super) fn within(&self, range: Range<u64>) -> u64 {
+        // Every choice takes one number, so that the size of a list does not shift later choices.
+        range.start + self.0.borrow_mut().random::<u64>() % (range.end - range.start)
+    }
+
+    pub(super) fn index(&self, len: usize) -> usize {
+        self.within(0..len.max(1) as u64) as usize
+    }
+
+    pub(super) fn one_in(&self, count: u64) -> bool {
+        self.within(0..count) == 0
+    }
+
+    pub(super) fn pick<'a, T>(&self, all: &'a [T]) -> Option<&'a T> {
+        all.get(self.index(all.len()))
+    }
+
+    pub(super) fn weighted<T: Copy>(&self, weights: &[(usize, T)]) -> T {
+        let all: Vec<_> = weights.iter().flat_map(|(weight, it)| vec![*it; *weight]).collect();
+        all[self.index(all.len())]
+    }
+}

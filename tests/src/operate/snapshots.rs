@@ -1,0 +1,126 @@
+//! A tenant's steps with snapshots and clones.
+
+use super::failure::{Checked, eventually, require};
+use super::model::{BLOCK_BYTES, History, Image, now_ms};
+use super::site::{NONE, Site, items, number, text};
+use super::tenant::Tenant;
+use super::volume::{Volume, connect, read_all};
+use crate::nbd::Connection;
+use serde_json::{Value, json};
+
+pub(super) struct Snapshot {
+    pub(super) site: Site,
+    /// `VOLUME@NAME`.
+    pub(super) name: String,
+    pub(super) expected: History,
+}
+
+impl Snapshot {
+    pub(super) fn new(site: &Site, status: &Value, expected: History) -> Snapshot {
+        let name = format!("{}@{}", text(&status["volume"]), text(&status["name"]));
+        Snapshot { site: site.clone(), name, expected }
+    }
+
+    /// Compares the snapshot with the model. It must hold the same state from then on.
+    pub(super) async fn check(&mut self) -> Checked<Image> {
+        let Snapshot { site, name, .. } = &*self;
+        let what = format!("snapshot {name}");
+        let found = eventually(async || {
+            let node = site.node();
+            let attach =
+                site.call("attach_snapshot", &[name], json!({"node": site.node_name(node)})).await;
+            attach.inspect_err(|_| site.turn.set(node + 1))?;
+            connect(site, node, name, &async |it: &Connection| read_all(it, &what).await).await
+        })
+        .await?;
+        self.expected.check(&what, &found)?;
+        let diff = site.get("diff_snapshot", &[name]).await?;
+        let mut unlisted = found.to_vec();
+        for range in items(&diff["ranges"]) {
+            let [first, count] =
+                ["offset", "length"].map(|it| number(&range[it]) as usize / BLOCK_BYTES);
+            unlisted.iter_mut().skip(first).take(count).for_each(|write| *write = 0);
+        }
+        require!(
+            unlisted.iter().all(|write| *write == 0),
+            Truth,
+            "{what} has data outside of {diff}"
+        );
+        site.must("detach_snapshot", &[name], NONE).await?;
+        site.journal.count("snapshots compared");
+        self.expected = History::of(found.clone());
+        Ok(found)
+    }
+}
+
+impl Tenant<'_> {
+    /// The index of a random snapshot, if that belongs to the primary.
+    pub(super) fn pick_snapshot(&self) -> Option<usize> {
+        let index = self.random.index(self.snapshots.len());
+        (self.snapshots.get(index)?.site.index == self.primary.site.index).then_some(index)
+    }
+
+    pub(super) async fn snapshot(&mut self) -> Checked {
+        let (create, sent_ms) = (json!({"name": self.new_name("s")}), now_ms());
+        let create = async { Ok((self.primary.must("create_snapshot", create).await?, now_ms())) };
+        let (status, done_ms) = self.while_writing(create).await?;
+        let expected = self.primary.history.borrow().between(sent_ms, done_ms);
+        self.snapshots.push(Snapshot::new(&self.primary.site, &status, expected));
+        Ok(())
+    }
+
+    pub(super) async fn snapshot_group(&mut self) -> Checked {
+        let name = self.new_name(&format!("{}-g", self.name));
+        let (site, mut volumes) = (&self.primary.site, vec![&self.primary]);
+        if let Some(copy) = self.copy.as_ref().filter(|it| it.site.index == site.index) {
+            copy.wait_restored(false).await?;
+            volumes.push(copy);
+        }
+        let (names, sent_ms): (Vec<_>, _) = (volumes.iter().map(|it| &it.name).collect(), now_ms());
+        self.while_writing(site.must(
+            "create_snapshot_group",
+            &[],
+            json!({"name": name, "volumes": names}),
+        ))
+        .await?;
+        site.get("show_snapshot_group", &[&name]).await?;
+        for volume in volumes {
+            let status = site.get("show_snapshot", &[&format!("{}@{name}", volume.name)]).await?;
+            Snapshot::new(site, &status, volume.since(sent_ms)).check().await?;
+        }
+        site.remove("delete_snapshot_group", &[&name]).await
+    }
+
+    pub(super) async fn delete_snapshot(&mut self) -> Checked {
+        let Snapshot { site, name, .. } =
+            self.snapshots.remove(self.random.index(self.snapshots.len()));
+        // A running backup can hold the snapshot. It is then deleted with its volume.
+        site.attempt("delete_snapshot", &[&name], NONE).await;
+        Ok(())
+    }
+
+    pub(super) async fn revert(&mut self) -> Checked {
+        let Some(index) = self.pick_snapshot() else { return Ok(()) };
+        let mut image = self.snapshots[index].check().await?.to_vec();
+        image.resize(self.primary.image().len(), 0);
+        self.primary.detach().await?;
+        let sent_ms = now_ms();
+        self.primary.site.must("revert_snapshot", &[&self.snapshots[index].name], NONE).await?;
+        self.primary.changed(image.into(), sent_ms);
+        Ok(())
+    }
+
+    pub(super) async fn clone_volume(&mut self) -> Checked {
+        self.delete_copy().await?;
+        let (source, expected) = match self.pick_snapshot().map(|it| &self.snapshots[it]) {
+            Some(snapshot) => (json!({"snapshot": snapshot.name}), snapshot.expected.clone()),
+            None => (json!({"volume": self.name}), History::of(self.primary.image())),
+        };
+        let (site, size_bytes) = (&self.primary.site, self.primary.image().len() * BLOCK_BYTES);
+        let create = json!({"name": self.copy_name(), "size_bytes": size_bytes, "source": source});
+        let copy = Volume::new(site, &site.must("create_volume", &[], create).await?);
+        copy.changed(copy.read(&format!("the clone of {source}"), &expected).await?, 0);
+        self.copy = Some(copy);
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! A tenant's steps with standbys: creation, promotion and failback.
+
+use super::backups::{Point, newest_ms};
+use super::failure::{Checked, eventually, require};
+use super::model::{History, now_ms};
+use super::site::{items, number, text};
+use super::snapshots::Snapshot;
+use super::tenant::Tenant;
+use super::volume::Volume;
+use super::world::TARGET;
+use serde_json::{Value, json};
+
+/// After this many attempts at a planned switch, the operator accepts a loss.
+const PLANNED_ATTEMPTS: u32 = 7;
+
+pub(super) struct Standby {
+    /// The id of the stored volume that it follows.
+    source: Value,
+    /// The newest time that it has reported to hold, or 0. It must never hold an older state.
+    until_ms: u64,
+    is_failback: bool,
+}
+
+impl Tenant<'_> {
+    pub(super) async fn observe_standby(&mut self) -> Checked {
+        if let (Some(volume), Some(standby)) = (&self.secondary, &mut self.standby) {
+            for transfer in volume.site.transfers(&volume.name, "standby").await? {
+                standby.until_ms = standby.until_ms.max(number(&transfer["until_ms"]));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the standby has the newest state that the bucket offers now.
+    pub(super) async fn wait_for_standby(&mut self) -> Checked {
+        let stored = self.stored().await?;
+        let (Some(volume), Some(_), Some(newest_ms)) =
+            (&self.secondary, &self.standby, newest_ms(&stored))
+        else {
+            return Ok(());
+        };
+        eventually(async || {
+            let transfer =
+                volume.site.transfers(&self.name, "standby").await?.pop().unwrap_or_default();
+            require!(
+                number(&transfer["until_ms"]) >= newest_ms,
+                Progress,
+                "the standby does not reach {newest_ms}: {transfer}"
+            );
+            Ok(())
+        })
+        .await?;
+        self.observe_standby().await
+    }
+
+    pub(super) async fn delete_secondary(&mut self) -> Checked {
+        let site = &self.sites[1 - self.primary.site.index];
+        (self.secondary, self.standby) = (None, None);
+        self.snapshots.retain(|it| it.site.index != site.index);
+        site.delete_volume(&self.name).await
+    }
+
+    /// Creates a standby, turns the former primary into one, or waits for the existing one.
+    pub(super) async fn follow(&mut self) -> Checked {
+        let stored = self.stored().await?;
+        if self.is_damaged || newest_ms(&stored).is_none() {
+            return self.back_up().await;
+        }
+        if self.standby.is_some() {
+            return self.wait_for_standby().await;
+        }
+        let (site, sent_ms) = (&self.sites[1 - self.primary.site.index], now_ms());
+        let is_failback = self.secondary.is_some();
+        let request = json!({
+            "source": stored["id"], "standby": true, "overwrite": is_failback, "with_schedules": true,
+            "replicas": site.replicas(), "encrypted": site.field.campaign.secure,
+        });
+        let volume = Volume::new(site, &site.must("restore_volume", &[TARGET], request).await?);
+        self.stored_ids.insert(volume.id.clone());
+        self.standby = Some(Standby { source: stored["id"].clone(), until_ms: 0, is_failback });
+        if let Some(former) = self.secondary.replace(volume) {
+            let all = site.get("list_volume_snapshots", &[&self.name]).await?;
+            let kept = items(&all).iter().rfind(|it| {
+                text(&it["name"]).starts_with("before-standby")
+                    && number(&it["created_ms"]) >= sent_ms
+            });
+            require!(kept.is_some(), Bytes, "no snapshot keeps the overwritten contents: {all}");
+            self.snapshots
+                .extend(kept.map(|it| Snapshot::new(site, it, History::of(former.image()))));
+        }
+        Ok(())
+    }
+
+    /// Moves the application to the standby. Writes may be missing only if the request accepts
+    /// that, and only those after the time that the response reports.
+    pub(super) async fn promote(&mut self) -> Checked {
+        self.observe_standby().await?;
+        let stored = self.stored().await?;
+        let has_source = !self.is_damaged && newest_ms(&stored).is_some();
+        let Some(standby) = self.standby.take_if(|it| has_source || it.until_ms > 0) else {
+            return Ok(());
+        };
+        let Some(volume) = self.secondary.take() else { return Ok(()) };
+        if self.random.one_in(2) {
+            self.write().await?;
+        }
+        let is_planned = !self.random.one_in(3);
+        if is_planned {
+            self.primary.detach().await?;
+        }
+        let (sent_ms, mut attempts, mut accepted) = (now_ms(), 0, false);
+        let result = eventually(async || {
+            // The response to an earlier attempt may have been lost.
+            if attempts > 0 && volume.show().await?["backups"]["standby"] == false {
+                return Ok(Value::Null);
+            }
+            accepted = !is_planned || attempts >= PLANNED_ATTEMPTS;
+            attempts += 1;
+            Ok(volume
+                .site
+                .call("promote_standby", &[&self.name], json!({"accept_data_loss": accepted}))
+                .await?)
+        })
+        .await?;
+        let promoted_ms = now_ms();
+        self.primary.detach().await?;
+        let expected = match !accepted || (is_planned && result["complete"] == true) {
+            true => History::of(self.primary.image()),
+            false => self.primary.since(number(&result["until_ms"])),
+        };
+        let found = volume.read(&format!("the promoted standby ({result})"), &expected).await?;
+        let what = format!("the standby, which had reported {},", Point::Time(standby.until_ms));
+        self.primary.since(standby.until_ms).check(&what, &found)?;
+        volume.history.replace(self.primary.history.borrow().clone());
+        volume.history.borrow_mut().push(found, sent_ms..promoted_ms);
+        self.secondary = Some(std::mem::replace(&mut self.primary, volume));
+        self.world.journal.count(if standby.is_failback { "failbacks" } else { "promotions" });
+        if self.stored().await?["id"] != standby.source {
+            require!(
+                accepted,
+                Truth,
+                "a planned promotion has not taken the backups over: {result}"
+            );
+            self.world.journal.count("promotions without the bucket");
+            self.kept_backups.clear();
+        }
+        Ok(())
+    }
+}

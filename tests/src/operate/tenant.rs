@@ -1,0 +1,268 @@
+//! A tenant owns one volume with its snapshots, backups and copies, and takes random steps on them.
+
+use super::failure::{Checked, eventually};
+use super::model::{BLOCK_BYTES, History, now_ms};
+use super::scenario::{Random, Stream};
+use super::site::Site;
+use super::snapshots::Snapshot;
+use super::standby::Standby;
+use super::volume::{MIB, Volume};
+use super::world::World;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A tenant takes at least this many steps in a phase, however long the faults delay it.
+pub(super) const STEPS_MIN: u64 = 14;
+/// The pause before a step.
+const PAUSE_MS: std::ops::Range<u64> = 0..600;
+/// Volumes start with 1 MiB, and grow up to this size.
+const SIZE_MAX_BYTES: usize = 3 * MIB;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Write,
+    Detach,
+    Resize,
+    Configure,
+    Snapshot,
+    SnapshotGroup,
+    DeleteSnapshot,
+    Revert,
+    Clone,
+    UseCopy,
+    Backup,
+    DeleteBackup,
+    Schedule,
+    Protect,
+    Restore,
+    Standby,
+    Promote,
+    DamageBucket,
+    StartAgain,
+}
+
+pub(super) struct Tenant<'a> {
+    pub(super) world: &'a World<'a>,
+    pub(super) number: u64,
+    /// Counts the volumes that the tenant has started with.
+    generation: u64,
+    /// The name of its volume in both clusters.
+    pub(super) name: String,
+    pub(super) random: Random,
+    pub(super) sites: [Site; 2],
+    /// The volume that the application uses. Its history continues across promotions.
+    pub(super) primary: Volume,
+    /// The volume in the other cluster, which is a standby or a former primary.
+    pub(super) secondary: Option<Volume>,
+    pub(super) standby: Option<Standby>,
+    /// A clone or a restored volume.
+    pub(super) copy: Option<Volume>,
+    pub(super) is_copy_written: bool,
+    pub(super) snapshots: Vec<Snapshot>,
+    /// The possible contents of each backup that was ever requested.
+    pub(super) backups: BTreeMap<String, History>,
+    /// The backups that were reported complete and have not been deleted.
+    pub(super) kept_backups: BTreeSet<String>,
+    /// The ids under which the bucket may hold the volume.
+    pub(super) stored_ids: BTreeSet<String>,
+    /// The restorable seconds up to this time have been compared.
+    pub(super) audited_ms: u64,
+    /// The bucket has lost some of its objects. That permits errors, but never wrong data.
+    pub(super) is_damaged: bool,
+    serial: u64,
+}
+
+impl<'a> Tenant<'a> {
+    pub(super) fn new(world: &'a World<'a>, number: u64, generation: u64) -> Self {
+        let name = format!("t{number}v{generation}");
+        let random = world.scenario.random(Stream::Tenant { number, generation });
+        let sites = world.sites.clone().map(|it| Site {
+            user: name.clone(),
+            turn: Default::default(),
+            ..it
+        });
+        sites[0].turn.set(random.index(sites[0].nodes()));
+        let primary = Volume::new(&sites[usize::from(random.one_in(3))], &Value::Null);
+        Tenant {
+            world,
+            number,
+            generation,
+            name,
+            random,
+            sites,
+            primary,
+            secondary: None,
+            standby: None,
+            copy: None,
+            is_copy_written: false,
+            snapshots: Vec::new(),
+            backups: BTreeMap::new(),
+            kept_backups: BTreeSet::new(),
+            stored_ids: BTreeSet::new(),
+            audited_ms: 0,
+            is_damaged: false,
+            serial: 0,
+        }
+    }
+
+    /// Whether its first step has created the volume.
+    pub(super) fn has_volume(&self) -> bool {
+        !self.primary.id.is_empty()
+    }
+
+    pub(super) fn new_name(&mut self, prefix: &str) -> String {
+        self.serial += 1;
+        format!("{prefix}{}", self.serial)
+    }
+
+    pub(super) fn copy_name(&self) -> String {
+        format!("{}-copy", self.name)
+    }
+
+    fn draw(&self) -> Step {
+        // The previous release only builds up state for the upgrade, because its own faults are known.
+        let upgraded = usize::from(self.world.is_upgraded.get());
+        let (standby, snapshots) =
+            (usize::from(self.standby.is_some()), self.snapshots.len().min(1));
+        self.random.weighted(&[
+            (8, Step::Write),
+            (2, Step::Detach),
+            (1, Step::Resize),
+            (6, Step::Configure),
+            (4, Step::Snapshot),
+            (2 * usize::from(self.copy.is_some()), Step::SnapshotGroup),
+            (self.snapshots.len(), Step::DeleteSnapshot),
+            (4 * snapshots * upgraded, Step::Revert),
+            (2, Step::Clone),
+            (3 * usize::from(self.copy.is_some()), Step::UseCopy),
+            (7, Step::Backup),
+            (3 * upgraded, Step::DeleteBackup),
+            (2, Step::Schedule),
+            (3, Step::Protect),
+            (8, Step::Restore),
+            (12 - 9 * standby, Step::Standby),
+            (9 * standby * upgraded, Step::Promote),
+            (2 * upgraded, Step::DamageBucket),
+            (usize::from(self.serial > STEPS_MIN) * upgraded, Step::StartAgain),
+        ])
+    }
+
+    pub(super) async fn step(&mut self) -> Checked {
+        tokio::time::sleep(Duration::from_millis(self.random.within(PAUSE_MS))).await;
+        if !self.has_volume() {
+            return self.create().await;
+        }
+        let step = self.draw();
+        self.world.journal.trace(Some(&self.name), &format!("# step: {step:?}"));
+        match step {
+            Step::Write => self.write().await,
+            Step::Detach => self.primary.detach().await,
+            Step::Resize => self.resize().await,
+            Step::Configure => self.while_writing(self.configure()).await,
+            Step::Snapshot => self.snapshot().await,
+            Step::SnapshotGroup => self.snapshot_group().await,
+            Step::DeleteSnapshot => self.delete_snapshot().await,
+            Step::Revert => self.revert().await,
+            Step::Clone => self.clone_volume().await,
+            Step::UseCopy => self.use_copy().await,
+            Step::Backup => self.back_up().await,
+            Step::DeleteBackup => self.delete_backup().await,
+            Step::Schedule => self.schedule().await,
+            Step::Protect => self.protect().await,
+            Step::Restore => self.restore().await,
+            Step::Standby => self.follow().await,
+            Step::Promote => self.promote().await,
+            Step::DamageBucket => self.damage_bucket().await,
+            Step::StartAgain => self.start_again().await,
+        }?;
+        self.observe_standby().await
+    }
+
+    async fn create(&mut self) -> Checked {
+        let site = &self.primary.site;
+        let campaign = &site.field.campaign;
+        let create = json!({
+            "name": self.name, "size_bytes": MIB, "replicas": site.replicas(),
+            "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
+        });
+        self.primary = Volume::new(site, &site.must("create_volume", &[], create).await?);
+        self.primary.changed(vec![0; MIB / BLOCK_BYTES].into(), 0);
+        self.stored_ids.insert(self.primary.id.clone());
+        self.write().await?;
+        if self.random.one_in(3) { self.back_up().await } else { self.protect().await }
+    }
+
+    pub(super) async fn write(&self) -> Checked {
+        self.primary.write(&self.random).await
+    }
+
+    /// Runs `operation`, while the client writes if the volume is attached.
+    pub(super) async fn while_writing<T>(
+        &self,
+        operation: impl Future<Output = Checked<T>>,
+    ) -> Checked<T> {
+        if self.primary.node.get().is_none() {
+            return operation.await;
+        }
+        Ok(tokio::try_join!(operation, self.write())?.0)
+    }
+
+    async fn resize(&self) -> Checked {
+        let (mut image, sent_ms) = (self.primary.image().to_vec(), now_ms());
+        let size_bytes = SIZE_MAX_BYTES.min(image.len() * BLOCK_BYTES + MIB);
+        self.primary.must("resize_volume", json!({"size_bytes": size_bytes})).await?;
+        image.resize(size_bytes / BLOCK_BYTES, 0);
+        self.primary.changed(image.into(), sent_ms);
+        Ok(())
+    }
+
+    /// Makes a change that must not affect the volume's contents.
+    async fn configure(&self) -> Checked {
+        let (site, random) = (&self.primary.site, &self.random);
+        let node = site.node_name(random.index(site.nodes()));
+        let changes = [
+            ("move_volume", json!({"node": node})),
+            ("relay_volume", json!({"node": node, "relays": random.one_in(2)})),
+            ("share_volume", json!({"node": node})),
+            ("release_volume", json!({"node": node})),
+            (
+                "set_replicas",
+                json!({"replicas": (site.replicas() + random.index(2)).min(site.nodes())}),
+            ),
+            ("set_placement", json!({"local": random.one_in(2)})),
+            ("set_qos", json!({"max_iops": random.within(500..5000)})),
+            ("label_volume", json!({"labels": {"near": node}})),
+            ("scrub_volume", Value::Null),
+        ];
+        let (id, body) = changes[random.index(changes.len())].clone();
+        site.attempt(id, &[&self.name], body).await;
+        Ok(())
+    }
+
+    async fn use_copy(&mut self) -> Checked {
+        let Some(copy) = &self.copy else { return Ok(()) };
+        self.is_copy_written = true;
+        copy.write(&self.random).await?;
+        copy.check().await
+    }
+
+    pub(super) async fn delete_copy(&mut self) -> Checked {
+        self.is_copy_written = false;
+        let Some(copy) = self.copy.take() else { return Ok(()) };
+        copy.delete().await
+    }
+
+    /// Deletes all that the tenant has. Its next step creates a new volume.
+    pub(super) async fn start_again(&mut self) -> Checked {
+        for site in &self.sites {
+            site.delete_volume(&self.copy_name()).await?;
+            site.delete_volume(&self.name).await?;
+        }
+        for id in &self.stored_ids {
+            eventually(async || self.world.delete_stored(id).await).await?;
+        }
+        *self = Tenant::new(self.world, self.number, self.generation + 1);
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! The two clusters and the bucket, and the checks that concern all tenants.
+
+use super::failure::{Checked, Failure, eventually, require};
+use super::journal::Journal;
+use super::scenario::{Random, Scenario, Stream};
+use super::site::{NONE, Site, items, number, text};
+use super::tenant::Tenant;
+use crate::chaos::injector::{FaultInjector, blocking};
+use crate::chaos::quiescence;
+use crate::cluster::{VOLUME, wrapping_key};
+use crate::s3::S3Server;
+use crate::{Error, Result};
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+use std::cell::Cell;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(super) const TARGET: &str = "vault";
+pub(super) const URL: &str = "s3://bucket/vault";
+/// The test's bucket accepts any access key.
+pub(super) const CREDENTIAL: &str = "operate";
+
+pub(super) struct World<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) scenario: &'a Scenario,
+    pub(super) journal: &'a Journal,
+    /// The administrator's access.
+    pub(super) sites: [Site; 2],
+    pub(super) bucket: S3Server,
+    /// The bucket's socket in each node's network namespace.
+    listeners: Vec<TcpListener>,
+    key: String,
+    /// The choices of events.
+    pub(super) random: Random,
+    /// Whether all nodes run the program under test.
+    pub(super) is_upgraded: Cell<bool>,
+}
+
+impl<'a> World<'a> {
+    pub(super) fn new(
+        dir: &'a Path,
+        scenario: &'a Scenario,
+        fields: [&Arc<FaultInjector>; 2],
+        journal: &'a Rc<Journal>,
+    ) -> Result<Self> {
+        let (bucket, mut listeners) = (S3Server::start()?, Vec::new());
+        for cluster in fields.map(|it| &it.cluster) {
+            for node in 0..cluster.len() {
+                let listener = cluster
+                    .network()
+                    .listen(node, bucket.endpoint.trim_start_matches("http://"))?;
+                bucket.accept(listener.try_clone().map_err(Error::io("share a socket"))?, None);
+                listeners.push(listener);
+            }
+        }
+        let sites = [0, 1].map(|index| Site {
+            index,
+            field: fields[index].clone(),
+            journal: journal.clone(),
+            user: "admin".to_owned(),
+            turn: Rc::default(),
+        });
+        Ok(World {
+            dir,
+            scenario,
+            journal,
+            sites,
+            bucket,
+            listeners,
+            key: wrapping_key(),
+            random: scenario.random(Stream::Events),
+            is_upgraded: scenario.previous.is_none().into(),
+        })
+    }
+
+    pub(super) fn key_file(&self) -> PathBuf {
+        self.dir.join("backup.key")
+    }
+
+    /// The request that adds a target in the bucket.
+    pub(super) fn target(&self, name: &str) -> Value {
+        json!({
+            "name": name, "url": URL.replace(TARGET, name), "key": self.key, "endpoint": self.bucket.endpoint,
+            "access_key_id": CREDENTIAL, "secret_access_key": CREDENTIAL,
+        })
+    }
+
+    /// Starts the second cluster, and adds the target to both.
+    pub(super) async fn start(&self) -> Checked {
+        std::fs::write(self.key_file(), &self.key).map_err(Error::io("write a key"))?;
+        blocking(&self.sites[1].field, |field| {
+            field.cluster.bootstrap(|node| field.start(node, None))
+        })
+        .await?;
+        for site in &self.sites {
+            site.must("add_backup_target", &[], self.target(TARGET)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `act` for all tenants concurrently, and reports a failure with that tenant's commands.
+    pub(super) async fn each(
+        &self,
+        tenants: &mut [Tenant<'_>],
+        act: impl AsyncFn(&mut Tenant<'_>) -> Checked,
+    ) -> Checked {
+        let act = &act;
+        let all = tenants.iter_mut().map(|tenant| {
+            Box::pin(async move {
+                let Err(failure) = act(tenant).await else { return Ok(()) };
+                self.journal.fail(Some((tenant.number, &tenant.name)), &failure);
+                self.save_state(&tenant.name).await?;
+                match self.scenario.keep_going {
+                    true => tenant.start_again().await,
+                    false => {
+                        Err(Failure::Other(Error::Tool("it ends at its first failure".to_owned())))
+                    }
+                }
+            })
+        });
+        try_join_all(all).await.map(drop)
+    }
+
+    /// Saves the catalogues and the bucket, which can then be read as a `file://` target.
+    async fn save_state(&self, volume: &str) -> Result<()> {
+        let mut files = self.bucket.objects("");
+        for (site, name) in self.sites.iter().zip(super::SITES) {
+            let export = site.call("export_cluster", &[], NONE).await.unwrap_or_default();
+            files.push((format!("{name}.json"), Arc::new(text(&export["text"]).into())));
+        }
+        for (name, data) in files {
+            let path = self.dir.join(format!("failed-{volume}")).join(name);
+            let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+            created
+                .and_then(|()| std::fs::write(path, &*data))
+                .map_err(Error::io("save the bucket"))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the tenants take steps until `work` has ended, and each has taken `steps_min`.
+    pub(super) async fn operate_during(
+        &self,
+        tenants: &mut [Tenant<'_>],
+        steps_min: u64,
+        work: impl Future<Output = Checked>,
+    ) -> Checked {
+        let has_ended = Cell::new(false);
+        let steps = self.each(tenants, async |tenant| {
+            for _ in (0..).take_while(|taken| *taken < steps_min || !has_ended.get()) {
+                tenant.step().await?;
+            }
+            Ok(())
+        });
+        tokio::try_join!(steps, async { work.await.map(|()| has_ended.set(true)) }).map(drop)
+    }
+
+    /// Waits until every node is online, and every volume has its replicas and serves if attached.
+    pub(super) async fn wait_healthy(&self) -> Checked {
+        for site in &self.sites {
+            eventually(async || {
+                let status = site.call("status", &[], NONE).await?;
+                require!(
+                    status["cluster"]["stale"].is_null(),
+                    Progress,
+                    "there is no quorum: {}",
+                    status["cluster"]
+                );
+                for node in items(&status["nodes"]) {
+                    require!(node["online"] == true, Progress, "a node stays offline: {node}");
+                }
+                for it in
+                    items(&status["volumes"]).iter().filter(|it| !text(&it["name"]).contains('@'))
+                {
+                    let is_healthy = it["health"]["state"] == "healthy"
+                        && it["replicas_wanted"] == items(&it["replicas"]).len();
+                    let serves = it["attached"].is_null() || it["state"] == "serving";
+                    require!(is_healthy && serves, Progress, "a volume does not recover: {it}");
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn wait_restored(&self, tenants: &mut [Tenant<'_>]) -> Checked {
+        self.each(tenants, async |tenant| match &tenant.copy {
+            Some(copy) => copy.wait_restored(false).await.map(drop),
+            None => Ok(()),
+        })
+        .await
+    }
+
+    pub(super) async fn audit(&self, tenants: &mut [Tenant<'_>]) -> Checked {
+        self.wait_restored(tenants).await?;
+        self.run_daily_work().await?;
+        self.each(
+            tenants,
+            async |tenant| if tenant.has_volume() { tenant.audit().await } else { Ok(()) },
+        )
+        .await?;
+        Ok(blocking(&self.sites[1].field, quiescence::no_others).await?)
+    }
+
+    /// Requests what each cluster does by itself once in a real day.
+    async fn run_daily_work(&self) -> Checked {
+        for site in &self.sites {
+            site.must("collect_garbage", &[TARGET], json!({"grace_s": 0})).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a stored volume whose volumes no longer exist.
+    pub(super) async fn delete_stored(&self, id: &str) -> Checked {
+        self.bucket.objects(id).iter().for_each(|(key, _)| self.bucket.damage(key, None));
+        Ok(())
+    }
+
+    /// Deletes every volume, which must end all jobs and return the space of disks and bucket.
+    pub(super) async fn delete_everything(&self, tenants: &mut [Tenant<'_>]) -> Checked {
+        blocking(&self.sites[1].field, quiescence::inspect).await?;
+        for site in &self.sites {
+            blocking(&site.field, FaultInjector::heal).await?;
+        }
+        self.wait_healthy().await?;
+        self.each(tenants, async |tenant| tenant.start_again().await).await?;
+        self.sites[0].delete_volume(VOLUME).await?;
+        for site in &self.sites {
+            eventually(async || {
+                for list in ["list_volumes", "list_transfers", "list_strays"] {
+                    let left = site.call(list, &[], NONE).await?;
+                    require!(
+                        items(&left).is_empty(),
+                        Progress,
+                        "everything was deleted, but {list} returns {left}"
+                    );
+                }
+                for disk in items(&site.call("list_disks", &[], NONE).await?) {
+                    let is_empty = number(&disk["replicas"]) == 0
+                        && disk["free_bytes"] == disk["capacity_bytes"];
+                    require!(is_empty, Progress, "a disk does not return its space: {disk}");
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        eventually(async || {
+            self.run_daily_work().await?;
+            let left = [self.bucket.objects("/packs/"), self.bucket.objects("/log/")].concat();
+            require!(
+                left.is_empty(),
+                Progress,
+                "the bucket keeps {} objects, such as {}",
+                left.len(),
+                left[0].0
+            );
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Drop for World<'_> {
+    fn drop(&mut self) {
+        for listener in &self.listeners {
+            // This ends the thread that accepts, which would keep the namespace alive.
+            let _ = rustix::net::shutdown(listener, rustix::net::Shutdown::Both);
+        }
+    }
+}
