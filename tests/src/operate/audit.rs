@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 impl Tenant<'_> {
     pub(super) async fn audit(&mut self) -> Checked {
         self.world.journal.trace(Some(&self.name), "# audit");
+        self.audit_damage().await?;
         if self.is_damaged {
             self.audited_ms = 0;
             self.audit_offers().await?;
@@ -26,6 +27,7 @@ impl Tenant<'_> {
         self.wait_for_backups().await?;
         self.audit_protection().await?;
         self.audit_offers().await?;
+        self.audit_drill().await?;
         self.audit_volumes().await?;
         // Errors are tolerated on a damaged stored volume, so a tenant does not keep one for long.
         if self.is_damaged {
@@ -33,6 +35,48 @@ impl Tenant<'_> {
             self.start_again().await?;
         }
         Ok(())
+    }
+
+    /// Known damage must show in the volume's status, and there must be no false alarm.
+    async fn audit_damage(&mut self) -> Checked {
+        eventually(async || {
+            let (stored, status) = (self.stored().await?, self.primary.show().await?);
+            let (known, shown) = (items(&stored["damage"]), &status["backups"]["damage"][TARGET]);
+            require!(
+                self.is_damaged || (known.is_empty() && shown.is_null()),
+                Truth,
+                "the bucket has lost nothing, but damage is reported: {known:?} {shown}"
+            );
+            require!(
+                known.is_empty() || !shown.is_null(),
+                Progress,
+                "the volume's status does not show {known:?}"
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    /// A drill of an intact backup must succeed.
+    async fn audit_drill(&self) -> Checked {
+        let (site, sent_ms) = (&self.primary.site, now_ms());
+        if self.random.one_in(2)
+            || self.kept_backups.is_empty()
+            || site.if_offered("start_drill", &[&self.name, TARGET], NONE).await?.is_none()
+        {
+            return Ok(());
+        }
+        eventually(async || {
+            let drills =
+                site.call("list_drills", &[&format!("volume={}", self.name)], NONE).await?;
+            require!(
+                drills[0]["last_success"]["ended_ms"].as_u64() >= Some(sent_ms),
+                Progress,
+                "a drill does not succeed: {drills}"
+            );
+            Ok(())
+        })
+        .await
     }
 
     async fn wait_for_backups(&self) -> Checked {

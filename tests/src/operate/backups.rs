@@ -30,7 +30,7 @@ pub(super) fn spans(stored: &Value) -> Vec<std::ops::Range<u64>> {
 
 /// The backups of a stored volume that are not reported as damaged.
 pub(super) fn intact_backups(stored: &Value) -> Vec<&Value> {
-    items(&stored["backups"]).iter().filter(|it| it["damage"].is_null()).collect()
+    items(&stored["backups"]).iter().filter(|it| it["damaged"] != true).collect()
 }
 
 /// The time of the newest state that a stored volume offers.
@@ -145,11 +145,31 @@ impl Tenant<'_> {
     pub(super) async fn schedule(&self) -> Checked {
         let (site, name) = (&self.primary.site, self.name.as_str());
         let mut daily = json!({"name": "daily", "interval_s": DAY_S, "keep": 2});
-        match self.random.index(4) {
+        let action = ["snapshot", "backup", "drill"][self.random.index(3)];
+        match self.random.index(8) {
             0 => site.attempt("set_schedule", &[name], daily).await,
             1 => {
                 daily["target"] = TARGET.into();
                 site.attempt("set_backup_schedule", &[name], daily).await;
+            }
+            2 | 3 => {
+                let put = json!({
+                    "name": "daily", "volume": name, "interval_s": DAY_S,
+                    "target": (action != "snapshot").then_some(TARGET),
+                    "keep_daily": (action != "drill").then_some(1),
+                });
+                site.attempt("put_schedule", &[action], put).await;
+            }
+            4 => site.attempt("start_drill", &[name, TARGET], NONE).await,
+            5 => {
+                site.attempt("cancel_drill", &[name, TARGET], NONE).await;
+                site.attempt("list_schedules_of", &[action], NONE).await;
+                site.attempt(
+                    "remove_schedule",
+                    &[action, "daily", &format!("volume={name}")],
+                    NONE,
+                )
+                .await;
             }
             _ => {
                 site.attempt("delete_schedule", &[name, "daily"], NONE).await;
@@ -222,6 +242,43 @@ impl Tenant<'_> {
         let what = format!("the restore of {point} ({})", text(&created["notice"]));
         copy.changed(copy.read(&what, &expected).await?, 0);
         self.copy = Some(copy);
+        Ok(())
+    }
+
+    /// Deletes what the bucket holds of the tenant, whose volumes no longer exist.
+    pub(super) async fn purge(&self) -> Checked {
+        let (site, bucket) = (&self.sites[self.random.index(2)], &self.world.bucket);
+        let filter = format!("volume={}", self.name);
+        let is_own = |it: &&Value| {
+            it["settings"]["name"] == self.name || self.stored_ids.contains(text(&it["id"]))
+        };
+        let all = eventually(async || {
+            let all = site.call("list_stored_volumes", &[TARGET, &filter], NONE).await?;
+            let is_readable = items(&all).iter().filter(is_own).all(|it| it["error"].is_null());
+            require!(
+                is_readable || self.is_damaged,
+                Progress,
+                "a stored volume is unreadable: {all}"
+            );
+            Ok(all)
+        })
+        .await?;
+        for stored in items(&all).iter().filter(is_own) {
+            let id = text(&stored["id"]);
+            if self.is_damaged {
+                site.if_offered(
+                    "verify_stored",
+                    &[TARGET],
+                    json!({"volume": id, "accept_data_loss": true}),
+                )
+                .await?;
+            }
+            let purge = json!({"id": id, "cluster": stored["owner"], "force": true});
+            if site.if_offered("purge_stored_volume", &[TARGET], purge).await?.is_none() {
+                // The users of release 0.5 delete the objects themselves.
+                bucket.objects(id).iter().for_each(|(key, _)| bucket.damage(key, None));
+            }
+        }
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use super::scenario::{Random, Stream};
 use super::site::{NONE, Site, items, text};
 use super::world::{TARGET, World};
 use crate::chaos::plan::Phase;
-use crate::cluster::{PEER_PORT, VOLUME};
+use crate::cluster::VOLUME;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl World<'_> {
     async fn change(&self, site: &Site, random: &Random, node: &str, disk: &str) -> Checked {
         let tags =
             if random.one_in(2) { json!({"add": ["ssd"]}) } else { json!({"remove": ["ssd"]}) };
-        match random.index(if site.field.campaign.secure { 14 } else { 10 }) {
+        match random.index(if site.field.campaign.secure { 13 } else { 9 }) {
             0 => site.attempt("tag_node", &[node], tags).await,
             1 => site.attempt("tag_disk", &[disk], tags).await,
             2 => {
@@ -71,23 +71,15 @@ impl World<'_> {
                 site.attempt("add_backup_target", &[], target).await;
             }
             9 => {
-                site.attempt(
-                    "join_cluster",
-                    &[],
-                    json!({"seed": site.field.cluster.at(0, PEER_PORT)}),
-                )
-                .await
-            }
-            10 => {
                 site.attempt("create_token", &[], json!({"name": "guest", "role": "viewer"})).await;
                 site.attempt("revoke_token", &["guest"], NONE).await;
             }
-            11 => {
+            10 => {
                 site.attempt("create_client", &[], json!({"name": "app", "volumes": [VOLUME]}))
                     .await;
                 site.attempt("revoke_client", &["app"], NONE).await;
             }
-            12 => site.attempt("rewrap", &[], NONE).await,
+            11 => site.attempt("rewrap", &[], NONE).await,
             _ => site.attempt("secure_cluster", &[], NONE).await,
         }
         Ok(())

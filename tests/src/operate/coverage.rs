@@ -33,7 +33,10 @@ mod tests {
 
     /// The operations that no step sends by their id, each with the reason.
     const EXCUSED: [(&str, &str); 2] = [
-        ("remove_node", "the upkeep event sends it through the command line"),
+        (
+            "join_cluster",
+            "a member refuses it, and each node joins through its seeds when it starts",
+        ),
         ("rotate_keys", "each phase of a secure campaign sends it through the command line"),
     ];
 

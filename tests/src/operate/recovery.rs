@@ -11,6 +11,7 @@ use crate::Error;
 use crate::chaos::injector::blocking;
 use crate::chaos::plan::Phase;
 use crate::cluster::VOLUME;
+use futures_util::future::try_join_all;
 use serde_json::json;
 use std::time::Duration;
 
@@ -68,10 +69,10 @@ impl World<'_> {
             if output.code != 0 {
                 return Err(Error::Tool(format!("cluster recover: {}{}", output.out, output.err)));
             }
-            field.heal()?;
-            cluster.wait_formed()
+            field.heal()
         })
         .await?;
+        take_disks_over(site).await?;
         // The export may date from the middle of one of the administrator's chores.
         for disk in items(&site.get("list_disks", &[]).await?) {
             site.must("set_duty", &[text(&disk["node"])], json!({"duty": "full"})).await?;
@@ -84,14 +85,37 @@ impl World<'_> {
                 && !text(&it["name"]).contains('@')
                 && !live.contains(&text(&it["id"]))
         };
-        for volume in items(&site.get("list_volumes", &[]).await?).iter().filter(is_deleted) {
+        let listed = site.get("list_volumes", &[]).await?;
+        try_join_all(items(&listed).iter().filter(is_deleted).map(async |volume| {
             site.delete_volume(text(&volume["name"])).await?;
-            site.remove("delete_volume", &[text(&volume["id"])]).await?;
-        }
+            site.remove("delete_volume", &[text(&volume["id"])]).await
+        }))
+        .await?;
         self.each(tenants, async |tenant| tenant.recover(site.index).await).await?;
         self.journal.count("recoveries from an export");
         Ok(())
     }
+}
+
+/// A node without metadata gets a new identity, while the export assigns its disk to the old one.
+async fn take_disks_over(site: &Site) -> Checked {
+    let cluster = &site.field.cluster;
+    for node in 0..site.nodes() {
+        let path = cluster.disk(node).unwrap_or_else(|| cluster.dir(node).join("disk"));
+        eventually(async || {
+            site.turn.set(node);
+            Ok(site.call("add_disk", &[], json!({"path": path, "take_over": true})).await?)
+        })
+        .await?;
+    }
+    let nodes = site.get("list_nodes", &[]).await?;
+    for lost in items(&nodes).iter().filter(|it| text(&it["name"]).starts_with("lost-")) {
+        site.remove("remove_node", &[text(&lost["id"]), "force=true"]).await?;
+    }
+    if site.index == 0 {
+        site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;
+    }
+    Ok(blocking(&site.field, |field| field.cluster.wait_formed()).await?)
 }
 
 impl Tenant<'_> {
@@ -119,7 +143,9 @@ impl Tenant<'_> {
                     is_primary_adopted |= volume.id == self.primary.id;
                     site.call("adopt_volume", &[&volume.id], NONE).await?;
                 }
-                //RESOLVE
+                // This is refused unless the cluster cannot tell whether a copy had ended.
+                site.attempt("resolve_volume", &[&volume.name], json!({"ended": !is_standby}))
+                    .await;
                 let status = site.call("show_volume", &[&volume.name], NONE).await?;
                 require!(
                     status["backups"]["standby"] == is_standby,

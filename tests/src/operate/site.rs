@@ -103,6 +103,9 @@ impl Site {
 
     /// Sends an operation whose outcome does not change the model.
     pub(super) async fn attempt(&self, id: &'static str, args: &[&str], body: Value) {
+        if holdfast_api::operations::all().all(|it| it.id != id) {
+            return;
+        }
         let _ = self.call(id, args, body).await;
     }
 
@@ -114,6 +117,23 @@ impl Site {
         body: Value,
     ) -> Checked<Value> {
         eventually(async || Ok(self.call(id, args, body.clone()).await?)).await
+    }
+
+    /// Like [`Self::must`], but returns `None` if the node's release lacks the operation.
+    pub(super) async fn if_offered(
+        &self,
+        id: &'static str,
+        args: &[&str],
+        body: Value,
+    ) -> Checked<Option<Value>> {
+        if holdfast_api::operations::all().all(|it| it.id != id) {
+            return Ok(None);
+        }
+        eventually(async || match self.call(id, args, body.clone()).await {
+            Err(error) if error.is("no-path") => Ok(None),
+            answer => Ok(Some(answer?)),
+        })
+        .await
     }
 
     pub(super) async fn get(&self, id: &'static str, args: &[&str]) -> Checked<Value> {

@@ -1,6 +1,6 @@
 //! A tenant owns one volume with its snapshots, backups and copies, and takes random steps on them.
 
-use super::failure::{Checked, eventually};
+use super::failure::Checked;
 use super::model::{BLOCK_BYTES, History, now_ms};
 use super::scenario::{Random, Stream};
 use super::site::Site;
@@ -138,7 +138,7 @@ impl<'a> Tenant<'a> {
             (3 * usize::from(self.copy.is_some()), Step::UseCopy),
             (7, Step::Backup),
             (3 * upgraded, Step::DeleteBackup),
-            (2, Step::Schedule),
+            (4, Step::Schedule),
             (3, Step::Protect),
             (8, Step::Restore),
             (12 - 9 * standby, Step::Standby),
@@ -259,9 +259,7 @@ impl<'a> Tenant<'a> {
             site.delete_volume(&self.copy_name()).await?;
             site.delete_volume(&self.name).await?;
         }
-        for id in &self.stored_ids {
-            eventually(async || self.world.delete_stored(id).await).await?;
-        }
+        self.purge().await?;
         *self = Tenant::new(self.world, self.number, self.generation + 1);
         Ok(())
     }

@@ -209,14 +209,9 @@ impl<'a> World<'a> {
     /// Requests what each cluster does by itself once in a real day.
     async fn run_daily_work(&self) -> Checked {
         for site in &self.sites {
+            site.if_offered("verify_stored", &[TARGET], json!({"quick": true})).await?;
             site.must("collect_garbage", &[TARGET], json!({"grace_s": 0})).await?;
         }
-        Ok(())
-    }
-
-    /// Deletes a stored volume whose volumes no longer exist.
-    pub(super) async fn delete_stored(&self, id: &str) -> Checked {
-        self.bucket.objects(id).iter().for_each(|(key, _)| self.bucket.damage(key, None));
         Ok(())
     }
 
