@@ -151,13 +151,22 @@ impl Site {
 
     /// The volume's transfers of one kind.
     pub(super) async fn transfers(&self, volume: &str, kind: &str) -> Checked<Vec<Value>> {
-        let all = self.get("list_transfers", &[&format!("volume={volume}")]).await?;
-        Ok(items(&all).iter().filter(|it| it["kind"] == kind).cloned().collect())
+        let all = self.get("list_transfers", &[]).await?;
+        Ok(items(&all)
+            .iter()
+            .filter(|it| it["kind"] == kind && it["volume"] == volume)
+            .cloned()
+            .collect())
     }
 
     /// Deletes a volume and its snapshots, if they exist.
     pub(super) async fn delete_volume(&self, name: &str) -> Checked {
         self.remove("detach_volume", &[name]).await?;
+        // A backup outlives its volume, and that of a former primary can never complete.
+        for job in self.transfers(name, "backup").await? {
+            let backup = format!("{name}@{}", text(&job["backup"]));
+            self.attempt("delete_backup", &[text(&job["target"]), &backup], NONE).await;
+        }
         self.remove("delete_volume", &[name]).await?;
         eventually(async || {
             let all = self.call("list_snapshots", &[], NONE).await?;
