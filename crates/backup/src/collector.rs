@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 /// A writer is closed after this long without a checkpoint. If it still runs, it starts again.
 const ABANDONED_MS: u64 = 86_400_000;
-/// The newest roots that are kept readable, for a manual recovery from a damaged root.
+/// The newest roots that are kept readable, so that readers can fall back to them.
 const ROOTS_KEPT: usize = 8;
 /// The nodes that are read, and the roots that are emptied, at the same time.
 const REQUESTS_MAX: usize = 16;
@@ -46,7 +46,8 @@ pub struct Collected {
 /// Collects one repository's garbage. Any cluster may do so at any time.
 ///
 /// # Errors
-/// The store fails, or a node of a tree cannot be read. No pack is deleted in that case.
+/// The store fails, or a root or a node of a tree cannot be read. Nothing is deleted in that case,
+/// because what that object refers to is needed again when it is put back.
 pub async fn collect(repository: &Repository, collection: Collection) -> Result<Collected> {
     // The clock is read first, so that a slow response cannot make the log look older than it is.
     let (target, now_ms) = (&repository.target, repository.target.host.now_ms());
@@ -55,6 +56,7 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         return Ok(Collected::default());
     }
     let expired = |root: &mut Root| {
+        repository.check_no_lost_root(root)?;
         expire(root, &timeline.runs, collection, now_ms);
         Ok(root.garbage)
     };
@@ -68,6 +70,7 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     let log = repository.list_numbered("log", 0).await?;
     // The counter makes this a real commit, which proves that the root is newer than the listings.
     let commit = |root: &mut Root| {
+        repository.check_no_lost_root(root)?;
         for run in &mut root.runs {
             let new = trimmed.iter().find(|it| it.id == run.id && it.start.next > run.start.next);
             let Some(new) = new else { continue };
@@ -86,11 +89,15 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
 
     let mut live = BTreeSet::new();
     let mut previous = None;
-    let backups = root.backups.iter().map(|backup| backup.contents.tree);
+    let backups = root.backups.iter().map(|it| (it.contents.tree, it.deleted_ms.is_some()));
     let writers = root.writers.iter().flat_map(|writer| [writer.parent, writer.contents.tree]);
-    let trees: Vec<_> = backups.chain(writers).collect();
-    for tree in trees {
-        live.extend(mark(repository, TOP, tree, previous).await?);
+    let trees: Vec<_> = backups.chain(writers.map(|tree| (tree, false))).collect();
+    for (tree, is_deleted) in trees {
+        match mark(repository, TOP, tree, previous).await {
+            // No restore of this backup can finish, so it needs no grace period.
+            Err(error) if is_deleted && error.is_data_loss() => continue,
+            packs => live.extend(packs?),
+        }
         previous = tree;
     }
     let is_open = |pack: PackId| {
@@ -125,12 +132,12 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
 fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
     let cutoff_ms = now_ms.saturating_sub(root.keep_ms);
     let is_base = |backup: &&Backup| backup.purpose == Purpose::Base;
-    let newest = root.live().rev().find(is_base).map(|base| base.id);
+    let newest = root.intact().rev().find(is_base).map(|base| base.id);
     let has_expired = |base: &&Backup| {
         // Without the run that a shipper has started since, its bases would look unattached.
         let run = runs.iter().chain(&root.runs).find(|run| run.has_base(base));
         let is_replaced = |run: &Run| {
-            root.live().any(|it| {
+            root.intact().any(|it| {
                 run.has_base(it)
                     && base.lsn < it.lsn
                     && it.lsn <= run.head.lsn
@@ -166,13 +173,16 @@ fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
 
 /// Returns the runs with their starts moved up to their oldest base, deleted or not.
 async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> {
-    let mut trimmed = Vec::new();
+    let (mut trimmed, parts) = (Vec::new(), timeline.parts());
     for run in &timeline.runs {
         let bases = timeline.root.backups.iter().filter(|backup| run.has_base(backup));
         let oldest = bases.map(|base| (base.lsn, base.taken_ms));
         let Some((lsn, taken_ms)) = oldest.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))) else {
             continue;
         };
+        // The search must not meet a hole.
+        let mut own = parts.iter().filter(|part| part.id == run.id);
+        let Some(run) = own.rfind(|part| part.start.lsn < lsn) else { continue };
         // The object with the base's own record stays, because times are searched from its start.
         let start = async {
             let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;

@@ -9,19 +9,33 @@ pub enum Error {
     /// An object that should exist does not.
     #[error(
         "the object {0} is missing; put it back from a copy or an earlier version of the bucket, \
-         or use another backup, and make the next backup with --full"
+         or use another backup or time; `holdfast backup verify` shows what is affected"
     )]
     Missing(String),
     /// An object is truncated, altered or malformed.
     #[error(
         "the object {object} is damaged: {detail}; put it back from a copy or an earlier version \
-         of the bucket, or use another backup, and make the next backup with --full"
+         of the bucket, or use another backup or time; `holdfast backup verify` shows what is affected"
     )]
     Damaged {
         /// Its URL.
         object: String,
         /// What is wrong with it.
         detail: String,
+    },
+    /// A root cannot be read, and an earlier one is used in its place.
+    #[error(
+        "the object {object} is {fault}, so the backups that it added are not listed and no space \
+         is reclaimed; put it back from a copy or an earlier version of the bucket, or give it up \
+         with `holdfast backup verify {volume} --accept-data-loss`"
+    )]
+    LostRoot {
+        /// Its URL.
+        object: String,
+        /// `missing` or `damaged`.
+        fault: &'static str,
+        /// The id of the repository.
+        volume: holdfast_types::VolumeId,
     },
     /// An object was written under another key.
     #[error(
@@ -86,7 +100,10 @@ impl Error {
     /// Whether the object's bytes are the problem, so that repeating the request cannot help.
     #[must_use]
     pub fn is_data_loss(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Damaged { .. } | Self::WrongKey { .. })
+        matches!(
+            self,
+            Self::Missing(_) | Self::Damaged { .. } | Self::LostRoot { .. } | Self::WrongKey { .. }
+        )
     }
 }
 

@@ -212,6 +212,11 @@ impl<'a> Follower<'a> {
             }
             return Ok(());
         }
+        // The log goes on behind a hole, and the standby has to wait for the next base.
+        if is_there && !exact && !self.is_mixed && is_certain && !timeline.holes.is_empty() {
+            self.held = goal;
+            return timeline.problems().pop().map_or(Ok(()), Err);
+        }
         let held = if is_certain && !self.is_mixed { self.image(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;

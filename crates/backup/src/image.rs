@@ -3,6 +3,7 @@
 use crate::{
     BLOCK, LEAF_SLOTS, Point, Progress, Repository, Result, SLOT,
     blocks::{PIECE_SLOTS, byte_range, runs},
+    damage::PROBLEMS_MAX,
     error::Invalid,
     overlay::{Overlay, Patch},
     pack::ChunkRef,
@@ -23,8 +24,6 @@ const UNIT_SLOTS: usize = 512;
 const UNITS_MAX: usize = 3;
 /// The pieces of a unit that are decoded or written at the same time.
 pub(crate) const PIECES_MAX: usize = 4;
-/// The problems after which a verification stops.
-const PROBLEMS_MAX: usize = 100;
 
 /// A volume's contents at one point. Its memory depends on the replayed log, not on its size.
 pub struct Image {

@@ -11,8 +11,10 @@
 //! runs it unchanged.
 
 mod blocks;
+mod check;
 mod collector;
 mod crypto;
+mod damage;
 mod error;
 mod follower;
 pub mod fuzzing;
@@ -32,9 +34,11 @@ mod target;
 mod tests;
 mod timeline;
 mod tree;
+mod witness;
 mod writer;
 
 pub use blocks::Blocks;
+pub use check::{Check, Checked, READ_PERIOD_CHECKS, Reading, check};
 pub use collector::{Collected, Collection, collect};
 pub use crypto::Key;
 pub use error::{Error, Result};
@@ -51,6 +55,7 @@ pub use store::{Credentials, Location, PutMode, Store, StoreError, StoreFuture};
 pub use target::Target;
 pub use timeline::{Point, Timeline};
 pub use tree::LEAF_SLOTS;
+pub use witness::{LogEnd, Seen, Witness};
 pub use writer::{ChangedSlots, NewBackup, Source, back_up};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -26,7 +26,7 @@ const GAP_BYTES_MAX: u64 = 512 << 10;
 const GETS_MAX: usize = 8;
 
 /// Names a pack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PackId {
     /// The writer's attempt, a random number.
     pub(crate) attempt: u64,
@@ -56,7 +56,7 @@ pub(crate) struct ChunkRef {
 }
 
 impl ChunkRef {
-    fn range(&self) -> Range<u64> {
+    pub(crate) fn range(&self) -> Range<u64> {
         self.offset.into()..u64::from(self.offset) + u64::from(self.len)
     }
 

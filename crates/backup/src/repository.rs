@@ -4,6 +4,8 @@
 //! never deleted, because a stale writer could otherwise create one again and believe it had
 //! committed.
 
+mod fallback;
+
 use crate::{Error, Owner, Result, Root, Target, crypto, error::Invalid, lock};
 use holdfast_types::VolumeId;
 use std::sync::{Arc, Mutex};
@@ -55,44 +57,49 @@ impl Repository {
         Ok(listed.iter().filter_map(|(name, size)| Some((number(name)?, *size))).collect())
     }
 
-    /// Reads the current root. That of a repository that does not exist is empty.
+    /// Reads the current root. That of a repository that does not exist is empty. If it is missing or
+    /// damaged, the newest readable one takes its place, and records the loss.
     ///
     /// # Errors
-    /// The store fails, or the newest root is damaged.
+    /// The store fails, or the key is wrong.
     pub async fn root(&self) -> Result<Arc<Root>> {
         self.numbered_root().await.map(|(_, root)| root)
     }
 
-    async fn numbered_root(&self) -> Result<(u64, Arc<Root>)> {
-        let cached = lock(&self.cached).clone();
-        let mut emptied = None;
-        loop {
-            let listed = self.list_numbered("roots", cached.0).await?;
-            let number = match listed.last() {
-                // An empty listing is also what a directory looks like that is no longer mounted.
-                None => {
-                    self.target.check().await?;
-                    if cached.0 == 0 {
-                        return Ok(cached);
-                    }
-                    cached.0
-                }
-                Some(&(number, _)) if number == cached.0 => return Ok(cached),
-                Some(&(number, _)) => number,
-            };
-            let name = self.numbered("roots", number);
-            let sealed = self.target.get(&name, 0..ROOT_BYTES_MAX as u64).await?;
-            // The collector may have emptied this root since the listing.
-            if sealed == EMPTIED && emptied.replace(number) != Some(number) {
-                continue;
+    /// The current root, and the highest number that is taken.
+    pub(crate) async fn numbered_root(&self) -> Result<(u64, Arc<Root>)> {
+        let (cached, seen) = (lock(&self.cached).clone(), self.seen().root);
+        let mut failed = None;
+        let (number, root) = loop {
+            let listed = self.list_numbered("roots", cached.0).await?.last().map(|it| it.0);
+            // An empty listing is also what a directory looks like that is no longer mounted.
+            if listed.is_none() {
+                self.target.check().await?;
             }
-            let root = self.target.key.open(&name, &sealed).and_then(|frame| decode(&frame));
-            let root = root.map_err(|why| self.target.invalid(&name, why))?;
-            return Ok(self.remember(number, root));
-        }
+            let number = listed.unwrap_or(cached.0).max(seen);
+            if number == cached.0 && (listed.is_some() || number == 0) {
+                break cached;
+            }
+            match self.read_root(number).await {
+                Ok(root) => break self.remember(number, root),
+                Err(error) if !error.is_data_loss() => return Err(error),
+                // The collector may have emptied this root since the listing.
+                Err(_) if failed.replace(number) != Some(number) => {}
+                Err(error) => break (number, Arc::new(self.fall_back(number, error).await?)),
+            }
+        };
+        Ok((number, self.merge_returned(root).await?))
+    }
+
+    async fn read_root(&self, number: u64) -> Result<Root> {
+        let name = self.numbered("roots", number);
+        let sealed = self.target.get(&name, 0..ROOT_BYTES_MAX as u64).await?;
+        let root = self.target.key.open(&name, &sealed).and_then(|frame| decode(&frame));
+        root.map_err(|why| self.target.invalid(&name, why))
     }
 
     fn remember(&self, number: u64, root: Root) -> (u64, Arc<Root>) {
+        self.saw(number, None);
         let (mut cached, root) = (lock(&self.cached), Arc::new(root));
         if number > cached.0 {
             *cached = (number, root.clone());
@@ -114,6 +121,11 @@ impl Repository {
                 return Ok(result);
             }
             let name = self.numbered("roots", number + 1);
+            if !next.is_valid() {
+                return Err(Error::Unusable(format!(
+                    "{name} was not written, because no reader would accept it; this is a bug"
+                )));
+            }
             let sealed = self.target.key.seal(&name, self.target.host.random(), &encode(&next)?);
             if self.target.create(&name, vec![sealed.into()]).await? {
                 self.remember(number + 1, next);

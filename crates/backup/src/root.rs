@@ -1,8 +1,9 @@
 //! The root of a repository: the only mutable state, stored as a numbered sequence of JSON documents.
 
-use crate::{BLOCK, Error, Result, log::BLOCKS_MAX, pack::ChunkRef};
+use crate::{BLOCK, Error, Result, damage::Damage, log::BLOCKS_MAX, pack::ChunkRef};
 use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Everything that a repository holds. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,15 @@ pub struct Root {
     pub(crate) writers: Vec<Writer>,
     /// Oldest first. Only the last one can be open.
     pub(crate) runs: Vec<Run>,
+    /// What is known to be unreadable.
+    #[serde(default, skip_serializing_if = "Damage::is_empty")]
+    pub(crate) damage: Damage,
+    /// The last published tree, and the digest of a listing that had all of its packs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inventory: Option<(ChunkRef, u64)>,
+    /// The total size of each group of log objects that a check has found complete.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) log_sizes: BTreeMap<u64, u64>,
 }
 
 /// A volume of a cluster.
@@ -195,6 +205,7 @@ impl Root {
         let marks = self.runs.iter().flat_map(|run| [run.head.next, run.head.lsn]);
         let lsns = self.backups.iter().map(|backup| backup.lsn);
         marks.chain(lsns).chain([self.log_floor, self.garbage]).all(|it| it < u64::MAX / 2)
+            && self.damage.is_valid()
             && self.runs.iter().all(|run| run.start.next <= run.head.next)
             && self.backups.iter().all(|backup| backup.size_bytes <= BLOCKS_MAX * BLOCK)
     }
@@ -207,15 +218,19 @@ impl Root {
         self.backups.iter().filter(|backup| backup.deleted_ms.is_none())
     }
 
-    /// The newest undeleted base of `run` at or below `lsn`.
+    /// The newest intact base of `run` at or below `lsn`.
     pub(crate) fn base_of(&self, run: &Run, lsn: u64) -> Option<&Backup> {
-        self.live().filter(|it| run.has_base(it) && it.lsn <= lsn).max_by_key(|it| it.lsn)
+        self.intact().filter(|it| run.has_base(it) && it.lsn <= lsn).max_by_key(|it| it.lsn)
     }
 
-    /// Closes the stored run that has the id of `run`, at the head of `run`.
+    /// Closes the stored run that has the id of `run`, at the head of `run`. A collector may have
+    /// moved the stored head further since `run` was read.
     pub(crate) fn close_run(&mut self, run: &Run) {
         for stored in self.runs.iter_mut().filter(|it| it.id == run.id && !it.closed) {
-            (stored.head, stored.closed) = (run.head, true);
+            stored.closed = true;
+            if stored.head.next <= run.head.next {
+                stored.head = run.head;
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use std::{
     pin::pin,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -106,6 +106,8 @@ pub struct Shipment {
     budget: ShippingBudget,
     /// Set to seal the next batch at once.
     flush: AtomicBool,
+    /// Counts the calls of [`Self::recheck`].
+    rechecks: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -134,6 +136,8 @@ struct Appended {
     head: crate::root::Mark,
     /// The bytes that this shipper has uploaded before compression.
     written_bytes: u64,
+    /// Changes when the run may have lost its base, or the log since then.
+    rechecks: u64,
 }
 
 impl Shipment {
@@ -146,7 +150,16 @@ impl Shipment {
         host: Arc<dyn crate::Host>,
         budget: ShippingBudget,
     ) -> Self {
-        Self { owner, history, epoch, host, budget, flush: true.into(), state: Mutex::default() }
+        Self {
+            owner,
+            history,
+            epoch,
+            host,
+            budget,
+            flush: true.into(),
+            rechecks: 0.into(),
+            state: Mutex::default(),
+        }
     }
 
     /// The current state.
@@ -162,6 +175,12 @@ impl Shipment {
             superseded: state.superseded,
             error: state.upload_error.clone().or_else(|| state.base_error.clone()),
         }
+    }
+
+    /// Has the shipper read the root again, and make a base if damage has left its run without one.
+    pub fn recheck(&self) {
+        self.rechecks.fetch_add(1, SeqCst);
+        self.flush();
     }
 
     /// Has the next batch uploaded at once, even if it is empty.
@@ -213,7 +232,7 @@ async fn bases(
     while runs.changed().await.is_ok() {
         let Some(now) = *runs.borrow_and_update() else { continue };
         let now_ms = shipment.host.now_ms();
-        let known = last.filter(|(base, _)| base.run == now.run);
+        let known = last.filter(|(base, _)| (base.run, base.rechecks) == (now.run, now.rechecks));
         let is_due = |(base, at_ms): (Appended, u64)| {
             now.head.next >= base.head.next + BASE_OBJECTS
                 || now.written_bytes >= base.written_bytes + BASE_BYTES
@@ -261,7 +280,8 @@ async fn ensure_base(
     let repository = volume.repository().await?;
     let timeline = repository.timeline().await?;
     timeline.root.check_owner(shipment.owner)?;
-    let run = timeline.runs.last().filter(|run| run.id == now.run).ok_or(Error::Superseded)?;
+    let parts = timeline.parts();
+    let run = parts.last().filter(|run| run.id == now.run).ok_or(Error::Superseded)?;
     let base = timeline.root.base_of(run, u64::MAX);
     if let Some(base) = base.filter(|_| !is_due) {
         let next = timeline.first_object_after(run, base.lsn).await?;
@@ -269,6 +289,7 @@ async fn ensure_base(
         return Ok(Appended { head: crate::root::Mark { next, ..now.head }, ..now });
     }
     if base.is_none() {
+        lock(&shipment.state).has_base = false;
         lock(&shipment.state).baseless_since_ms.get_or_insert(run.start.time_ms);
         volume.set_needs_base(true).await?;
     }

@@ -17,13 +17,14 @@ pub struct Target {
     store: Arc<dyn Store>,
     pub(crate) key: Key,
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) witness: Option<Arc<dyn crate::Witness>>,
 }
 
 impl Target {
     /// Sends no request. `url` only names objects in errors.
     #[must_use]
     pub fn new(url: &str, store: Arc<dyn Store>, key: Key, host: Arc<dyn Host>) -> Self {
-        Self { url: url.trim_end_matches('/').into(), store, key, host }
+        Self { url: url.trim_end_matches('/').into(), store, key, host, witness: None }
     }
 
     /// Tests that the store can be written, listed and deleted from, and that it honours conditional
@@ -163,14 +164,17 @@ impl Target {
         self.store.delete(names).await.map_err(|error| self.failed_write(&first, error))
     }
 
-    fn url_of(&self, name: &str) -> String {
+    pub(crate) fn url_of(&self, name: &str) -> String {
         format!("{}/{name}", self.url)
     }
 
     fn failed(&self, name: &str, error: StoreError) -> Error {
         let object = self.url_of(name);
         match error {
-            StoreError::NotFound => Error::Missing(object),
+            StoreError::NotFound => {
+                self.suspect(name);
+                Error::Missing(object)
+            }
             StoreError::Exists => Error::Unreachable(object, "a concurrent write conflicts".into()),
             StoreError::Denied(cause) => Error::Denied(object, cause),
             StoreError::Full(cause) => Error::Full(object, cause),
@@ -189,6 +193,7 @@ impl Target {
     }
 
     pub(crate) fn invalid(&self, name: &str, why: Invalid) -> Error {
+        self.suspect(name);
         let object = self.url_of(name);
         match why {
             Invalid::Damaged(detail) => Error::Damaged { object, detail: detail.to_owned() },

@@ -1,6 +1,8 @@
 //! Tests against a real directory. The simulator's `backups` scenario covers concurrency and crashes.
 
 mod bounds;
+mod checks;
 mod damage;
 mod golden;
+mod lost_roots;
 mod rig;

@@ -2,6 +2,7 @@
 
 use crate::{
     Backup, Error, Repository, Result, Root,
+    damage::Hole,
     overlay::LogRange,
     root::{Contents, Mark, Run},
 };
@@ -40,8 +41,9 @@ impl From<&Backup> for Point {
 }
 
 /// A root, and the end of the log when it was read.
+#[derive(Clone)]
 pub struct Timeline {
-    repository: Repository,
+    pub(crate) repository: Repository,
     /// The root.
     pub root: Arc<Root>,
     /// The root's runs, of which the open one has its current head.
@@ -50,14 +52,19 @@ pub struct Timeline {
     pub(crate) next_free: u64,
     /// The epoch of the engine that wrote the open run's last object.
     pub(crate) head_epoch: u64,
+    /// The root's holes, and a lost end of the log that it does not record yet.
+    pub(crate) holes: Vec<Hole>,
+    /// Why an object after the open run's head, which may belong to that run, cannot be read.
+    pub(crate) unreadable_end: Option<Error>,
 }
 
 impl Repository {
     /// Reads the root, and finds the end of the log.
     ///
     /// # Errors
-    /// The store fails, or the root is damaged.
+    /// The store fails, or the key is wrong.
     pub async fn timeline(&self) -> Result<Timeline> {
+        let (seen, mut unreadable_end) = (self.seen(), None);
         let root = self.root().await?;
         let (mut runs, mut next_free, mut head_epoch) = (root.runs.clone(), root.log_floor, 0);
         if let Some(run) = runs.last_mut() {
@@ -65,6 +72,11 @@ impl Repository {
             next_free = next_free.max(listed.last().map_or(run.head.next, |(last, _)| last + 1));
             // A fence, a stale shipper's object or a damaged one can follow the run.
             let candidates = if run.closed { &[] } else { &listed[..] };
+            if let Some((absent, _)) =
+                (run.head.next..).zip(candidates).find(|(at, it)| *at != it.0)
+            {
+                self.target.suspect(&self.log_name(absent));
+            }
             for &(number, _) in candidates.iter().rev() {
                 match self.summary(number).await {
                     Ok(summary) if summary.run == run.id => {
@@ -72,12 +84,15 @@ impl Repository {
                         break;
                     }
                     Err(error) if !error.is_data_loss() => return Err(error),
-                    Err(error) => tracing::warn!(%error, "the end of the log cannot be read"),
+                    Err(error) => unreadable_end = Some(error),
                     Ok(_) => {}
                 }
             }
         }
-        Ok(Timeline { repository: self.clone(), root, runs, next_free, head_epoch })
+        let (repository, holes) = (self.clone(), root.damage.holes.clone());
+        let listed =
+            Timeline { repository, root, runs, next_free, head_epoch, holes, unreadable_end };
+        listed.extend_to(seen).await
     }
 
     /// The first position in `run` that satisfies `is_past`, which must hold at its head and from
@@ -104,18 +119,18 @@ impl Timeline {
     /// The times that the log can restore, oldest first (I16).
     #[must_use]
     pub fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        self.runs.iter().filter_map(|run| self.span(run)).collect()
+        self.parts().iter().filter_map(|run| self.span(run)).collect()
     }
 
     /// Whether the newest run has a base that its log has passed.
     #[must_use]
     pub fn is_last_run_restorable(&self) -> bool {
-        self.runs.last().and_then(|run| self.span(run)).is_some()
+        self.parts().last().and_then(|run| self.span(run)).is_some()
     }
 
-    /// The undeleted bases that the log of `run` has reached.
+    /// The intact bases that the log of `run` has reached.
     fn bases(&self, run: &Run) -> impl Iterator<Item = &Backup> {
-        self.root.live().filter(|it| run.has_base(it) && it.lsn <= run.head.lsn)
+        self.root.intact().filter(|it| run.has_base(it) && it.lsn <= run.head.lsn)
     }
 
     fn span(&self, run: &Run) -> Option<RangeInclusive<u64>> {
@@ -143,7 +158,8 @@ impl Timeline {
     pub async fn at(&self, time_ms: u64) -> Result<Point> {
         let covers = |run: &&Run| self.span(run).is_some_and(|span| span.contains(&time_ms));
         let refused = || Error::NotRestorable("the log does not cover that time".to_owned());
-        let run = self.runs.iter().rev().find(covers).ok_or_else(refused)?;
+        let parts = self.parts();
+        let run = parts.iter().rev().find(covers).ok_or_else(refused)?;
         // A base is dated by another clock than the log, and can follow the log's position at its own
         // time. Its writes were all sent before that time, so the replay may end there instead.
         let bases = self.bases(run).filter(|base| base.taken_ms <= time_ms);
@@ -162,13 +178,15 @@ impl Timeline {
         self.replay(run, Mark { time_ms, ..end }).await?.ok_or_else(refused)
     }
 
-    /// The newest state, from the log or from a backup.
+    /// The newest state that is not known to be damaged, from the log or from a backup. If there is
+    /// none, this is the newest backup.
     ///
     /// # Errors
     /// The repository is empty, or the log cannot be read.
     pub async fn latest(&self) -> Result<Point> {
-        let backup = self.root.live().max_by_key(|backup| backup.taken_ms);
-        let run = self.runs.iter().rev().find(|run| self.root.base_of(run, run.head.lsn).is_some());
+        let backup = self.root.live().max_by_key(|it| (!self.root.is_damaged(it), it.taken_ms));
+        let parts = self.parts();
+        let run = parts.iter().rev().find(|run| self.root.base_of(run, run.head.lsn).is_some());
         let is_in = |backup: &Backup, run: &Run| match backup.history == run.history {
             true => backup.lsn <= run.head.lsn,
             false => backup.taken_ms <= run.head.time_ms,

@@ -6,11 +6,13 @@
 //! writer into a backup, and fails if the writer was closed meanwhile (I17).
 
 mod builder;
+mod inherit;
 mod plan;
 
 use crate::{
     Backup, Blocks, Error, Owner, Progress, Purpose, Repository, Result, Root, SLOT, Throttle,
     blocks::read_slots,
+    check::trees::Inventory,
     pack::{ChunkRef, Frames, Pack},
     root::{Contents, Writer},
     tree::Tree,
@@ -84,16 +86,27 @@ pub async fn back_up(
 ) -> Result<Backup> {
     let host = &repository.target.host;
     let (attempt, now_ms) = (host.random_id(), host.now_ms());
-    let writer = match repository.update(|root| open(root, new, source, attempt, now_ms)).await? {
-        Ok(writer) => writer,
+    // The inventory is taken, so that the attempt after a failed one walks its tree.
+    let register = |root: &mut Root| {
+        let opened = open(root, new, source, attempt, now_ms)?;
+        Ok(opened.map(|writer| (writer, root.inventory.take(), root.damage.packs.clone())))
+    };
+    let (writer, known, bad_packs) = match repository.update(register).await? {
+        Ok(registered) => registered,
         Err(complete) => return Ok(complete),
     };
-    let job = Job { repository, new, source, writer: &writer };
+    let inventory = Inventory::list(repository, &bad_packs).await?;
+    let job = Job { repository, new, source, writer: &writer, inventory: &inventory };
+    let writer = job.checked_writer(known, progress).await?;
+    let job = Job { writer: &writer, ..job };
     let (uploads, queue) = mpsc::channel(1);
     let (contents, ()) =
         try_join(job.build(uploads, throttle, progress), job.upload(queue)).await?;
+    let confirmed = job.confirm(contents).await?;
     let backup = Backup { contents, completed_ms: host.now_ms(), ..new.backup.clone() };
-    repository.update(|root| publish(root, new, attempt, &backup)).await.map(|()| backup)
+    let commit =
+        |root: &mut Root| publish(root, new, attempt, &backup).map(|()| root.inventory = confirmed);
+    repository.update(commit).await.map(|()| backup)
 }
 
 /// Registers a writer, or returns the backup if an earlier attempt has completed it.
@@ -177,6 +190,8 @@ struct Job<'a> {
     new: &'a NewBackup,
     source: &'a dyn Source,
     writer: &'a Writer,
+    /// The packs after the writer's registration.
+    inventory: &'a Inventory,
 }
 
 impl Job<'_> {

@@ -28,12 +28,12 @@ mod store;
 mod tag;
 
 pub use catalogue::{
-    Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupJob, BackupKind,
-    BackupRejection, BackupResult, BackupSchedule, BackupTarget, CLONE_EPOCH, Catalogue,
-    CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX,
-    Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, Node, PlacementRules,
-    Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove, ReplicaSet,
-    ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
+    Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
+    BackupKind, BackupRejection, BackupResult, BackupSchedule, BackupTarget, CLONE_EPOCH,
+    Catalogue, CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness,
+    GROUP_VOLUMES_MAX, Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, Node,
+    PlacementRules, Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove,
+    ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
     SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
     SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
     VolumeReservations, VolumeTotals, ZonePolicy,

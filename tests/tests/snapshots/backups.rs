@@ -3,6 +3,7 @@
 
 mod contents;
 mod failures;
+mod integrity;
 mod newest;
 mod outdated_catalogue;
 mod promotion;

@@ -10,7 +10,7 @@ use crate::{
         Changed, CollectGarbage, CreateBackup, GarbageCollected, PromoteStandby, Promotion,
         ProtectVolume, ProtectionStatus, ResolveVolume, RestoreVolume,
         Role::{Operator, User, Viewer},
-        SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
+        SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored, VolumeFilter,
     },
 };
 
@@ -56,6 +56,12 @@ operations! {
     fn verify_backup(path target, path backup) -> Json<BackupVerified>
         = Route::post("/v1/backup-targets/{target}/backups/{backup}/verify").roles(&[Operator])
             .long_running().cancellable();
+
+    /// Checks every backup, base and log object of one stored volume or of all, and records the
+    /// damage. The cluster also does this by itself, spread over a month.
+    fn verify_stored(path target, body request: VerifyStored) -> List<StoredVerified>
+        = Route::post("/v1/backup-targets/{target}/verify").roles(&[Operator]).long_running()
+            .cancellable();
 
     /// Deletes the objects that no backup and no restorable time needs. The cluster also does this
     /// by itself once a day.

@@ -110,8 +110,11 @@ pub struct BackupStatus {
     pub volume_id: String,
     /// Its name.
     pub name: String,
-    /// Whether it can be restored. Otherwise it is being uploaded, and has a [`Transfer`](super::Transfer).
+    /// Whether its upload has ended. Otherwise it has a [`Transfer`](super::Transfer).
     pub complete: bool,
+    /// Whether it needs an object that the last check found missing or damaged.
+    #[serde(default)]
+    pub damaged: bool,
     /// The time of its snapshot.
     pub taken_ms: u64,
     /// The time at which it was completed.
@@ -156,6 +159,9 @@ pub struct StoredVolume {
     /// The times that continuous protection can restore, oldest first. The seconds between two
     /// spans cannot be restored.
     pub restorable: Vec<TimeSpan>,
+    /// One sentence for each needed object that is known to be missing or damaged, up to 100.
+    #[serde(default)]
+    pub damage: Vec<String>,
     /// Why this entry is incomplete, if an object could not be read.
     pub error: Option<String>,
 }
@@ -290,6 +296,27 @@ pub struct BackupVerified {
     pub problems: Vec<String>,
 }
 
+/// A request to verify the backups, bases and logs of stored volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct VerifyStored {
+    /// The name or id of a stored volume. The default is every volume in the target.
+    pub volume: Option<String>,
+    /// Checks that each object exists with its size, and reads only indexes and known damage.
+    pub quick: bool,
+    /// Deletes the volume's damaged backups, and gives up its lost roots and log objects.
+    pub accept_data_loss: bool,
+}
+
+/// The result of verifying one stored volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredVerified {
+    /// The volume afterwards. It is intact if it has neither `damage` nor an `error`.
+    pub volume: StoredVolume,
+    /// The data that was downloaded and authenticated.
+    pub data_bytes: u64,
+}
+
 /// A request to collect garbage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -354,6 +381,8 @@ pub struct VolumeBackups {
     pub last_ms: BTreeMap<String, u64>,
     /// Why backups are failing, for each target where they are.
     pub errors: BTreeMap<String, String>,
+    /// What is missing or damaged, for each target where something is.
+    pub damage: BTreeMap<String, String>,
     /// The target of its continuous protection.
     pub protected_to: Option<String>,
     /// Whether its data is still arriving. It can be used meanwhile.

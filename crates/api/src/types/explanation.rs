@@ -106,6 +106,10 @@ pub enum Cause {
     Throttled,
     /// The client limits the throughput, or its requests fail.
     Client,
+    /// A backup, a restore or a standby fails, or continuous protection is behind.
+    BackupTransfer,
+    /// Objects in a backup target are missing or damaged.
+    BackupDamage,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

@@ -3,13 +3,13 @@
 
 use super::{Appended, Protected, Shipment, gather::Segment};
 use crate::{
-    Error, Repository, Result, Root, lock,
+    Error, LogEnd, Repository, Result, Root, lock,
     log::{self, Summary},
     root::{Mark, Run},
 };
 use bytes::Bytes;
 use holdfast_types::mutant::{Mutant, active};
-use std::time::Duration;
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 use tokio::sync::{mpsc, watch};
 
 /// How long a new engine waits for its predecessor to upload more of its last changes.
@@ -31,6 +31,8 @@ struct Uploader<'a> {
     last_run: Option<u64>,
     root_ms: u64,
     keep_ms: u64,
+    /// The shipment's count of rechecks when the root was last read.
+    rechecks: u64,
 }
 
 pub(super) async fn run(
@@ -39,8 +41,15 @@ pub(super) async fn run(
     mut queue: mpsc::UnboundedReceiver<Segment>,
     appended: watch::Sender<Option<Appended>>,
 ) -> Result<()> {
-    let mut uploader =
-        Uploader { shipment, volume, open: None, last_run: None, root_ms: 0, keep_ms: 0 };
+    let mut uploader = Uploader {
+        shipment,
+        volume,
+        open: None,
+        last_run: None,
+        root_ms: 0,
+        keep_ms: 0,
+        rechecks: 0,
+    };
     let mut written_bytes = 0;
     while let Some(mut segment) = queue.recv().await {
         let batch = std::mem::take(&mut segment.batch);
@@ -85,7 +94,12 @@ pub(super) async fn run(
                 state.lost_since_ms = None;
             }
         }
-        appended.send_replace(Some(Appended { run, head, written_bytes }));
+        appended.send_replace(Some(Appended {
+            run,
+            head,
+            written_bytes,
+            rechecks: uploader.rechecks,
+        }));
     }
     Ok(())
 }
@@ -126,7 +140,8 @@ impl Uploader<'_> {
             None => {
                 let is_fresh = self.shipment.host.now_ms().abs_diff(self.root_ms)
                     < ROOT_INTERVAL_MS
-                    && self.keep_ms == self.volume.keep_ms();
+                    && self.keep_ms == self.volume.keep_ms()
+                    && self.rechecks == self.shipment.rechecks.load(SeqCst);
                 let (run, head) = match self.open.take() {
                     Some(open) if is_fresh && continues(&open.1, &summary) => open,
                     _ => self.find_run(&repository, &summary, start_ms).await?,
@@ -141,6 +156,7 @@ impl Uploader<'_> {
         let created =
             repository.target.create(&repository.log_name(end.next - 1), parts.collect()).await?;
         (*attempt, self.open) = (None, created.then_some((run, end)));
+        repository.saw(0, self.open.map(|(run, head)| LogEnd { run, head }));
         Ok(self.open)
     }
 
@@ -157,6 +173,7 @@ impl Uploader<'_> {
             Ok(()) if root.epoch > *epoch => Err(Error::Superseded),
             checked => checked,
         };
+        self.rechecks = self.shipment.rechecks.load(SeqCst);
         let (mut waited_for, mut deadline_ms) = (None, 0);
         let (timeline, continued) = loop {
             let timeline = repository.timeline().await?;
@@ -184,6 +201,10 @@ impl Uploader<'_> {
             }
             host.sleep(HANDOVER_POLL).await;
         };
+        // A check in another cluster has only the root to report damage in.
+        if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {
+            self.rechecks = self.shipment.rechecks.fetch_add(1, SeqCst) + 1;
+        }
         let start = Mark {
             next: timeline.next_free,
             lsn: summary.after_lsn,
@@ -200,7 +221,8 @@ impl Uploader<'_> {
             // Another shipper may have started a run since, whose head is not known here, and a
             // collector may be deleting objects below the floor.
             let last = |runs: &[Run]| runs.last().map(|run| (run.id, run.closed));
-            if last(&root.runs) != last(&timeline.runs) || root.log_floor > start.next {
+            let floor = root.runs.last().map_or(0, |run| run.head.next).max(root.log_floor);
+            if last(&root.runs) != last(&timeline.runs) || floor > start.next {
                 return Ok(false);
             }
             // Appending does not read the root, so no earlier engine may close the run from now on.

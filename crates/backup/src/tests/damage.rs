@@ -8,7 +8,7 @@ use crate::{Error, Point, Result};
 use std::{fs, path::Path};
 
 /// Copies a directory, and returns the names of its files in order.
-fn copy(from: &Path, to: &Path, prefix: &str) -> Vec<String> {
+pub(super) fn copy(from: &Path, to: &Path, prefix: &str) -> Vec<String> {
     fs::create_dir_all(to.join(prefix)).unwrap();
     let mut names = Vec::new();
     for entry in fs::read_dir(from.join(prefix)).unwrap() {
@@ -25,7 +25,7 @@ fn copy(from: &Path, to: &Path, prefix: &str) -> Vec<String> {
 }
 
 /// Restores everything that is listed, and asserts that what succeeds is right. Returns the errors.
-async fn restore_everything(directory: &Path) -> Result<Vec<Error>> {
+pub(super) async fn restore_everything(directory: &Path) -> Result<Vec<Error>> {
     let rig = Rig::new(directory);
     rig.target(1).check().await?;
     let repository = rig.repository();
@@ -37,7 +37,7 @@ async fn restore_everything(directory: &Path) -> Result<Vec<Error>> {
             points.push(timeline.at(time_ms).await);
         }
     }
-    let mut errors = Vec::new();
+    let mut errors = Vec::from_iter(timeline.uncertainty());
     for point in points {
         let restored = async {
             let point = point?;

@@ -161,8 +161,13 @@ impl Source for Snapshot {
         true
     }
 
-    fn changes(&self, _: Option<SnapshotId>, _: u64) -> BoxFuture<'_, Result<crate::ChangedSlots>> {
-        Box::pin(future::ok((crate::blocks::runs(&self.changed), None)))
+    fn changes(
+        &self,
+        since: Option<SnapshotId>,
+        _: u64,
+    ) -> BoxFuture<'_, Result<crate::ChangedSlots>> {
+        let all: Vec<_> = self.slots.keys().copied().collect();
+        Box::pin(future::ok((crate::blocks::runs(since.map_or(&all, |_| &self.changed)), None)))
     }
 }
 

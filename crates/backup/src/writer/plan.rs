@@ -6,6 +6,7 @@ use crate::{
     LEAF_SLOTS, Result, SLOT,
     blocks::PIECE_SLOTS,
     crypto::Hash,
+    damage::unless_lost,
     pack::{ChunkRef, PackId},
     tree::{LEAF, Node, Tree},
 };
@@ -117,7 +118,12 @@ pub(super) fn pieces<'a>(job: &'a Job<'a>, trees: [&'a Tree; 2]) -> BoxStream<'a
 
 async fn plan(job: &Job<'_>, trees: [&Tree; 2], changed: Vec<u64>) -> Result<Vec<Piece>> {
     let index = changed[0] / LEAF_SLOTS;
-    let (old, parent) = (trees[0].node(LEAF, index).await?, trees[1].node(LEAF, index).await?);
+    let old = trees[0].node(LEAF, index).await?;
+    // What the parent has lost is uploaded again.
+    let mut parent = unless_lost(trees[1].node(LEAF, index).await)?.unwrap_or_default();
+    let lost: Vec<_> =
+        parent.children(index).filter(|(_, it)| job.inventory.fault(it).is_some()).collect();
+    lost.into_iter().for_each(|(slot, _)| Arc::make_mut(&mut parent).set(slot, None));
     let mut usage = BTreeMap::<PackId, usize>::new();
     parent.children(index).for_each(|(_, chunk)| *usage.entry(chunk.pack).or_default() += 1);
     let mut packs: Vec<_> = usage.into_iter().collect();

@@ -63,9 +63,27 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Download a backup and check all its data. The exit code is 1 if an object is missing or
-    /// damaged.
-    Verify(OneBackupArgs),
+    /// Download and check a backup, all backups and the log of a volume, or a whole target.
+    ///
+    /// The exit code is 1 if an object is missing or damaged. The damage is recorded, so that the
+    /// next backup uploads that data again.
+    Verify {
+        /// The backup or the stored volume. The default is every volume in the target.
+        #[arg(value_name = "VOLUME[@BACKUP]")]
+        source: Option<BackupRef>,
+        /// Only check that every object exists with its size.
+        #[arg(long)]
+        quick: bool,
+        /// Delete the volume's damaged backups, and give up its lost roots and log objects.
+        #[arg(long, requires = "source")]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        from: FromArg,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Delete backups or cancel running ones, without asking for confirmation.
     ///
     /// All other backups stay complete. Space is reclaimed after the target's grace period.

@@ -6,6 +6,7 @@ mod protection;
 mod restore;
 pub(super) mod summary;
 mod tables;
+mod verify;
 mod wait;
 
 pub(crate) use protection::standby;
@@ -15,8 +16,8 @@ pub(super) use restore::restore;
 use super::{counted, show, snapshot::interval_s, unless_gone};
 use crate::{
     args::{
-        ApiArgs, BackupCommand, BackupCreateArgs, BackupScheduleCommand, OneBackupArgs, Output,
-        TargetAddArgs, TargetCommand, time,
+        ApiArgs, BackupCommand, BackupCreateArgs, BackupScheduleCommand, Output, TargetAddArgs,
+        TargetCommand, time,
     },
     failure::Failure,
     print::remark,
@@ -63,7 +64,11 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
             let found = api.client().await?.transfers(filter).await?;
             show(&found, output.output, |found| tables::transfers(found))?;
         }
-        BackupCommand::Verify(args) => return verify(args).await,
+        BackupCommand::Verify { source, quick, accept_data_loss, from, output, api } => {
+            let scope = verify::Scope::new(source.as_ref(), *quick, *accept_data_loss)?;
+            let (client, target) = connect(api, from.from.as_deref()).await?;
+            return scope.verify(&client, &target, output.output).await;
+        }
         BackupCommand::Delete { backups, from, api } => {
             let (client, target) = connect(api, from.from.as_deref()).await?;
             for backup in backups {
@@ -231,21 +236,9 @@ fn show_listing(
     output: Output,
 ) -> Result<ExitCode, Failure> {
     show(&found, output, |found| tables::listing(found))?;
+    found.iter().filter_map(|it| it.volume.damage.first()).for_each(|damage| remark(damage));
     problems.extend(found.iter().filter_map(|it| it.volume.error.clone()));
     Ok(report(&problems))
-}
-
-async fn verify(args: &OneBackupArgs) -> Result<ExitCode, Failure> {
-    let (client, target) = connect(&args.api, args.from.from.as_deref()).await?;
-    let verified = client.verify_backup(&target, &args.backup.to_string()).await?;
-    show(&verified, args.output.output, |it| {
-        let verdict = match it.problems.len() as u64 {
-            0 => "is intact".to_owned(),
-            count => format!("is DAMAGED, with {}", counted(count, "problem")),
-        };
-        format!("backup {} {verdict}; {} verified\n", args.backup, size::show(it.data_bytes))
-    })?;
-    Ok(report(&verified.problems))
 }
 
 async fn schedule(command: &BackupScheduleCommand) -> Result<(), Failure> {

@@ -35,7 +35,7 @@ mod volumes;
 pub(crate) mod tests;
 
 pub use attachment_generations::AttachmentGeneration;
-pub use backups::{BACKUP_LABEL, BackupChange, BackupRejection};
+pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection};
 pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
 use model::RoleChange;

@@ -8,6 +8,7 @@ mod schedules;
 mod stored;
 pub(super) mod targets;
 pub(super) mod transfers;
+mod verify;
 
 pub use stored::stored_volume;
 
@@ -19,7 +20,8 @@ use holdfast_api::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, GarbageCollected,
         PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason, ResolveVolume,
-        RestoreVolume, SetBackupSchedule, StoredVolume, Transfer, VolumeFilter,
+        RestoreVolume, SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored,
+        VolumeFilter,
     },
 };
 use holdfast_backup::{Error, Target};
@@ -70,7 +72,15 @@ impl BackupApi for ApiService {
     }
 
     fn verify_backup(&self, target: String, backup: String) -> ServiceFuture<'_, BackupVerified> {
-        Box::pin(async move { stored::verify(&open(&self.member, &target).await?, &backup).await })
+        Box::pin(async move { verify::backup(&open(&self.member, &target).await?, &backup).await })
+    }
+
+    fn verify_stored(
+        &self,
+        target: String,
+        request: VerifyStored,
+    ) -> ServiceFuture<'_, Vec<StoredVerified>> {
+        Box::pin(async move { verify::stored(&open(&self.member, &target).await?, request).await })
     }
 
     fn collect_garbage(

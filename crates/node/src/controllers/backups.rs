@@ -1,6 +1,7 @@
 //! Runs the transfers between this node's engines and backup targets (ADR 0054).
 
 mod blocks;
+pub(crate) mod checks;
 pub(crate) mod collector;
 pub(crate) mod detached;
 mod inflow;
@@ -10,6 +11,7 @@ pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod targets;
 mod upload;
+mod witness;
 
 pub(crate) use settings::stored_settings;
 

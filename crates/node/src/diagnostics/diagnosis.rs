@@ -47,6 +47,7 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
         load::competition(&mut report, volume);
         load::client(&mut report, volume);
     }
+    backups::targets(&mut report);
     let mut findings = report.findings;
     // A limit or a client that leaves capacity unused matters more than the extent of that capacity.
     let is_of_capacity = |cause| !matches!(cause, Cause::Throttled | Cause::Client);

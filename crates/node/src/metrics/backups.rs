@@ -9,7 +9,7 @@ pub(super) fn write(member: &NodeContext, page: &mut MetricsPage) {
     let catalogue = member.catalogue();
     let leads = member.meta.status().leader == Some(member.me.id);
     type Value<'a> = &'a dyn Fn(&Volume, &TargetName) -> Option<u64>;
-    let each: [(&str, &str, Value<'_>); 3] = [
+    let each: [(&str, &str, Value<'_>); 6] = [
         (
             "holdfast_backup_last_success_timestamp_seconds",
             "Time of the data in a volume's newest backup. Before the first one, the time at which \
@@ -32,6 +32,23 @@ pub(super) fn write(member: &NodeContext, page: &mut MetricsPage) {
             &|volume, target| {
                 Some(volume.backup_results.get(target).is_some_and(|it| it.error.is_some()).into())
             },
+        ),
+        (
+            "holdfast_backup_damaged",
+            "1 if an object that a volume's backups or log need is missing or damaged, else 0.",
+            &|volume, target| Some(volume.backup_damage(target).is_some().into()),
+        ),
+        (
+            "holdfast_backup_last_check_timestamp_seconds",
+            "Time of the last check that all of a volume's objects exist.",
+            &|volume, target| {
+                Some(volume.backup_check(target)?.checked_ms / 1000).filter(|s| *s > 0)
+            },
+        ),
+        (
+            "holdfast_backup_last_read_timestamp_seconds",
+            "Time at which the checks last finished reading all of a volume's objects.",
+            &|volume, target| Some(volume.backup_check(target)?.read_ms / 1000).filter(|s| *s > 0),
         ),
     ];
     for (metric, help, value) in each {

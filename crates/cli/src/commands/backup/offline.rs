@@ -6,6 +6,7 @@ use crate::{
     commands::show,
     failure::Failure,
     image::{Format, OutputImage},
+    print::remark,
     progress::Progress,
     size,
     stop::Interrupts,
@@ -61,7 +62,7 @@ async fn read(target: &Target, url: &str, volume: Option<&str>) -> Result<Vec<Fo
         _ => (target.repositories().await?, volume),
     };
     let read = stream::iter(ids).map(|id| async move {
-        let timeline = target.repository(id).timeline().await;
+        let timeline = target.repository(id).timeline().await.and_then(Timeline::unless_all_lost);
         let volume = holdfast_node::stored_volume(url, id, timeline.as_ref());
         Found { id, timeline: timeline.ok(), volume }
     });
@@ -101,12 +102,16 @@ async fn choose(
         let point = match (backup, at_ms) {
             (Some(backup), _) => backup.into(),
             (None, Some(at_ms)) => timeline.at(at_ms).await?,
-            (None, None) => timeline.latest().await?,
+            (None, None) => timeline.newest().await?,
         };
+        if let Some(error) = timeline.uncertainty() {
+            remark(&format!("the target may have had a newer state: {error}"));
+        }
         return Ok((id, point));
     }
     let ids: Vec<_> = matching.iter().map(|(id, _)| id.to_string()).collect();
-    let unreadable = all.iter().find_map(|it| it.volume.error.clone());
+    let lost = all.iter().find_map(|it| Some(it.timeline.as_ref()?.uncertainty()?.to_string()));
+    let unreadable = lost.or_else(|| all.iter().find_map(|it| it.volume.error.clone()));
     let spans: Vec<_> = all.iter().flat_map(|it| &it.volume.restorable).map(tables::span).collect();
     Err(Failure::from(match (unreadable, at_ms) {
         _ if !ids.is_empty() => format!(

@@ -114,6 +114,7 @@ async fn restore_all(
                 }
             }
         };
+        stored.damage.iter().take(1).for_each(|it| remark(&format!("volume {name}: {it}")));
         if let ("failed", Some(reason)) = (result, &reason) {
             let name = if name.is_empty() { &stored.id } else { name };
             problems.push(format!("volume {name}: {reason}"));

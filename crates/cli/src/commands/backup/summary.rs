@@ -57,6 +57,7 @@ pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static 
         ),
         (fails(TransferKind::Restore), "stalled restores"),
         (fails(TransferKind::Standby), "stalled standbys"),
+        (!volume.backups.damage.is_empty(), "volumes with damaged backups"),
     ];
     checks.into_iter().filter_map(|(applies, heading)| applies.then_some(heading)).collect()
 }
@@ -79,7 +80,7 @@ pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
         backups.last_ms.values().max().map(|last_ms| format!("backup {} ago", age(*last_ms))),
     );
     if !problems(volume, all).is_empty() {
-        parts.push("FAILING".to_owned());
+        parts.push(if backups.damage.is_empty() { "FAILING" } else { "DAMAGED" }.to_owned());
     }
     parts.join(", ")
 }
@@ -112,6 +113,9 @@ pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
     }
     for (target, error) in &backups.errors {
         lines.push(("backup", format!("FAILING in {target}: {error}")));
+    }
+    for (target, damage) in &backups.damage {
+        lines.push(("backup", format!("DAMAGED in {target}: {damage}")));
     }
     for transfer in all.iter().filter(|it| it.volume == volume.name) {
         let error = transfer.error.as_ref().filter(|it| backups.errors.values().all(|e| e != *it));

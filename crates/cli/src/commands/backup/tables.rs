@@ -51,7 +51,8 @@ pub(super) fn targets(targets: &[BackupTargetStatus]) -> String {
 }
 
 fn state(backup: &BackupStatus) -> String {
-    if backup.complete { "complete" } else { "uploading" }.to_owned()
+    let uploaded = if backup.damaged { "DAMAGED" } else { "complete" };
+    if backup.complete { uploaded } else { "uploading" }.to_owned()
 }
 
 /// A row for each backup. The ids appear if a name stands for several stored volumes.

@@ -129,6 +129,15 @@ pub enum BackupChange {
         /// A new id, under which the volume's backups are stored in that target.
         repository: VolumeId,
     },
+    /// Merges what a node has seen or checked in a target into the volume's record of it.
+    NoteCheck {
+        /// The volume.
+        volume: VolumeId,
+        /// The target.
+        target: TargetName,
+        /// The report.
+        check: Box<super::BackupCheck>,
+    },
 }
 
 impl BackupChange {
@@ -136,6 +145,7 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
+            Self::NoteCheck { .. } => FeatureLevel::V6,
             Self::PutTarget(..)
             | Self::RemoveTarget(_)
             | Self::Begin(_)

@@ -4,10 +4,12 @@
 //! work and no client gets a maintenance engine.
 
 mod change;
+mod checks;
 mod inflows;
 mod jobs;
 
 pub use change::{BackupChange, BackupRejection};
+pub use checks::BackupCheck;
 pub use jobs::BACKUP_LABEL;
 
 use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
@@ -93,6 +95,9 @@ impl Catalogue {
             BackupChange::End { export, job, is_complete } => {
                 self.end_job(*export, *job, *is_complete)
             }
+            BackupChange::NoteCheck { volume, target, check } => {
+                self.note_check(*volume, target, check)
+            }
             BackupChange::NoteError { volume, target, error } => {
                 self.note_error(*volume, target, error)
             }
@@ -162,6 +167,7 @@ impl Catalogue {
             }
             let id = volume.id;
             if volume.backup_results.remove(name).is_some() {
+                volume.backup_checks.remove(name);
                 self.volumes.put(volume);
                 self.delete_backup_snapshots(id, |target, _| target == name.as_str())?;
             }

@@ -84,6 +84,8 @@ pub struct Volume {
     pub backup_jobs: Vec<BackupJob>,
     /// How the volume's backups to each target have fared.
     pub backup_results: BTreeMap<TargetName, BackupResult>,
+    /// What each target is known to hold. See [`Self::backup_check`].
+    pub backup_checks: BTreeMap<TargetName, crate::BackupCheck>,
     /// The backup schedules.
     pub backup_schedules: BTreeMap<SnapshotName, BackupSchedule>,
     /// The continuous protection. It begins when the inflow has ended.
@@ -144,6 +146,7 @@ fields!(Volume {
         39 => qos,
         40 => inflow_guard,
         41 => copied_state,
+        44 => backup_checks,
     }
     custom: { role in role }
 });
@@ -186,6 +189,7 @@ impl From<VolumeSummary> for Volume {
             labels: BTreeMap::new(),
             backup_jobs: Vec::new(),
             backup_results: BTreeMap::new(),
+            backup_checks: BTreeMap::new(),
             backup_schedules: BTreeMap::new(),
             protection: None,
             inflow_guard: InflowGuard::Unmarked,

@@ -105,7 +105,7 @@ impl Standby<'_> {
     async fn assess(&self) -> Result<Promotion, ErrorBody> {
         let (held_ms, timeline) = (self.held_ms().await.unwrap_or(0), self.timeline().await?);
         let latest = timeline.latest().await.map_err(failed)?;
-        let complete = latest.stopped && held_ms <= latest.time_ms && is_protected(&timeline);
+        let complete = latest.stopped && held_ms <= latest.time_ms && shows_every_write(&timeline);
         let mut outlook = describe(false, latest.time_ms.max(held_ms), complete);
         if let Some(head_ms) = timeline.unrestorable_after(&latest) {
             outlook.summary += &format!(
@@ -170,15 +170,16 @@ impl Standby<'_> {
             && let Some((until_ms, complete)) = timeline.root.taken_over
             && held_ms.is_none_or(|held_ms| held_ms == until_ms)
         {
-            result = describe(true, until_ms, complete && is_protected(&timeline));
+            result = describe(true, until_ms, complete && shows_every_write(&timeline));
         }
         Ok(result)
     }
 }
 
 /// Without protection, the old cluster attaches and writes the volume without a trace in the target.
-fn is_protected(timeline: &Timeline) -> bool {
-    stored_settings(&timeline.root).protection_keep_s.is_some()
+/// A lost root or log object may have been such a trace.
+fn shows_every_write(timeline: &Timeline) -> bool {
+    stored_settings(&timeline.root).protection_keep_s.is_some() && timeline.uncertainty().is_none()
 }
 
 fn describe(promoted: bool, until_ms: u64, complete: bool) -> Promotion {

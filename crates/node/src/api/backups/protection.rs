@@ -124,7 +124,8 @@ pub(super) async fn status(
         keep_s: protection.keep_s,
         state: state.to_owned(),
         lag_ms: report.and_then(|it| it.lag_ms),
-        error: error.or(timeline.err()),
+        error: error
+            .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string))),
         gaps: restorable.windows(2).map(gap).filter(|gap| gap.from_ms <= gap.until_ms).collect(),
         restorable,
     })

@@ -124,7 +124,11 @@ pub(super) async fn restore(
         }
     };
     apply_settings(service, opened, &errors::volume(member, &name)?, &settings, &request).await?;
-    Ok((name, notice))
+    let damage = stored
+        .timeline
+        .uncertainty()
+        .map(|it| format!("the target may have had a newer state: {it}"));
+    Ok((name, volumes::both(notice, damage)))
 }
 
 /// Whether `held` is the result of the same request. The newest state changes, and the name of a
@@ -240,7 +244,7 @@ async fn point(
         return backup
             .ok_or_else(|| stored::not_found(&opened.name, &format!("backup {volume}@{name}")));
     }
-    let Some(at_ms) = request.at_ms else { return timeline.latest().await.map_err(failed) };
+    let Some(at_ms) = request.at_ms else { return timeline.newest().await.map_err(failed) };
     if let Some(at_ms) = effective_time(opened, timeline, at_ms) {
         return timeline.at(at_ms).await.map_err(failed);
     }

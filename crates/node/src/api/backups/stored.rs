@@ -1,17 +1,17 @@
-//! Finds, lists, verifies and deletes what a target holds.
+//! Finds, lists and deletes what a target holds.
 
 use super::{Opened, failed, invalid, propose};
 use crate::controllers::backups::stored_settings;
 use futures_util::{StreamExt as _, stream};
-use holdfast_api::types::{
-    BackupStatus, BackupVerified, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan,
-};
-use holdfast_backup::{Backup, Error, Image, Purpose, Repository, Timeline};
+use holdfast_api::types::{BackupStatus, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan};
+use holdfast_backup::{Backup, Check, Error, Purpose, Repository, Timeline};
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 
 /// The repositories that are read at the same time.
 const READS_MAX: usize = 32;
+/// How long the deletion of a damaged backup waits for the status to follow. It does so later otherwise.
+const RECHECK_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A repository and its current contents.
 pub(super) struct Stored {
@@ -33,16 +33,19 @@ impl Opened<'_> {
 
     /// Reads the repositories that have the name or id `volume`, or all. One that cannot be read may
     /// have any name, so it is always included.
-    async fn read_all(
+    pub(super) async fn read_all(
         &self,
         volume: Option<&str>,
     ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
         self.target.check().await.map_err(failed)?;
         let (ids, name) = match volume.map(str::parse) {
             Some(Ok(id)) => (vec![id], None),
-            _ => (self.target.repositories().await.map_err(failed)?, volume),
+            _ => (self.member.backups.repositories(&self.name).await.map_err(failed)?, volume),
         };
-        let read = stream::iter(ids).map(|id| async move { (id, self.read(id).await) });
+        let read = stream::iter(ids).map(|id| async move {
+            let read = self.read(id).await;
+            (id, read.and_then(|it| Ok(Stored { timeline: it.timeline.unless_all_lost()?, ..it })))
+        });
         let mut all: Vec<_> = read.buffered(READS_MAX).boxed().collect().await;
         let matches =
             |it: &Stored| !it.timeline.root.is_empty() && name.is_none_or(|name| it.name() == name);
@@ -65,6 +68,10 @@ impl Opened<'_> {
             let stored = self.read(id).await.map_err(failed)?;
             if !stored.timeline.root.is_empty() && has(&stored.timeline) {
                 return Ok(stored);
+            }
+            // What is lost may have had it, so a namesake must not stand in.
+            if let Some(error) = stored.timeline.uncertainty() {
+                return Err(failed(error));
             }
         }
         let (mut found, mut unreadable) = (Vec::new(), None);
@@ -90,6 +97,7 @@ impl Opened<'_> {
             let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
             return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
         }
+        let unreadable = others.iter().find_map(|it| it.timeline.uncertainty()).or(unreadable);
         if let (true, Some(error)) = (matching.is_empty(), unreadable) {
             return Err(failed(error));
         }
@@ -101,7 +109,7 @@ impl Opened<'_> {
     }
 
     /// Finds the complete backup `VOLUME@NAME`.
-    async fn find_backup(&self, text: &str) -> Result<(Stored, Backup), ErrorBody> {
+    pub(super) async fn find_backup(&self, text: &str) -> Result<(Stored, Backup), ErrorBody> {
         let (volume, name) = split(text)?;
         let stored = self.find(volume, |timeline| timeline.root.backup(name).is_some()).await?;
         let backup = stored.timeline.root.backup(name).cloned();
@@ -173,6 +181,7 @@ fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backu
         volume_id: id.to_string(),
         name: backup.name.clone(),
         complete: true,
+        damaged: timeline.root.is_damaged(backup),
         taken_ms: backup.taken_ms,
         completed_ms: Some(backup.completed_ms),
         size_bytes: backup.size_bytes,
@@ -212,6 +221,7 @@ pub fn stored_volume(
         settings: stored_settings(root),
         backups: root.listed().iter().map(|it| backup_status(target, id, timeline, it)).collect(),
         restorable: spans(timeline),
+        damage: timeline.problems().iter().map(ToString::to_string).collect(),
         ..empty
     }
 }
@@ -247,14 +257,6 @@ pub(super) async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus
     Ok(describe(&opened.name, &stored, &backup))
 }
 
-pub(super) async fn verify(opened: &Opened<'_>, text: &str) -> Result<BackupVerified, ErrorBody> {
-    let (stored, backup) = opened.find_backup(text).await?;
-    let image = Image::open(&stored.repository, (&backup).into()).await.map_err(failed)?;
-    let verified = image.verify().await.map_err(failed)?;
-    let data_bytes = verified.data_bytes.min(backup.size_bytes);
-    Ok(BackupVerified { data_bytes, problems: verified.problems.into_iter().collect() })
-}
-
 pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     let (member, (volume, name)) = (opened.member, split(text)?);
     opened.writable()?;
@@ -270,6 +272,14 @@ pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorB
         None => {
             let (stored, backup) = opened.find_backup(text).await?;
             stored.repository.delete_backup(backup.id).await.map_err(failed)?;
+            if stored.timeline.root.is_damaged(&backup) {
+                let check = member.backups.check_or_log(
+                    &opened.name,
+                    stored.repository.id(),
+                    Check::default(),
+                );
+                let _ = tokio::time::timeout(RECHECK_MAX, check).await;
+            }
             "deleted"
         }
     };

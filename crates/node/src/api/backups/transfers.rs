@@ -16,6 +16,11 @@ pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
     let results = || volume.backup_results.iter().map(|(target, it)| (target.to_string(), it));
     VolumeBackups {
         last_ms: results().filter_map(|(target, it)| Some((target, it.last_ms?))).collect(),
+        damage: volume
+            .backup_checks
+            .keys()
+            .filter_map(|it| Some((it.to_string(), volume.backup_damage(it)?.clone())))
+            .collect(),
         errors: results().filter_map(|(target, it)| Some((target, it.error.clone()?))).collect(),
         protected_to: volume.protection.as_ref().map(|it| it.target.to_string()),
         restoring: volume.inflow().is_some() && !volume.is_standby(),
@@ -42,7 +47,7 @@ pub(super) async fn report(
     ask(member, node, query).await.into_iter().find(|report| report.role == role)
 }
 
-pub(super) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transfer> {
+pub(in crate::api) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transfer> {
     let catalogue = latest(member).await;
     let mut wanted = Vec::new();
     for volume in catalogue.volumes_with_backups() {

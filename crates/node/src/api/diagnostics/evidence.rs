@@ -4,6 +4,7 @@
 use super::{activity::ClusterLoad, health_summary::ClusterHealth};
 use crate::{
     api::{
+        backups::transfers,
         rebuild_progress,
         view::{ClusterView, stale_reason},
     },
@@ -19,10 +20,15 @@ use crate::{
     security::volume_keys,
 };
 use futures_util::future::join_all;
-use holdfast_api::types::{ActivitySort, DiskFullness, NodeRole, VolumeStatus};
+use holdfast_api::types::{
+    ActivitySort, DiskFullness, NodeRole, Transfer, VolumeBackups, VolumeStatus,
+};
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// The time that a probe or a key source gets. A starved node answers late, and is the very node
@@ -57,9 +63,10 @@ pub(super) async fn of_volume(member: &NodeContext, volume: &Volume) -> Evidence
     };
     let key_nodes: Vec<_> = key_nodes.into_iter().filter(|node| evidence.is_up(*node)).collect();
     let keys = join_all(key_nodes.into_iter().map(|node| key_error(member, node, volume.id)));
-    let (keys, ()) = tokio::join!(keys, measure(member, &mut evidence, nodes, &traced));
+    let measured = measure(member, &mut evidence, nodes, &traced);
+    let (keys, backups, ()) = tokio::join!(keys, backups(member, Some(volume)), measured);
     evidence.volumes[0].keys = keys;
-    evidence
+    Evidence { backups, ..evidence }
 }
 
 pub(super) async fn of_cluster(
@@ -75,8 +82,30 @@ pub(super) async fn of_cluster(
     let traced = look_up(&catalogue, traced.copied().collect());
     let mut evidence = states(member, Subject::Cluster(health.summary.volumes), &examined).await;
     let nodes = evidence.nodes.keys().copied().collect();
-    measure(member, &mut evidence, nodes, &traced).await;
-    evidence
+    let (backups, ()) =
+        tokio::join!(backups(member, None), measure(member, &mut evidence, nodes, &traced));
+    Evidence { backups, ..evidence }
+}
+
+/// See [`Evidence::backups`].
+async fn backups(
+    member: &NodeContext,
+    only: Option<&Volume>,
+) -> BTreeMap<String, (VolumeBackups, Vec<Transfer>)> {
+    let catalogue = member.catalogue();
+    let is_wanted = |it: &&Volume| {
+        only.or_else(|| catalogue.by_name(&it.name)).is_some_and(|wanted| wanted.id == it.id)
+    };
+    let describe = |it: &Volume| (it.name.to_string(), (transfers::summary(it), Vec::new()));
+    let mut all: BTreeMap<_, _> =
+        catalogue.volumes_with_backups().filter(is_wanted).map(describe).collect();
+    if !all.is_empty() {
+        let listed = timeout(PROBE_MAX, transfers::list(member, only.map(|it| it.name.as_str())));
+        for transfer in listed.await.unwrap_or_default() {
+            all.entry(transfer.volume.clone()).or_default().1.push(transfer);
+        }
+    }
+    all
 }
 
 fn look_up(catalogue: &Catalogue, ids: BTreeSet<VolumeId>) -> Vec<&Volume> {

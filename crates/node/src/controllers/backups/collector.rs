@@ -1,8 +1,9 @@
 //! Collects the garbage of targets: on request, and daily on the metadata leader.
 
-use super::Backups;
+use super::{Backups, checks::share_of_day, witness::writer_of};
+use crate::clock::now_ms;
 use holdfast_api::types::GarbageCollected;
-use holdfast_backup::{Collection, Error, Repository, Result, collect};
+use holdfast_backup::{Check, Collection, Error, Repository, Result, collect};
 use holdfast_meta::TargetName;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -49,7 +50,7 @@ pub(crate) async fn collect_target(
     let target = backups.targets.open(name).await?;
     target.check().await?;
     let mut total = GarbageCollected::default();
-    for id in target.repositories().await? {
+    for id in backups.repositories(name).await? {
         let repository = target.repository(id);
         let collected = async {
             match collection(backups, name, &repository, grace_s, all).await? {
@@ -63,8 +64,26 @@ pub(crate) async fn collect_target(
             }
             Err(error) => total.problems.push(format!("volume {id}: {error}")),
         }
+        if all {
+            backups.check_or_log(name, id, Check::default()).await;
+        } else if is_of_deleted_volume(backups, name, &repository).await {
+            let daily = Check { reading: share_of_day(now_ms()), ..Check::default() };
+            backups.check_or_log(name, id, daily).await;
+        }
     }
     Ok(total)
+}
+
+/// The daily checks go by the catalogue, so they miss such a stored volume.
+async fn is_of_deleted_volume(
+    backups: &Backups,
+    name: &TargetName,
+    repository: &Repository,
+) -> bool {
+    writer_of(&backups.cluster.catalogue(), name, repository.id()).is_none()
+        && repository.root().await.is_ok_and(|root| {
+            !root.is_empty() && root.owner.is_some_and(|it| it == backups.owner(it.volume))
+        })
 }
 
 async fn collection(

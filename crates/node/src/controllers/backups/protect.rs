@@ -160,7 +160,15 @@ impl Shipper {
         let (cluster, mut failures) = (&self.engine.backups.cluster, 0_u32);
         loop {
             tokio::time::sleep(EVENT_INTERVAL).await;
-            let Some(error) = shipment.status().error else {
+            let status = shipment.status();
+            // A check that has found damage asks for a base in the catalogue.
+            let protection = cluster.volume(self.engine.volume).and_then(|it| it.protection);
+            if protection.is_some_and(|it| it.needs_base)
+                && (!status.needs_base || status.error.is_some())
+            {
+                shipment.recheck();
+            }
+            let Some(error) = status.error else {
                 if std::mem::take(&mut failures) >= 2 {
                     self.engine.note(format!("its writes are shipped to {} again", self.target));
                 }

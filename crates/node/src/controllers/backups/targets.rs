@@ -1,6 +1,9 @@
 //! Opens the catalogue's backup targets.
 
-use super::lock;
+use super::{
+    lock,
+    witness::{Observations, TargetWitness},
+};
 use crate::{
     cluster::Cluster,
     security::{Security, volume_keys},
@@ -29,6 +32,7 @@ pub(crate) struct Targets {
     cluster: Cluster,
     security: Arc<Security>,
     opened: Arc<Mutex<BTreeMap<TargetName, Arc<Opened>>>>,
+    pub(super) observations: Arc<Observations>,
 }
 
 struct Opened {
@@ -46,14 +50,21 @@ pub(crate) fn seal_credentials(key: &Key, credentials: &Credentials) -> Vec<u8> 
 
 impl Targets {
     pub(super) fn new(cluster: Cluster, security: Arc<Security>) -> Self {
-        Self { cluster, security, opened: Arc::default() }
+        Self { cluster, security, opened: Arc::default(), observations: Arc::default() }
     }
 
     /// Opens a target of the catalogue. It follows later changes of its credentials.
     pub(crate) async fn open(&self, name: &TargetName) -> Result<Target> {
         let opened = self.current(name).await?;
         let store = Arc::new(CurrentStore { targets: self.clone(), name: name.clone() });
-        Ok(Target::new(&opened.record.url, store, opened.key.clone(), Arc::new(SystemHost)))
+        let target =
+            Target::new(&opened.record.url, store, opened.key.clone(), Arc::new(SystemHost));
+        Ok(target.with_witness(Arc::new(TargetWitness {
+            cluster: self.cluster.clone(),
+            observations: self.observations.clone(),
+            target: name.clone(),
+            url: opened.record.url.clone(),
+        })))
     }
 
     /// Opens a target that need not be in the catalogue.

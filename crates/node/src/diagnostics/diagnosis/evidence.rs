@@ -2,7 +2,7 @@
 
 use super::Place;
 use crate::peer::{ProbeReport, VolumeTrace};
-use holdfast_api::types::{FillStatus, Health, HealthCounts, VolumeBackups, VolumeQos};
+use holdfast_api::types::{FillStatus, Health, HealthCounts, Transfer, VolumeBackups, VolumeQos};
 use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ pub(crate) struct Evidence {
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
     /// For the cluster, the least healthy, the slowest and the busiest volumes.
     pub(crate) volumes: Vec<VolumeEvidence>,
+    /// The subject's volumes that use a backup target, by name, each with its transfers.
+    pub(crate) backups: BTreeMap<String, (VolumeBackups, Vec<Transfer>)>,
     /// The rebuilds on the probed nodes.
     pub(crate) rebuilds: Vec<RebuildEvidence>,
     /// The active volumes whose engines run on the probed nodes.

@@ -1,0 +1,149 @@
+//! Finds the holes in the runs of the log.
+//!
+//! Only its own index says how long a log object should be. The root keeps the total size of each
+//! group whose indexes have been read, so later checks need only the listing.
+
+use super::{Findings, Selection};
+use crate::{
+    BLOCK, Repository, Result, Timeline,
+    damage::{Fault, Hole, unless_lost},
+    error::Invalid,
+    root::{Mark, Run},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::{collections::BTreeMap, ops::Range};
+
+/// The numbers in a group, which is about an hour of writes.
+const GROUP_OBJECTS: u64 = 1024;
+/// A group with fewer objects is read again, which costs less than a commit.
+const GROUP_OBJECTS_MIN: usize = 32;
+/// The objects that are read at the same time, with about 32 MiB each at most.
+const READS_MAX: usize = 6;
+/// The holes of a run. The last one takes in all further ones, which bounds the root.
+const HOLES_MAX: usize = 200;
+
+/// The part of a listing that has these numbers.
+pub(super) fn within(listed: &[(u64, u64)], numbers: Range<u64>) -> &[(u64, u64)] {
+    let rest = &listed[listed.partition_point(|it| it.0 < numbers.start)..];
+    &rest[..rest.partition_point(|it| it.0 < numbers.end)]
+}
+
+pub(super) async fn examine(
+    timeline: &Timeline,
+    listed: &[(u64, u64)],
+    selection: &Selection,
+    found: &mut Findings,
+) -> Result<()> {
+    let repository = &timeline.repository;
+    let mut groups = BTreeMap::<u64, Vec<_>>::new();
+    for run in &timeline.runs {
+        for &(number, bytes) in within(listed, run.start.next..run.head.next) {
+            let is_selected = selection.has(number, || repository.log_name(number));
+            groups.entry(number / GROUP_OBJECTS).or_default().push(Listed {
+                run: run.id,
+                number,
+                bytes,
+                is_selected,
+            });
+        }
+    }
+    let mut faults = BTreeMap::new();
+    for (group, mut objects) in groups {
+        let bytes: u64 = objects.iter().map(|it| it.bytes).sum();
+        if objects.len() >= GROUP_OBJECTS_MIN {
+            found.log_sizes.insert(group, bytes);
+        }
+        let is_unchanged = timeline.root.log_sizes.get(&group) == Some(&bytes);
+        objects.retain(|it| it.is_selected || !is_unchanged);
+        let read = |object: Listed| async move {
+            unless_lost(object.read(repository).await).map(|read| (object.number, read))
+        };
+        let mut results = stream::iter(objects).map(read).buffered(READS_MAX).boxed();
+        while let Some((number, read)) = results.try_next().await? {
+            match read {
+                Ok(data_bytes) => found.data_bytes += data_bytes,
+                Err(fault) => _ = faults.insert(number, fault),
+            }
+        }
+    }
+    for run in &timeline.runs {
+        for mut hole in holes(repository, run, listed, &faults).await? {
+            hole.accepted = timeline.holes.iter().any(|old| {
+                old.accepted
+                    && old.before.next <= hole.before.next
+                    && hole.after.next <= old.after.next
+            });
+            found.damage.holes.push(hole);
+        }
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy)]
+struct Listed {
+    run: u64,
+    number: u64,
+    bytes: u64,
+    is_selected: bool,
+}
+
+impl Listed {
+    /// Compares the object's size with its index. If it is selected, also authenticates its data, and
+    /// returns the size of that.
+    async fn read(self, repository: &Repository) -> Result<u64> {
+        let (target, (object, _)) = (&repository.target, repository.log_object(self.number).await?);
+        let (name, bytes) = (object.name.clone(), object.byte_range(0..object.frames()));
+        if object.summary.run != self.run || self.bytes < bytes.end {
+            return Err(target.invalid(&name, Invalid::MALFORMED));
+        }
+        if !self.is_selected || bytes.is_empty() {
+            return Ok(0);
+        }
+        let (sealed, key) = (target.get_exact(&name, bytes).await?, target.key.clone());
+        let data_bytes = u64::from(object.summary.data_blocks) * BLOCK;
+        let open =
+            move || object.open_frames(&key, 0..object.frames(), &sealed).map(|_| data_bytes);
+        target.host.compute(open).await.map_err(|why| target.invalid(&name, why))
+    }
+}
+
+/// The holes of `run`, with the positions that the readable objects beside them state.
+async fn holes(
+    repository: &Repository,
+    run: &Run,
+    listed: &[(u64, u64)],
+    faults: &BTreeMap<u64, Fault>,
+) -> Result<Vec<Hole>> {
+    let (mut holes, mut expected) = (Vec::<Hole>::new(), run.start.next);
+    let numbers = within(listed, run.start.next..run.head.next).iter().map(|it| it.0);
+    let readable: Vec<_> =
+        numbers.filter(|it| !faults.contains_key(it)).chain([run.head.next]).collect();
+    for next in readable {
+        if next == expected {
+            expected += 1;
+            continue;
+        }
+        let mut before = holes.last().map_or(run.start, |hole| hole.after);
+        let mut fault = faults.get(&expected).copied().unwrap_or(Fault::Missing);
+        for number in (before.next..expected).rev() {
+            match unless_lost(repository.summary(number).await)? {
+                Ok(summary) => {
+                    before = summary.end(number);
+                    break;
+                }
+                Err(earlier) => fault = earlier,
+            }
+        }
+        let mut after = run.head;
+        if next < run.head.next {
+            let Ok(summary) = unless_lost(repository.summary(next).await)? else { continue };
+            after = Mark { next, lsn: summary.after_lsn, time_ms: before.time_ms, stopped: false };
+        }
+        match holes.get_mut(HOLES_MAX - 1) {
+            Some(last) => last.after = after,
+            None => holes.push(Hole { run: run.id, before, after, fault, accepted: false }),
+        }
+        expected = next + 1;
+    }
+    Ok(holes)
+}

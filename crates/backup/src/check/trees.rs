@@ -1,0 +1,245 @@
+//! Checks the references of trees against a listing of the packs.
+
+use super::Selection;
+use crate::{
+    Repository, Result, SLOT,
+    damage::{BadPack, Fault, unless_lost},
+    lock,
+    pack::{ChunkRef, PackId},
+    tree::{LEAF, Node, TOP},
+};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Mutex,
+};
+use tokio::sync::Semaphore;
+
+/// The leaves that are examined at the same time.
+const LEAVES_MAX: usize = 16;
+/// The packs that are read at the same time, with up to 32 MiB each.
+const READS_MAX: usize = 3;
+
+/// The packs that a store has.
+pub(crate) struct Inventory {
+    sizes: BTreeMap<PackId, u64>,
+    corrupt: BTreeMap<PackId, Range<u64>>,
+}
+
+impl Inventory {
+    /// Lists the packs. The corrupt parts of those in `known` count as absent.
+    pub(crate) async fn list(repository: &Repository, known: &[BadPack]) -> Result<Self> {
+        let listed = repository.target.list(&repository.directory("packs"), "").await?;
+        let sizes = listed.iter().filter_map(|(name, bytes)| Some((PackId::parse(name)?, *bytes)));
+        let corrupt = known.iter().filter(|it| it.fault == Fault::Corrupt);
+        Ok(Self {
+            sizes: sizes.collect(),
+            corrupt: corrupt.map(|it| (it.pack, it.bytes.clone())).collect(),
+        })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.sizes.len()
+    }
+
+    /// Why `chunk` cannot be read, as far as that is known without reading it.
+    pub(crate) fn fault(&self, chunk: &ChunkRef) -> Option<Fault> {
+        let Range { start, end } = chunk.range();
+        match self.sizes.get(&chunk.pack) {
+            None => Some(Fault::Missing),
+            Some(bytes) if *bytes < end => Some(Fault::Truncated),
+            Some(_) => self
+                .corrupt
+                .get(&chunk.pack)
+                .filter(|it| it.start < end && start < it.end)
+                .map(|_| Fault::Corrupt),
+        }
+    }
+
+    /// What `bytes` in the packs of `attempt`, a random number, add to a digest.
+    pub(crate) fn weight(attempt: u64, bytes: u64) -> u64 {
+        (attempt | 1).wrapping_mul(bytes)
+    }
+
+    /// A sum that changes when a pack appears, disappears, shrinks or is found corrupt.
+    pub(crate) fn digest(&self) -> u64 {
+        let usable = |(pack, bytes): (&PackId, &u64)| {
+            let corrupt = self.corrupt.get(pack).map_or(0, |it| it.end.saturating_sub(it.start));
+            Self::weight(pack.attempt, bytes.wrapping_sub(corrupt))
+        };
+        self.sizes.iter().map(usable).fold(0, u64::wrapping_add)
+    }
+
+    /// Whether every node of `tree` can be read, and every chunk is present.
+    pub(crate) async fn has_tree(
+        &self,
+        repository: &Repository,
+        tree: Option<ChunkRef>,
+    ) -> Result<bool> {
+        let selection = Selection::default();
+        let walk = Walk::new(repository, self, &selection);
+        let is_intact = walk.is_intact(tree, None).await?;
+        walk.finish()
+            .0
+            .iter()
+            .for_each(|it| repository.target.suspect(&repository.pack_name(it.pack)));
+        Ok(is_intact)
+    }
+}
+
+/// A walk over trees that share subtrees.
+pub(super) struct Walk<'a> {
+    repository: &'a Repository,
+    inventory: &'a Inventory,
+    selection: &'a Selection,
+    reads: Semaphore,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    packs: BTreeMap<PackId, BadPack>,
+    /// The packs and offsets of corrupt chunks, and of the nodes with damage in or below them.
+    bad: BTreeSet<(PackId, u32)>,
+    data_bytes: u64,
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(
+        repository: &'a Repository,
+        inventory: &'a Inventory,
+        selection: &'a Selection,
+    ) -> Self {
+        Self {
+            repository,
+            inventory,
+            selection,
+            reads: Semaphore::new(READS_MAX),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Examines `tree`, except for what it shares with `previous`, which was examined before.
+    pub(super) async fn is_intact(
+        &self,
+        tree: Option<ChunkRef>,
+        previous: Option<ChunkRef>,
+    ) -> Result<bool> {
+        match tree {
+            Some(top) => self.visit(TOP, top, previous).await,
+            None => Ok(true),
+        }
+    }
+
+    /// The damaged packs, and the data that was read and found intact.
+    pub(super) fn finish(self) -> (Vec<BadPack>, u64) {
+        let state = lock(&self.state);
+        (state.packs.values().cloned().collect(), state.data_bytes)
+    }
+
+    fn note(&self, chunk: &ChunkRef, fault: Fault) {
+        let (mut state, Range { start, end }) = (lock(&self.state), chunk.range());
+        let new = BadPack { pack: chunk.pack, fault, bytes: start..end };
+        let bad = state.packs.entry(chunk.pack).or_insert(new);
+        (bad.fault, bad.bytes) =
+            (bad.fault.max(fault), bad.bytes.start.min(start)..bad.bytes.end.max(end));
+    }
+
+    fn is_bad(&self, chunk: &ChunkRef) -> bool {
+        lock(&self.state).bad.contains(&(chunk.pack, chunk.offset))
+    }
+
+    fn set_bad(&self, chunk: &ChunkRef) {
+        lock(&self.state).bad.insert((chunk.pack, chunk.offset));
+    }
+
+    /// Reads a node, or notes why that is impossible.
+    async fn node(&self, chunk: Option<ChunkRef>) -> Result<Option<Node>> {
+        let Some(chunk) = chunk else { return Ok(None) };
+        let read = match self.inventory.fault(&chunk) {
+            Some(fault) => Err(fault),
+            None => unless_lost(self.repository.node(Some(chunk)).await)?,
+        };
+        Ok(read.inspect_err(|fault| self.note(&chunk, *fault)).ok())
+    }
+
+    fn visit(
+        &self,
+        level: u8,
+        chunk: ChunkRef,
+        previous: Option<ChunkRef>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            if Some(chunk) == previous {
+                return Ok(!self.is_bad(&chunk));
+            }
+            let is_intact = match self.node(Some(chunk)).await? {
+                None => false,
+                Some(leaf) if level == LEAF => self.leaf(&leaf, previous).await?,
+                Some(node) => {
+                    let previous = self.node(previous).await?.unwrap_or_default();
+                    let children: Vec<_> =
+                        node.children(0).map(|(at, it)| (it, previous.get(at))).collect();
+                    let below = stream::iter(children)
+                        .map(|(it, previous)| self.visit(level - 1, it, previous));
+                    let below = below.buffered(if level == TOP { 1 } else { LEAVES_MAX }).boxed();
+                    !below.try_collect::<Vec<_>>().await?.contains(&false)
+                }
+            };
+            if !is_intact {
+                self.set_bad(&chunk);
+            }
+            Ok(is_intact)
+        })
+    }
+
+    async fn leaf(&self, leaf: &Node, previous: Option<ChunkRef>) -> Result<bool> {
+        let (mut is_complete, mut selected) = (true, BTreeMap::<PackId, Vec<_>>::new());
+        for (at, chunk) in leaf.children(0) {
+            match self.inventory.fault(&chunk) {
+                Some(fault) => {
+                    self.note(&chunk, fault);
+                    is_complete = false;
+                }
+                None => selected.entry(chunk.pack).or_default().push((at, chunk)),
+            }
+        }
+        selected.retain(|pack, _| self.selection.has_pack(self.repository, *pack));
+        let previous =
+            self.node(previous.filter(|_| !selected.is_empty())).await?.unwrap_or_default();
+        for mut chunks in selected.into_values() {
+            chunks.retain(|(at, chunk)| previous.get(*at) != Some(*chunk));
+            let chunks = chunks.into_iter().map(|(_, chunk)| chunk).collect();
+            self.read(chunks).await?;
+        }
+        Ok(is_complete && !leaf.children(0).any(|(_, chunk)| self.is_bad(&chunk)))
+    }
+
+    /// Authenticates data chunks of one pack.
+    async fn read(&self, mut chunks: Vec<ChunkRef>) -> Result<()> {
+        let (_permit, count) = (self.reads.acquire().await, chunks.len());
+        let (bad, fault) = match unless_lost(self.repository.fetch_frames(&chunks).await)? {
+            Err(fault) => (chunks, fault),
+            Ok(frames) => {
+                let (repository, mut frames) = (self.repository.clone(), frames.into_iter());
+                let keep_corrupt = move || {
+                    let mut plain = Vec::new();
+                    chunks.retain(|chunk| {
+                        plain.clear();
+                        let frame = frames.next().unwrap_or_default();
+                        repository.open_chunk(chunk, &frame, &mut plain).is_err()
+                    });
+                    chunks
+                };
+                (self.repository.target.host.compute(keep_corrupt).await, Fault::Corrupt)
+            }
+        };
+        lock(&self.state).data_bytes += (count - bad.len()) as u64 * SLOT;
+        for chunk in &bad {
+            self.note(chunk, fault);
+            self.set_bad(chunk);
+        }
+        Ok(())
+    }
+}

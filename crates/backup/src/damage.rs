@@ -1,0 +1,251 @@
+//! The record of unreadable objects, and its effect on what a repository can restore (ADR 0066).
+
+use crate::{
+    Backup, Error, Image, LogEnd, Point, Repository, Result, Root, Seen, Timeline,
+    pack::PackId,
+    root::{Mark, Run},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+/// The most objects that a report names.
+pub(crate) const PROBLEMS_MAX: usize = 100;
+
+/// What is wrong with an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Fault {
+    Missing,
+    Truncated,
+    /// It fails authentication, which a listing does not show.
+    Corrupt,
+}
+
+impl Fault {
+    pub(crate) fn of(error: &Error) -> Self {
+        if matches!(error, Error::Missing(_)) { Self::Missing } else { Self::Corrupt }
+    }
+}
+
+/// Separates the loss of an object from a failure of the store.
+pub(crate) fn unless_lost<T>(read: Result<T>) -> Result<std::result::Result<T, Fault>> {
+    match read {
+        Err(error) if error.is_data_loss() => Ok(Err(Fault::of(&error))),
+        read => read.map(Ok),
+    }
+}
+
+/// The damage in a repository. Each check replaces everything but `roots`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Damage {
+    /// The roots that were unreadable while they were the newest, by number.
+    pub(crate) roots: BTreeMap<u64, Fault>,
+    pub(crate) packs: Vec<BadPack>,
+    /// The ids of the backups and bases that need an unreadable chunk.
+    pub(crate) backups: BTreeSet<u64>,
+    /// In the order of the log.
+    pub(crate) holes: Vec<Hole>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BadPack {
+    pub(crate) pack: PackId,
+    pub(crate) fault: Fault,
+    /// From its first unreadable chunk to its last.
+    pub(crate) bytes: Range<u64>,
+}
+
+/// Consecutive log objects that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hole {
+    pub(crate) run: u64,
+    pub(crate) before: Mark,
+    pub(crate) after: Mark,
+    /// What is wrong with the first object.
+    pub(crate) fault: Fault,
+    /// Whether an operator has given its times up, which makes it an ordinary gap.
+    pub(crate) accepted: bool,
+}
+
+impl Hole {
+    pub(crate) fn is_in(&self, run: &Run) -> bool {
+        self.run == run.id && self.after.next > run.start.next
+    }
+}
+
+impl Damage {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.holes.iter().all(|it| {
+            it.before.next < it.after.next && it.after.next.max(it.after.lsn) < u64::MAX / 2
+        })
+    }
+}
+
+impl Root {
+    /// Whether the last check found that `backup` needs an unreadable object.
+    #[must_use]
+    pub fn is_damaged(&self, backup: &Backup) -> bool {
+        self.damage.backups.contains(&backup.id)
+    }
+
+    /// The undeleted backups and bases that are not known to be damaged.
+    pub(crate) fn intact(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.live().filter(|backup| !self.is_damaged(backup))
+    }
+
+    /// Deletes the damaged backups, and stops waiting for lost roots and log objects.
+    pub(crate) fn accept_damage(&mut self, now_ms: u64) {
+        for backup in self.backups.iter_mut().filter(|it| self.damage.backups.contains(&it.id)) {
+            backup.deleted_ms.get_or_insert(now_ms);
+        }
+        self.damage.holes.iter_mut().for_each(|hole| hole.accepted = true);
+        if !std::mem::take(&mut self.damage.roots).is_empty() {
+            // A lost root may have closed any of them. One that still runs starts again.
+            self.close_writers(|_| true);
+            self.garbage += 1;
+        }
+    }
+}
+
+impl Repository {
+    /// Fails if `root` stands in for, or descends from, one that is lost.
+    pub(crate) fn check_no_lost_root(&self, root: &Root) -> Result<()> {
+        let Some((&number, &fault)) = root.damage.roots.last_key_value() else { return Ok(()) };
+        Err(Error::LostRoot {
+            object: self.target.url_of(&self.numbered("roots", number)),
+            fault: if fault == Fault::Missing { "missing" } else { "damaged" },
+            volume: self.id(),
+        })
+    }
+
+    fn describe_fault(&self, name: &str, fault: Fault) -> Error {
+        let object = self.target.url_of(name);
+        let detail = match fault {
+            Fault::Missing => return Error::Missing(object),
+            Fault::Truncated => "it is truncated",
+            Fault::Corrupt => "it was truncated or altered",
+        };
+        Error::Damaged { object, detail: detail.to_owned() }
+    }
+}
+
+impl Timeline {
+    /// Extends the open run to the furthest position that it is known to have reached. What cannot be
+    /// read up to there is a hole, so its numbers are not used again.
+    pub(crate) async fn extend_to(mut self, seen: Seen) -> Result<Self> {
+        self.next_free = self.next_free.max(seen.log_next());
+        let Some(run) = self.runs.last_mut().filter(|run| !run.closed) else { return Ok(self) };
+        if let Some(hole) =
+            self.holes.last().filter(|it| it.run == run.id && it.after.next > run.head.next)
+        {
+            run.head = hole.after;
+        }
+        if let Some(end) = seen.log.filter(|it| it.run == run.id && it.head.next > run.head.next) {
+            // The listing of a network file system can be outdated.
+            match unless_lost(self.repository.summary(end.head.next - 1).await)? {
+                Ok(summary) if summary.run != run.id => return Ok(self),
+                Ok(summary) => self.head_epoch = summary.epoch,
+                Err(fault) => self.holes.push(Hole {
+                    run: run.id,
+                    before: run.head,
+                    after: end.head,
+                    fault,
+                    accepted: false,
+                }),
+            }
+            run.head = end.head;
+        }
+        self.next_free = self.next_free.max(run.head.next);
+        self.unreadable_end.take_if(|_| run.head.next == self.next_free);
+        self.repository.saw(0, Some(LogEnd { run: run.id, head: run.head }));
+        Ok(self)
+    }
+
+    /// The runs, split at their holes. Each part is restorable from a base of its own.
+    pub(crate) fn parts(&self) -> Vec<Run> {
+        let mut parts = Vec::new();
+        for run in &self.runs {
+            let mut start = run.start;
+            for hole in
+                self.holes.iter().filter(|it| it.is_in(run) && it.before.next < run.head.next)
+            {
+                if start.next <= hole.before.next {
+                    parts.push(Run { start, head: hole.before, closed: true, ..run.clone() });
+                }
+                start = hole.after;
+            }
+            parts.extend((start.next <= run.head.next).then(|| Run { start, ..run.clone() }));
+        }
+        parts
+    }
+
+    /// The holes of `run` that cost restorable times, unless they are accepted.
+    fn harmful_holes<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Hole> {
+        self.holes.iter().filter(move |hole| {
+            hole.is_in(run)
+                && !hole.accepted
+                && self.root.live().any(|base| run.has_base(base) && base.lsn <= hole.after.lsn)
+        })
+    }
+
+    /// Why the repository may have held more than it lists.
+    #[must_use]
+    pub fn uncertainty(&self) -> Option<Error> {
+        self.repository.check_no_lost_root(&self.root).err().or_else(|| self.unreadable_end.clone())
+    }
+
+    /// Refuses a timeline that is empty only because its root is lost.
+    ///
+    /// # Errors
+    /// It is such a timeline.
+    pub fn unless_all_lost(self) -> Result<Self> {
+        self.uncertainty().filter(|_| self.root.is_empty()).map_or(Ok(self), Err)
+    }
+
+    /// The needed objects that are known to be unreadable. A hole is named by its first object.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Error> {
+        let Self { repository, root, .. } = self;
+        let needs_packs = root.live().any(|backup| root.is_damaged(backup));
+        let packs = root.damage.packs.iter().filter(|_| needs_packs);
+        let packs = packs.map(|it| (repository.pack_name(it.pack), it.fault));
+        let holes = self.runs.iter().flat_map(|run| self.harmful_holes(run));
+        let holes = holes.map(|it| (repository.log_name(it.before.next), it.fault));
+        let objects =
+            packs.chain(holes).map(|(name, fault)| repository.describe_fault(&name, fault));
+        self.uncertainty().into_iter().chain(objects).take(PROBLEMS_MAX).collect()
+    }
+
+    /// The newest state, even if it is damaged. [`Self::latest`] returns an older one in that case,
+    /// which a user who asked for the newest must not get. The objects may also be back by now.
+    ///
+    /// # Errors
+    /// The repository is empty, or the log of that state cannot be read.
+    pub async fn newest(&self) -> Result<Point> {
+        let intact = self.latest().await?;
+        let damaged = || self.root.live().filter(|backup| self.root.is_damaged(backup));
+        let is_cut_short = |run: &Run| {
+            run.head.time_ms > intact.time_ms
+                && (self.harmful_holes(run).next().is_some()
+                    || damaged().any(|it| run.has_base(it)))
+        };
+        if !self.runs.iter().any(is_cut_short) && damaged().all(|it| it.taken_ms <= intact.time_ms)
+        {
+            return Ok(intact);
+        }
+        let mut unaware = self.clone();
+        unaware.holes.retain(|hole| hole.accepted);
+        Arc::make_mut(&mut unaware.root).damage.backups.clear();
+        let point = unaware.latest().await?;
+        Image::open(&self.repository, point.clone()).await.map(|_| point)
+    }
+}

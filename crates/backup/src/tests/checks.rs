@@ -1,0 +1,181 @@
+//! After a check, a repository lists only what it can restore, and the next backup is complete.
+
+use super::{
+    damage::{copy, restore_everything},
+    golden::{self, LAST_LSN, state_at},
+    rig::{OWNER, Rig, Slots, Snapshot, filled, restore},
+};
+use crate::{
+    Check, Collection, Purpose, Reading, Repository, SLOT, Seen, Timeline, Witness, check, collect,
+    lock,
+};
+use holdfast_types::VolumeId;
+use std::{
+    fs,
+    path::Path,
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+};
+
+pub(super) const SWEEP: Collection = Collection { grace_ms: 0, protected: true, force: true };
+
+impl Witness for Mutex<Seen> {
+    fn seen(&self, _: VolumeId) -> Seen {
+        *lock(self)
+    }
+
+    fn saw(&self, _: VolumeId, seen: Seen) {
+        let mut own = lock(self);
+        *own = own.merge(seen);
+    }
+
+    fn suspect(&self, _: VolumeId, _: &str) {}
+}
+
+/// Copies the golden target. Returns its objects, and a repository whose witness has seen them.
+pub(super) async fn witnessed(directory: &Path) -> (Vec<String>, Repository) {
+    let names = copy(&golden::directory(), directory, "");
+    let target = Rig::new(directory).target(1).with_witness(Arc::new(Mutex::<Seen>::default()));
+    target.repository(OWNER.volume).timeline().await.unwrap();
+    (names, target.repository(OWNER.volume))
+}
+
+pub(super) async fn checked(repository: &Repository, reading: Reading) -> Timeline {
+    check(repository, &Check { reading, ..Check::default() }).await.unwrap().timeline
+}
+
+pub(super) async fn accept(repository: &Repository) {
+    check(repository, &Check { accept_loss: true, ..Check::default() }).await.unwrap();
+    assert_eq!(checked(repository, Reading::All).await.problems(), []);
+}
+
+/// Deletes, truncates or alters an object. Returns what a check must read to notice that.
+pub(super) fn damage(path: &Path, how: usize) -> Reading {
+    let mut bytes = fs::read(path).unwrap();
+    match how {
+        0 => return fs::remove_file(path).map(|()| Reading::Suspects).unwrap(),
+        1 => _ = bytes.pop(),
+        2 => bytes[20] ^= 1,
+        _ => *bytes.last_mut().unwrap() ^= 1,
+    }
+    fs::write(path, bytes).unwrap();
+    if how == 1 { Reading::Suspects } else { Reading::All }
+}
+
+/// Restores everything that a reader without a witness is offered as intact.
+async fn restore_offered(directory: &Path) -> Timeline {
+    let repository = Rig::new(directory).repository();
+    let timeline = repository.timeline().await.unwrap();
+    let mut points: Vec<_> = timeline.root.intact().map(Into::into).collect();
+    for time_ms in timeline.spans().into_iter().flat_map(|span| span.step_by(500)) {
+        points.push(timeline.at(time_ms).await.unwrap());
+    }
+    for point in points {
+        let expected = state_at(point.time_ms / 1000);
+        assert!(restore(&repository, point).await.unwrap() == expected);
+    }
+    timeline
+}
+
+#[tokio::test]
+async fn each_damaged_object_is_recorded_and_each_remedy_works() {
+    // The golden target has three log objects and two packs.
+    for (object, how) in (1..=5).flat_map(|object| (0..4).map(move |how| (object, how))) {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
+        let (names, repository) = witnessed(directory).await;
+        let (name, path) = (&names[object], directory.join(&names[object]));
+        println!("{name}, damage {how}");
+        checked(&repository, damage(&path, how)).await;
+        // A check that reads less does not forget the damage.
+        checked(&repository, Reading::Suspects).await;
+        let timeline = restore_offered(directory).await;
+        let problems = timeline.problems();
+        assert!(problems.len() == 1 && problems[0].to_string().contains(name), "{problems:?}");
+        assert!(timeline.newest().await.ok().is_none_or(|it| it.time_ms == LAST_LSN * 1000));
+
+        fs::copy(golden::directory().join(name), &path).unwrap();
+        let timeline = checked(&repository, Reading::Suspects).await;
+        assert_eq!((timeline.problems(), timeline.spans()), (vec![], vec![2000..=6000]));
+        assert_eq!(restore_everything(directory).await, Ok(Vec::new()));
+
+        checked(&repository, damage(&path, how)).await;
+        let base = Snapshot::new(&state_at(LAST_LSN), &state_at(4));
+        base.back_up(&repository, Purpose::Base, LAST_LSN).await.unwrap();
+        accept(&repository).await;
+        collect(&repository, SWEEP).await.unwrap();
+        let timeline = restore_offered(directory).await;
+        assert!(timeline.is_last_run_restorable());
+        let newest = timeline.newest().await.unwrap();
+        assert!(restore(&repository, newest).await.unwrap() == state_at(LAST_LSN));
+    }
+}
+
+/// Makes backups that each add a slot, in a leaf and a pack of its own.
+async fn chain(repository: &Repository, backups: u64) -> Slots {
+    let mut slots = Slots::new();
+    for lsn in 1..=backups {
+        let previous = slots.clone();
+        slots.insert(lsn * 1024, filled(lsn as u8));
+        Snapshot::new(&slots, &previous).back_up(repository, Purpose::Manual, lsn).await.unwrap();
+    }
+    slots
+}
+
+#[tokio::test]
+async fn a_backup_replaces_a_lost_pack_without_a_check_and_walks_no_tree_otherwise() {
+    let directory = tempfile::tempdir().unwrap();
+    let (rig, repository) = Rig::initialize(directory.path()).await;
+    let slots = chain(&repository, 20).await;
+    let unchanged = Snapshot::new(&slots, &slots);
+    rig.requests.store(0, Relaxed);
+    unchanged.back_up(&repository, Purpose::Manual, 21).await.unwrap();
+    assert!(rig.requests.load(Relaxed) <= 10, "{:?}", rig.requests);
+
+    let lost = repository.root().await.unwrap().backups[3].contents.tree.unwrap().pack;
+    fs::remove_file(directory.path().join(repository.pack_name(lost))).unwrap();
+    let backup = unchanged.back_up(&repository, Purpose::Manual, 22).await.unwrap();
+    assert!(restore(&repository, (&backup).into()).await.unwrap() == slots);
+    let checked =
+        check(&repository, &Check { reading: Reading::All, ..Check::default() }).await.unwrap();
+    assert_eq!(checked.timeline.root.damage.backups, (4..=21).collect());
+    assert_eq!(checked.data_bytes, 20 * SLOT, "only the lost chunk is stored again");
+}
+
+#[tokio::test]
+async fn the_shares_of_a_period_read_each_chunk_once_and_a_small_budget_lengthens_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_, repository) = Rig::initialize(directory.path()).await;
+    chain(&repository, 32).await;
+    for (budget, period) in [(1000, 30), (1, 32)] {
+        let (mut cursor, mut shares) = (0, Vec::new());
+        while cursor > 0 || shares.is_empty() {
+            let share = Check { reading: Reading::Share { cursor, budget }, ..Check::default() };
+            let checked = check(&repository, &share).await.unwrap();
+            cursor = checked.cursor;
+            shares.push(checked.data_bytes / SLOT);
+        }
+        assert_eq!((shares.len(), shares.iter().sum::<u64>()), (period, 32));
+        assert!(shares.iter().all(|chunks| *chunks < 16), "{shares:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_sizes_of_a_long_log_are_checked_by_its_listing() {
+    let directory = tempfile::tempdir().unwrap();
+    witnessed(directory.path()).await;
+    let rig = Rig::new(directory.path());
+    let repository = rig.repository();
+    for number in 3..50 {
+        let mut summary = repository.summary(2).await.unwrap();
+        summary.after_lsn = LAST_LSN;
+        let [index, _] = crate::log::seal(&repository.target.key, &mut summary, &[], &[]);
+        let object = [repository.seal_summary(number, &summary), index].concat();
+        fs::write(directory.path().join(repository.log_name(number)), object).unwrap();
+    }
+    checked(&repository, Reading::Suspects).await;
+    rig.requests.store(0, Relaxed);
+    assert_eq!(checked(&repository, Reading::Suspects).await.problems(), []);
+    assert!(rig.requests.load(Relaxed) < 40, "{:?}", rig.requests);
+    let reading = damage(&directory.path().join(repository.log_name(20)), 1);
+    assert_eq!(checked(&repository, reading).await.problems().len(), 1);
+}

@@ -1,0 +1,73 @@
+//! A lost root blocks only the collector, and an invalid one is never written.
+
+use super::{
+    checks::{SWEEP, accept, checked, damage, witnessed},
+    damage::restore_everything,
+    golden::{self, state_at},
+    rig::{Rig, Snapshot, restore},
+};
+use crate::{Error, Purpose, Reading, Root, collect};
+use std::fs;
+
+#[tokio::test]
+async fn work_continues_after_a_lost_root_until_it_is_put_back_or_given_up() {
+    for (how, comes_back) in (0..3).flat_map(|how| [(how, true), (how, false)]) {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
+        let (names, repository) = witnessed(directory).await;
+        // This root has published the backup at LSN 4.
+        let name = names.last().unwrap();
+        damage(&directory.join(name), how);
+        assert!(repository.root().await.unwrap().listed().is_empty());
+        let snapshot = Snapshot::new(&state_at(5), &state_at(1));
+        snapshot.back_up(&repository, Purpose::Manual, 5).await.unwrap();
+        let errors = restore_everything(directory).await.unwrap();
+        assert!(errors.len() == 1 && errors[0].to_string().contains(name), "{errors:?}");
+        let refused = collect(&Rig::new(directory).repository(), SWEEP).await;
+        assert!(matches!(refused, Err(Error::LostRoot { .. })), "{refused:?}");
+
+        match comes_back {
+            true => _ = fs::copy(golden::directory().join(name), directory.join(name)).unwrap(),
+            false => accept(&repository).await,
+        }
+        assert_eq!(collect(&repository, SWEEP).await.unwrap().objects, u64::from(!comes_back));
+        assert_eq!(repository.root().await.unwrap().backup("at-4").is_some(), comes_back);
+        assert_eq!(restore_everything(directory).await, Ok(Vec::new()));
+    }
+}
+
+#[tokio::test]
+async fn a_repository_that_has_vanished_is_reported_and_written_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_, repository) = witnessed(directory.path()).await;
+    fs::remove_dir_all(directory.path().join("volumes")).unwrap();
+    assert!(checked(&repository, Reading::Suspects).await.unless_all_lost().is_err());
+    assert!(!directory.path().join("volumes").exists());
+    let snapshot = Snapshot::new(&state_at(5), &state_at(4));
+    let backup = snapshot.back_up(&repository, Purpose::Manual, 5).await.unwrap();
+    assert!(restore(&repository, (&backup).into()).await.unwrap() == state_at(5));
+
+    super::damage::copy(&golden::directory(), directory.path(), "");
+    let timeline = checked(&repository, Reading::All).await;
+    assert_eq!((timeline.root.listed().len(), timeline.spans()), (2, vec![2000..=6000]));
+    assert_eq!(restore_everything(directory.path()).await, Ok(Vec::new()));
+}
+
+#[tokio::test]
+async fn a_run_that_the_collector_has_trimmed_is_not_closed_before_its_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_, repository) = witnessed(directory.path()).await;
+    let timeline = repository.timeline().await.unwrap();
+    let (outdated, head) = (&timeline.root.runs[0], timeline.runs[0].head);
+    let invalid = |root: &mut Root| {
+        root.runs[0].start = head;
+        Ok(())
+    };
+    assert!(repository.update(invalid).await.is_err());
+    let trim_and_close = |root: &mut Root| {
+        (root.runs[0].start, root.runs[0].head) = (head, head);
+        root.close_run(outdated);
+        Ok(())
+    };
+    repository.update(trim_and_close).await.unwrap();
+}

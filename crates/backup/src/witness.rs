@@ -1,0 +1,82 @@
+//! What a cluster remembers about its repositories. Nothing in a target refers to the newest root or
+//! the last log object, so only an outside record shows that they were deleted.
+
+use crate::{Repository, Target, root::Mark};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The newest objects that a repository is known to have had. An outdated value is harmless.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Seen {
+    /// The number of a root, or 0.
+    pub root: u64,
+    /// The end of the log.
+    pub log: Option<LogEnd>,
+}
+
+/// A position that a run of the log has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEnd {
+    pub(crate) run: u64,
+    pub(crate) head: Mark,
+}
+
+impl Seen {
+    /// The number after that of the last log object, or 0.
+    #[must_use]
+    pub fn log_next(&self) -> u64 {
+        self.log.map_or(0, |end| end.head.next)
+    }
+
+    /// Whether an engine stopped at the end of the log, so that no object may follow for long.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.log.is_some_and(|end| end.head.stopped)
+    }
+
+    /// The later root and the later end of the log.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let log = if other.log_next() > self.log_next() { other.log } else { self.log };
+        Self { root: self.root.max(other.root), log }
+    }
+}
+
+/// Observes all readers and writers of a target. No method may block.
+pub trait Witness: Send + Sync {
+    /// Everything that [`Self::saw`] was told about a repository, merged.
+    fn seen(&self, repository: VolumeId) -> Seen;
+    /// Notes objects that were just read or written.
+    fn saw(&self, repository: VolumeId, seen: Seen);
+    /// Notes an object that could not be read, for [`Check::suspects`](crate::Check::suspects). The
+    /// collector may have deleted it rightly.
+    fn suspect(&self, repository: VolumeId, object: &str);
+}
+
+impl Target {
+    /// Has `witness` observe every repository that is opened from now on.
+    #[must_use]
+    pub fn with_witness(mut self, witness: Arc<dyn Witness>) -> Self {
+        self.witness = Some(witness);
+        self
+    }
+
+    pub(crate) fn suspect(&self, object: &str) {
+        let id = object.split('/').nth(1).and_then(|id| id.parse().ok());
+        if let Some((witness, id)) = self.witness.as_ref().zip(id) {
+            witness.suspect(id, object);
+        }
+    }
+}
+
+impl Repository {
+    /// Must be called before the listing that the result is compared with.
+    pub(crate) fn seen(&self) -> Seen {
+        self.target.witness.as_ref().map(|witness| witness.seen(self.id())).unwrap_or_default()
+    }
+
+    pub(crate) fn saw(&self, root: u64, log: Option<LogEnd>) {
+        self.target.witness.iter().for_each(|witness| witness.saw(self.id(), Seen { root, log }));
+    }
+}

@@ -1,0 +1,57 @@
+//! Keeps a backup from referring to chunks that the store has lost.
+//!
+//! Reading every node of a tree would make a small backup of a large volume slow. A tree is therefore
+//! walked only if the listing of the packs differs from one that is known to have had all of them.
+
+use super::{Job, plan};
+use crate::{
+    Contents, Error, Progress, Result, SLOT, check::trees::Inventory, pack::ChunkRef, root::Writer,
+};
+use holdfast_types::mutant::{Mutant, active};
+
+impl Job<'_> {
+    /// The writer to go on with. If its starting tree is damaged, it starts from an empty one. It then
+    /// reads all data, and uploads what its parent lacks. `known` is the root's inventory.
+    pub(super) async fn checked_writer(
+        &self,
+        known: Option<(ChunkRef, u64)>,
+        progress: &Progress,
+    ) -> Result<Writer> {
+        let (writer, tree) = (self.writer.clone(), self.writer.contents.tree);
+        if tree.is_none_or(|top| known == Some((top, self.inventory.digest()))) {
+            return Ok(writer);
+        }
+        // The walk can take a while, during which the transfer should show its size.
+        let (done, total) = plan::count(self).await?;
+        progress.start(done * SLOT, total * SLOT);
+        Ok(match self.inventory.has_tree(self.repository, tree).await? {
+            true => writer,
+            false => Writer { since: None, contents: Contents::default(), next_slot: 0, ..writer },
+        })
+    }
+
+    /// Checks that nothing of the finished tree was lost during the upload. Returns the root's next
+    /// inventory.
+    pub(super) async fn confirm(&self, contents: Contents) -> Result<Option<(ChunkRef, u64)>> {
+        let Self { repository, writer, .. } = *self;
+        // This would repair what the mutant breaks, and hide it from the simulator.
+        if active(Mutant::NeededPackCollected) {
+            return Ok(None);
+        }
+        let now = Inventory::list(repository, &repository.root().await?.damage.packs).await?;
+        let added = Inventory::weight(
+            writer.attempt,
+            contents.uploaded_bytes - writer.contents.uploaded_bytes,
+        );
+        if now.digest() != self.inventory.digest().wrapping_add(added)
+            && !now.has_tree(repository, contents.tree).await?
+        {
+            let cause = "it has lost objects of this backup during the upload".to_owned();
+            return Err(Error::Unreachable(
+                repository.target.url_of(&repository.directory("packs")),
+                cause,
+            ));
+        }
+        Ok(contents.tree.map(|top| (top, now.digest())))
+    }
+}

@@ -1,0 +1,75 @@
+//! What the cluster has seen in its targets, and what its checks have found there (ADR 0066).
+//!
+//! No deletion depends on these records. An outdated one only notices less, until the next check.
+
+use crate::{Catalogue, Rejected, TargetName, Volume};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+
+/// The state of the stored volume that a volume writes to. In a report, a default value leaves its
+/// field as it is, and so does an object number that is lower than the stored one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupCheck {
+    /// The stored volume.
+    pub repository: VolumeId,
+    /// The number of the newest root that a node has seen.
+    pub root: u64,
+    /// The number after the last log object that a node has seen, and that position as JSON that
+    /// `holdfast-backup` defines.
+    pub log: (u64, String),
+    /// The number of the root at the last check, and a description of the damage that it found.
+    pub damage: (u64, Option<String>),
+    /// The Unix time in milliseconds of the last daily check, and where the next one starts to read.
+    pub daily: (u64, u64),
+    /// The Unix time of the last check of any kind, or 0.
+    pub checked_ms: u64,
+    /// The Unix time at which the checks had last read all data, or 0.
+    pub read_ms: u64,
+}
+
+impl Volume {
+    /// The record of the stored volume that this volume writes to in `target`. A standby has none.
+    #[must_use]
+    pub fn backup_check(&self, target: &TargetName) -> Option<&BackupCheck> {
+        self.backup_checks
+            .get(target)
+            .filter(|it| it.repository == self.repository(target) && !self.is_standby())
+    }
+
+    /// What the last check has found damaged in `target`.
+    #[must_use]
+    pub fn backup_damage(&self, target: &TargetName) -> Option<&String> {
+        self.backup_check(target)?.damage.1.as_ref()
+    }
+}
+
+impl Catalogue {
+    pub(super) fn note_check(
+        &mut self,
+        id: VolumeId,
+        target: &TargetName,
+        new: &BackupCheck,
+    ) -> Result<(), Rejected> {
+        self.backup_target(target)?;
+        let mut volume = self.active(id)?;
+        if volume.repository(target) != new.repository {
+            return Ok(());
+        }
+        let (old, new) = (volume.backup_check(target).cloned().unwrap_or_default(), new.clone());
+        let merged = BackupCheck {
+            repository: new.repository,
+            root: old.root.max(new.root),
+            log: old.log.max(new.log),
+            damage: if new.damage.0 >= old.damage.0 { new.damage } else { old.damage },
+            // A clock that was once far ahead must not freeze the times.
+            daily: if new.daily.0 > 0 { new.daily } else { old.daily },
+            checked_ms: if new.checked_ms > 0 { new.checked_ms } else { old.checked_ms },
+            read_ms: if new.read_ms > 0 { new.read_ms } else { old.read_ms },
+        };
+        volume.backup_checks.insert(target.clone(), merged);
+        // The index of volumes with backups, and the removal of a target, go by the results.
+        volume.backup_results.entry(target.clone()).or_default();
+        self.volumes.put(volume);
+        Ok(())
+    }
+}

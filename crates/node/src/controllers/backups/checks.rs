@@ -1,0 +1,218 @@
+//! Checks stored volumes: daily on the metadata leader, and at once on a node whose reader has met
+//! damage (ADR 0066).
+
+use super::{
+    Backups, lock, protect,
+    witness::{self, Key, writer_of},
+};
+use crate::clock::now_ms;
+use holdfast_backup::{Check, Checked, READ_PERIOD_CHECKS, Reading, Result, Timeline, check};
+use holdfast_meta::{BackupChange, BackupCheck, FeatureLevel, TargetName};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::sleep;
+
+/// How often the leader looks for checks that are due, and a node forgets its suspects.
+const TICK: Duration = Duration::from_secs(600);
+/// How long suspects are gathered for one check.
+const SUSPECTS_INTERVAL: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
+/// A failed check is repeated after this long, and so is one that found damage, which may be repaired.
+const REPEAT_MS: u64 = 3_600_000;
+/// The objects of a stored volume whose data is read each day. As packs, they are up to 128 GiB.
+const DAILY_OBJECTS: u64 = 4096;
+/// The damaged backups that a summary names.
+const BACKUPS_NAMED_MAX: usize = 5;
+
+/// Runs until it is dropped.
+pub(crate) async fn run(backups: Backups) {
+    tokio::join!(witness::run(&backups), check_wanted(&backups), check_due(&backups));
+}
+
+async fn check_wanted(backups: &Backups) {
+    loop {
+        sleep(SUSPECTS_INTERVAL).await;
+        let catalogue = backups.cluster.catalogue();
+        // Each checkpoint of an upload is a commit, and one check after the last is enough.
+        let is_uploading = |(target, id): &Key| {
+            writer_of(&catalogue, target, *id)
+                .is_some_and(|it| !catalogue.backup_jobs(it.id, target).is_empty())
+        };
+        let wanted: Vec<_> = lock(&backups.targets.observations.wanted)
+            .extract_if(.., |key, suspects| !suspects.is_empty() || !is_uploading(key))
+            .collect();
+        for ((target, id), suspects) in wanted {
+            backups.check_or_log(&target, id, Check { suspects, ..Check::default() }).await;
+        }
+    }
+}
+
+async fn check_due(backups: &Backups) {
+    let (cluster, mut not_before_ms) = (&backups.cluster, BTreeMap::<Key, u64>::new());
+    loop {
+        sleep(TICK).await;
+        lock(&backups.targets.observations.suspected).clear();
+        not_before_ms.retain(|_, at_ms| (1..=DAY_MS).contains(&at_ms.saturating_sub(now_ms())));
+        let catalogue = cluster.catalogue();
+        let volumes: Vec<_> =
+            catalogue.volumes_with_backups().filter(|it| !it.is_standby()).collect();
+        for volume in volumes {
+            for target in volume.backup_results.keys() {
+                let key = (target.clone(), volume.repository(target));
+                if cluster.meta.status().leader != Some(cluster.me.id)
+                    || not_before_ms.contains_key(&key)
+                {
+                    continue;
+                }
+                let record = volume.backup_check(target);
+                let Some(reading) = due(record, now_ms()) else { continue };
+                backups.check_or_log(target, key.1, Check { reading, ..Check::default() }).await;
+                not_before_ms.insert(key, now_ms() + record.map_or(DAY_MS, |_| REPEAT_MS));
+            }
+        }
+    }
+}
+
+/// What the next check of a stored volume reads, if one is due.
+fn due(record: Option<&BackupCheck>, now_ms: u64) -> Option<Reading> {
+    let Some(record) = record else { return Some(share_of_day(now_ms)) };
+    let (daily_ms, cursor) = record.daily;
+    match now_ms.abs_diff(daily_ms) >= DAY_MS {
+        true => Some(Reading::Share { cursor, budget: DAILY_OBJECTS }),
+        false => record.damage.1.as_ref().map(|_| Reading::Suspects),
+    }
+}
+
+/// The share for a stored volume that has no cursor in the catalogue.
+pub(super) fn share_of_day(now_ms: u64) -> Reading {
+    let cursor = now_ms / DAY_MS % READ_PERIOD_CHECKS * (u64::MAX / READ_PERIOD_CHECKS);
+    // Smaller shares would leave the same objects out in every period.
+    Reading::Share { cursor, budget: u64::MAX }
+}
+
+impl Backups {
+    /// Checks a stored volume. If a volume of this cluster writes to it, also records the result in
+    /// the catalogue, and has that volume's protection make a base if it needs one.
+    pub(crate) async fn check(
+        &self,
+        target: &TargetName,
+        id: VolumeId,
+        wanted: Check,
+    ) -> Result<Checked> {
+        let repository = self.targets.open(target).await?.repository(id);
+        let wanted = Check {
+            read_only: self.cluster.catalogue().writable_target(target).is_err(),
+            ..wanted
+        };
+        let checked = Box::pin(check(&repository, &wanted)).await?;
+        let (timeline, catalogue, events) =
+            (&checked.timeline, self.cluster.catalogue(), &self.cluster.events);
+        let damage = summary(timeline);
+        let Some(volume) = writer_of(&catalogue, target, id) else {
+            damage.iter().for_each(|it| {
+                events.record(format!("backup target {target}: volume {id} is damaged: {it}"))
+            });
+            return Ok(checked);
+        };
+        let is_new = damage.as_ref() != volume.backup_damage(target);
+        if is_new {
+            let state = damage
+                .as_ref()
+                .map_or("no longer damaged".to_owned(), |it| format!("damaged: {it}"));
+            events.record(format!("volume {}: its backups in {target} are {state}", volume.name));
+        }
+        // The shipper decides whether a base is really needed, and clears the request otherwise.
+        if protect::wanted(volume) == Some(target)
+            && timeline.root.check_owner(self.owner(volume.id)).is_ok()
+            && (is_new || wanted.accept_loss || !timeline.is_last_run_restorable())
+        {
+            let request = BackupChange::SetNeedsBase {
+                volume: volume.id,
+                epoch: volume.epoch,
+                needs_base: true,
+            };
+            // If this fails, the shipper finds the damage when it next reads the root.
+            let _ = self.propose(request).await;
+        }
+        let checked_ms = now_ms();
+        let mut report = BackupCheck {
+            repository: id,
+            root: checked.root,
+            damage: (checked.root, damage),
+            checked_ms,
+            ..BackupCheck::default()
+        };
+        if wanted.reading != Reading::Suspects {
+            let is_in_sequence =
+                wanted.reading == Reading::All || volume.backup_check(target).is_some();
+            report.daily = (checked_ms, if is_in_sequence { checked.cursor } else { 0 });
+            report.read_ms = if is_in_sequence && checked.cursor == 0 { checked_ms } else { 0 };
+        }
+        self.note_check(volume.id, target, report).await;
+        Ok(checked)
+    }
+
+    /// Like [`Self::check`], for a caller that does not depend on the result.
+    pub(crate) async fn check_or_log(&self, target: &TargetName, id: VolumeId, wanted: Check) {
+        if let Err(error) = self.check(target, id, wanted).await {
+            tracing::warn!(%target, volume = %id, %error, "cannot check a stored volume");
+        }
+    }
+
+    /// The stored volumes that `target` lists, and those that the cluster has seen there.
+    pub(crate) async fn repositories(&self, target: &TargetName) -> Result<Vec<VolumeId>> {
+        let mut ids = self.targets.open(target).await?.repositories().await?;
+        let catalogue = self.cluster.catalogue();
+        let records = catalogue.volumes_with_backups().filter_map(|it| it.backup_check(target));
+        ids.extend(records.map(|it| it.repository));
+        ids.sort();
+        ids.dedup();
+        Ok(ids)
+    }
+
+    pub(super) async fn note_check(
+        &self,
+        volume: VolumeId,
+        target: &TargetName,
+        report: BackupCheck,
+    ) {
+        let note =
+            BackupChange::NoteCheck { volume, target: target.clone(), check: Box::new(report) };
+        if self.cluster.catalogue().feature_level() >= FeatureLevel::V6
+            && let Err(error) = self.propose(note).await
+        {
+            tracing::debug!(%volume, %error, "cannot record the state of a stored volume");
+        }
+    }
+}
+
+/// What is damaged, and the first cause with its remedy.
+fn summary(timeline: &Timeline) -> Option<String> {
+    let (root, first) = (&timeline.root, timeline.problems().into_iter().next()?);
+    let damaged = root.listed().into_iter().rev().filter(|backup| root.is_damaged(backup));
+    let mut names: Vec<_> = damaged.map(|backup| backup.name.clone()).collect();
+    if names.len() > BACKUPS_NAMED_MAX {
+        let more = names.split_off(BACKUPS_NAMED_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    Some(match names.is_empty() {
+        true => first.to_string(),
+        false => format!("{first} (damaged backups: {})", names.join(", ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_read_daily_and_only_damage_is_checked_in_between() {
+        let mut record = BackupCheck { daily: (5 * DAY_MS, 7), ..BackupCheck::default() };
+        let share = Some(Reading::Share { cursor: 7, budget: DAILY_OBJECTS });
+        assert_eq!(due(Some(&record), 6 * DAY_MS - 1), None);
+        assert_eq!(due(Some(&record), 6 * DAY_MS), share);
+        assert_eq!(due(Some(&record), DAY_MS), share, "the clock was set back");
+        record.damage.1 = Some("a pack is missing".to_owned());
+        assert_eq!(due(Some(&record), 6 * DAY_MS - 1), Some(Reading::Suspects));
+    }
+}

@@ -1,0 +1,128 @@
+//! Collects what this node's readers and writers see of the stored volumes that its cluster writes to.
+
+use super::{Backups, lock};
+use crate::cluster::Cluster;
+use holdfast_backup::{Seen, Witness};
+use holdfast_meta::{BackupCheck, Catalogue, TargetName, Volume};
+use holdfast_types::VolumeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+/// The end of a running log is stored after this many objects, or about ten minutes of writes. A loss
+/// before that becomes a hole in the listing as soon as the next object is shipped.
+const LOG_OBJECTS_UNSTORED_MAX: u64 = 150;
+/// The suspects that are remembered for one stored volume.
+const SUSPECTS_MAX: usize = 1000;
+/// How often a report that the catalogue has not taken is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A target and a stored volume in it.
+pub(super) type Key = (TargetName, VolumeId);
+
+/// What the node knows beyond the catalogue.
+#[derive(Default)]
+pub(super) struct Observations {
+    /// What the catalogue lacks so far, with the URL that the target had.
+    seen: Mutex<BTreeMap<Key, (String, Seen)>>,
+    has_news: Notify,
+    /// The stored volumes that need a check, with the objects that it should read.
+    pub(super) wanted: Mutex<BTreeMap<Key, BTreeSet<String>>>,
+    /// Recent suspects. A reader that keeps retrying must not cause a check each time.
+    pub(super) suspected: Mutex<BTreeMap<Key, BTreeSet<String>>>,
+}
+
+/// The volume of this cluster that writes to a stored volume.
+pub(super) fn writer_of<'a>(
+    catalogue: &'a Catalogue,
+    target: &TargetName,
+    id: VolumeId,
+) -> Option<&'a Volume> {
+    let writes = |it: &&Volume| !it.is_standby() && it.repository(target) == id;
+    catalogue.volume(id).filter(writes).or_else(|| catalogue.volumes_with_backups().find(writes))
+}
+
+fn stored(volume: &Volume, target: &TargetName) -> Seen {
+    let decode =
+        |it: &BackupCheck| Seen { root: it.root, log: serde_json::from_str(&it.log.1).ok() };
+    volume.backup_check(target).map(decode).unwrap_or_default()
+}
+
+fn is_news(seen: Seen, stored: Seen) -> bool {
+    let allowed = if seen.has_stopped() { 0 } else { LOG_OBJECTS_UNSTORED_MAX };
+    seen.root > stored.root || seen.log_next() > stored.log_next() + allowed
+}
+
+/// The [`Witness`] of one target.
+pub(super) struct TargetWitness {
+    pub(super) cluster: Cluster,
+    pub(super) observations: Arc<Observations>,
+    pub(super) target: TargetName,
+    pub(super) url: String,
+}
+
+impl TargetWitness {
+    /// What the catalogue has, unless no volume of this cluster writes there.
+    fn stored(&self, id: VolumeId) -> Option<Seen> {
+        writer_of(&self.cluster.catalogue(), &self.target, id).map(|it| stored(it, &self.target))
+    }
+}
+
+impl Witness for TargetWitness {
+    fn seen(&self, id: VolumeId) -> Seen {
+        let own = lock(&self.observations.seen).get(&(self.target.clone(), id)).cloned();
+        let own = own.filter(|(url, _)| *url == self.url).unwrap_or_default().1;
+        self.stored(id).map(|stored| stored.merge(own)).unwrap_or_default()
+    }
+
+    fn saw(&self, id: VolumeId, seen: Seen) {
+        let Some(stored) = self.stored(id).filter(|it| it.merge(seen) != *it) else { return };
+        let mut all = lock(&self.observations.seen);
+        let own = all.entry((self.target.clone(), id)).or_default();
+        *own = (self.url.clone(), if own.0 == self.url { own.1.merge(seen) } else { seen });
+        if is_news(seen, stored) {
+            self.observations.has_news.notify_one();
+        }
+    }
+
+    fn suspect(&self, id: VolumeId, object: &str) {
+        if self.stored(id).is_none() {
+            return;
+        }
+        let (key, mut all) = ((self.target.clone(), id), lock(&self.observations.suspected));
+        let recent = all.entry(key.clone()).or_default();
+        if recent.len() < SUSPECTS_MAX && recent.insert(object.to_owned()) {
+            lock(&self.observations.wanted).entry(key).or_default().insert(object.to_owned());
+        }
+    }
+}
+
+/// Copies what the node has seen to the catalogue, until it is dropped.
+pub(super) async fn run(backups: &Backups) {
+    let observations = &backups.targets.observations;
+    loop {
+        let _ = tokio::time::timeout(RETRY_INTERVAL, observations.has_news.notified()).await;
+        let (catalogue, mut news) = (backups.cluster.catalogue(), Vec::new());
+        lock(&observations.seen).retain(|key @ (target, id), (url, seen)| {
+            let is_current = catalogue.backup_target(target).is_ok_and(|it| it.url == *url);
+            let Some(volume) = writer_of(&catalogue, target, *id).filter(|_| is_current) else {
+                return false;
+            };
+            let stored = stored(volume, target);
+            news.extend(is_news(*seen, stored).then(|| (volume, key.clone(), *seen)));
+            stored.merge(*seen) != stored
+        });
+        for (volume, (target, repository), seen) in news {
+            let log = (seen.log_next(), serde_json::json!(seen.log).to_string());
+            let report = BackupCheck { repository, root: seen.root, log, ..BackupCheck::default() };
+            backups.note_check(volume.id, &target, report).await;
+            // The commit may have deleted what was damaged.
+            if volume.backup_damage(&target).is_some() {
+                lock(&observations.wanted).entry((target, repository)).or_default();
+            }
+        }
+    }
+}
