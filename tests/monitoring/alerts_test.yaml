@@ -51,6 +51,16 @@ tests:
         eval_time: 137m
         exp_samples: [{labels: '{alertname="HoldfastBackupOverdue", volume="late"}', value: 1}]
 
+  - name: damage is reported until it is repaired
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_damaged{job="h", volume="a", target="t"}', values: 1x10 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="HoldfastBackupDamaged", volume="a"}', value: 1}]
+      - {expr: *firing, eval_time: 15m}
+
   - name: backups that keep failing or lagging are reported
     interval: 1m
     input_series:

@@ -153,6 +153,11 @@ def start_backups():
 
 
 def break_backups():
+    for pack in Path("target").glob("volumes/*/packs/*"):
+        pack.unlink()
+    # The next backup notices the loss.
+    holdfast("backup create db")
+    fires("BackupDamaged", volume="db")
     os.rename("target", "unmounted")
     Path("target").touch()
     use_db()

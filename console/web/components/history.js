@@ -54,7 +54,8 @@ export function VolumeHistory({ volume }) {
     })),
     ...stored.flatMap((it) => it.backups).map((it) => ({
       key: `${it.target} ${it.name}`, kind: 'backup', name: it.name, atMs: it.taken_ms,
-      about: `${bytes(it.data_bytes)} in ${it.target}`, actions: [restoreBackup(it), deleteBackup(it)],
+      about: `${it.damaged ? 'Damaged' : bytes(it.data_bytes)} in ${it.target}`,
+      actions: [restoreBackup(it), deleteBackup(it)],
     })),
   ].sort((a, b) => b.atMs - a.atMs);
   const lanes = [

@@ -36,7 +36,7 @@ function targetCard({ target, volumes, error }) {
       ${it.local_volume
         ? html`<a class="name" href=${volumeLink(it.local_volume)}>${it.local_volume}</a>`
         : html`<span class="name">${it.settings.name || it.id}</span>`}
-      <small class="muted">${it.error ?? (!it.local_volume && 'Not in this cluster')}</small>`],
+      <small class="muted">${it.error ?? it.damage?.[0] ?? (!it.local_volume && 'Not in this cluster')}</small>`],
     ['Last backup', ({ backups }) => backups.slice(-1).map((it) => html`<${Ago} ms=${it.taken_ms} />`)],
     ['Backups', (it) => count(it.backups.length), 'number wide'],
     ['Data', (it) => bytes(it.backups.at(-1)?.data_bytes), 'number wide'],

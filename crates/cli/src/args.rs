@@ -29,7 +29,7 @@ mod volume_size;
 
 pub(crate) use backup::{
     BackupCommand, BackupCreateArgs, BackupExportArgs, BackupRef, BackupScheduleCommand, FromArg,
-    OneBackupArgs, S3Args, TargetAddArgs, TargetCommand, ToArg,
+    S3Args, TargetAddArgs, TargetCommand, ToArg,
 };
 pub(crate) use client::{ApiArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};

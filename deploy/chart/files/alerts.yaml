@@ -146,6 +146,13 @@ groups:
         annotations:
           summary: Backups of volume {{ $labels.volume }} to {{ $labels.target }} are failing.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastbackupfailing
+      - alert: HoldfastBackupDamaged
+        expr: max by (job, namespace, volume, target) (holdfast_backup_damaged) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Target {{ $labels.target }} has lost data that backups of volume {{ $labels.volume }} need.
+          runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastbackupdamaged
       - alert: HoldfastBackupOverdue
         expr: |-
           time() - max by (job, namespace, volume, target) (holdfast_backup_last_success_timestamp_seconds)

@@ -135,10 +135,14 @@ async fn a_backup_replaces_a_lost_pack_without_a_check_and_walks_no_tree_otherwi
     fs::remove_file(directory.path().join(repository.pack_name(lost))).unwrap();
     let backup = unchanged.back_up(&repository, Purpose::Manual, 22).await.unwrap();
     assert!(restore(&repository, (&backup).into()).await.unwrap() == slots);
-    let checked =
-        check(&repository, &Check { reading: Reading::All, ..Check::default() }).await.unwrap();
-    assert_eq!(checked.timeline.root.damage.backups, (4..=21).collect());
-    assert_eq!(checked.data_bytes, 20 * SLOT, "only the lost chunk is stored again");
+    let root = checked(&repository, Reading::All).await.root;
+    assert_eq!(root.damage.backups, (4..=21).collect());
+    let tree = crate::tree::Tree::new(repository, backup.contents.tree);
+    for slot in slots.into_keys() {
+        let pack = tree.reference(0, slot).await.unwrap().unwrap().pack;
+        let is_new = pack == backup.contents.tree.unwrap().pack;
+        assert_eq!(is_new, slot == 4 * 1024, "only the lost chunk is uploaded again");
+    }
 }
 
 #[tokio::test]

@@ -139,6 +139,7 @@ fn affected(status: &Status, transfers: &[Transfer]) -> Vec<(&'static str, Vec<S
     for volume in &status.volumes {
         summary::problems(volume, transfers).iter().for_each(|kind| add(kind, volume.name.clone()));
     }
+    groups.sort_by_key(|(kind, _)| *kind == summary::DAMAGED);
     groups
 }
 

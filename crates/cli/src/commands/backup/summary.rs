@@ -11,6 +11,9 @@ use holdfast_api::{
 };
 use holdfast_types::text::printable;
 
+/// The heading for damage in a target, which `status` lists after everything that is failing now.
+pub(crate) const DAMAGED: &str = "volumes with damaged backups";
+
 pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
 }
@@ -57,7 +60,7 @@ pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static 
         ),
         (fails(TransferKind::Restore), "stalled restores"),
         (fails(TransferKind::Standby), "stalled standbys"),
-        (!volume.backups.damage.is_empty(), "volumes with damaged backups"),
+        (!volume.backups.damage.is_empty(), DAMAGED),
     ];
     checks.into_iter().filter_map(|(applies, heading)| applies.then_some(heading)).collect()
 }
