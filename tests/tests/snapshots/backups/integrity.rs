@@ -87,7 +87,10 @@ fn a_lost_root_is_noticed_after_a_restart_and_blocks_only_the_collector() {
     rig.start_with(0, &[]).unwrap();
     rig.wait_served(0).unwrap();
 
-    has(&rig.run("volume restore demo --as old"), &["may have had a newer state", "is missing"]);
+    has(
+        &rig.try_run("volume restore demo --as old").err,
+        &["may have had a newer state", "is missing"],
+    );
     rig.check_attached("old", &first);
     is_reported(&rig, true);
     has(&rig.try_run(&format!("backup export demo image --url {access}")).err, &["newer state"]);
