@@ -36,6 +36,22 @@ tests:
         exp_samples: [{labels: '{alertname="HoldfastVolumeErrors", volume="idle"}', value: 1}]
       - {expr: *firing, eval_time: 35m}
 
+  - name: failed and overdue restore drills are reported
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_drill_failing{job="h", volume="a", target="t"}', values: 1x40}
+      - {series: 'holdfast_drill_last_success_timestamp_seconds{job="h", volume="b", target="t"}', values: 0x40}
+      - {series: 'holdfast_drill_schedule_interval_seconds{job="h", volume="b", target="t"}', values: 600x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="HoldfastDrillFailed", volume="a"}', value: 1}]
+      - expr: *firing
+        eval_time: 37m
+        exp_samples:
+          - {labels: '{alertname="HoldfastDrillFailed", volume="a"}', value: 1}
+          - {labels: '{alertname="HoldfastDrillOverdue", volume="b"}', value: 1}
+
   - name: a backup is overdue after two intervals
     interval: 1m
     input_series:

@@ -149,6 +149,8 @@ def start_backups():
     Path("backup.key").write_text(os.urandom(32).hex())
     holdfast(f"backup target add vault file://{os.getcwd()}/target --key-file backup.key")
     holdfast("backup schedule set archive often --to vault --every 1m --keep 3")
+    holdfast("backup create archive")
+    holdfast("backup drill schedule set archive often --every 1m")
     holdfast("volume protect db --to vault --keep 7d")
 
 
@@ -256,6 +258,8 @@ def faults(since):
     disks()
     fires("BackupFailing", volume="archive")
     fires("BackupOverdue", volume="archive", seconds=180)
+    fires("DrillFailed", volume="archive", seconds=180)
+    fires("DrillOverdue", volume="archive", seconds=180)
     fires("ProtectionLagging", use_db, volume="db", seconds=180)
     slow_writes()
     lost_nodes()

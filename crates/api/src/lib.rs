@@ -21,8 +21,8 @@ pub use document::openapi;
 pub use operation::ServiceFuture;
 pub use operations::{
     Service, backups::BackupApi, cluster::ClusterApi, diagnostics::DiagnosticsApi, disks::DiskApi,
-    health::HealthApi, nodes::NodeApi, security::SecurityApi, snapshots::SnapshotApi,
-    volumes::VolumeApi,
+    health::HealthApi, nodes::NodeApi, schedules::ScheduleApi, security::SecurityApi,
+    snapshots::SnapshotApi, volumes::VolumeApi,
 };
 pub use rustls::ServerConfig;
 pub use server::router::router;

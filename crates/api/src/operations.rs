@@ -25,13 +25,14 @@ pub mod diagnostics;
 pub mod disks;
 pub mod health;
 pub mod nodes;
+pub mod schedules;
 pub mod security;
 pub mod snapshots;
 pub mod volumes;
 
 use crate::{
-    AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, SecurityApi,
-    SnapshotApi, VolumeApi, operation::Operation,
+    AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, ScheduleApi,
+    SecurityApi, SnapshotApi, VolumeApi, operation::Operation,
 };
 
 /// Everything that the server needs from a node.
@@ -42,6 +43,7 @@ pub trait Service:
     + VolumeApi
     + SnapshotApi
     + BackupApi
+    + ScheduleApi
     + NodeApi
     + DiskApi
     + SecurityApi
@@ -56,6 +58,7 @@ impl<T> Service for T where
         + VolumeApi
         + SnapshotApi
         + BackupApi
+        + ScheduleApi
         + NodeApi
         + DiskApi
         + SecurityApi
@@ -71,6 +74,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         volumes::OPERATIONS,
         snapshots::OPERATIONS,
         backups::OPERATIONS,
+        schedules::OPERATIONS,
         nodes::OPERATIONS,
         disks::OPERATIONS,
         security::OPERATIONS,

@@ -174,6 +174,12 @@ async fn only_operators_delete_revert_and_clone_and_a_user_snapshots_only_its_vo
         ("GET", "/v1/schedules", "--voa"),
         ("POST", "/v1/volumes/mine/schedules", "---oa"),
         ("DELETE", "/v1/volumes/mine/schedules/mine", "---oa"),
+        ("GET", "/v1/schedules/drill", "--voa"),
+        ("POST", "/v1/schedules/drill", "---oa"),
+        ("DELETE", "/v1/schedules/drill/mine", "---oa"),
+        ("GET", "/v1/drills", "--voa"),
+        ("POST", "/v1/volumes/mine/drills/vault", "---oa"),
+        ("DELETE", "/v1/volumes/mine/drills/vault", "---oa"),
     ] {
         let mut found = String::new();
         for role in ["join", "user", "viewer", "operator", "admin"] {

@@ -210,6 +210,11 @@ impl Root {
             && self.backups.iter().all(|backup| backup.size_bytes <= BLOCKS_MAX * BLOCK)
     }
 
+    /// Sets the log's retention. An outdated one can only extend it.
+    pub(crate) fn set_keep_ms(&mut self, keep_ms: u64, is_outdated: bool) {
+        self.keep_ms = if is_outdated { keep_ms.max(self.keep_ms) } else { keep_ms };
+    }
+
     pub(crate) fn claim(&mut self, volume: Owner) -> Result<()> {
         self.check_owner(volume).map(|()| self.owner = Some(volume))
     }

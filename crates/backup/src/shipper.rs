@@ -58,6 +58,10 @@ pub trait Protected: Send + Sync {
     fn repository(&self) -> BoxFuture<'_, Result<Repository>>;
     /// For how long each moment stays restorable.
     fn keep_ms(&self) -> u64;
+    /// Whether that retention may be outdated. It then never shortens the one in the root.
+    fn is_keep_outdated(&self) -> bool {
+        false
+    }
     /// Makes a backup with [`Purpose::Base`](crate::Purpose::Base) at or above `lsn`, or waits for one
     /// that is running.
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>>;
@@ -298,7 +302,7 @@ async fn ensure_base(
     // Storing the head keeps the listing short with which readers find the end of the log.
     let store_head = |root: &mut crate::Root| {
         root.check_owner(shipment.owner)?;
-        root.keep_ms = volume.keep_ms();
+        root.set_keep_ms(volume.keep_ms(), volume.is_keep_outdated());
         let open = root.runs.iter_mut().filter(|it| it.id == run.id && !it.closed);
         open.filter(|it| it.head.next < run.head.next).for_each(|it| it.head = run.head);
         Ok(root.base_of(run, u64::MAX).is_some_and(|base| base.lsn >= lsn))

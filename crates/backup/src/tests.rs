@@ -3,6 +3,7 @@
 mod bounds;
 mod checks;
 mod damage;
+mod drill;
 mod golden;
 mod lost_roots;
 mod rig;

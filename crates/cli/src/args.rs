@@ -19,6 +19,7 @@ mod placement;
 mod qos;
 mod quick_start;
 mod restore;
+pub(crate) mod schedule;
 mod security;
 mod share;
 mod snapshot;
@@ -28,8 +29,8 @@ pub(crate) mod values;
 mod volume_size;
 
 pub(crate) use backup::{
-    BackupCommand, BackupCreateArgs, BackupExportArgs, BackupRef, BackupScheduleCommand, FromArg,
-    S3Args, TargetAddArgs, TargetCommand, ToArg,
+    BackupCommand, BackupCreateArgs, BackupExportArgs, BackupRef, FromArg, S3Args, TargetAddArgs,
+    TargetCommand, ToArg,
 };
 pub(crate) use client::{ApiArgs, ReplicaCommand, TokenArg};
 pub(crate) use clients::{CLIENT_MEMORY_MIB_MIN, CLIENTS, ClientArgs, Medium};
@@ -51,8 +52,7 @@ pub(crate) use restore::{ProtectArgs, RestoreArgs, StandbyCommand};
 pub(crate) use security::{ClientCommand, GrantCommand, SecurityArgs, TokenCommand};
 pub(crate) use share::{ShareArgs, ShareServerArgs, SharedFs};
 pub(crate) use snapshot::{
-    DataSource, ScheduleCommand, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs,
-    SnapshotRef,
+    DataSource, SnapshotAttachArgs, SnapshotCommand, SnapshotCreateArgs, SnapshotRef,
 };
 pub(crate) use store::{DISKS, FaultArg, StoreArgs, TIMING, TimingArgs};
 pub(crate) use time::AtArgs;

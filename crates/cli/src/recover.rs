@@ -43,7 +43,8 @@ pub(crate) async fn run(dir: &Path, places: SearchPaths<'_>, go: bool) -> Result
             writeln!(
                 out,
                 "\nDone: this node is now the only voter of the metadata group. Start it as before ({dir}). Running nodes rejoin \
-                 automatically, and the others when they start."
+                 automatically, and the others when they start. Then check the schedules and the protection of the volumes, and run \
+                 `holdfast volume confirm-settings`."
             )
         })?;
     }

@@ -38,6 +38,10 @@ pub use catalogue::{
     SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
     VolumeReservations, VolumeTotals, ZonePolicy,
 };
+pub use catalogue::{
+    DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
+    ScheduleOptions, ScheduleSpec,
+};
 pub use catalogue::{InflowGuard, VolumeRole};
 pub use command::Command;
 pub use export::{CatalogueExport, ExportError};

@@ -25,6 +25,7 @@ mod qos;
 mod read_only;
 mod rebuild_progress;
 mod recover;
+mod schedules;
 mod snapshots;
 mod survey;
 mod verify;

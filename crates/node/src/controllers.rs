@@ -9,6 +9,7 @@ pub(crate) mod handover;
 pub(crate) mod reconcile;
 pub(crate) mod registration;
 pub(crate) mod repair;
+pub(crate) mod schedules;
 pub(crate) mod scrub;
 pub(crate) mod set_proposals;
 pub(crate) mod snapshots;

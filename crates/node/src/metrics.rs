@@ -8,6 +8,7 @@ mod backups;
 mod cluster;
 mod credentials;
 mod disks;
+mod drills;
 mod group;
 mod idle;
 mod shards;
@@ -112,6 +113,7 @@ impl Metrics {
         sources.leases(&mut page);
         sources.group(&mut page);
         backups::write(member, &mut page);
+        drills::write(member, &mut page);
         let survey = self.survey.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(survey) = survey {
             survey.write(&mut page);

@@ -162,6 +162,22 @@ groups:
         annotations:
           summary: The newest backup of volume {{ $labels.volume }} on {{ $labels.target }} is {{ $value | humanizeDuration }} old.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastbackupoverdue
+      - alert: HoldfastDrillFailed
+        expr: max by (job, namespace, volume, target) (holdfast_drill_failing) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The restore drill of volume {{ $labels.volume }} from {{ $labels.target }} has failed.
+          runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastdrillfailed
+      - alert: HoldfastDrillOverdue
+        expr: |-
+          time() - max by (job, namespace, volume, target) (holdfast_drill_last_success_timestamp_seconds)
+          > 2 * min by (job, namespace, volume, target) (holdfast_drill_schedule_interval_seconds)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: No restore drill of volume {{ $labels.volume }} from {{ $labels.target }} has succeeded for {{ $value | humanizeDuration }}.
+          runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastdrilloverdue
       - alert: HoldfastProtectionLagging
         expr: max by (job, namespace, volume, target) (holdfast_protection_lag_seconds) > 120
         for: 5m

@@ -2,6 +2,7 @@
 //! endpoint and its own access key.
 
 mod contents;
+mod drills;
 mod failures;
 mod integrity;
 mod newest;
@@ -9,6 +10,7 @@ mod outdated_catalogue;
 mod promotion;
 mod protection;
 mod restores;
+mod schedules;
 mod secrets;
 mod standby;
 mod stores;

@@ -1,7 +1,7 @@
 //! Backup targets, the backups in them, and backup schedules. Times are in milliseconds since the
 //! Unix epoch.
 
-use super::{ErrorBody, SetSchedule, TimeSpan, ZoneRule, snapshot::query};
+use super::{ErrorBody, ScheduleOptions, TimeSpan, VolumeQos, ZoneRule, snapshot::query};
 use crate::operation::{Call, Description, Query, encode_query};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeMap, fmt};
@@ -264,6 +264,10 @@ pub struct VolumeSettings {
     pub snapshot_schedules: Vec<StoredSchedule>,
     /// Its backup schedules for this target.
     pub backup_schedules: Vec<StoredSchedule>,
+    /// Its drill schedules for this target.
+    pub drill_schedules: Vec<StoredSchedule>,
+    /// Its limits and its weight. Release 0.5 did not store them.
+    pub qos: Option<VolumeQos>,
     /// The retention of its continuous protection in this target, in seconds.
     pub protection_keep_s: Option<u64>,
     /// Its labels, which include what Kubernetes needs to adopt the restored volume.
@@ -279,12 +283,9 @@ pub struct StoredSchedule {
     pub interval_s: u64,
     /// The number of snapshots or backups that it keeps.
     pub keep: u32,
-}
-
-impl From<StoredSchedule> for SetSchedule {
-    fn from(StoredSchedule { name, interval_s, keep }: StoredSchedule) -> Self {
-        Self { name, interval_s, keep }
-    }
+    /// Its calendar and selector.
+    #[serde(flatten)]
+    pub options: ScheduleOptions,
 }
 
 /// The result of reading a whole backup.
@@ -385,6 +386,9 @@ pub struct VolumeBackups {
     pub damage: BTreeMap<String, String>,
     /// The target of its continuous protection.
     pub protected_to: Option<String>,
+    /// Why the last restore drill failed, for each target where it did.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub drill_errors: BTreeMap<String, String>,
     /// Whether its data is still arriving. It can be used meanwhile.
     pub restoring: bool,
     /// Whether it is a standby, which cannot be attached until it is promoted.

@@ -92,6 +92,8 @@ pub enum Cause {
     LogFull,
     /// A replica is being rebuilt.
     Rebuild,
+    /// A restore drill has failed.
+    Drill,
     /// The volume is being restored from a backup target, or is a standby.
     Restore,
     /// No node or disk can take a missing replica.

@@ -268,6 +268,7 @@ impl holdfast_api::DiagnosticsApi for Fake {}
 impl holdfast_api::SnapshotApi for Fake {}
 
 impl holdfast_api::BackupApi for Fake {}
+impl holdfast_api::ScheduleApi for Fake {}
 
 impl DiskApi for Fake {
     fn disks(&self) -> ServiceFuture<'_, Vec<DiskStatus>> {

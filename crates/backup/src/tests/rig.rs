@@ -191,8 +191,9 @@ impl Blocks for Snapshot {
         unreachable!("a backup only reads")
     }
 
-    fn allocated(&self, _: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>> {
-        unreachable!("a backup only reads")
+    fn allocated(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>> {
+        let slots = self.slots.range(range.start / SLOT..range.end / SLOT);
+        Box::pin(future::ok(slots.map(|(slot, _)| slot * SLOT..(slot + 1) * SLOT).collect()))
     }
 }
 

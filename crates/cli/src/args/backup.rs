@@ -2,10 +2,11 @@
 
 use super::{
     ApiArgs, AtArgs, DataSource, OutputArg,
+    schedule::{BackupScheduleArgs, DrillCommand, ScheduleCommand},
     snapshot::{finite, name},
     values::size,
 };
-use clap::{ArgAction, Args, Subcommand, value_parser};
+use clap::{ArgAction, Args, Subcommand};
 use holdfast_meta::VolumeName;
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
@@ -109,9 +110,12 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Make backups regularly, and keep a fixed number of them.
+    /// Make backups regularly, and delete old ones.
     #[command(subcommand)]
-    Schedule(BackupScheduleCommand),
+    Schedule(ScheduleCommand<BackupScheduleArgs>),
+    /// Test that the newest backups can be restored, now or regularly.
+    #[command(subcommand)]
+    Drill(DrillCommand),
     /// Write a sparse raw image from a bucket or directory, without a cluster.
     Export(BackupExportArgs),
 }
@@ -233,48 +237,6 @@ pub(crate) struct OneBackupArgs {
     pub(crate) output: OutputArg,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
-}
-
-/// `holdfast backup schedule …`
-#[derive(Debug, Subcommand)]
-pub(crate) enum BackupScheduleCommand {
-    /// Add a backup schedule to a volume, or change it.
-    Set {
-        /// The volume.
-        volume: VolumeName,
-        /// The schedule: hourly, daily, weekly, or any other name together with --every.
-        name: String,
-        #[command(flatten)]
-        to: ToArg,
-        /// The number of backups to keep. The schedule deletes its older ones.
-        #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
-        keep: u32,
-        /// The time between backups, such as 6h. Intervals start on Mondays at 00:00 UTC.
-        #[arg(long, value_name = "TIME", value_parser = finite)]
-        every: Option<Duration>,
-        #[command(flatten)]
-        output: OutputArg,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
-    /// List backup schedules.
-    List {
-        /// Only the schedules of this volume.
-        volume: Option<VolumeName>,
-        #[command(flatten)]
-        output: OutputArg,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
-    /// Remove a backup schedule. Its backups stay.
-    Remove {
-        /// The volume.
-        volume: VolumeName,
-        /// The schedule.
-        name: String,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
 }
 
 /// `holdfast backup export`

@@ -1,7 +1,10 @@
 //! `holdfast snapshot …`, and the names of snapshots on the command line.
 
-use super::{ApiArgs, DurationArg, OutputArg};
-use clap::{ArgAction, Args, Subcommand, value_parser};
+use super::{
+    ApiArgs, DurationArg, OutputArg,
+    schedule::{KeepArgs, ScheduleCommand},
+};
+use clap::{ArgAction, Args, Subcommand};
 use holdfast_meta::VolumeName;
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
@@ -96,7 +99,7 @@ pub(crate) enum SnapshotCommand {
     },
     /// Take snapshots regularly, and keep a fixed number of them.
     #[command(subcommand)]
-    Schedule(ScheduleCommand),
+    Schedule(ScheduleCommand<KeepArgs>),
 }
 
 /// `holdfast snapshot create`
@@ -158,46 +161,6 @@ pub(crate) struct SnapshotAttachArgs {
     pub(crate) output: OutputArg,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
-}
-
-/// `holdfast snapshot schedule …`
-#[derive(Debug, Subcommand)]
-pub(crate) enum ScheduleCommand {
-    /// Add a schedule to a volume, or change it.
-    Set {
-        /// The volume.
-        volume: VolumeName,
-        /// The schedule: hourly, daily, weekly, or any other name together with --every.
-        name: String,
-        /// The number of snapshots to keep. The schedule deletes its older ones.
-        #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
-        keep: u32,
-        /// The time between snapshots, such as 15m. Intervals start on Mondays at 00:00 UTC.
-        #[arg(long, value_name = "TIME", value_parser = finite)]
-        every: Option<Duration>,
-        #[command(flatten)]
-        output: OutputArg,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
-    /// List schedules.
-    List {
-        /// Only the schedules of this volume.
-        volume: Option<VolumeName>,
-        #[command(flatten)]
-        output: OutputArg,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
-    /// Remove a schedule. Its snapshots stay.
-    Remove {
-        /// The volume.
-        volume: VolumeName,
-        /// The schedule.
-        name: String,
-        #[command(flatten)]
-        api: ApiArgs,
-    },
 }
 
 /// A valid `VOLUME@SNAPSHOT`.
@@ -278,7 +241,7 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
+pub(super) fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(format!("{text:?} is not a label; write KEY=VALUE")),

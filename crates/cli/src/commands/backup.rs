@@ -1,6 +1,7 @@
 //! `holdfast backup …`, and the commands that restore, protect and follow volumes.
 
 mod access;
+mod drill;
 mod offline;
 mod protection;
 mod restore;
@@ -13,12 +14,9 @@ pub(crate) use protection::standby;
 pub(super) use protection::{protect, protection, unprotect};
 pub(super) use restore::restore;
 
-use super::{counted, show, snapshot::interval_s, unless_gone};
+use super::{counted, schedule, show, unless_gone};
 use crate::{
-    args::{
-        ApiArgs, BackupCommand, BackupCreateArgs, BackupScheduleCommand, Output, TargetAddArgs,
-        TargetCommand, time,
-    },
+    args::{ApiArgs, BackupCommand, BackupCreateArgs, Output, TargetAddArgs, TargetCommand, time},
     failure::Failure,
     print::remark,
     size,
@@ -26,10 +24,11 @@ use crate::{
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, Reason, SetBackupSchedule,
-        StoredVolume, Transfer, TransferKind, VolumeFilter,
+        AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, Reason, StoredVolume,
+        Transfer, TransferKind, VolumeFilter,
     },
 };
+use holdfast_meta::ScheduleAction;
 use serde::Serialize;
 use std::{process::ExitCode, slice};
 
@@ -85,7 +84,11 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
             })?;
             return Ok(report(&done.problems));
         }
-        BackupCommand::Schedule(command) => schedule(command).await?,
+        BackupCommand::Schedule(command) => {
+            schedule::run(ScheduleAction::Backup, command, |it| (it.to.to.as_deref(), it.keep))
+                .await?
+        }
+        BackupCommand::Drill(command) => drill::run(command).await?,
         BackupCommand::Export(args) => offline::export(args).await?,
     }
     Ok(ExitCode::SUCCESS)
@@ -239,25 +242,4 @@ fn show_listing(
     found.iter().filter_map(|it| it.volume.damage.first()).for_each(|damage| remark(damage));
     problems.extend(found.iter().filter_map(|it| it.volume.error.clone()));
     Ok(report(&problems))
-}
-
-async fn schedule(command: &BackupScheduleCommand) -> Result<(), Failure> {
-    match command {
-        BackupScheduleCommand::Set { volume, name, to, keep, every, output, api } => {
-            let interval_s = interval_s(name, *every)?;
-            let (client, target) = connect(api, to.to.as_deref()).await?;
-            let set = SetBackupSchedule { name: name.clone(), target, interval_s, keep: *keep };
-            let schedule = client.set_backup_schedule(volume.as_str(), &set).await?;
-            show(&schedule, output.output, |it| tables::schedules(slice::from_ref(it)))
-        }
-        BackupScheduleCommand::List { volume, output, api } => {
-            let mut found = api.client().await?.backup_schedules().await?;
-            found.retain(|it| volume.as_ref().is_none_or(|volume| it.volume == volume.as_str()));
-            show(&found, output.output, |found| tables::schedules(found))
-        }
-        BackupScheduleCommand::Remove { volume, name, api } => {
-            let removed = api.client().await?.delete_backup_schedule(volume.as_str(), name).await;
-            unless_gone(removed, &[Reason::NoBackup, Reason::NoVolume]).map(drop)
-        }
-    }
 }

@@ -4,11 +4,11 @@ mod create;
 mod hook;
 mod tables;
 
-use super::{device, show, unless_gone, volume::changed};
+use super::{device, schedule, show, unless_gone, volume::changed};
 use crate::{
     args::{
-        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, ScheduleCommand,
-        SnapshotAttachArgs, SnapshotCommand, SnapshotRef,
+        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, SnapshotAttachArgs,
+        SnapshotCommand, SnapshotRef,
     },
     failure::Failure,
     print::remark,
@@ -16,13 +16,14 @@ use crate::{
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        AttachVolume, DiffQuery, Reason, SetSchedule, SnapshotDetail, SnapshotDiff, SnapshotFilter,
+        AttachVolume, DiffQuery, Reason, SnapshotDetail, SnapshotDiff, SnapshotFilter,
         SnapshotStatus,
     },
 };
-use std::{process::ExitCode, slice, time::Duration};
+use holdfast_meta::ScheduleAction;
+use std::process::ExitCode;
 
-/// The refusals that mean that a snapshot or a schedule does not exist.
+/// The refusals that mean that a snapshot does not exist.
 const GONE: &[Reason] = &[Reason::NoSnapshot, Reason::NoVolume];
 const WITH_USAGE: SnapshotDetail = SnapshotDetail { usage: true };
 
@@ -89,7 +90,9 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
         SnapshotCommand::Detach { snapshot, api } => {
             detach(&api.client().await?, snapshot.as_str()).await?;
         }
-        SnapshotCommand::Schedule(command) => schedule(command).await?,
+        SnapshotCommand::Schedule(command) => {
+            schedule::run(ScheduleAction::Snapshot, command, |keep| (None, *keep)).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -168,34 +171,4 @@ async fn detach(client: &Client, name: &str) -> Result<(), Failure> {
         holdfast_device::detach(name, false)?;
     }
     unless_gone(client.detach_snapshot(name).await, GONE).map(drop)
-}
-
-async fn schedule(command: &ScheduleCommand) -> Result<(), Failure> {
-    match command {
-        ScheduleCommand::Set { volume, name, keep, every, output, api } => {
-            let interval_s = interval_s(name, *every)?;
-            let set = SetSchedule { name: name.clone(), interval_s, keep: *keep };
-            let schedule = api.client().await?.set_schedule(volume.as_str(), &set).await?;
-            show(&schedule, output.output, |it| tables::schedules(slice::from_ref(it)))
-        }
-        ScheduleCommand::List { volume, output, api } => {
-            let mut found = api.client().await?.schedules().await?;
-            found.retain(|it| volume.as_ref().is_none_or(|volume| it.volume == volume.as_str()));
-            show(&found, output.output, |found| tables::schedules(found))
-        }
-        ScheduleCommand::Remove { volume, name, api } => {
-            let removed = api.client().await?.delete_schedule(volume.as_str(), name).await;
-            unless_gone(removed, GONE).map(drop)
-        }
-    }
-}
-
-/// A schedule's interval: `every`, or else what its name implies.
-pub(super) fn interval_s(name: &str, every: Option<Duration>) -> Result<u64, Failure> {
-    let named = SetSchedule::NAMED_INTERVALS.iter().find(|(known, _)| *known == name);
-    every.map(|it| it.as_secs()).or(named.map(|(_, seconds)| *seconds)).ok_or_else(|| {
-        Failure::usage(format!(
-            "schedule {name:?} needs --every, because it is not hourly, daily or weekly"
-        ))
-    })
 }

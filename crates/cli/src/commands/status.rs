@@ -21,6 +21,8 @@ pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failu
     let status = client.status().await?;
     let transfers = summary::transfers(&client, &status.volumes, output).await;
     show(&status, output, |status| table(status, &transfers))?;
+    let recovered = status.volumes.iter().filter(|it| super::labels::is_unconfirmed(it));
+    super::labels::remark_unconfirmed(recovered.map(|it| &it.name));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -92,6 +92,8 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    #[command(flatten)]
+    Labels(super::labels::LabelCommand),
     /// List all volumes.
     ///
     /// USED estimates the disk space of one replica. It leaves out data that is only in the
@@ -422,6 +424,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let resolve = holdfast_api::types::ResolveVolume { ended: *ended };
             api.client().await?.resolve_volume(name.as_str(), &resolve).await?;
         }
+        VolumeCommand::Labels(command) => super::labels::run(command).await?,
         VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
         VolumeCommand::List { wide, api, output } => {
             let client = api.client().await?;

@@ -34,6 +34,7 @@ impl Catalogue {
                  total and no control characters, and a label's key cannot be empty"
             )));
         }
-        Ok(self.store(volume))
+        let outcome = self.store(volume);
+        self.select_schedules(id).map(|()| outcome)
     }
 }

@@ -56,6 +56,7 @@ impl Catalogue {
                 | Command::Backup(
                     crate::BackupChange::CreateFrom { .. }
                         | crate::BackupChange::SetSchedule { .. }
+                        | crate::BackupChange::PutSchedule { .. }
                 )
                 | Command::Reserve { .. }
                 | Command::Relay { .. }

@@ -22,6 +22,7 @@ mod repair_state;
 mod reservations;
 mod retired;
 mod routes;
+mod schedules;
 mod security;
 mod set;
 mod snapshots;
@@ -52,6 +53,10 @@ pub use preconditions::{Precondition, VolumeChange};
 pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};
+pub use schedules::{
+    DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
+    ScheduleOptions, ScheduleSpec,
+};
 pub use security::SecurityChange;
 pub use snapshots::{
     CLONE_EPOCH, FoundSnapshot, GROUP_VOLUMES_MAX, NewClone, SNAPSHOTS_PER_VOLUME_MAX,

@@ -42,6 +42,7 @@ impl Catalogue {
     #[must_use]
     pub fn restored(&self, before: Incarnation, incarnation: Incarnation) -> Self {
         let mut catalogue = self.clone();
+        catalogue.recover_schedules(incarnation);
         // With the epochs that were known.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));
@@ -186,6 +187,9 @@ impl Catalogue {
             is_open: said.replica_label.is_none(),
         };
         self.volumes.put(Volume { unconfirmed: Some(doubt), ..volume.clone().into() });
+        if self.feature_level() >= crate::FeatureLevel::V6 {
+            self.update(volume.id, |it| it.mark_recovered(Incarnation(floor.get())))?;
+        }
         self.resolve_replica_locations();
         Ok(CommandOutcome::Volume(volume))
     }

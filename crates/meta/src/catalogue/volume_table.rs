@@ -45,13 +45,17 @@ pub(super) enum IndexKey {
     Backups,
     /// The volume is an export from which backups of this volume are read.
     JobsOf(VolumeId),
+    /// The volume has a waiting or running restore drill.
+    DrillRequested,
+    /// The volume is the export that a restore drill of this volume reads.
+    DrillOf(VolumeId),
 }
 
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
-        let is_idle_export = volume.is_internal() && volume.backup_jobs.is_empty();
+        let is_idle_export = volume.is_internal() && !volume.has_transfer();
         keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
     }
     if volume.is_retained() && !volume.snapshots_unchecked {
@@ -75,6 +79,11 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(has_backups.then_some(IndexKey::Backups));
     let source = volume.origin.as_ref().filter(|_| !volume.backup_jobs.is_empty());
     keys.extend(source.map(|origin| IndexKey::JobsOf(origin.volume)));
+    let drilled = volume.origin.as_ref().filter(|_| volume.drill_job.is_some());
+    keys.extend(drilled.map(|origin| IndexKey::DrillOf(origin.volume)));
+    keys.extend(
+        volume.drills.values().find_map(|it| it.requested_ms).map(|_| IndexKey::DrillRequested),
+    );
     if *volume != Volume::from(volume.summary()) {
         keys.insert(IndexKey::Level2);
     }

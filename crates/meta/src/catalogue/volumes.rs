@@ -117,6 +117,9 @@ impl Catalogue {
         for snapshot in self.snapshots_of(id).map(|it| it.id).collect::<Vec<_>>() {
             self.snapshots.remove(snapshot);
         }
+        if let Some(export) = self.drill_export(id).cloned() {
+            self.drop_drill_job(export);
+        }
         let deleted = Volume {
             phase: LifecyclePhase::Deleting,
             reservations: volume.reservations.clone(),

@@ -4,7 +4,6 @@ mod create;
 mod promotion;
 mod protection;
 mod restore;
-mod schedules;
 mod stored;
 pub(super) mod targets;
 pub(super) mod transfers;
@@ -12,7 +11,7 @@ mod verify;
 
 pub use stored::stored_volume;
 
-use super::{ApiService, errors};
+use super::{ApiService, errors, schedules};
 use crate::{context::NodeContext, controllers::backups::collector};
 use holdfast_api::{
     BackupApi, ServiceFuture,
@@ -100,7 +99,7 @@ impl BackupApi for ApiService {
         Box::pin(async move {
             self.wait_until_registered().await;
             let (name, notice) =
-                restore::restore(self, &open(&self.member, &target).await?, restore).await?;
+                restore::restore(&open(&self.member, &target).await?, restore).await?;
             self.changed(&name, notice).await
         })
     }
@@ -110,7 +109,9 @@ impl BackupApi for ApiService {
     }
 
     fn backup_schedules(&self) -> ServiceFuture<'_, Vec<BackupScheduleStatus>> {
-        Box::pin(async { Ok(schedules::list(&*super::snapshots::latest(&self.member).await)) })
+        Box::pin(async {
+            Ok(schedules::released::list_backups(&*super::snapshots::latest(&self.member).await))
+        })
     }
 
     fn set_backup_schedule(
@@ -118,11 +119,19 @@ impl BackupApi for ApiService {
         name: String,
         set: SetBackupSchedule,
     ) -> ServiceFuture<'_, BackupScheduleStatus> {
-        Box::pin(async move { schedules::set(&self.member, &name, set).await })
+        Box::pin(schedules::released::set_backups(&self.member, name, set))
     }
 
     fn delete_backup_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { schedules::delete(&self.member, &name, &schedule).await })
+        Box::pin(async move {
+            schedules::remove(
+                &self.member,
+                holdfast_meta::ScheduleAction::Backup,
+                Some(name),
+                &schedule,
+            )
+            .await
+        })
     }
 
     fn protect_volume(

@@ -1,5 +1,7 @@
 //! Sets and shows the limits and the weight of a volume.
 
+pub(super) use crate::controllers::backups::settings::qos_to_api as to_api;
+
 use super::{diagnostics::ask, errors, preconditions};
 use crate::{
     cluster::REPORT_MAX,
@@ -45,14 +47,12 @@ pub(super) async fn set(
     Ok(())
 }
 
-pub(super) fn to_api(qos: Qos) -> VolumeQos {
-    VolumeQos {
-        max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
-        max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
-        burst_seconds: qos.burst_seconds,
-        weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
-        throttled: None,
-    }
+pub(super) fn from_api(qos: VolumeQos) -> Qos {
+    let VolumeQos { max_iops, max_bytes_per_s, burst_seconds, weight, .. } = qos;
+    changed(
+        Qos::default(),
+        SetQos { max_iops, max_bytes_per_s, burst_seconds: Some(burst_seconds), weight },
+    )
 }
 
 /// Asks the node of a volume's engine for how long the volume has been throttled.

@@ -6,10 +6,9 @@ pub(super) mod exports;
 pub(super) mod groups;
 mod lifecycle;
 mod listing;
-mod schedules;
 pub(super) mod status;
 
-use super::{ApiService, errors};
+use super::{ApiService, errors, schedules};
 use crate::{
     context::NodeContext,
     controllers::snapshots::{self, create::CreateError},
@@ -113,15 +112,23 @@ impl SnapshotApi for ApiService {
     }
 
     fn schedules(&self) -> ServiceFuture<'_, Vec<ScheduleStatus>> {
-        Box::pin(async { Ok(schedules::list(&*latest(&self.member).await)) })
+        Box::pin(async { Ok(schedules::released::list_snapshots(&*latest(&self.member).await)) })
     }
 
     fn set_schedule(&self, name: String, set: SetSchedule) -> ServiceFuture<'_, ScheduleStatus> {
-        Box::pin(async move { schedules::set(&self.member, &name, set).await })
+        Box::pin(schedules::released::set_snapshots(&self.member, name, set))
     }
 
     fn delete_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { schedules::delete(&self.member, &name, &schedule).await })
+        Box::pin(async move {
+            schedules::remove(
+                &self.member,
+                holdfast_meta::ScheduleAction::Snapshot,
+                Some(name),
+                &schedule,
+            )
+            .await
+        })
     }
 }
 

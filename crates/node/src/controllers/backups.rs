@@ -4,9 +4,11 @@ mod blocks;
 pub(crate) mod checks;
 pub(crate) mod collector;
 pub(crate) mod detached;
+pub(crate) mod drills;
 mod inflow;
 mod protect;
 mod registry;
+mod retention;
 pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod targets;
@@ -40,6 +42,8 @@ const UPLOADS_MAX: usize = 2;
 /// The restores and standbys that a node copies in bulk at the same time. Each holds up to 200 MiB.
 /// What clients ask for is not limited.
 const DOWNLOADS_MAX: usize = 4;
+/// The drills that a node runs at the same time. They never take the place of a real restore.
+const DRILLS_MAX: usize = 1;
 /// The memory for changes that wait for an unreachable store, on the node and for one volume.
 const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);
 /// The first and the longest pause after a transfer has failed.
@@ -56,6 +60,7 @@ pub(crate) struct Backups {
     pub(crate) registry: Registry,
     uploads: Arc<Semaphore>,
     downloads: Arc<Semaphore>,
+    drills: Arc<Semaphore>,
     budget: ShippingBudget,
     /// Shippers outlive their engines, until their last changes are uploaded.
     shippers: Arc<Mutex<JoinSet<()>>>,
@@ -88,6 +93,7 @@ impl Backups {
             registry: Registry::default(),
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
             downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            drills: Arc::new(Semaphore::new(DRILLS_MAX)),
             budget: ShippingBudget::new(SHIPPING_BYTES.0, SHIPPING_BYTES.1),
             shippers: Arc::default(),
         }
@@ -161,6 +167,7 @@ impl EngineTransfers {
             let reader = Engine { in_background: true, ..engine.clone() };
             tokio::select! {
                 () = upload::follow(&reader, touched.clone()) => {}
+                () = drills::follow(&reader, touched.clone()) => {}
                 () = inflow::follow(&engine, restore, touched.clone()) => {}
             }
         };

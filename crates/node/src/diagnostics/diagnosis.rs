@@ -6,6 +6,7 @@
 
 mod availability;
 mod backups;
+mod drills;
 mod evidence;
 mod latency;
 mod load;
@@ -44,6 +45,7 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
     load::connections(&mut report);
     if let Some(volume) = evidence.subject_volume() {
         backups::volume(&mut report, volume);
+        drills::volume(&mut report, volume);
         load::competition(&mut report, volume);
         load::client(&mut report, volume);
     }

@@ -58,6 +58,7 @@ pub(super) fn spawn(
     tasks.spawn(infallible(voter_events::run(cluster())));
     tasks.spawn(infallible(snapshots::leader::run(cluster())));
     tasks.spawn(infallible(backups::checks::run(node.backups.clone())));
+    tasks.spawn(infallible(backups::drills::run(node.backups.clone())));
     tasks.spawn(infallible(backups::collector::run(node.backups.clone())));
     tasks.spawn(infallible(backups::settings::run(node.backups.clone())));
     let backups = catalogue_backups::run(node.meta.clone(), catalogue_backups::dir(data));

@@ -61,6 +61,7 @@ pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static 
         (fails(TransferKind::Restore), "stalled restores"),
         (fails(TransferKind::Standby), "stalled standbys"),
         (!volume.backups.damage.is_empty(), DAMAGED),
+        (!volume.backups.drill_errors.is_empty(), "volumes whose restore drill failed"),
     ];
     checks.into_iter().filter_map(|(applies, heading)| applies.then_some(heading)).collect()
 }
@@ -109,6 +110,9 @@ pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
     }
     if let Some(target) = &backups.protected_to {
         lines.push(("protected", format!("to {target}{}", state(TransferKind::Protection))));
+    }
+    for (target, error) in &backups.drill_errors {
+        lines.push(("drill", format!("FAILED in {target}: {error}")));
     }
     for (target, &at_ms) in &backups.last_ms {
         let (time, age) = (time::show(at_ms), age(at_ms));

@@ -3,8 +3,7 @@
 use super::Listed;
 use crate::{args::time, commands::duration, size, table::Table};
 use holdfast_api::types::{
-    BackupScheduleStatus, BackupStatus, BackupTargetStatus, ProtectionStatus, TimeSpan, Transfer,
-    TransferKind,
+    BackupStatus, BackupTargetStatus, ProtectionStatus, TimeSpan, Transfer, TransferKind,
 };
 use holdfast_types::text::printable;
 use std::time::Duration;
@@ -117,26 +116,7 @@ pub(super) fn backup(backup: &BackupStatus) -> String {
     fields(&lines)
 }
 
-pub(super) fn schedules(schedules: &[BackupScheduleStatus]) -> String {
-    let headings = ["VOLUME", "SCHEDULE", "TARGET", "EVERY", "KEEP", "LAST BACKUP", "NEXT"];
-    let (mut table, mut errors) = (Table::new(&headings, &[4]), Vec::new());
-    for schedule in schedules {
-        table.row([
-            schedule.volume.clone(),
-            schedule.name.clone(),
-            schedule.target.clone(),
-            interval(schedule.interval_s),
-            schedule.keep.to_string(),
-            schedule.last_ms.map(time::show).unwrap_or_default(),
-            time::show(schedule.next_ms),
-        ]);
-        errors.extend(schedule.error.iter().map(|error| failing(&schedule.volume, error)));
-    }
-    errors.dedup();
-    table.to_string() + &errors.concat()
-}
-
-fn failing(volume: &str, error: &str) -> String {
+pub(super) fn failing(volume: &str, error: &str) -> String {
     format!("FAILING: {}: {}\n", printable(volume), printable(error))
 }
 

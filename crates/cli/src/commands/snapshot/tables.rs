@@ -1,9 +1,8 @@
-//! Formats snapshots, their differences and their schedules for a terminal.
+//! Formats snapshots and their differences for a terminal.
 
 use crate::{commands::counted, size, table::Table};
-use holdfast_api::types::{ScheduleStatus, SnapshotDiff, SnapshotState, SnapshotStatus};
+use holdfast_api::types::{SnapshotDiff, SnapshotState, SnapshotStatus};
 use holdfast_types::text::printable;
-use std::time::Duration;
 
 /// A row for each snapshot; `usage` adds the space that it holds alone.
 pub(super) fn snapshots(snapshots: &[SnapshotStatus], usage: bool) -> String {
@@ -69,23 +68,6 @@ pub(super) fn diff(diff: &SnapshotDiff) -> String {
         counted(diff.ranges.len() as u64, "range"),
         size::show(diff.granularity_bytes)
     )
-}
-
-pub(super) fn schedules(schedules: &[ScheduleStatus]) -> String {
-    let headings = ["VOLUME", "SCHEDULE", "EVERY", "KEEP", "SNAPSHOTS", "LAST", "NEXT"];
-    let mut table = Table::new(&headings, &[3, 4]);
-    for schedule in schedules {
-        table.row([
-            schedule.volume.clone(),
-            schedule.name.clone(),
-            humantime::format_duration(Duration::from_secs(schedule.interval_s)).to_string(),
-            schedule.keep.to_string(),
-            schedule.snapshots.to_string(),
-            schedule.last.clone().unwrap_or_default(),
-            schedule.next.clone(),
-        ]);
-    }
-    table.to_string()
 }
 
 #[cfg(test)]

@@ -461,6 +461,7 @@ impl NodeApi for Daemon {
 impl holdfast_api::SnapshotApi for Daemon {}
 
 impl holdfast_api::BackupApi for Daemon {}
+impl holdfast_api::ScheduleApi for Daemon {}
 
 impl holdfast_api::DiagnosticsApi for Daemon {}
 

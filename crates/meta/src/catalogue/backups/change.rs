@@ -138,6 +138,26 @@ pub enum BackupChange {
         /// The report.
         check: Box<super::BackupCheck>,
     },
+    /// Adds, replaces or removes a schedule of any action.
+    PutSchedule {
+        /// The volume, or `None` for a schedule with a selector.
+        volume: Option<VolumeId>,
+        /// The action and the name.
+        key: crate::ScheduleKey,
+        /// `None` removes the schedule.
+        spec: Option<Box<crate::ScheduleSpec>>,
+    },
+    /// Requests or advances a restore drill. A step of a request that has ended changes nothing.
+    Drill {
+        /// The volume.
+        volume: VolumeId,
+        /// The target.
+        target: TargetName,
+        /// The Unix time of the request.
+        requested_ms: u64,
+        /// The step.
+        change: crate::DrillChange,
+    },
 }
 
 impl BackupChange {
@@ -146,6 +166,7 @@ impl BackupChange {
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
             Self::NoteCheck { .. } => FeatureLevel::V6,
+            Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,
             Self::PutTarget(..)
             | Self::RemoveTarget(_)
             | Self::Begin(_)

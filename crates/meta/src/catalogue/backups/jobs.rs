@@ -15,7 +15,7 @@ pub const BACKUP_LABEL: &str = "holdfast.io/backup-target";
 const JOBS_MAX: usize = 8;
 const SCHEDULES_MAX: usize = 8;
 /// The backups that a volume's schedules keep together, which bounds the size of its root.
-const KEEP_MAX: u64 = 2000;
+pub(in crate::catalogue) const KEEP_MAX: u64 = 2000;
 /// An error's text is cut to this many characters.
 const ERROR_CHARS_MAX: usize = 1000;
 
@@ -90,7 +90,7 @@ impl Catalogue {
             return Ok(());
         };
         let snapshot = export.exported().and_then(|origin| self.snapshot(origin.snapshot)).cloned();
-        if export.backup_jobs.is_empty() && export.attached.is_none() {
+        if !export.has_transfer() && export.attached.is_none() {
             self.purge_volume(export);
         } else {
             self.volumes.put(export);
@@ -127,7 +127,9 @@ impl Catalogue {
                 && it.lsn().is_some()
                 && self.check_deletable(it).is_ok()
         };
-        let ids: Vec<_> = self.snapshots_of(volume).filter(is_unneeded).map(|it| it.id).collect();
+        let mut ids: Vec<_> =
+            self.snapshots_of(volume).filter(is_unneeded).map(|it| it.id).collect();
+        ids.retain(|id| !self.keep_for_drill(*id));
         self.delete_snapshots(&ids, |_| true)
     }
 
@@ -143,7 +145,7 @@ impl Catalogue {
             .map(drop)
     }
 
-    pub(super) fn set_backup_schedule(
+    pub(in crate::catalogue) fn set_backup_schedule(
         &mut self,
         id: VolumeId,
         name: &SnapshotName,

@@ -11,6 +11,7 @@ mod jobs;
 pub use change::{BackupChange, BackupRejection};
 pub use checks::BackupCheck;
 pub use jobs::BACKUP_LABEL;
+pub(super) use jobs::KEEP_MAX;
 
 use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
 use crate::{CommandOutcome, Rejected};
@@ -25,7 +26,7 @@ impl Volume {
     /// Whether the volume's engine must be able to read and write its data even without clients.
     #[must_use]
     pub fn has_transfer(&self) -> bool {
-        !self.backup_jobs.is_empty() || self.inflow().is_some()
+        !self.backup_jobs.is_empty() || self.drill_job.is_some() || self.inflow().is_some()
     }
 
     /// Whether the volume needs an engine for a transfer or for its protection.
@@ -42,7 +43,11 @@ impl Volume {
 
     /// The targets that a schedule, a job, the protection or the inflow uses.
     pub(super) fn targets_in_use(&self) -> impl Iterator<Item = &TargetName> {
-        let schedules = self.backup_schedules.values().map(|it| &it.target);
+        let schedules = self
+            .backup_schedules
+            .values()
+            .chain(self.drill_schedules.values())
+            .map(|it| &it.target);
         let jobs = self.backup_jobs.iter().map(|it| &it.target);
         let protection = self.protection.iter().map(|it| &it.target);
         schedules.chain(jobs).chain(protection).chain(self.inflow().map(|it| &it.target))
@@ -104,6 +109,12 @@ impl Catalogue {
             BackupChange::SetSchedule { volume, name, schedule } => {
                 self.set_backup_schedule(*volume, name, schedule.clone())
             }
+            BackupChange::PutSchedule { volume, key, spec } => {
+                self.put_schedule(*volume, key, spec.as_deref())
+            }
+            BackupChange::Drill { volume, target, requested_ms, change } => {
+                self.change_drill(*volume, target, *requested_ms, change)
+            }
             BackupChange::Protect { volume, protection } => {
                 self.protect(*volume, protection.clone())
             }
@@ -161,6 +172,7 @@ impl Catalogue {
 
     fn remove_target(&mut self, name: &TargetName) -> Result<(), Rejected> {
         self.backup_target(name)?;
+        self.unschedule_target(name)?;
         for mut volume in self.volumes_with_backups().cloned().collect::<Vec<_>>() {
             if volume.targets_in_use().any(|target| target == name) {
                 return Err(BackupRejection::TargetInUse(name.clone(), volume.name).into());
@@ -199,7 +211,7 @@ impl Catalogue {
 
 impl Volume {
     /// Saves the wait for the repair controller, which moves the engine if that node is down.
-    fn ensure_engine(&mut self) {
+    pub(super) fn ensure_engine(&mut self) {
         if self.attached.is_none() && self.maintenance_node.is_none() {
             self.maintenance_node = self.set.members.first().map(|member| member.node);
         }

@@ -16,6 +16,8 @@ pub(crate) struct Cluster {
     /// Level 1 until it is raised to 3 or higher; see [`crate::Catalogue::feature_level`].
     pub(crate) stored_level: FeatureLevel,
     pub(crate) backup_targets: BTreeMap<TargetName, BackupTarget>,
+    /// The schedules that select volumes by label.
+    pub(crate) schedules: BTreeMap<crate::ScheduleKey, crate::ScheduleSpec>,
 }
 
 fields!(Cluster {
@@ -28,5 +30,6 @@ fields!(Cluster {
         5 => grants,
         6 => stored_level,
         7 => backup_targets,
+        11 => schedules,
     }
 });

@@ -78,6 +78,14 @@ pub struct Volume {
     pub snapshots_unchecked: bool,
     /// The snapshot schedules.
     pub schedules: BTreeMap<SnapshotName, Schedule>,
+    /// The calendars and selectors of the snapshot, backup and drill schedules that have any.
+    pub schedule_options: BTreeMap<crate::ScheduleKey, crate::ScheduleOptions>,
+    /// The schedules of restore drills.
+    pub drill_schedules: BTreeMap<SnapshotName, BackupSchedule>,
+    /// The restore drills of the volume's backups in each target.
+    pub drills: BTreeMap<TargetName, crate::DrillState>,
+    /// The restore drill that reads this export.
+    pub drill_job: Option<crate::DrillJob>,
     /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
     pub labels: BTreeMap<String, String>,
     /// The backups that are read from this export.
@@ -147,6 +155,10 @@ fields!(Volume {
         40 => inflow_guard,
         41 => copied_state,
         44 => backup_checks,
+        48 => schedule_options,
+        49 => drill_schedules,
+        50 => drills,
+        51 => drill_job,
     }
     custom: { role in role }
 });
@@ -186,6 +198,10 @@ impl From<VolumeSummary> for Volume {
             reverted_to: None,
             snapshots_unchecked: false,
             schedules: BTreeMap::new(),
+            schedule_options: BTreeMap::new(),
+            drill_schedules: BTreeMap::new(),
+            drills: BTreeMap::new(),
+            drill_job: None,
             labels: BTreeMap::new(),
             backup_jobs: Vec::new(),
             backup_results: BTreeMap::new(),

@@ -165,7 +165,7 @@ impl Catalogue {
         &self,
         snapshot: &Snapshot,
     ) -> Result<(), Rejected> {
-        if let Some(export) = self.export_of(snapshot.id).filter(|it| it.has_transfer()) {
+        if let Some(export) = self.export_of(snapshot.id).filter(|it| !it.backup_jobs.is_empty()) {
             return Err(BackupRejection::Uploading(export.name.clone()).into());
         }
         if let Some(export) = self.export_of(snapshot.id).filter(|it| it.attached.is_some()) {

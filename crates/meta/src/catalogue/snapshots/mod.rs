@@ -12,7 +12,7 @@ mod table;
 
 pub use change::{FoundSnapshot, NewClone, SnapshotChange, SnapshotPart, SnapshotRejection};
 pub use clones::CLONE_EPOCH;
-pub(super) use schedules::check_schedule;
+pub(super) use schedules::{KEEP_MAX, check_schedule};
 pub(crate) use table::SnapshotTable;
 
 use super::{Catalogue, Snapshot, SnapshotStage, Volume};

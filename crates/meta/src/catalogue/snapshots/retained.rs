@@ -20,6 +20,7 @@ impl Catalogue {
             (volume.protection, volume.reverted_to) = (None, None);
         }
         let outcome = self.store(volume);
+        self.unschedule_volume(id)?;
         self.delete_backup_snapshots(id, |_, _| true)?;
         self.settle_retained(id);
         Ok(outcome)

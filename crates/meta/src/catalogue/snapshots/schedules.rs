@@ -1,7 +1,7 @@
 //! Snapshot schedules and their retention. The leader's clock decides when a snapshot is due.
 
 use super::SnapshotRejection;
-use crate::{Catalogue, Rejected, Schedule, Snapshot, SnapshotName};
+use crate::{Catalogue, FeatureLevel, Rejected, Schedule, ScheduleAction, Snapshot, SnapshotName};
 use holdfast_types::VolumeId;
 
 const SCHEDULES_PER_VOLUME_MAX: usize = 8;
@@ -9,7 +9,7 @@ const SCHEDULES_PER_VOLUME_MAX: usize = 8;
 const NAME_BYTES_MAX: usize = 47;
 const INTERVAL_S_MAX: u64 = 366 * 86_400;
 /// Leaves room below the volume's limit for the next snapshot and for deletions in progress.
-const KEEP_MAX: u64 = 1000;
+pub(in crate::catalogue) const KEEP_MAX: u64 = 1000;
 
 impl Catalogue {
     /// The ready snapshots that a schedule has created, oldest first.
@@ -22,7 +22,7 @@ impl Catalogue {
         own
     }
 
-    pub(super) fn set_schedule(
+    pub(in crate::catalogue) fn set_schedule(
         &mut self,
         id: VolumeId,
         name: &SnapshotName,
@@ -63,6 +63,11 @@ impl Catalogue {
         schedule.last_s = snapshot.label.created_ms / 1000;
         let mut own = self.scheduled_snapshots(snapshot.volume, name);
         own.truncate(own.len().saturating_sub(schedule.keep as usize));
+        if self.feature_level() >= FeatureLevel::V6
+            && !volume.expires_by_count(&(ScheduleAction::Snapshot, name.clone()))
+        {
+            own.clear();
+        }
         let expired = own.into_iter().filter(|it| self.check_deletable(it).is_ok());
         let expired: Vec<_> = expired.map(|it| it.id).collect();
         self.volumes.put(volume);

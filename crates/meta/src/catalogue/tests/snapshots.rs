@@ -2,6 +2,7 @@
 
 mod backups;
 mod clones;
+mod drills;
 mod maintenance;
 mod recovery;
 mod schedules;

@@ -6,7 +6,7 @@ use super::{
     transfers,
 };
 use crate::{
-    api::{ApiService, errors, snapshots, volumes},
+    api::{errors, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
         backups::{detached, stored_settings},
@@ -14,12 +14,8 @@ use crate::{
     },
     peer::{BackupQuery, TransferRole},
 };
-use holdfast_api::{
-    BackupApi as _, SnapshotApi as _,
-    types::{
-        CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, SetBackupSchedule, StoredVolume,
-        VolumeSettings,
-    },
+use holdfast_api::types::{
+    CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume, VolumeSettings,
 };
 use holdfast_backup::{Point, Timeline};
 use holdfast_meta::{
@@ -38,7 +34,6 @@ const SPANS_SHOWN: usize = 5;
 
 /// Returns the volume's name and a notice for the caller.
 pub(super) async fn restore(
-    service: &ApiService,
     opened: &Opened<'_>,
     request: RestoreVolume,
 ) -> Result<(String, Option<String>), ErrorBody> {
@@ -83,7 +78,7 @@ pub(super) async fn restore(
                 format!("volume {name} was already restored from there, and is left as it is");
             // A request that failed after the creation still lacks its settings.
             if held.inflow().is_some() {
-                apply_settings(service, opened, &held, &settings, &request).await?;
+                apply_settings(opened, &held, &settings, &request).await?;
             }
             return Ok((name, Some(notice)));
         }
@@ -123,7 +118,7 @@ pub(super) async fn restore(
             volumes::both(volumes::both(Some(what), lacking), created)
         }
     };
-    apply_settings(service, opened, &errors::volume(member, &name)?, &settings, &request).await?;
+    apply_settings(opened, &errors::volume(member, &name)?, &settings, &request).await?;
     let damage = stored
         .timeline
         .uncertainty()
@@ -334,7 +329,6 @@ async fn demote(
 /// Applies the settings that the creation does not take. Schedules and protection begin when the
 /// volume's data has arrived.
 async fn apply_settings(
-    service: &ApiService,
     opened: &Opened<'_>,
     volume: &Volume,
     settings: &VolumeSettings,
@@ -344,26 +338,17 @@ async fn apply_settings(
     let labels = settings.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
     let labels = Command::LabelVolume { volume: id, changes: labels.collect() };
     let local = settings.local.then_some(Command::KeepLocal { volume: id, local: true });
-    for command in local.into_iter().chain(request.with_schedules.then_some(labels)) {
+    let qos = settings.qos.map(crate::api::qos::from_api).filter(|qos| *qos != volume.qos);
+    let qos = qos.map(|qos| Command::SetQos { volume: id, qos });
+    for command in local.into_iter().chain(qos).chain(request.with_schedules.then_some(labels)) {
         member.propose(command).await.map_err(|error| errors::refused(member, error))?;
     }
     if !request.with_schedules {
         return Ok(());
     }
-    for schedule in settings.snapshot_schedules.clone() {
-        service.set_schedule(name.clone(), schedule.into()).await?;
-    }
+    crate::api::schedules::restored::apply(member, &name, &opened.name, settings).await?;
     if opened.writable().is_err() {
         return Ok(());
-    }
-    for it in settings.backup_schedules.clone() {
-        let set = SetBackupSchedule {
-            name: it.name,
-            target: opened.name.to_string(),
-            interval_s: it.interval_s,
-            keep: it.keep,
-        };
-        service.set_backup_schedule(name.clone(), set).await?;
     }
     // A standby takes the protection that its source has at its promotion.
     if let Some(keep_s) = settings.protection_keep_s.filter(|_| !request.standby) {

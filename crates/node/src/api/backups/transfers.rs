@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What the catalogue records about a volume's backups.
 pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
     let results = || volume.backup_results.iter().map(|(target, it)| (target.to_string(), it));
+    let drills = volume.drills.iter().filter(|_| !volume.is_standby());
     VolumeBackups {
         last_ms: results().filter_map(|(target, it)| Some((target, it.last_ms?))).collect(),
         damage: volume
@@ -23,6 +24,9 @@ pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
             .collect(),
         errors: results().filter_map(|(target, it)| Some((target, it.error.clone()?))).collect(),
         protected_to: volume.protection.as_ref().map(|it| it.target.to_string()),
+        drill_errors: drills
+            .filter_map(|(target, it)| Some((target.to_string(), it.error.clone()?)))
+            .collect(),
         restoring: volume.inflow().is_some() && !volume.is_standby(),
         standby: volume.is_standby(),
         restored_from: volume.restored_from.clone(),

@@ -106,7 +106,9 @@ async fn collection(
     }
     let protection = catalogue.volume(owner.volume).and_then(|it| it.protection.as_ref());
     // Only the owner's cluster knows that a volume is no longer protected.
-    let protected = !is_ours || protection.is_some_and(|it| it.target == *name);
+    let protected = !is_ours
+        || protection.is_some_and(|it| it.target == *name)
+        || super::retention::may_be_protected(backups, repository, owner.volume).await?;
     let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
     Ok((all || is_ours).then_some(collection))
 }

@@ -217,6 +217,15 @@ impl Protected for Shipper {
         self.keep_ms.load(Relaxed)
     }
 
+    fn is_keep_outdated(&self) -> bool {
+        self.engine
+            .backups
+            .cluster
+            .catalogue()
+            .volume(self.engine.volume)
+            .is_none_or(|it| it.recovered_ms().is_some())
+    }
+
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let cluster = self.engine.backups.cluster.clone();

@@ -1,12 +1,13 @@
 //! The settings that are stored with a volume's backups.
 
 use super::Backups;
-use holdfast_api::types::{StoredSchedule, VolumeSettings, ZoneRule};
-use holdfast_backup::Root;
+use crate::controllers::schedules;
+use holdfast_api::types::{StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
+use holdfast_backup::{Result, Root};
 use holdfast_meta::{
-    Catalogue, LifecyclePhase, Schedule, SnapshotName, TargetName, Volume, ZonePolicy,
+    Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume, ZonePolicy,
 };
-use holdfast_types::VolumeId;
+use holdfast_types::{Qos, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
@@ -41,11 +42,12 @@ pub(crate) async fn run(backups: Backups) {
 /// Returns whether all targets were reachable.
 async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut Stored) -> bool {
     let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
+    let is_confirmed = |it: &&Volume| it.recovered_ms().is_none();
     // A deleted volume keeps the settings that it had in use.
     let is_live = |it: &&Volume| {
         it.phase == LifecyclePhase::Active && !it.is_retained() && it.inflow().is_none()
     };
-    for volume in catalogue.volumes_with_backups().filter(is_live) {
+    for volume in catalogue.volumes_with_backups().filter(is_live).filter(is_confirmed) {
         for target in volume.backup_results.keys() {
             // A running backup ends by storing the settings from its start.
             if catalogue.writable_target(target).is_err()
@@ -78,17 +80,50 @@ async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut St
     unreachable.is_empty()
 }
 
-/// What a restore from `target` needs to recreate `volume`.
-pub(super) fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
-    let stored = |(name, it): (&SnapshotName, &Schedule)| StoredSchedule {
+/// The settings that a new backup stores. Those in the target may be newer than a recovered catalogue.
+pub(super) async fn for_backup(
+    backups: &Backups,
+    volume: &Volume,
+    target: &TargetName,
+) -> Result<serde_json::Value> {
+    if volume.recovered_ms().is_some() {
+        let root = backups
+            .targets
+            .open(target)
+            .await?
+            .repository(volume.repository(target))
+            .root()
+            .await?;
+        if !root.settings.is_null() {
+            return Ok(root.settings.clone());
+        }
+    }
+    Ok(settings(volume, target))
+}
+
+fn stored_schedules(
+    volume: &Volume,
+    action: ScheduleAction,
+    target: &TargetName,
+) -> Vec<StoredSchedule> {
+    let wanted = volume
+        .all_schedules()
+        .filter(|(key, it)| key.0 == action && it.target.as_ref().is_none_or(|it| it == target));
+    let stored = wanted.map(|((_, name), it)| StoredSchedule {
         name: name.to_string(),
-        interval_s: it.interval_s,
-        keep: it.keep,
-    };
-    let schedules = volume.backup_schedules.iter().filter(|(_, it)| it.target == *target);
+        interval_s: it.schedule.interval_s,
+        keep: it.schedule.keep,
+        options: schedules::to_api(&it.options),
+    });
+    stored.collect()
+}
+
+/// What a restore from `target` needs to recreate `volume`.
+fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
     let protection = volume.protection.as_ref().filter(|it| it.target == *target);
     let mut labels = volume.labels.clone();
     labels.remove(PODS_LABEL);
+    labels.remove(RECOVERED_LABEL);
     serde_json::json!(VolumeSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
@@ -101,11 +136,23 @@ pub(super) fn settings(volume: &Volume, target: &TargetName) -> serde_json::Valu
             ZonePolicy::Hard => ZoneRule::Hard,
         },
         local: volume.keep_local,
-        snapshot_schedules: volume.schedules.iter().map(stored).collect(),
-        backup_schedules: schedules.map(|(name, it)| stored((name, &it.schedule))).collect(),
+        snapshot_schedules: stored_schedules(volume, ScheduleAction::Snapshot, target),
+        backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
+        drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
+        qos: Some(qos_to_api(volume.qos)),
         protection_keep_s: protection.map(|it| it.keep_s),
         labels,
     })
+}
+
+pub(crate) fn qos_to_api(qos: Qos) -> VolumeQos {
+    VolumeQos {
+        max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
+        max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
+        burst_seconds: qos.burst_seconds,
+        weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
+        throttled: None,
+    }
 }
 
 /// The settings in a root. Those of a repository without a backup are empty.

@@ -1,6 +1,6 @@
 //! Uploads the backups whose export has its engine on this node.
 
-use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, settings::settings};
+use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
 use crate::peer::TransferRole;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
@@ -111,14 +111,10 @@ impl Upload<'_> {
         let (Some(volume), Some(snapshot)) = (volume, snapshot) else {
             return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
         };
-        let scheduled = |name| {
-            let keep = volume.backup_schedules.get(name)?.schedule.keep;
-            Some(Purpose::Scheduled { schedule: name.to_string(), keep })
-        };
         let (purpose, taken_ms) = match &job.kind {
             BackupKind::Manual => (Purpose::Manual, snapshot.label.created_ms),
-            BackupKind::Scheduled(name) => {
-                (scheduled(name).unwrap_or(Purpose::Manual), snapshot.label.created_ms)
+            BackupKind::Scheduled(_) => {
+                (retention::purpose(&volume, job), snapshot.label.created_ms)
             }
             BackupKind::Base => (Purpose::Base, job.started_ms),
         };
@@ -140,13 +136,14 @@ impl Upload<'_> {
             backup,
             owner: backups.owner(volume.id),
             epoch: self.engine.epoch.get(),
-            settings: settings(&volume, &job.target),
+            settings: settings::for_backup(backups, &volume, &job.target).await?,
             full: job.full,
         };
         let repository =
             backups.targets.open(&job.target).await?.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
-        back_up(&repository, &new, self, &throttle, &transfer.progress).await
+        let backup = back_up(&repository, &new, self, &throttle, &transfer.progress).await?;
+        retention::expire(backups, &repository, volume.id, job).await.map(|()| backup)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     InflowStage, NewClone, TargetKey, TargetName,
 };
 
-fn target() -> TargetName {
+pub(super) fn target() -> TargetName {
     "store".parse().unwrap()
 }
 
@@ -26,22 +26,22 @@ fn put_target(url: &str) -> Change {
     Change::PutTarget(target(), Box::new(record))
 }
 
-fn run(catalogue: &mut Catalogue, change: Change) {
+pub(super) fn run(catalogue: &mut Catalogue, change: Change) {
     catalogue.apply(&Command::Backup(change)).unwrap();
 }
 
-fn with_target() -> Catalogue {
+pub(super) fn with_target() -> Catalogue {
     let mut catalogue = sample();
     run(&mut catalogue, put_target("file:///a"));
     catalogue
 }
 
-fn export_id(n: u128) -> VolumeId {
+pub(super) fn export_id(n: u128) -> VolumeId {
     VolumeId::from_u128(0x800 + n)
 }
 
 /// Takes snapshot `n` as a backup does, or as a user, and begins job `n` from it.
-fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
+pub(super) fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
     let labels = is_own.then(|| (BACKUP_LABEL.to_owned(), target().to_string()));
     let label = SnapshotLabel { labels: labels.into_iter().collect(), ..named(&format!("s{n}")) };
     take(catalogue, n, label);
@@ -63,7 +63,7 @@ fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
     run(catalogue, Change::Begin(vec![(export, job)]));
 }
 
-fn end(n: u128, is_complete: bool) -> Change {
+pub(super) fn end(n: u128, is_complete: bool) -> Change {
     Change::End { export: export_id(n), job: n as u64, is_complete }
 }
 

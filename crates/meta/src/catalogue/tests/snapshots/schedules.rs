@@ -70,3 +70,61 @@ fn a_schedule_that_could_not_work_is_refused() {
     apply(&mut catalogue, set("a", 60, 1000));
     assert!(matches!(refuse(&mut catalogue, set("b", 60, 1)), Why::Limit(_)));
 }
+
+/// Sets `hourly` for `demo`, or else for the label `tier=gold`. A count of 0 removes it.
+fn put(volume: Option<VolumeId>, keep: u32, daily: u32) -> Command {
+    let selector = volume.is_none().then(|| ("tier".into(), "gold".into())).into_iter().collect();
+    let options =
+        crate::ScheduleOptions { selector, keep_periods: [daily, 0, 0], ..Default::default() };
+    let schedule = Schedule { interval_s: 3600, keep, last_s: 0 };
+    let spec =
+        (keep > 0).then(|| Box::new(crate::ScheduleSpec { target: None, schedule, options }));
+    let key = (crate::ScheduleAction::Snapshot, "hourly".parse().unwrap());
+    Command::Backup(crate::BackupChange::PutSchedule { volume, key, spec })
+}
+
+fn label(key: &str, value: Option<&str>) -> Command {
+    Command::LabelVolume { volume: VOLUME, changes: [(key.into(), value.map(Into::into))].into() }
+}
+
+#[test]
+fn a_selector_follows_the_labels_and_yields_to_the_volume() {
+    let mut catalogue = sample();
+    for (command, keep) in [
+        (put(None, 2, 0), None),
+        (label("tier", Some("gold")), Some(2)),
+        (put(None, 3, 0), Some(3)),
+        (put(Some(VOLUME), 9, 0), Some(9)),
+        (put(None, 4, 0), Some(9)),
+        (put(Some(VOLUME), 0, 0), Some(4)),
+        (label("tier", Some("tin")), None),
+        (label("tier", Some("gold")), Some(4)),
+        (put(None, 0, 0), None),
+    ] {
+        catalogue.apply(&command).unwrap();
+        assert!(
+            demo(&catalogue).all_schedules().map(|(_, it)| it.schedule.keep).eq(keep),
+            "{command:?}"
+        );
+    }
+    assert!(demo(&catalogue).schedule_options.is_empty());
+    reject(&mut catalogue, &put(None, 1, 1000));
+}
+
+#[test]
+fn the_count_is_not_applied_with_periods_or_after_a_recovery() {
+    let recovered = label(crate::RECOVERED_LABEL, Some("1"));
+    let counted = Command::Snapshot(set("hourly", 3600, 1));
+    for (commands, kept) in [
+        (vec![put(Some(VOLUME), 1, 2)], 3),
+        (vec![put(Some(VOLUME), 1, 0)], 1),
+        (vec![put(Some(VOLUME), 1, 0), recovered.clone()], 3),
+        // At level 5, the result must equal that of release 0.5.
+        (vec![counted, recovered], 1),
+    ] {
+        let mut catalogue = sample();
+        commands.iter().for_each(|it| _ = catalogue.apply(it).unwrap());
+        (1..=3).for_each(|n| scheduled(&mut catalogue, n, "hourly"));
+        assert_eq!(listed(&catalogue).len(), kept, "{commands:?}");
+    }
+}

@@ -1,0 +1,84 @@
+//! `holdfast volume label`, and `holdfast volume confirm-settings`, which removes a label.
+
+use super::status::listed;
+use crate::{args::ApiArgs, failure::Failure, print::remark};
+use clap::Subcommand;
+use holdfast_api::types::{ChangeLabels, VolumeStatus};
+use holdfast_meta::{RECOVERED_LABEL, VolumeName};
+use std::collections::BTreeSet;
+
+/// The subcommands of `holdfast volume` that change labels.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LabelCommand {
+    /// Set or remove a volume's labels, by which schedules can select it.
+    Label {
+        /// The volume.
+        name: VolumeName,
+        /// KEY=VALUE sets a label, and KEY- removes it.
+        #[arg(value_name = "LABEL", required = true, value_parser = change)]
+        changes: Vec<(String, Option<String>)>,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Confirm that volumes have the right schedules and protection after `cluster recover`.
+    ///
+    /// Their retention then also deletes snapshots, backups and log from before the recovery, and
+    /// their settings replace those in the backup targets.
+    ConfirmSettings {
+        /// The volumes.
+        #[arg(required_unless_present = "all")]
+        names: Vec<VolumeName>,
+        /// Confirm the settings of all volumes.
+        #[arg(long, conflicts_with = "names")]
+        all: bool,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+}
+
+fn change(text: &str) -> Result<(String, Option<String>), String> {
+    match (text.split_once('='), text.strip_suffix('-')) {
+        (Some((key, value)), _) => Ok((key.to_owned(), Some(value.to_owned()))),
+        (None, Some(key)) => Ok((key.to_owned(), None)),
+        (None, None) => Err("write KEY=VALUE to set a label, or KEY- to remove it".to_owned()),
+    }
+}
+
+pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
+    match command {
+        LabelCommand::Label { name, changes, api } => {
+            let change = ChangeLabels { labels: changes.iter().cloned().collect() };
+            api.client().await?.label_volume(name.as_str(), &change).await?;
+        }
+        LabelCommand::ConfirmSettings { names, all, api } => {
+            let client = api.client().await?;
+            let mut names: Vec<_> = names.iter().map(ToString::to_string).collect();
+            if *all {
+                let volumes = client.volumes().await?.into_iter();
+                names.extend(volumes.filter(is_unconfirmed).map(|it| it.name));
+            }
+            let change = ChangeLabels { labels: [(RECOVERED_LABEL.to_owned(), None)].into() };
+            for name in names {
+                client.label_volume(&name, &change).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn is_unconfirmed(volume: &VolumeStatus) -> bool {
+    volume.labels.contains_key(RECOVERED_LABEL)
+}
+
+/// Reminds the operator of the volumes whose settings are not confirmed.
+pub(super) fn remark_unconfirmed<'a>(volumes: impl Iterator<Item = &'a String>) {
+    let names = Vec::from_iter(volumes.cloned().collect::<BTreeSet<_>>());
+    if !names.is_empty() {
+        remark(&format!(
+            "the settings of {} come from a recovered catalogue, so they expire nothing from before \
+             the recovery and are not written to backup targets; check them, and run `holdfast \
+             volume confirm-settings`",
+            listed(&names)
+        ));
+    }
+}

@@ -1,0 +1,223 @@
+//! The `schedule` subcommands of snapshots, backups and drills.
+
+use super::{backup::connect, labels, show, unless_gone};
+use crate::{
+    args::{
+        schedule::{KeepArgs, ScheduleCommand, Scope, WhenArgs},
+        time,
+    },
+    failure::Failure,
+    table::Table,
+};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{PutSchedule, Reason, ScheduleDetail, SetBackupSchedule, SetSchedule, VolumeFilter},
+};
+use holdfast_meta::ScheduleAction::{self, Backup, Drill, Snapshot};
+use holdfast_types::text::printable;
+use serde::{Serialize, de::DeserializeOwned};
+use std::{collections::BTreeMap, slice, time::Duration};
+
+/// Runs a subcommand. `split` takes the target and the retention from the action's options.
+pub(super) async fn run<T: clap::Args>(
+    action: ScheduleAction,
+    command: &ScheduleCommand<T>,
+    split: fn(&T) -> (Option<&str>, KeepArgs),
+) -> Result<(), Failure> {
+    match command {
+        ScheduleCommand::Set { scope, name, when, options, output, api } => {
+            let (interval_s, cron) = times(name, when)?;
+            let (target, KeepArgs { keep, keep_daily, keep_weekly, keep_monthly }) = split(options);
+            let (client, target) = match action {
+                Snapshot => (api.client().await?, None),
+                Backup | Drill => {
+                    connect(api, target).await.map(|(client, it)| (client, Some(it)))?
+                }
+            };
+            let (Scope { volume, selector }, time_zone) = (scope.clone(), when.time_zone.clone());
+            let put = PutSchedule {
+                name: name.clone(),
+                volume,
+                selector,
+                target,
+                interval_s,
+                cron,
+                time_zone,
+                keep,
+                keep_daily,
+                keep_weekly,
+                keep_monthly,
+            };
+            show(&set(&client, action, put).await?, output.output, |it| {
+                table(action, slice::from_ref(it))
+            })
+        }
+        ScheduleCommand::List { volume, output, api } => {
+            let mut found = list(&api.client().await?, action).await?;
+            found.retain(|it| volume.as_ref().is_none_or(|volume| it.volume == volume.as_str()));
+            labels::remark_unconfirmed(
+                found.iter().filter(|it| it.recovered_ms.is_some()).map(|it| &it.volume),
+            );
+            show(&found, output.output, |found| table(action, found))
+        }
+        ScheduleCommand::Remove { scope, name, api } => {
+            remove(&api.client().await?, action, scope, name).await
+        }
+    }
+}
+
+/// The interval or the cron expression, from the options or else from the schedule's name.
+fn times(name: &str, when: &WhenArgs) -> Result<(Option<u64>, Option<String>), Failure> {
+    if when.every.is_some() || when.cron.is_some() {
+        return Ok((when.every.map(|it| it.as_secs()), when.cron.clone()));
+    }
+    let named = SetSchedule::NAMED_INTERVALS.iter().find(|(known, _)| *known == name);
+    if let (Some((_, interval_s)), None, None) = (named, when.at, &when.time_zone) {
+        return Ok((Some(*interval_s), None));
+    }
+    let days = match (name, when.at) {
+        ("hourly", None) => return Ok((None, Some("0 * * * *".to_owned()))),
+        ("hourly", Some(_)) => {
+            return Err(Failure::usage(
+                "an hourly schedule has no time of day; use --cron".to_owned(),
+            ));
+        }
+        ("weekly", _) => "* * MON",
+        ("monthly", _) => "1 * *",
+        ("daily", _) | (_, Some(_)) => "* * *",
+        (_, None) => {
+            return Err(Failure::usage(format!(
+                "schedule {name:?} needs --every, --at or --cron, because it is not hourly, daily, \
+                 weekly or monthly"
+            )));
+        }
+    };
+    let at = when.at.unwrap_or_default();
+    Ok((None, Some(format!("{} {} {days}", at.minute(), at.hour()))))
+}
+
+/// Converts the answer of an older route, whose fields are a subset of the current ones.
+fn widen<T: DeserializeOwned>(older: impl Serialize) -> Result<T, Failure> {
+    serde_json::to_value(older).and_then(serde_json::from_value).map_err(|it| it.to_string().into())
+}
+
+/// Uses the older routes where they suffice, because the node may still run release 0.5.
+async fn set(
+    client: &Client,
+    action: ScheduleAction,
+    put: PutSchedule,
+) -> Result<ScheduleDetail, Failure> {
+    let is_plain = put.time_zone.is_none()
+        && put.keep_daily.or(put.keep_weekly).or(put.keep_monthly).is_none();
+    let (Some(volume), Some(interval_s), Some(keep), true) =
+        (&put.volume, put.interval_s, put.keep, is_plain)
+    else {
+        return Ok(client.put_schedule(&action.to_string(), &put).await?);
+    };
+    let name = put.name;
+    match put.target {
+        Some(target) => widen(
+            client
+                .set_backup_schedule(volume, &SetBackupSchedule { name, target, interval_s, keep })
+                .await?,
+        ),
+        None => widen(client.set_schedule(volume, &SetSchedule { name, interval_s, keep }).await?),
+    }
+}
+
+async fn list(client: &Client, action: ScheduleAction) -> Result<Vec<ScheduleDetail>, Failure> {
+    match (client.schedules_of(&action.to_string()).await, action) {
+        (Err(ClientError::Refused(_)), Snapshot) => widen(client.schedules().await?),
+        (Err(ClientError::Refused(_)), Backup) => widen(client.backup_schedules().await?),
+        (found, _) => Ok(found?),
+    }
+}
+
+async fn remove(
+    client: &Client,
+    action: ScheduleAction,
+    scope: &Scope,
+    name: &str,
+) -> Result<(), Failure> {
+    let differs = |it: &&ScheduleDetail| {
+        it.volume.is_empty() && it.name == name && it.options.selector != scope.selector
+    };
+    if scope.volume.is_none()
+        && let Some(other) = list(client, action).await?.iter().find(differs)
+    {
+        let labels = selector(&other.options.selector);
+        return Err(
+            format!("schedule {name} selects {labels}; name those labels to remove it").into()
+        );
+    }
+    let removed = match (scope.volume.clone(), action) {
+        (Some(volume), Snapshot) => client.delete_schedule(&volume, name).await,
+        (Some(volume), Backup) => client.delete_backup_schedule(&volume, name).await,
+        (volume, _) => {
+            client.remove_schedule(&action.to_string(), name, VolumeFilter { volume }).await
+        }
+    };
+    unless_gone(removed, &[Reason::NoSnapshot, Reason::NoBackup, Reason::NoVolume]).map(drop)
+}
+
+fn selector(labels: &BTreeMap<String, String>) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
+fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {
+    let last = if action == Backup { "LAST BACKUP" } else { "LAST" };
+    let headings = [
+        "VOLUME",
+        "SCHEDULE",
+        "SELECTOR",
+        "TARGET",
+        "EVERY",
+        "CRON",
+        "ZONE",
+        "KEEP",
+        "SNAPSHOTS",
+        last,
+        "NEXT",
+    ];
+    let (mut table, mut errors) = (Table::new(&headings, &[7, 8]), Vec::new());
+    let shown = |text: &Option<String>, at_ms: Option<u64>| match action {
+        Snapshot => text.clone().unwrap_or_default(),
+        Backup | Drill => at_ms.map(time::show).unwrap_or_default(),
+    };
+    for it in schedules {
+        let options = &it.options;
+        let every = humantime::format_duration(Duration::from_secs(it.interval_s));
+        let keep = [
+            (Some(it.keep).filter(|count| *count > 0), ""),
+            (options.keep_daily, " daily"),
+            (options.keep_weekly, " weekly"),
+            (options.keep_monthly, " monthly"),
+        ];
+        let keep = keep.into_iter().filter_map(|(count, unit)| Some(format!("{}{unit}", count?)));
+        table.row([
+            if it.volume.is_empty() { "*".to_owned() } else { it.volume.clone() },
+            it.name.clone(),
+            selector(&options.selector),
+            it.target.clone().unwrap_or_default(),
+            if options.cron.is_none() { every.to_string() } else { String::new() },
+            options.cron.clone().unwrap_or_default(),
+            options
+                .time_zone
+                .clone()
+                .or(options.cron.as_ref().map(|_| "UTC".to_owned()))
+                .unwrap_or_default(),
+            keep.collect::<Vec<_>>().join(", "),
+            it.snapshots.map(|count| count.to_string()).unwrap_or_default(),
+            shown(&it.last, it.last_ms),
+            shown(&it.next, it.next_ms),
+        ]);
+        errors.extend(
+            it.error
+                .iter()
+                .map(|error| format!("FAILING: {}: {}\n", printable(&it.volume), printable(error))),
+        );
+    }
+    headings[2..9].iter().for_each(|heading| table.drop_if_empty(heading));
+    errors.dedup();
+    table.to_string() + &errors.concat()
+}

@@ -1,0 +1,210 @@
+//! Restore drills. The request and the result belong to the volume, and the comparison to the export
+//! of a snapshot. Any command may remove that export, and the leader then starts the drill again.
+
+use crate::{
+    Catalogue, NewClone, Rejected, SnapshotName, SnapshotRejection, TargetName, Volume,
+    catalogue::IndexKey,
+};
+use holdfast_types::{SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// An error's text is cut to this many characters.
+const ERROR_CHARS_MAX: usize = 1000;
+
+/// The drills of a volume's backups in one target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillState {
+    /// The Unix time of the request that is waiting or running, which also identifies it.
+    pub requested_ms: Option<u64>,
+    /// The last drill that succeeded.
+    pub success: Option<DrillSuccess>,
+    /// Why the last drill failed.
+    pub error: Option<String>,
+}
+
+/// The result of a successful drill.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillSuccess {
+    /// The name of the backup or base.
+    pub backup: String,
+    /// The Unix time at which the drill ended.
+    pub ended_ms: u64,
+    /// How long the restore and the comparison took.
+    pub duration_ms: u64,
+    /// The data that was restored.
+    pub data_bytes: u64,
+    /// Whether the backup's snapshot still existed, and was compared.
+    pub compared: bool,
+}
+
+/// The comparison of a backup with the snapshot that an export serves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillJob {
+    /// The target.
+    pub target: TargetName,
+    /// The request.
+    pub requested_ms: u64,
+    /// The backup's id.
+    pub backup: u64,
+    /// Whether a newer backup has replaced the snapshot, which is then deleted with this job.
+    pub is_replaced: bool,
+}
+
+/// A step of a drill. Variants are only ever appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrillChange {
+    /// Requests a drill, for a user or the named schedule, unless one is requested already.
+    Request(Option<SnapshotName>),
+    /// Has the export compare its snapshot with the backup that has this id.
+    Compare(Box<NewClone>, u64),
+    /// Removes the comparison, so that the leader chooses a backup again.
+    Restart,
+    /// Ends the drill with its result, or cancels it.
+    End(Option<Result<DrillSuccess, String>>),
+}
+
+impl Catalogue {
+    /// The export that runs a drill of `volume`. A volume has at most one.
+    #[must_use]
+    pub fn drill_export(&self, volume: VolumeId) -> Option<&Volume> {
+        self.volumes.find(IndexKey::DrillOf(volume)).next()
+    }
+
+    /// The volumes that have a waiting or running drill.
+    pub fn volumes_with_drills(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::DrillRequested)
+    }
+
+    pub(in crate::catalogue) fn change_drill(
+        &mut self,
+        id: VolumeId,
+        target: &TargetName,
+        requested_ms: u64,
+        change: &DrillChange,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        let state =
+            volume.drills.get_mut(target).filter(|it| it.requested_ms == Some(requested_ms));
+        match (change, state) {
+            (DrillChange::Request(schedule), _) => {
+                self.request_drill(volume, target, requested_ms, schedule.as_ref())?
+            }
+            // The request has ended.
+            (_, None) => {}
+            (DrillChange::Compare(export, backup), _) => {
+                let job = DrillJob {
+                    target: target.clone(),
+                    requested_ms,
+                    backup: *backup,
+                    is_replaced: false,
+                };
+                self.begin_comparison(id, export, job)?;
+            }
+            (DrillChange::Restart, _) => self.release_drill(id, target),
+            (DrillChange::End(result), Some(state)) => {
+                state.requested_ms = None;
+                match result {
+                    Some(Ok(success)) => {
+                        (state.success, state.error) = (Some(success.clone()), None)
+                    }
+                    Some(Err(error)) => {
+                        state.error = Some(error.chars().take(ERROR_CHARS_MAX).collect())
+                    }
+                    None => {}
+                }
+                self.volumes.put(volume);
+                self.release_drill(id, target);
+            }
+        }
+        Ok(())
+    }
+
+    fn request_drill(
+        &mut self,
+        mut volume: Volume,
+        target: &TargetName,
+        requested_ms: u64,
+        schedule: Option<&SnapshotName>,
+    ) -> Result<(), Rejected> {
+        self.backup_target(target)?;
+        volume.check_writable()?;
+        volume.check_no_inflow()?;
+        if let Some(scheduled) = schedule.and_then(|name| volume.drill_schedules.get_mut(name)) {
+            scheduled.schedule.last_s = requested_ms / 1000;
+        }
+        let has_base =
+            volume.protection.as_ref().is_some_and(|it| it.target == *target && !it.needs_base);
+        let is_idle = self.backup_jobs(volume.id, target).is_empty();
+        // A drill must not fail only because the first backup is still to come.
+        if volume
+            .backup_results
+            .get(target)
+            .is_some_and(|it| it.last_ms.is_some() || has_base || is_idle)
+        {
+            volume
+                .drills
+                .entry(target.clone())
+                .or_default()
+                .requested_ms
+                .get_or_insert(requested_ms);
+        } else if schedule.is_none() {
+            return Err(Rejected::Text(format!(
+                "volume {} has no complete backup in {target}; run `holdfast backup create`",
+                volume.name
+            )));
+        }
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    fn begin_comparison(
+        &mut self,
+        volume: VolumeId,
+        new: &NewClone,
+        job: DrillJob,
+    ) -> Result<(), Rejected> {
+        if self.drill_export(volume).is_some() {
+            return Ok(());
+        }
+        if self.export_of(new.snapshot).is_none() {
+            self.create_clone(new)?;
+        }
+        let export =
+            self.export_of(new.snapshot).ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
+        let mut export = Volume { drill_job: Some(job), ..export.clone() };
+        export.ensure_engine();
+        self.volumes.put(export);
+        Ok(())
+    }
+
+    /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it did.
+    /// A drill that takes longer than the interval between backups could otherwise never end.
+    pub(in crate::catalogue) fn keep_for_drill(&mut self, snapshot: SnapshotId) -> bool {
+        let Some(mut export) = self.export_of(snapshot).cloned() else { return false };
+        let Some(job) = &mut export.drill_job else { return false };
+        job.is_replaced = true;
+        self.volumes.put(export);
+        true
+    }
+
+    /// Removes a volume's comparison with `target`, and what existed only for it.
+    pub(super) fn release_drill(&mut self, volume: VolumeId, target: &TargetName) {
+        let Some(export) = self.drill_export(volume).cloned() else { return };
+        let Some(job) = export.drill_job.as_ref().filter(|job| job.target == *target) else {
+            return;
+        };
+        let replaced = export.exported().filter(|_| job.is_replaced).map(|it| it.snapshot);
+        self.drop_drill_job(export);
+        // If a user has attached the snapshot, a later backup deletes it.
+        let _ = self.delete_snapshots(replaced.as_slice(), |_| true);
+    }
+
+    pub(in crate::catalogue) fn drop_drill_job(&mut self, mut export: Volume) {
+        export.drill_job = None;
+        if export.has_transfer() || export.attached.is_some() {
+            self.volumes.put(export);
+        } else {
+            self.purge_volume(export);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The schedules of snapshots, backups and restore drills (ADR 0067).
+//!
+//! The state machine stores cron expressions and time zones as text, and never evaluates them. A
+//! schedule with a selector is copied to each volume that matches, so readers look only at volumes.
+
+mod drills;
+mod model;
+mod recovery;
+
+pub use drills::{DrillChange, DrillJob, DrillState, DrillSuccess};
+pub use model::{ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec};
+pub use recovery::RECOVERED_LABEL;
+
+use super::snapshots::check_schedule;
+use crate::{
+    BackupRejection, BackupSchedule, Catalogue, LifecyclePhase, Rejected, Schedule, TargetName,
+};
+use holdfast_types::VolumeId;
+
+/// The schedules of one action on a volume.
+const SCHEDULES_MAX: usize = 8;
+/// The schedules with a selector. Every change of a label is compared with all of them.
+const SELECTING_MAX: usize = 64;
+
+impl Catalogue {
+    /// The schedules that select volumes by label.
+    pub fn selecting_schedules(&self) -> impl Iterator<Item = (&ScheduleKey, &ScheduleSpec)> {
+        self.cluster.schedules.iter()
+    }
+
+    pub(super) fn put_schedule(
+        &mut self,
+        volume: Option<VolumeId>,
+        key: &ScheduleKey,
+        spec: Option<&ScheduleSpec>,
+    ) -> Result<(), Rejected> {
+        if let Some(spec) = spec {
+            self.check_spec(key, spec)?;
+            if volume.is_some() != spec.options.selector.is_empty() {
+                return Err(Rejected::Text(
+                    "a schedule needs either a volume or a selector".into(),
+                ));
+            }
+        }
+        if let Some(id) = volume {
+            self.store_schedule(id, key, spec)?;
+            return self.select_schedules(id);
+        }
+        let all = &mut self.cluster_mut().schedules;
+        let old = all.remove(key);
+        // Replacing the selector would silently end the schedule for the volumes that it has now.
+        if old
+            .as_ref()
+            .zip(spec)
+            .is_some_and(|(old, new)| old.options.selector != new.options.selector)
+        {
+            return Err(Rejected::Text(format!(
+                "schedule {} selects other labels; remove it first, or choose another name",
+                key.1
+            )));
+        }
+        all.extend(spec.map(|spec| (key.clone(), spec.clone())));
+        if all.len() > SELECTING_MAX {
+            return Err(limit(format!(
+                "a cluster can have {SELECTING_MAX} schedules with a selector"
+            )));
+        }
+        let affected = self.select(|it| {
+            it.phase == LifecyclePhase::Active
+                && it.check_writable().is_ok()
+                && old.iter().chain(spec).any(|spec| spec.selects(it))
+        });
+        affected.iter().try_for_each(|volume| self.select_schedules(volume.id))
+    }
+
+    fn check_spec(
+        &self,
+        (action, name): &ScheduleKey,
+        spec: &ScheduleSpec,
+    ) -> Result<(), Rejected> {
+        check_schedule(name, spec.schedule)?;
+        spec.options.check()?;
+        match (action, &spec.target) {
+            (ScheduleAction::Snapshot, None) => {}
+            (ScheduleAction::Backup, Some(target)) => _ = self.writable_target(target)?,
+            (ScheduleAction::Drill, Some(target)) => _ = self.backup_target(target)?,
+            _ => {
+                return Err(Rejected::Text(
+                    "backups and drills need a target, and snapshots take none".into(),
+                ));
+            }
+        }
+        check_totals(*action, "a volume", &[spec.kept_max()])
+    }
+
+    /// Gives a volume exactly the schedules that select it. Its own schedule of the same name wins.
+    pub(super) fn select_schedules(&mut self, id: VolumeId) -> Result<(), Rejected> {
+        let (volume, cluster) = (self.active(id)?, self.cluster.clone());
+        for (key, options) in &volume.schedule_options {
+            if !options.selector.is_empty()
+                && !cluster.schedules.get(key).is_some_and(|it| it.selects(&volume))
+            {
+                self.store_schedule(id, key, None)?;
+            }
+        }
+        for (key, spec) in cluster.schedules.iter().filter(|(_, it)| it.selects(&volume)) {
+            let is_outdated = |mut held: ScheduleSpec| {
+                held.schedule.last_s = spec.schedule.last_s;
+                !held.options.selector.is_empty() && held != *spec
+            };
+            if volume.schedule(key).is_none_or(is_outdated) {
+                self.store_schedule(id, key, Some(spec))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the interval and the count where release 0.5 has them, and the options beside them.
+    fn store_schedule(
+        &mut self,
+        id: VolumeId,
+        key: &ScheduleKey,
+        spec: Option<&ScheduleSpec>,
+    ) -> Result<(), Rejected> {
+        let (action, name) = key;
+        let mut volume = self.active(id)?;
+        volume.check_writable()?;
+        let others = volume.all_schedules().filter(|(it, _)| it.0 == *action && it != key);
+        let kept: Vec<_> =
+            others.map(|(_, it)| it.kept_max()).chain(spec.map(ScheduleSpec::kept_max)).collect();
+        check_totals(*action, &format!("volume {}", volume.name), &kept)?;
+        match spec.filter(|it| it.options != ScheduleOptions::default()) {
+            Some(spec) => volume.schedule_options.insert(key.clone(), spec.options.clone()),
+            None => volume.schedule_options.remove(key),
+        };
+        self.volumes.put(volume);
+        let targeted = spec.and_then(ScheduleSpec::targeted);
+        match action {
+            ScheduleAction::Snapshot => self.set_schedule(id, name, spec.map(|it| it.schedule)),
+            ScheduleAction::Backup => self.set_backup_schedule(id, name, targeted),
+            ScheduleAction::Drill => self
+                .update(id, |volume| {
+                    let new = match (volume.drill_schedules.remove(name), targeted) {
+                        (Some(old), Some(new)) if old.target == new.target => {
+                            Some(BackupSchedule {
+                                schedule: Schedule { last_s: old.schedule.last_s, ..new.schedule },
+                                ..old
+                            })
+                        }
+                        (_, new) => new,
+                    };
+                    volume.drill_schedules.extend(new.map(|new| (name.clone(), new)));
+                })
+                .map(drop),
+        }
+    }
+
+    /// Refuses the removal of a target that a schedule with a selector uses, and drops its drills.
+    pub(super) fn unschedule_target(&mut self, target: &TargetName) -> Result<(), Rejected> {
+        if let Some(((action, name), _)) =
+            self.selecting_schedules().find(|(_, it)| it.target.as_ref() == Some(target))
+        {
+            return Err(Rejected::Text(format!(
+                "the {action} schedule {name} uses target {target}; remove it first"
+            )));
+        }
+        for volume in self.select(|it| it.drills.contains_key(target)) {
+            self.release_drill(volume.id, target);
+            self.update(volume.id, |it| _ = it.drills.remove(target))?;
+        }
+        Ok(())
+    }
+
+    /// Drops the schedule options and the drills of a deleted volume.
+    pub(super) fn unschedule_volume(&mut self, id: VolumeId) -> Result<(), Rejected> {
+        self.update(id, |it| {
+            (it.schedule_options, it.drill_schedules, it.drills) = Default::default()
+        })?;
+        if self.feature_level() >= crate::FeatureLevel::V6 {
+            self.update(id, |it| _ = it.labels.remove(RECOVERED_LABEL))?;
+        }
+        if let Some(export) = self.drill_export(id).cloned() {
+            self.drop_drill_job(export);
+        }
+        Ok(())
+    }
+}
+
+/// `kept` has the most items that each of a volume's schedules for `action` can keep.
+fn check_totals(action: ScheduleAction, volume: &str, kept: &[u64]) -> Result<(), Rejected> {
+    let kept_max = match action {
+        ScheduleAction::Snapshot => super::snapshots::KEEP_MAX,
+        ScheduleAction::Backup | ScheduleAction::Drill => super::backups::KEEP_MAX,
+    };
+    if kept.len() > SCHEDULES_MAX {
+        Err(limit(format!("{volume} can have at most {SCHEDULES_MAX} {action} schedules")))
+    } else if kept.iter().sum::<u64>() > kept_max {
+        Err(limit(format!("the schedules of {volume} can keep at most {kept_max} {action}s")))
+    } else {
+        Ok(())
+    }
+}
+
+fn limit(text: String) -> Rejected {
+    BackupRejection::Limit(text).into()
+}

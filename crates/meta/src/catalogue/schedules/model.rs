@@ -1,0 +1,129 @@
+//! One view of all kinds of schedule.
+
+use crate::{BackupSchedule, Rejected, Schedule, SnapshotName, TargetName, Volume};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt};
+
+/// The texts of a schedule together. Each selected volume stores a copy.
+const TEXT_BYTES_MAX: usize = 512;
+
+/// What a schedule does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ScheduleAction {
+    /// It takes a snapshot.
+    Snapshot,
+    /// It starts a backup.
+    Backup,
+    /// It requests a restore drill.
+    Drill,
+}
+
+impl fmt::Display for ScheduleAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Snapshot => "snapshot",
+            Self::Backup => "backup",
+            Self::Drill => "drill",
+        })
+    }
+}
+
+/// Identifies a schedule of a volume, or one with a selector.
+pub type ScheduleKey = (ScheduleAction, SnapshotName);
+
+/// What feature level 6 adds to a [`Schedule`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleOptions {
+    /// The times of the runs. The schedule's interval is then the longest time between two of them.
+    pub cron: Option<String>,
+    /// The IANA zone of `cron` and of the retention's periods, instead of UTC.
+    pub time_zone: Option<String>,
+    /// The numbers of days, weeks and months whose newest snapshot or backup stays.
+    pub keep_periods: [u32; 3],
+    /// The labels that a volume must have. A volume's own schedule has none.
+    pub selector: BTreeMap<String, String>,
+}
+
+impl ScheduleOptions {
+    /// Checks the sizes of the texts, but not their meaning.
+    ///
+    /// # Errors
+    /// They are too long, or cannot be printed.
+    pub fn check(&self) -> Result<(), Rejected> {
+        let labels = self.selector.iter().flat_map(|(key, value)| [key, value]);
+        let mut texts = labels.chain(&self.cron).chain(&self.time_zone);
+        if texts.clone().map(String::len).sum::<usize>() > TEXT_BYTES_MAX
+            || texts.any(|text| text.contains(char::is_control))
+            || self.selector.contains_key("")
+        {
+            return Err(Rejected::Text(format!(
+                "a schedule's cron expression, time zone and selector can have {TEXT_BYTES_MAX} \
+                 bytes in total and no control characters, and a label's key cannot be empty"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// A complete schedule of any action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleSpec {
+    /// The target of backups or drills.
+    pub target: Option<TargetName>,
+    /// The interval, the number of newest items to keep, and the last run.
+    pub schedule: Schedule,
+    /// The calendar and the selector.
+    pub options: ScheduleOptions,
+}
+
+impl ScheduleSpec {
+    /// The stored form of a schedule that has a target.
+    #[must_use]
+    pub fn targeted(&self) -> Option<BackupSchedule> {
+        let schedule = self.schedule;
+        Some(BackupSchedule { target: self.target.clone()?, schedule, created_s: schedule.last_s })
+    }
+
+    pub(super) fn selects(&self, volume: &Volume) -> bool {
+        self.options.selector.iter().all(|(key, value)| volume.labels.get(key) == Some(value))
+    }
+
+    pub(super) fn kept_max(&self) -> u64 {
+        self.options.keep_periods.into_iter().chain([self.schedule.keep]).map(u64::from).sum()
+    }
+}
+
+impl Volume {
+    /// The volume's own schedules and those that select it, by action and name.
+    pub fn all_schedules(&self) -> impl Iterator<Item = (ScheduleKey, ScheduleSpec)> {
+        let snapshots = self.schedules.keys().map(|name| (ScheduleAction::Snapshot, name.clone()));
+        let backups =
+            self.backup_schedules.keys().map(|name| (ScheduleAction::Backup, name.clone()));
+        let drills = self.drill_schedules.keys().map(|name| (ScheduleAction::Drill, name.clone()));
+        snapshots
+            .chain(backups)
+            .chain(drills)
+            .filter_map(|key| self.schedule(&key).map(|spec| (key, spec)))
+    }
+
+    /// One of [`Self::all_schedules`].
+    #[must_use]
+    pub fn schedule(&self, key: &ScheduleKey) -> Option<ScheduleSpec> {
+        let split = |it: &BackupSchedule| (Some(it.target.clone()), it.schedule);
+        let (target, schedule) = match key {
+            (ScheduleAction::Snapshot, name) => (None, *self.schedules.get(name)?),
+            (ScheduleAction::Backup, name) => split(self.backup_schedules.get(name)?),
+            (ScheduleAction::Drill, name) => split(self.drill_schedules.get(name)?),
+        };
+        let options = self.schedule_options.get(key).cloned().unwrap_or_default();
+        Some(ScheduleSpec { target, schedule, options })
+    }
+
+    /// Whether the schedule keeps only a number of newest items. The commit that adds an item then
+    /// also deletes the oldest. Otherwise a controller decides afterwards what has expired.
+    #[must_use]
+    pub fn expires_by_count(&self, key: &ScheduleKey) -> bool {
+        self.recovered_ms().is_none()
+            && self.schedule_options.get(key).is_none_or(|it| it.keep_periods == [0; 3])
+    }
+}

@@ -1,0 +1,58 @@
+//! A restore drill blocks nothing and leaves nothing behind.
+
+use super::{
+    backups::{begin_backup, end, export_id, run, target, with_target},
+    *,
+};
+use crate::{BackupChange, DrillChange, Incarnation, NewClone};
+
+fn step(requested_ms: u64, change: DrillChange) -> BackupChange {
+    BackupChange::Drill { volume: VOLUME, target: target(), requested_ms, change }
+}
+
+/// Request 7 compares backup 1, and has begun while that backup's job still had the export.
+fn drilling() -> Catalogue {
+    let mut catalogue = with_target();
+    reject(&mut catalogue, &Command::Backup(step(7, DrillChange::Request(None))));
+    begin_backup(&mut catalogue, 0, true);
+    run(&mut catalogue, end(0, true));
+    begin_backup(&mut catalogue, 1, true);
+    let volume = catalogue.volume(export_id(1)).unwrap().summary();
+    let export = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
+    run(&mut catalogue, step(7, DrillChange::Request(None)));
+    run(&mut catalogue, step(7, DrillChange::Compare(Box::new(export), 1)));
+    run(&mut catalogue, end(1, true));
+    assert!(catalogue.drill_export(VOLUME).is_some() && catalogue.idle_exports().count() == 0);
+    catalogue
+}
+
+#[test]
+fn a_replaced_snapshot_stays_until_its_drill_ends() {
+    let mut catalogue = drilling();
+    begin_backup(&mut catalogue, 2, true);
+    run(&mut catalogue, end(2, true));
+    run(&mut catalogue, step(6, DrillChange::End(None)));
+    assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
+    run(&mut catalogue, step(7, DrillChange::End(Some(Err("lost".into())))));
+    assert_eq!(listed(&catalogue), ["demo@s2"]);
+    assert_eq!(demo(&catalogue).drills[&target()].error.as_deref(), Some("lost"));
+}
+
+#[test]
+fn deletions_and_a_recovery_remove_the_export_of_a_drill() {
+    let after = |command| {
+        let mut catalogue = drilling();
+        catalogue.apply(&command).unwrap();
+        assert!(listed(&catalogue).is_empty(), "{command:?}");
+        catalogue
+    };
+    for (catalogue, requests) in [
+        (after(Command::Snapshot(SnapshotChange::Delete(vec![id(1)]))), 1),
+        (after(Command::DeleteVolume { volume: VOLUME }), 0),
+        (after(Command::Backup(BackupChange::RemoveTarget(target()))), 0),
+        (drilling().restored(Incarnation::FIRST, Incarnation(5000)), 1),
+    ] {
+        assert_eq!(catalogue.volume(export_id(1)).unwrap().phase, LifecyclePhase::Deleting);
+        assert_eq!(catalogue.volumes_with_drills().count(), requests);
+    }
+}

@@ -1,0 +1,230 @@
+//! Sets, lists and removes the schedules of snapshots, backups and drills. The leader runs them.
+
+mod drills;
+pub(super) mod released;
+pub(super) mod restored;
+
+use super::{ApiService, errors, snapshots::latest, volumes};
+use crate::{
+    clock::{format_time, now_s},
+    context::NodeContext,
+    controllers::schedules,
+};
+use holdfast_api::{
+    ScheduleApi, ServiceFuture,
+    types::{DrillStatus, ErrorBody, ErrorCode, PutSchedule, Reason, ScheduleDetail, VolumeFilter},
+};
+use holdfast_meta::{
+    BackupChange, Catalogue, Command, FeatureLevel, Schedule,
+    ScheduleAction::{self, Backup, Drill, Snapshot},
+    ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange, Volume,
+};
+use holdfast_types::VolumeId;
+
+#[deny(clippy::missing_trait_methods)]
+impl ScheduleApi for ApiService {
+    fn schedules_of(&self, action: String) -> ServiceFuture<'_, Vec<ScheduleDetail>> {
+        Box::pin(async move { Ok(list(&*latest(&self.member).await, parse_action(&action)?)) })
+    }
+
+    fn put_schedule(&self, action: String, put: PutSchedule) -> ServiceFuture<'_, ScheduleDetail> {
+        Box::pin(async move { set(&self.member, parse_action(&action)?, put).await })
+    }
+
+    fn remove_schedule(
+        &self,
+        action: String,
+        schedule: String,
+        filter: VolumeFilter,
+    ) -> ServiceFuture<'_, ()> {
+        Box::pin(async move {
+            remove(&self.member, parse_action(&action)?, filter.volume, &schedule).await
+        })
+    }
+
+    fn drills(&self, filter: VolumeFilter) -> ServiceFuture<'_, Vec<DrillStatus>> {
+        Box::pin(drills::list(&self.member, filter.volume))
+    }
+
+    fn start_drill(&self, name: String, target: String) -> ServiceFuture<'_, DrillStatus> {
+        Box::pin(async move { drills::start(&self.member, &name, &target).await })
+    }
+
+    fn cancel_drill(&self, name: String, target: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { drills::cancel(&self.member, &name, &target).await })
+    }
+}
+
+fn invalid(message: impl Into<String>) -> ErrorBody {
+    ErrorBody::new(ErrorCode::Invalid, message, "")
+}
+
+fn parse_action(text: &str) -> Result<ScheduleAction, ErrorBody> {
+    let found = [Snapshot, Backup, Drill].into_iter().find(|it| it.to_string() == text);
+    found.ok_or_else(|| invalid("a schedule's action is snapshot, backup or drill"))
+}
+
+fn list(catalogue: &Catalogue, action: ScheduleAction) -> Vec<ScheduleDetail> {
+    let selecting = catalogue.selecting_schedules().filter(|(key, _)| key.0 == action);
+    let mut all: Vec<_> = selecting.map(|(key, it)| describe(catalogue, None, key, it)).collect();
+    for volume in catalogue.volumes() {
+        let own = volume.all_schedules().filter(|(key, _)| key.0 == action);
+        all.extend(own.map(|(key, it)| describe(catalogue, Some(volume), &key, &it)));
+    }
+    all.sort_by(|a, b| (&a.volume, &a.name).cmp(&(&b.volume, &b.name)));
+    all
+}
+
+/// The current record of the named volume, if there is a name.
+async fn find(member: &NodeContext, name: Option<String>) -> Result<Option<Volume>, ErrorBody> {
+    match name {
+        Some(name) => volumes::current(member, &name).await.map(Some),
+        None => errors::catch_up(member).await.map(|_| None),
+    }
+}
+
+async fn set(
+    member: &NodeContext,
+    action: ScheduleAction,
+    put: PutSchedule,
+) -> Result<ScheduleDetail, ErrorBody> {
+    let (key, spec) = ((action, errors::parse(&put.name)?), specify(action, &put)?);
+    let id = find(member, put.volume).await?.map(|it| it.id);
+    store(member, id, key.clone(), Some(spec.clone())).await?;
+    let catalogue = member.catalogue();
+    let volume = id.and_then(|id| catalogue.volume(id));
+    Ok(describe(&catalogue, volume, &key, &volume.and_then(|it| it.schedule(&key)).unwrap_or(spec)))
+}
+
+/// Checks what the state machine cannot, because that does not evaluate calendars.
+fn specify(action: ScheduleAction, put: &PutSchedule) -> Result<ScheduleSpec, ErrorBody> {
+    let keep_periods =
+        [put.keep_daily, put.keep_weekly, put.keep_monthly].map(|it| it.unwrap_or(0));
+    let (keep, has_periods) = (put.keep.unwrap_or(0), keep_periods != [0; 3]);
+    match (action, keep > 0 || has_periods) {
+        (Drill, true) => return Err(invalid("a drill has nothing to keep")),
+        (Snapshot | Backup, false) => {
+            return Err(invalid("a schedule must keep at least one snapshot or backup"));
+        }
+        _ => {}
+    }
+    let PutSchedule { cron, time_zone, selector, .. } = put.clone();
+    let options = ScheduleOptions { cron, time_zone, keep_periods, selector };
+    options.check().map_err(|error| invalid(error.to_string()))?;
+    let interval_s = match (schedules::cron(&options).map_err(invalid)?, put.interval_s) {
+        (None, Some(_)) if put.time_zone.is_some() && !has_periods => {
+            return Err(invalid(
+                "a time zone has no effect on an interval; give a time of day or a cron expression",
+            ));
+        }
+        (None, Some(interval_s)) => interval_s,
+        (Some(cron), None) => cron
+            .longest_gap_s(now_s())
+            .ok_or_else(|| invalid("the cron expression matches no date"))?,
+        _ => return Err(invalid("a schedule needs either an interval or a cron expression")),
+    };
+    let schedule = Schedule { interval_s, keep: keep.max(1), last_s: now_s() };
+    let target = put.target.as_deref().map(errors::parse).transpose()?;
+    Ok(ScheduleSpec { target, schedule, options })
+}
+
+pub(super) async fn remove(
+    member: &NodeContext,
+    action: ScheduleAction,
+    volume: Option<String>,
+    name: &str,
+) -> Result<(), ErrorBody> {
+    let (volume, catalogue) = (find(member, volume).await?, member.catalogue());
+    let exists = |key: &ScheduleKey| match &volume {
+        Some(volume) => volume.schedule(key).is_some(),
+        None => catalogue.selecting_schedules().any(|(it, _)| it == key),
+    };
+    let Some(key) = name.parse().ok().map(|name| (action, name)).filter(exists) else {
+        let owner =
+            volume.map_or("with a selector".to_owned(), |it| format!("for volume {}", it.name));
+        let message = format!("there is no {action} schedule {name} {owner}");
+        let reason = if action == Snapshot { Reason::NoSnapshot } else { Reason::NoBackup };
+        return Err(ErrorBody::new(ErrorCode::NotFound, message, "").because(reason));
+    };
+    if volume
+        .as_ref()
+        .and_then(|it| it.schedule(&key))
+        .is_some_and(|it| !it.options.selector.is_empty())
+    {
+        let message = format!("schedule {name} selects the volume by its labels");
+        let remedy =
+            "remove the label from the volume, or name the selector in place of the volume";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
+    store(member, volume.map(|it| it.id), key, None).await
+}
+
+/// Below feature level 6, this uses the older commands for the schedules that they can express.
+async fn store(
+    member: &NodeContext,
+    volume: Option<VolumeId>,
+    key: ScheduleKey,
+    spec: Option<ScheduleSpec>,
+) -> Result<(), ErrorBody> {
+    let is_plain = |it: &ScheduleSpec| {
+        it.options == ScheduleOptions::default() && it.target.is_some() == (key.0 == Backup)
+    };
+    let is_older =
+        member.catalogue().feature_level() < FeatureLevel::V6 && spec.as_ref().is_none_or(is_plain);
+    let command = match (volume.filter(|_| is_older), key) {
+        (Some(volume), (Snapshot, name)) => Command::Snapshot(SnapshotChange::SetSchedule {
+            volume,
+            name,
+            schedule: spec.map(|it| it.schedule),
+        }),
+        (Some(volume), (Backup, name)) => Command::Backup(BackupChange::SetSchedule {
+            volume,
+            name,
+            schedule: spec.and_then(|it| it.targeted()),
+        }),
+        (_, key) => {
+            Command::Backup(BackupChange::PutSchedule { volume, key, spec: spec.map(Box::new) })
+        }
+    };
+    member.propose(command).await.map(drop).map_err(|error| errors::refused(member, error))
+}
+
+fn describe(
+    catalogue: &Catalogue,
+    volume: Option<&Volume>,
+    (action, name): &ScheduleKey,
+    spec: &ScheduleSpec,
+) -> ScheduleDetail {
+    let (snapshots, last_ms, error) = match (volume, &spec.target) {
+        (None, _) => (None, None, None),
+        (Some(volume), None) => {
+            let own = catalogue.scheduled_snapshots(volume.id, name);
+            (Some(own.len() as u32), own.last().map(|it| it.label.created_ms), None)
+        }
+        (Some(volume), Some(target)) if *action == Drill => {
+            let state = volume.drills.get(target).cloned().unwrap_or_default();
+            (None, state.success.map(|it| it.ended_ms), state.error)
+        }
+        (Some(volume), Some(target)) => {
+            let result = volume.backup_results.get(target).cloned().unwrap_or_default();
+            (None, result.last_ms, result.error)
+        }
+    };
+    let next_s = schedules::next_s(spec, volume.map_or_else(now_s, |_| spec.schedule.last_s));
+    let next_ms = next_s.as_ref().ok().map(|at_s| at_s.saturating_mul(1000));
+    ScheduleDetail {
+        volume: volume.map(|it| it.name.to_string()).unwrap_or_default(),
+        name: name.to_string(),
+        target: spec.target.as_ref().map(ToString::to_string),
+        interval_s: spec.schedule.interval_s,
+        keep: if *action == Drill { 0 } else { spec.schedule.keep },
+        options: schedules::to_api(&spec.options),
+        snapshots,
+        last_ms,
+        last: last_ms.map(format_time),
+        next_ms,
+        next: next_ms.map(format_time),
+        error: next_s.err().or(error),
+        recovered_ms: volume.and_then(Volume::recovered_ms),
+    }
+}

@@ -1,0 +1,70 @@
+//! Requests, lists and cancels restore drills.
+
+use crate::{
+    api::{errors, snapshots::latest, volumes},
+    clock::now_ms,
+    context::NodeContext,
+};
+use holdfast_api::types::{DrillResult, DrillStatus, ErrorBody};
+use holdfast_meta::{BackupChange, DrillChange, DrillState, DrillSuccess, TargetName, Volume};
+
+pub(super) async fn list(
+    member: &NodeContext,
+    only: Option<String>,
+) -> Result<Vec<DrillStatus>, ErrorBody> {
+    let of = |volume: &Volume| {
+        volume.drills.keys().map(|target| describe(volume, target)).collect::<Vec<_>>()
+    };
+    if let Some(name) = only {
+        return Ok(of(&volumes::current(member, &name).await?));
+    }
+    let mut all: Vec<_> = latest(member).await.volumes_with_backups().flat_map(of).collect();
+    all.sort_by(|a, b| a.volume.cmp(&b.volume));
+    Ok(all)
+}
+
+pub(super) async fn start(
+    member: &NodeContext,
+    name: &str,
+    target: &str,
+) -> Result<DrillStatus, ErrorBody> {
+    let (target, volume) = (errors::parse(target)?, volumes::current(member, name).await?);
+    propose(member, &volume, &target, now_ms(), DrillChange::Request(None)).await?;
+    Ok(describe(&member.volume(volume.id).unwrap_or(volume), &target))
+}
+
+pub(super) async fn cancel(
+    member: &NodeContext,
+    name: &str,
+    target: &str,
+) -> Result<(), ErrorBody> {
+    let (target, volume): (TargetName, _) =
+        (errors::parse(target)?, volumes::current(member, name).await?);
+    match volume.drills.get(&target).and_then(|it| it.requested_ms) {
+        Some(at_ms) => propose(member, &volume, &target, at_ms, DrillChange::End(None)).await,
+        None => Ok(()),
+    }
+}
+
+async fn propose(
+    member: &NodeContext,
+    volume: &Volume,
+    target: &TargetName,
+    requested_ms: u64,
+    change: DrillChange,
+) -> Result<(), ErrorBody> {
+    let change =
+        BackupChange::Drill { volume: volume.id, target: target.clone(), requested_ms, change };
+    member.backups.propose(change).await.map_err(|error| errors::refused(member, error))
+}
+
+fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {
+    let DrillState { requested_ms, success, error } =
+        volume.drills.get(target).cloned().unwrap_or_default();
+    let last_success =
+        success.map(|DrillSuccess { backup, ended_ms, duration_ms, data_bytes, compared }| {
+            DrillResult { backup, ended_ms, duration_ms, data_bytes, compared }
+        });
+    let (volume, target) = (volume.name.to_string(), target.to_string());
+    DrillStatus { volume, target, requested_ms, last_success, error }
+}

@@ -1,0 +1,66 @@
+//! The routes of release 0.5, which know only a volume's interval and count.
+
+use crate::context::NodeContext;
+use holdfast_api::types::{
+    BackupScheduleStatus, ErrorBody, PutSchedule, ScheduleDetail, ScheduleStatus,
+    SetBackupSchedule, SetSchedule,
+};
+use holdfast_meta::{
+    Catalogue,
+    ScheduleAction::{Backup, Snapshot},
+};
+
+pub(in crate::api) fn list_snapshots(catalogue: &Catalogue) -> Vec<ScheduleStatus> {
+    super::list(catalogue, Snapshot)
+        .into_iter()
+        .filter(|it| !it.volume.is_empty())
+        .map(snapshot_status)
+        .collect()
+}
+
+pub(in crate::api) fn list_backups(catalogue: &Catalogue) -> Vec<BackupScheduleStatus> {
+    super::list(catalogue, Backup)
+        .into_iter()
+        .filter(|it| !it.volume.is_empty())
+        .map(backup_status)
+        .collect()
+}
+
+pub(in crate::api) async fn set_snapshots(
+    member: &NodeContext,
+    volume: String,
+    set: SetSchedule,
+) -> Result<ScheduleStatus, ErrorBody> {
+    super::set(member, Snapshot, plain(volume, set.name, set.interval_s, set.keep))
+        .await
+        .map(snapshot_status)
+}
+
+pub(in crate::api) async fn set_backups(
+    member: &NodeContext,
+    volume: String,
+    set: SetBackupSchedule,
+) -> Result<BackupScheduleStatus, ErrorBody> {
+    let put = PutSchedule {
+        target: Some(set.target),
+        ..plain(volume, set.name, set.interval_s, set.keep)
+    };
+    super::set(member, Backup, put).await.map(backup_status)
+}
+
+fn plain(volume: String, name: String, interval_s: u64, keep: u32) -> PutSchedule {
+    let (volume, interval_s, keep) = (Some(volume), Some(interval_s), Some(keep));
+    PutSchedule { name, volume, interval_s, keep, ..PutSchedule::default() }
+}
+
+fn snapshot_status(it: ScheduleDetail) -> ScheduleStatus {
+    let ScheduleDetail { volume, name, interval_s, keep, last, .. } = it;
+    let (snapshots, next) = (it.snapshots.unwrap_or(0), it.next.unwrap_or_default());
+    ScheduleStatus { volume, name, interval_s, keep, snapshots, last, next }
+}
+
+fn backup_status(it: ScheduleDetail) -> BackupScheduleStatus {
+    let ScheduleDetail { volume, name, interval_s, keep, last_ms, error, .. } = it;
+    let (target, next_ms) = (it.target.unwrap_or_default(), it.next_ms.unwrap_or(0));
+    BackupScheduleStatus { volume, name, target, interval_s, keep, last_ms, next_ms, error }
+}

@@ -1,0 +1,64 @@
+//! Applies a schedule's retention to its backups, and protects the log from an outdated catalogue.
+
+use super::{Backups, stored_settings};
+use crate::controllers::schedules;
+use holdfast_backup::{Purpose, Repository, Result};
+use holdfast_meta::{BackupJob, BackupKind, ScheduleAction, ScheduleKey, Volume};
+use holdfast_types::VolumeId;
+
+/// The schedule of `job`, unless it was removed or has another target by now.
+fn schedule_of(volume: &Volume, job: &BackupJob) -> Option<ScheduleKey> {
+    let BackupKind::Scheduled(name) = &job.kind else { return None };
+    (volume.backup_schedules.get(name)?.target == job.target)
+        .then(|| (ScheduleAction::Backup, name.clone()))
+}
+
+/// The purpose of a scheduled backup. Its commit deletes nothing if that is left to [`expire`].
+pub(super) fn purpose(volume: &Volume, job: &BackupJob) -> Purpose {
+    let Some(key) = schedule_of(volume, job) else { return Purpose::Manual };
+    let counted = volume.schedule(&key).filter(|_| volume.expires_by_count(&key));
+    Purpose::Scheduled {
+        schedule: key.1.to_string(),
+        keep: counted.map_or(u32::MAX, |it| it.schedule.keep),
+    }
+}
+
+/// Deletes what the schedule of the completed `job` no longer keeps. It is idempotent.
+pub(super) async fn expire(
+    backups: &Backups,
+    repository: &Repository,
+    volume: VolumeId,
+    job: &BackupJob,
+) -> Result<()> {
+    let Some(volume) = backups.cluster.volume(volume) else { return Ok(()) };
+    let Some(key) = schedule_of(&volume, job).filter(|key| !volume.expires_by_count(key)) else {
+        return Ok(());
+    };
+    let root = repository.root().await?;
+    root.check_owner(backups.owner(volume.id))?;
+    let is_own = |it: &Purpose| matches!(it, Purpose::Scheduled { schedule, .. } if schedule == key.1.as_str());
+    let own: Vec<_> =
+        root.complete().filter(|it| is_own(&it.purpose)).map(|it| (it.id, it.taken_ms)).collect();
+    for id in schedules::expired(&volume, &key, own) {
+        repository.delete_backup(id).await?;
+    }
+    Ok(())
+}
+
+/// Whether the target says that `volume` is protected, and a recovery may have made the catalogue
+/// forget that, or the whole volume. The newest state of its log must then not expire.
+pub(super) async fn may_be_protected(
+    backups: &Backups,
+    repository: &Repository,
+    volume: VolumeId,
+) -> Result<bool> {
+    let cluster = &backups.cluster;
+    let recovered_ms = match cluster.volume(volume) {
+        Some(volume) => volume.recovered_ms(),
+        None => cluster.meta.status().incarnation.recovered_ms(),
+    };
+    let Some(recovered_ms) = recovered_ms else { return Ok(false) };
+    let root = repository.root().await?;
+    Ok(stored_settings(&root).protection_keep_s.is_some()
+        && root.complete().all(|it| it.purpose != Purpose::Base || it.taken_ms <= recovered_ms))
+}

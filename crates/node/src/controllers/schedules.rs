@@ -1,0 +1,176 @@
+//! Evaluates and runs the schedules of snapshots, backups and drills (ADR 0067).
+
+use super::{
+    backups::start::{self, BackupRequest},
+    snapshots::{self, create::create},
+};
+use crate::{
+    clock::{compact_time, now_ms, now_s},
+    cluster::{Cluster, PROPOSE_MAX},
+};
+use holdfast_api::types as api;
+use holdfast_calendar::{Cron, Retention, Zone};
+use holdfast_meta::{
+    BackupChange, BackupKind, Catalogue, Command, DrillChange, FeatureLevel, ProposeError,
+    Schedule, ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange,
+    SnapshotLabel, SnapshotName, Volume,
+};
+use holdfast_types::VolumeId;
+
+const NO_CALENDAR: &str = "the clock is outside the calendar";
+
+/// Checks the zone, and parses the cron expression if there is one.
+pub(crate) fn cron(options: &ScheduleOptions) -> Result<Option<Cron>, String> {
+    let zone = Zone::named(options.time_zone.as_deref())?;
+    options.cron.as_ref().map(|text| Cron::parse(text, zone)).transpose()
+}
+
+/// The Unix time of the run that follows one at `last_s`.
+pub(crate) fn next_s(spec: &ScheduleSpec, last_s: u64) -> Result<u64, String> {
+    match cron(&spec.options)? {
+        Some(cron) => cron.next_s(last_s).ok_or_else(|| NO_CALENDAR.to_owned()),
+        None => Ok(Schedule { last_s, ..spec.schedule }.due_s()),
+    }
+}
+
+/// A schedule that this node cannot evaluate is due at once, so that its run reports the error.
+pub(super) fn due_s(spec: &ScheduleSpec) -> u64 {
+    next_s(spec, spec.schedule.last_s).unwrap_or(0)
+}
+
+pub(crate) fn to_api(options: &ScheduleOptions) -> api::ScheduleOptions {
+    let ScheduleOptions { cron, time_zone, keep_periods, selector } = options.clone();
+    let [keep_daily, keep_weekly, keep_monthly] = keep_periods.map(|it| (it > 0).then_some(it));
+    api::ScheduleOptions { cron, time_zone, keep_daily, keep_weekly, keep_monthly, selector }
+}
+
+/// A volume's schedules. They pause while its data is arriving.
+pub(super) fn active(catalogue: &Catalogue, id: VolumeId) -> Vec<(ScheduleKey, ScheduleSpec)> {
+    let volume = catalogue.volume(id).filter(|it| it.inflow().is_none());
+    volume.into_iter().flat_map(Volume::all_schedules).collect()
+}
+
+/// Those of a schedule's snapshots or backups that a controller has to delete. `items` are in the
+/// order of their creation, each with its Unix time in milliseconds.
+pub(super) fn expired<T>(volume: &Volume, key: &ScheduleKey, mut items: Vec<(T, u64)>) -> Vec<T> {
+    let Some(spec) = volume.schedule(key).filter(|_| !volume.expires_by_count(key)) else {
+        return Vec::new();
+    };
+    let Ok(zone) = Zone::named(spec.options.time_zone.as_deref()) else { return Vec::new() };
+    items.retain(|(_, at_ms)| Some(*at_ms) > volume.recovered_ms());
+    let [daily, weekly, monthly] = spec.options.keep_periods;
+    Retention { last: spec.schedule.keep, daily, weekly, monthly }.expired(&zone, items)
+}
+
+/// Runs each of a volume's schedules that is due. One run stands for all that were missed.
+pub(super) async fn run_due(cluster: &Cluster, id: VolumeId) -> Result<(), String> {
+    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| format!("a scheduled run failed, and is retried: {error}"))?;
+    let mut result = Ok(());
+    let schedules = active(&cluster.catalogue(), id);
+    for (key, spec) in schedules {
+        if due_s(&spec) <= now_s()
+            && let Some(volume) = cluster.volume(id)
+            && let Err(cause) = run(cluster, &volume, &key, &spec).await
+        {
+            result =
+                result.and(Err(format!("a scheduled {} failed, and is retried: {cause}", key.0)));
+        }
+    }
+    result
+}
+
+async fn run(
+    cluster: &Cluster,
+    volume: &Volume,
+    key: &ScheduleKey,
+    spec: &ScheduleSpec,
+) -> Result<(), String> {
+    let name = timed_name(volume, &key.1, spec)?;
+    match (key.clone(), spec.target.clone()) {
+        (_, None) => take_snapshot(cluster, volume, key, name).await,
+        ((ScheduleAction::Drill, schedule), Some(target)) => {
+            let change = DrillChange::Request(Some(schedule));
+            let request =
+                BackupChange::Drill { volume: volume.id, target, requested_ms: now_ms(), change };
+            cluster.propose(Command::Backup(request)).await.map(drop).map_err(|it| it.to_string())
+        }
+        ((_, schedule), Some(target)) => {
+            let kind = BackupKind::Scheduled(schedule);
+            start_backup(cluster, volume.id, BackupRequest { target, name, kind, full: false })
+                .await
+        }
+    }
+}
+
+async fn take_snapshot(
+    cluster: &Cluster,
+    before: &Volume,
+    key: &ScheduleKey,
+    name: SnapshotName,
+) -> Result<(), String> {
+    // Below level 6, the state machine would apply the outdated retention.
+    if before.recovered_ms().is_some() && cluster.catalogue().feature_level() < FeatureLevel::V6 {
+        return Err("its retention may be outdated; run `holdfast volume confirm-settings`".into());
+    }
+    let label = SnapshotLabel {
+        name: Some(name.clone()),
+        schedule: Some(key.1.clone()),
+        ..Default::default()
+    };
+    create(cluster, &[before.id], &label).await.map_err(|error| error.to_string())?;
+    let catalogue = cluster.catalogue();
+    let Some(volume) = catalogue.volume(before.id) else { return Ok(()) };
+    if volume.schedule(key).is_some_and(|it| Some(it) == before.schedule(key)) {
+        return Err(format!("another snapshot is named {name}"));
+    }
+    let own = catalogue.scheduled_snapshots(volume.id, &key.1);
+    let own: Vec<_> = own.iter().map(|it| (it.id, it.label.created_ms)).collect();
+    for id in expired(volume, key, own) {
+        match snapshots::propose(cluster, SnapshotChange::Delete(vec![id])).await {
+            // A snapshot that is in use stays until a later run.
+            Ok(()) | Err(ProposeError::Rejected(_)) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    Ok(())
+}
+
+async fn start_backup(
+    cluster: &Cluster,
+    volume: VolumeId,
+    request: BackupRequest,
+) -> Result<(), String> {
+    // A backup that takes longer than the interval delays the next one.
+    if cluster
+        .catalogue()
+        .backup_jobs(volume, &request.target)
+        .iter()
+        .any(|(_, job)| job.kind == request.kind)
+    {
+        return Err("the previous one is still being uploaded".to_owned());
+    }
+    let Err(error) = start::from_volumes(cluster, &[volume], &request).await else { return Ok(()) };
+    let note = BackupChange::NoteError { volume, target: request.target, error: error.to_string() };
+    // The event has the same text if this fails.
+    let _ = cluster.propose(Command::Backup(note)).await;
+    Err(error.to_string())
+}
+
+/// `SCHEDULE-YYYYMMDD-HHMMSS`, with the latest time at which the schedule was due, in UTC.
+fn timed_name(
+    volume: &Volume,
+    name: &SnapshotName,
+    spec: &ScheduleSpec,
+) -> Result<SnapshotName, String> {
+    let now_s = now_s();
+    let due_s = match cron(&spec.options)? {
+        Some(cron) => cron.latest_s(now_s).ok_or(NO_CALENDAR)?,
+        None => spec.schedule.interval_start_s(now_s),
+    };
+    // A recovered catalogue may have forgotten a run that has used the name of that time.
+    let recovered_s = volume.recovered_ms().map_or(0, |at_ms| now_s.min(at_ms.div_ceil(1000)));
+    let name =
+        compact_time(due_s.max(recovered_s)).and_then(|time| format!("{name}-{time}").parse().ok());
+    name.ok_or_else(|| NO_CALENDAR.to_owned())
+}

@@ -1,0 +1,45 @@
+//! The results of restore drills, from the metadata leader.
+
+use super::text::{MetricKind::Gauge, MetricsPage};
+use crate::context::NodeContext;
+use std::collections::BTreeSet;
+
+const METRICS: [(&str, &str); 4] = [
+    ("holdfast_drill_failing", "1 if the last restore drill of a volume has failed, else 0."),
+    (
+        "holdfast_drill_last_success_timestamp_seconds",
+        "End of a volume's last successful restore drill. Before the first one, the time at which \
+         its schedule was set.",
+    ),
+    ("holdfast_drill_duration_seconds", "Duration of a volume's last successful restore drill."),
+    (
+        "holdfast_drill_schedule_interval_seconds",
+        "Shortest interval among a volume's drill schedules.",
+    ),
+];
+
+pub(super) fn write(member: &NodeContext, page: &mut MetricsPage) {
+    let (catalogue, mut rows) = (member.catalogue(), Vec::new());
+    let leads = member.meta.status().leader == Some(member.me.id);
+    for volume in catalogue.volumes_with_backups().filter(|it| leads && !it.is_standby()) {
+        let scheduled = volume.drill_schedules.values().map(|it| &it.target);
+        for target in volume.drills.keys().chain(scheduled).collect::<BTreeSet<_>>() {
+            let schedules = || volume.drill_schedules.values().filter(|it| it.target == *target);
+            let state = volume.drills.get(target).cloned().unwrap_or_default();
+            let last_s = state.success.as_ref().map(|it| it.ended_ms / 1000);
+            let values = [
+                Some(f64::from(state.error.is_some())),
+                last_s.or(schedules().map(|it| it.created_s).min()).map(|it| it as f64),
+                state.success.map(|it| it.duration_ms as f64 / 1e3),
+                schedules().map(|it| it.schedule.interval_s).min().map(|it| it as f64),
+            ];
+            rows.push(([("volume", volume.name.as_str()), ("target", target.as_str())], values));
+        }
+    }
+    for (column, (metric, help)) in METRICS.into_iter().enumerate() {
+        let mut family = page.family(metric, Gauge, help);
+        for (labels, values) in &rows {
+            values[column].into_iter().for_each(|value| family.add(labels, value));
+        }
+    }
+}
