@@ -1,6 +1,9 @@
 //! Marks the volumes whose settings may be outdated, because their catalogue was recovered.
 
-use crate::{Catalogue, FeatureLevel, Incarnation, LifecyclePhase, Volume};
+use crate::{
+    BackupJob, BackupKind, BackupSchedule, Catalogue, FeatureLevel, Incarnation, LifecyclePhase,
+    Volume,
+};
 
 /// The label with the Unix time of the recovery in milliseconds. An operator removes it to confirm
 /// the volume's settings. Unlike a new field, a label fits a catalogue of feature level 5.
@@ -22,6 +25,24 @@ impl Volume {
         self.labels.get(RECOVERED_LABEL).map(|text| text.parse().unwrap_or(u64::MAX))
     }
 
+    /// Has a scheduled backup or a base made again, and reports a manual backup.
+    fn note_interrupted(&mut self, job: BackupJob) {
+        match &job.kind {
+            BackupKind::Scheduled(name) => {
+                if let Some(BackupSchedule { schedule, .. }) = self.backup_schedules.get_mut(name) {
+                    schedule.last_s = schedule.last_s.saturating_sub(schedule.interval_s);
+                }
+            }
+            BackupKind::Base => self.break_protection(),
+            BackupKind::Manual => {
+                self.backup_results.entry(job.target).or_default().error = Some(format!(
+                    "backup {} may have been interrupted by the cluster's recovery; make a new backup",
+                    job.name
+                ));
+            }
+        }
+    }
+
     pub(in crate::catalogue) fn mark_recovered(&mut self, incarnation: Incarnation) {
         let at_ms = incarnation.recovered_ms().filter(|_| self.check_writable().is_ok());
         self.labels.extend(at_ms.map(|ms| (RECOVERED_LABEL.to_owned(), ms.to_string())));
@@ -29,9 +50,16 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// Marks all volumes, and restarts their drills, whose exports may no longer have replicas.
+    /// Marks all volumes, and ends the running drills and backups. Their exports may have been
+    /// deleted since, and would then never get an engine and block all later jobs. No snapshot is
+    /// deleted.
     pub(in crate::catalogue) fn recover_schedules(&mut self, incarnation: Incarnation) {
-        for export in self.select(|it| it.drill_job.is_some()) {
+        for mut export in self.select(|it| it.exported().is_some() && it.has_transfer()) {
+            let jobs = std::mem::take(&mut export.backup_jobs);
+            if let Some(mut source) = export.exported().and_then(|it| self.active(it.volume).ok()) {
+                jobs.into_iter().for_each(|job| source.note_interrupted(job));
+                self.volumes.put(source);
+            }
             self.drop_drill_job(export);
         }
         if self.feature_level() >= FeatureLevel::V5 {

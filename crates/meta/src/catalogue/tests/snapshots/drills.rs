@@ -56,3 +56,14 @@ fn deletions_and_a_recovery_remove_the_export_of_a_drill() {
         assert_eq!(catalogue.volumes_with_drills().count(), requests);
     }
 }
+
+#[test]
+fn a_recovery_ends_running_backups_and_keeps_their_snapshots() {
+    let mut catalogue = drilling();
+    begin_backup(&mut catalogue, 2, true);
+    let catalogue = catalogue.restored(Incarnation::FIRST, Incarnation(5000));
+    assert!(catalogue.backup_jobs(VOLUME, &target()).is_empty());
+    assert!(demo(&catalogue).backup_results[&target()].error.as_ref().unwrap().contains("b2"));
+    assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
+    assert_eq!(demo(&catalogue).recovered_ms(), Some(5));
+}
