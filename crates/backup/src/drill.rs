@@ -16,6 +16,12 @@ impl Root {
         self.live()
     }
 
+    /// Whether a root was unreadable, so that this one may lack backups.
+    #[must_use]
+    pub fn follows_lost_root(&self) -> bool {
+        !self.damage.roots.is_empty()
+    }
+
     /// The backup with this id. A deleted one is found for as long as its data stays.
     #[must_use]
     pub fn stored(&self, id: u64) -> Option<&Backup> {

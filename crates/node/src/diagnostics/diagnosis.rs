@@ -45,11 +45,11 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
     load::connections(&mut report);
     if let Some(volume) = evidence.subject_volume() {
         backups::volume(&mut report, volume);
-        drills::volume(&mut report, volume);
         load::competition(&mut report, volume);
         load::client(&mut report, volume);
     }
     backups::targets(&mut report);
+    drills::failures(&mut report);
     let mut findings = report.findings;
     // A limit or a client that leaves capacity unused matters more than the extent of that capacity.
     let is_of_capacity = |cause| !matches!(cause, Cause::Throttled | Cause::Client);

@@ -41,6 +41,14 @@ fn a_drill_reports_a_lost_pack_until_its_remedy_is_followed() {
     rig.until("backup drill list", |all| all[0]["last_success"]["compared"] == false);
     rig.refuses("backup target remove vault", "schedule");
     rig.run("backup drill schedule remove demo often");
+
+    rig.until("backup drill list", |all| all[0]["requested_ms"].is_null());
+    let roots = vault.join(format!("volumes/{}/roots", id.as_str().unwrap()));
+    let listed = || fs::read_dir(&roots).unwrap().map(|it| it.unwrap().path());
+    let newest = listed().max().unwrap();
+    rig.run("backup create demo --name three");
+    listed().filter(|it| *it > newest).for_each(|it| fs::write(it, "damaged").unwrap());
+    has(&rig.fails("backup drill run demo"), &["the root that lists the newest backup"]);
     rig.run("backup target remove vault");
 }
 

@@ -144,6 +144,12 @@ impl Drill {
             )
         })?;
         let catalogue = cluster.catalogue();
+        let result =
+            catalogue.volume(self.volume).and_then(|it| it.backup_results.get(&self.target));
+        if root.follows_lost_root() && result.and_then(|it| it.last_ms) > Some(backup.taken_ms) {
+            return Err(Error::NotRestorable("the root that lists the newest backup is missing or damaged; run `holdfast backup \
+                 verify`, and make a new backup".into()));
+        }
         let snapshot = catalogue
             .snapshot(backup.snapshot)
             .filter(|it| it.is_listed() && it.volume == self.volume);
