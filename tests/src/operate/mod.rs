@@ -43,7 +43,7 @@ const SITES: [&str; 2] = ["east", "west"];
 const DAY_S: u64 = 10;
 /// Settings with which several campaigns fit on a small machine, and lost nodes are soon replaced.
 const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0 \
-    --replace-after 20s --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
+    --replace-after 10s --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
 
 /// Runs a campaign with its data below `dir`, prints what it does, and adds that to `totals`.
 ///

@@ -3,7 +3,7 @@
 use super::failure::{Checked, Failure, eventually, require};
 use super::journal::Journal;
 use super::scenario::{Random, Scenario, Stream};
-use super::site::{NONE, Site, items, number, text};
+use super::site::{NONE, Site, items, text};
 use super::tenant::Tenant;
 use crate::chaos::injector::{FaultInjector, blocking};
 use crate::chaos::quiescence;
@@ -234,10 +234,15 @@ impl<'a> World<'a> {
                         "everything was deleted, but {list} returns {left}"
                     );
                 }
-                for disk in items(&site.call("list_disks", &[], NONE).await?) {
-                    let is_empty = number(&disk["replicas"]) == 0
-                        && disk["free_bytes"] == disk["capacity_bytes"];
-                    require!(is_empty, Progress, "a disk does not return its space: {disk}");
+                for node in 0..site.nodes() {
+                    site.turn.set(node);
+                    let metrics = site.call("metrics", &[], NONE).await?;
+                    let used: Vec<_> = text(&metrics)
+                        .lines()
+                        .filter(|it| it.starts_with("holdfast_disk_used_bytes"))
+                        .collect();
+                    let is_empty = !used.is_empty() && used.iter().all(|it| it.ends_with(" 0"));
+                    require!(is_empty, Progress, "a disk does not return its space: {used:?}");
                 }
                 Ok(())
             })

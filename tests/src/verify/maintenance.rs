@@ -65,22 +65,24 @@ impl MaintenanceTask {
                     disks.as_array().is_some_and(|disks| disks.iter().any(here))
                 };
                 cluster.wait(asked, &["disk", "list"], HEALTHY_TIMEOUT, "another disk", new)?;
-                let moved = |disks: &Value| {
-                    let is_used = |disk: &Value| {
-                        disk["replicas"] != 0 && old.iter().any(|old| disk["id"] == old.as_str())
-                    };
-                    disks.as_array().is_some_and(|all| !all.iter().any(is_used))
+                let moved = |volume: &Value| {
+                    let on_old =
+                        |replica: &Value| old.iter().any(|old| replica["disk"] == old.as_str());
+                    volume["replicas"].as_array().is_some_and(|all| !all.iter().any(on_old))
                 };
-                cluster.wait(
-                    asked,
-                    &["disk", "list"],
-                    HEALTHY_TIMEOUT,
-                    "no replica on the old disk",
-                    moved,
-                )?;
+                cluster.wait(asked, &SHOW, HEALTHY_TIMEOUT, "no replica on the old disk", moved)?;
                 wait_healthy(cluster, asked)?;
                 for disk in old {
-                    cluster.cli(asked, &["disk", "remove", &disk])?;
+                    // The removal is refused until the replicas of other volumes are rebuilt too.
+                    let removed =
+                        |_: &Value| cluster.cli(asked, &["disk", "remove", &disk]).is_ok();
+                    cluster.wait(
+                        asked,
+                        &["disk", "list"],
+                        HEALTHY_TIMEOUT,
+                        "a removed disk",
+                        removed,
+                    )?;
                 }
             }
             Self::Service => {
