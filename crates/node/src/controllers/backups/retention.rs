@@ -37,10 +37,18 @@ pub(super) async fn expire(
     let root = repository.root().await?;
     root.check_owner(backups.owner(volume.id))?;
     let is_own = |it: &Purpose| matches!(it, Purpose::Scheduled { schedule, .. } if schedule == key.1.as_str());
-    let own: Vec<_> =
-        root.complete().filter(|it| is_own(&it.purpose)).map(|it| (it.id, it.taken_ms)).collect();
-    for id in schedules::expired(&volume, &key, own) {
-        repository.delete_backup(id).await?;
+    let expired_among = |with_damaged: bool| {
+        let own = root
+            .complete()
+            .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
+        schedules::expired(&volume, &key, own.map(|it| (it, it.taken_ms)).collect())
+    };
+    // A damaged backup must not take the place of an intact one.
+    let mut expired = expired_among(true);
+    expired.retain(|it| root.is_damaged(it));
+    expired.extend(expired_among(false));
+    for backup in expired {
+        repository.delete_backup(backup.id).await?;
     }
     Ok(())
 }
