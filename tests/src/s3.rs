@@ -3,6 +3,9 @@
 //! It has one bucket, [`BUCKET`], and the operations that Holdfast uses, as the Amazon S3 API Reference
 //! describes them: PutObject with `If-None-Match`, GetObject with a range, HeadObject, ListObjectsV2
 //! and DeleteObjects. It checks the access key's id but not the signature, which SeaweedFS does.
+//!
+//! A request with a bearer token is treated as one to the XML API of Google Cloud Storage, which has
+//! another header for conditional writes and deletes objects one by one.
 
 mod bucket;
 mod http;
@@ -46,6 +49,12 @@ pub struct Faults {
     pub expired_key: Option<String>,
     /// Refuses every write for lack of space.
     pub full: bool,
+    /// Refuses a write after which the current objects would have more bytes than this.
+    pub capacity_bytes: Option<usize>,
+    /// Refuses requests that are signed for another region.
+    pub region: Option<&'static str>,
+    /// Refuses `If-None-Match` with status 501, as Backblaze B2 does.
+    pub rejects_conditions: bool,
     /// Ignores `If-None-Match`, as older stores do.
     pub ignores_conditions: bool,
     /// Versioning with a default retention period: a write needs a checksum, and a delete only adds a
@@ -220,13 +229,15 @@ impl S3Server {
             is_due
         };
         let key = request.header("authorization").split_once("Credential=");
-        let key = key.and_then(|(_, scope)| scope.split('/').next());
+        let key = key.and_then(|(_, scope)| scope.split('/').next()).or(request.bearer_token());
         let response = if faults.outage {
             return None;
         } else if is_due(counts.requests, faults.slow_down_every) {
             Response::error(503, "SlowDown", "Please reduce your request rate.", "")
         } else if key.is_none() {
             Response::error(403, "AccessDenied", "Access Denied", "")
+        } else if faults.region.is_some_and(|it| !request.header("authorization").contains(it)) {
+            Response::error(400, "AuthorizationHeaderMalformed", "The region is wrong.", "")
         } else if key == faults.expired_key.as_deref() {
             // S3 repeats the token.
             let token = format!("<Token-0>{}</Token-0>", request.header("x-amz-security-token"));

@@ -158,6 +158,7 @@ fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
     root.garbage +=
         root.backups.extract_if(.., |it| it.deleted_ms.is_some_and(is_over)).count() as u64;
     root.close_writers(|writer| writer.updated_ms.saturating_add(ABANDONED_MS) <= now_ms);
+    root.close_orphaned_writers();
     let is_useless = |stored: &mut Run| {
         let Some(run) = runs.iter().find(|run| run.id == stored.id) else { return false };
         (stored.closed || !collection.protected)
@@ -207,7 +208,7 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
 
 /// The packs that a subtree reaches, without what it shares with `marked`, the subtree at the same
 /// address of a tree that is already marked.
-fn mark(
+pub(crate) fn mark(
     repository: &Repository,
     level: u8,
     chunk: Option<ChunkRef>,

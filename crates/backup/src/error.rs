@@ -62,7 +62,7 @@ pub enum Error {
     /// The store has no room.
     #[error(
         "cannot write {0}, because the store is full: {1}; add space or quota, or delete backups \
-         and run `holdfast backup collect`"
+         and run `holdfast backup collect --grace 0s`"
     )]
     Full(String, String),
     /// A request failed, and may succeed when it is repeated.

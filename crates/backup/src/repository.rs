@@ -168,16 +168,26 @@ impl Repository {
     }
 }
 
+/// Refuses a new backup long before the root is too large, because a deletion enlarges it too.
+pub(crate) fn check_space_for_backup(root: &Root) -> Result<()> {
+    encode_within(root, ROOT_BYTES_MAX / 2).map(drop)
+}
+
 fn encode(root: &Root) -> Result<Vec<u8>> {
+    // The rest of the limit is for the compression's and the envelope's overhead.
+    encode_within(root, ROOT_BYTES_MAX / 4 * 3)
+}
+
+fn encode_within(root: &Root, json_bytes_max: usize) -> Result<Vec<u8>> {
     match serde_json::to_vec(root) {
-        // Half the limit leaves room for the compression's and the envelope's overhead.
-        Ok(json) if json.len() <= ROOT_BYTES_MAX / 2 => {
+        Ok(json) if json.len() <= json_bytes_max => {
             let mut frame = Vec::new();
             crypto::compress(&json, &mut frame);
             Ok(frame)
         }
         _ => Err(Error::Unusable(
-            "the volume has too many backups; delete some, and run `holdfast backup collect`"
+            "the volume has too many backups; delete some, and run \
+             `holdfast backup collect --grace 0s`"
                 .into(),
         )),
     }

@@ -23,7 +23,8 @@ pub struct Root {
     pub(crate) log_floor: u64,
     /// Counts the changes that may have left unneeded objects, since the last sweep.
     pub(crate) garbage: u64,
-    /// In the order of their completion. Deleted backups stay for the grace period.
+    /// In the order of their completion, except that none follows a later state of its history.
+    /// Deleted backups stay for the grace period.
     pub(crate) backups: Vec<Backup>,
     pub(crate) writers: Vec<Writer>,
     /// Oldest first. Only the last one can be open.

@@ -1,8 +1,10 @@
 //! The operations that Holdfast needs from an object store.
 
 mod adapter;
+mod location;
+mod s3_locks;
 
-pub use adapter::{Credentials, Location};
+pub use location::{Credentials, Location};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,6 +27,28 @@ pub trait Store: Send + Sync {
     fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>>;
     /// Deletes those of the objects that exist.
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
+    /// The lock that the store gives to new objects, if there is one that can be extended.
+    fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
+        Box::pin(async { Ok(None) })
+    }
+    /// Locks an object until the end of `_until_ms`, unless its lock lasts until the start.
+    fn extend_lock(
+        &self,
+        _name: String,
+        _lock: ObjectLock,
+        _until_ms: Range<u64>,
+    ) -> StoreFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// A bucket's default retention under S3 Object Lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ObjectLock {
+    /// Whether the mode is `COMPLIANCE`, and not `GOVERNANCE`.
+    pub is_compliance: bool,
+    /// For how long a new object cannot be deleted.
+    pub days: u32,
 }
 
 /// What a write does if its object exists.
@@ -47,6 +71,10 @@ pub enum StoreError {
     Denied(String),
     /// The store has no room.
     Full(String),
+    /// The cluster did not send the request. The text states the cause and the remedy.
+    Refused(String),
+    /// The store does not implement the request, or one of its headers.
+    Unsupported(String),
     /// Any other failure.
     Failed(String),
 }

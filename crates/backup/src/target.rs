@@ -6,7 +6,7 @@ use holdfast_types::VolumeId;
 use std::{ops::Range, sync::Arc};
 
 /// The object that marks a location as a target, and by which a key is checked.
-const MARKER: &str = "holdfast-target";
+pub(crate) const MARKER: &str = "holdfast-target";
 /// The prefix that shows whose write has created an object. Envelopes have their salt in it.
 const IDENTIFYING_BYTES: usize = 32;
 
@@ -14,7 +14,7 @@ const IDENTIFYING_BYTES: usize = 32;
 #[derive(Clone)]
 pub struct Target {
     url: Arc<str>,
-    store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn Store>,
     pub(crate) key: Key,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) witness: Option<Arc<dyn crate::Witness>>,
@@ -56,11 +56,7 @@ impl Target {
     async fn probe(&self, name: &str, probe: &str) -> Result<()> {
         let write = |text: &'static str| self.create(name, vec![Bytes::from(text)]);
         if !write("the first write").await? || write("the second write").await? {
-            return Err(Error::Unusable(format!(
-                "the store at {} ignores conditional writes (If-None-Match), without which two \
-                 writers could destroy each other's backups; upgrade it, or use another store",
-                self.url
-            )));
+            return Err(self.unconditional("ignores", "If-None-Match"));
         }
         for after in ["", &probe[..probe.len() - 1]] {
             if !self.list("probes", after).await?.iter().any(|(listed, _)| listed == probe) {
@@ -72,6 +68,14 @@ impl Target {
             }
         }
         Ok(())
+    }
+
+    fn unconditional(&self, verb: &str, detail: &str) -> Error {
+        Error::Unusable(format!(
+            "the store at {} {verb} conditional writes ({detail}), without which two writers could \
+             destroy each other's backups; upgrade it, or use another store",
+            self.url
+        ))
     }
 
     /// Checks that the location is a target with this key. An NFS directory that is not mounted, for
@@ -141,6 +145,9 @@ impl Target {
                 Some(stored) => Ok(stored == own),
                 None => Err(self.failed(name, StoreError::Exists)),
             },
+            Err(StoreError::Unsupported(cause)) => {
+                Err(self.unconditional("does not support", &cause))
+            }
             Err(error) => Err(self.failed_write(name, error)),
         }
     }
@@ -156,6 +163,8 @@ impl Target {
         let mut listed = listed.map_err(|error| self.failed_write(directory, error))?;
         listed.retain(|(name, _)| name.as_str() > after);
         listed.sort();
+        // A resumed listing repeats names in a store that ignores the offset.
+        listed.dedup();
         Ok(listed)
     }
 
@@ -168,7 +177,7 @@ impl Target {
         format!("{}/{name}", self.url)
     }
 
-    fn failed(&self, name: &str, error: StoreError) -> Error {
+    pub(crate) fn failed(&self, name: &str, error: StoreError) -> Error {
         let object = self.url_of(name);
         match error {
             StoreError::NotFound => {
@@ -178,7 +187,10 @@ impl Target {
             StoreError::Exists => Error::Unreachable(object, "a concurrent write conflicts".into()),
             StoreError::Denied(cause) => Error::Denied(object, cause),
             StoreError::Full(cause) => Error::Full(object, cause),
-            StoreError::Failed(cause) => Error::Unreachable(object, cause),
+            StoreError::Refused(why) => Error::Unusable(why),
+            StoreError::Failed(cause) | StoreError::Unsupported(cause) => {
+                Error::Unreachable(object, cause)
+            }
         }
     }
 

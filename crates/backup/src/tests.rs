@@ -7,3 +7,4 @@ mod drill;
 mod golden;
 mod lost_roots;
 mod rig;
+mod uploads;

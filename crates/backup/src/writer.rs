@@ -7,6 +7,7 @@
 
 mod builder;
 mod inherit;
+mod leftovers;
 mod plan;
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     blocks::read_slots,
     check::trees::Inventory,
     pack::{ChunkRef, Frames, Pack},
+    repository::check_space_for_backup,
     root::{Contents, Writer},
     tree::Tree,
 };
@@ -25,7 +27,11 @@ use futures_util::{
 };
 use holdfast_types::SnapshotId;
 use plan::Piece;
-use std::{ops::Range, time::Duration};
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::sync::mpsc;
 
 /// The pieces of up to 4 MiB that are read and sealed at the same time.
@@ -88,20 +94,32 @@ pub async fn back_up(
     let (attempt, now_ms) = (host.random_id(), host.now_ms());
     // The inventory is taken, so that the attempt after a failed one walks its tree.
     let register = |root: &mut Root| {
+        // A lost root can refer to more of the earlier attempt's packs than this one does.
+        let earlier = root.writers.iter().find(|writer| writer.backup == new.backup.id);
+        let earlier = earlier.filter(|_| repository.check_no_lost_root(root).is_ok()).cloned();
         let opened = open(root, new, source, attempt, now_ms)?;
-        Ok(opened.map(|writer| (writer, root.inventory.take(), root.damage.packs.clone())))
+        Ok(opened.map(|writer| (writer, earlier, root.inventory.take(), root.damage.packs.clone())))
     };
-    let (writer, known, bad_packs) = match repository.update(register).await? {
+    let (writer, earlier, known, bad_packs) = match repository.update(register).await? {
         Ok(registered) => registered,
         Err(complete) => return Ok(complete),
     };
+    if let Some(Writer { attempt, contents, .. }) = earlier {
+        leftovers::delete(repository, attempt, contents.packs_of(attempt)).await;
+    }
     let inventory = Inventory::list(repository, &bad_packs).await?;
-    let job = Job { repository, new, source, writer: &writer, inventory: &inventory };
+    let checkpointed_packs = &AtomicU32::new(0);
+    let job =
+        Job { repository, new, source, writer: &writer, inventory: &inventory, checkpointed_packs };
     let writer = job.checked_writer(known, progress).await?;
     let job = Job { writer: &writer, ..job };
     let (uploads, queue) = mpsc::channel(1);
-    let (contents, ()) =
-        try_join(job.build(uploads, throttle, progress), job.upload(queue)).await?;
+    let built = try_join(job.build(uploads, throttle, progress), job.upload(queue)).await;
+    // Requests to a failing store would only delay the report. The next attempt deletes the packs.
+    if !matches!(built, Ok(_) | Err(Error::Unreachable(..) | Error::Denied(..))) {
+        leftovers::delete(repository, attempt, checkpointed_packs.load(Relaxed)).await;
+    }
+    let (contents, ()) = built?;
     let confirmed = job.confirm(contents).await?;
     let backup = Backup { contents, completed_ms: host.now_ms(), ..new.backup.clone() };
     let commit =
@@ -125,6 +143,7 @@ fn open(
     if root.live().any(|backup| backup.name == *name) {
         return Err(Error::NameTaken(name.clone()));
     }
+    check_space_for_backup(root)?;
     let earlier = root.writers.iter().find(|writer| writer.backup == id).cloned();
     if earlier.as_ref().is_some_and(|writer| writer.epoch > new.epoch) {
         return Err(Error::Superseded);
@@ -162,7 +181,14 @@ fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> R
     if root.live().any(|other| other.name == backup.name) {
         return Err(Error::NameTaken(backup.name.clone()));
     }
-    root.backups.push(backup.clone());
+    // A backup that was overtaken must not count as the newest, for retention or as a parent.
+    let is_newer = |other: &Backup| {
+        other.history == backup.history
+            && other.lsn > backup.lsn
+            && other.taken_ms > backup.taken_ms
+    };
+    let at = root.backups.iter().position(is_newer).unwrap_or(root.backups.len());
+    root.backups.insert(at, backup.clone());
     root.settings = new.settings.clone();
     if let Purpose::Scheduled { schedule: own, keep } = &backup.purpose {
         let same_schedule = root.backups.iter_mut().rev().filter(|other| {
@@ -192,6 +218,8 @@ struct Job<'a> {
     writer: &'a Writer,
     /// The packs after the writer's registration.
     inventory: &'a Inventory,
+    /// The number of this attempt's first packs that a committed checkpoint may refer to.
+    checkpointed_packs: &'a AtomicU32,
 }
 
 impl Job<'_> {
@@ -283,6 +311,7 @@ impl Job<'_> {
                     Writer { contents, next_slot, updated_ms, ..self.writer.clone() };
                 Ok(())
             };
+            self.checkpointed_packs.fetch_max(contents.packs_of(self.writer.attempt), Relaxed);
             self.repository.update(checkpoint).await?;
         }
         Ok(())

@@ -89,12 +89,15 @@ fn with_secrets(declared: &AddBackupTarget, dir: &Path) -> Result<AddBackupTarge
     let mut target = AddBackupTarget {
         key: required("key")?,
         ca_certificates: optional("ca.crt")?,
+        proxy: optional("proxy")?,
         ..declared.clone()
     };
     if target.url.starts_with("s3://") && !target.node_credentials {
         target.access_key_id = Some(required("AWS_ACCESS_KEY_ID")?);
         target.secret_access_key = Some(required("AWS_SECRET_ACCESS_KEY")?);
         target.session_token = optional("AWS_SESSION_TOKEN")?;
+    } else if !target.url.starts_with("file://") && !target.node_credentials {
+        target.credentials = Some(required("credentials")?);
     }
     Ok(target)
 }

@@ -43,6 +43,10 @@ impl Bucket {
             "POST" if key.is_empty() && has("delete") => self.delete(request, faults),
             "GET" | "HEAD" if !key.is_empty() => self.get(key, request),
             "PUT" if !key.is_empty() => self.put(key, request, faults),
+            "DELETE" if request.bearer_token().is_some() => match self.0.remove(key) {
+                Some(_) => Response { status: 204, headers: String::new(), body: Vec::new() },
+                None => Response::error(404, "NoSuchKey", "The specified key does not exist.", ""),
+            },
             _ => Response::error(501, "NotImplemented", "The operation is not implemented.", ""),
         }
     }
@@ -53,13 +57,21 @@ impl Bucket {
                            requests with Object Lock parameters";
             return Response::error(400, "InvalidRequest", message, "");
         }
-        if faults.full {
+        let used = || self.current().map(|(_, data)| data.len()).sum::<usize>();
+        if faults.full || faults.capacity_bytes.is_some_and(|it| used() + request.body.len() > it) {
             // Amazon S3 is never full. This is the answer of MinIO.
             let message = "Storage backend has reached its minimum free drive threshold.";
             return Response::error(507, "XMinioStorageFull", message, "");
         }
-        let is_conditional = request.header("if-none-match") == "*" && !faults.ignores_conditions;
-        if is_conditional && self.find(key).is_some() {
+        let is_conditional = match request.bearer_token() {
+            Some(_) => request.header("x-goog-if-generation-match") == "0",
+            None => request.header("if-none-match") == "*",
+        };
+        if is_conditional && faults.rejects_conditions {
+            let message = "A header you provided implies functionality that is not implemented";
+            return Response::error(501, "NotImplemented", message, "");
+        }
+        if is_conditional && !faults.ignores_conditions && self.find(key).is_some() {
             let message = "At least one of the pre-conditions you specified did not hold";
             return Response::error(412, "PreconditionFailed", message, "");
         }

@@ -41,6 +41,10 @@ impl Request {
         self.headers.get(name).map_or("", String::as_str)
     }
 
+    pub(super) fn bearer_token(&self) -> Option<&str> {
+        self.header("authorization").strip_prefix("Bearer ")
+    }
+
     pub(super) fn range(&self) -> Option<Range<usize>> {
         let (first, last) = self.header("range").strip_prefix("bytes=")?.split_once('-')?;
         Some(first.parse().ok()?..last.parse::<usize>().ok()? + 1)

@@ -8,7 +8,7 @@ use crate::{
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, GarbageCollected, PromoteStandby, Promotion,
-        ProtectVolume, ProtectionStatus, ResolveVolume, RestoreVolume,
+        ProtectVolume, ProtectionStatus, PurgeStoredVolume, ResolveVolume, RestoreVolume,
         Role::{Operator, User, Viewer},
         SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored, VolumeFilter,
     },
@@ -36,6 +36,11 @@ operations! {
     fn stored_volumes(path target, query filter: VolumeFilter) -> List<StoredVolume>
         = Route::get("/v1/backup-targets/{target}/volumes").id("list_stored_volumes")
             .roles(&[Viewer, Operator]).long_running();
+
+    /// Deletes all backups and restorable times of a stored volume, such as one of a lost cluster,
+    /// and returns what it held. Its space is reclaimed after the target's grace period.
+    fn purge_stored_volume(path target, body purge: PurgeStoredVolume) -> Json<StoredVolume>
+        = Route::post("/v1/backup-targets/{target}/purge");
 
     /// Starts backups, and returns at once. A volume that already has a complete or running backup
     /// of that name gets no other, and that backup is returned.

@@ -13,15 +13,16 @@ use utoipa::{IntoParams, ToSchema};
 pub struct AddBackupTarget {
     /// The target's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
     pub name: String,
-    /// `s3://BUCKET[/PREFIX]`, or `file:///DIRECTORY` for a directory that every node has mounted.
+    /// `s3://BUCKET[/PREFIX]`, `gs://BUCKET[/PREFIX]`, `azure://ACCOUNT/CONTAINER[/PREFIX]`, or
+    /// `file:///DIRECTORY` for a directory that every node has mounted.
     pub url: String,
     /// The text of the key file: 32 random bytes in base64 or hex. The key encrypts everything in
     /// the target, and nothing can be restored without it.
     pub key: String,
-    /// The `https://` or `http://` address of an S3-compatible store. The default is Amazon S3.
+    /// The `https://` or `http://` address of the store. The default is the provider's.
     #[serde(default)]
     pub endpoint: Option<String>,
-    /// The bucket's region. The default is `us-east-1`.
+    /// The S3 bucket's region. The default is the node's with `node_credentials`, or else `us-east-1`.
     #[serde(default)]
     pub region: Option<String>,
     /// The S3 access key's id. An `s3://` target needs either an access key or `node_credentials`.
@@ -33,7 +34,15 @@ pub struct AddBackupTarget {
     /// The session token of temporary S3 credentials.
     #[serde(default)]
     pub session_token: Option<String>,
-    /// Each node finds its own credentials, in its `AWS_*` variables or its instance profile.
+    /// For `gs://`, the JSON key of a service account. For `azure://`, an account key or a shared
+    /// access signature.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials: Option<String>,
+    /// An HTTP proxy, as `http://[USER:PASSWORD@]HOST[:PORT]`. The default is each node's
+    /// `HTTPS_PROXY` or `HTTP_PROXY`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+    /// Each node finds its own credentials, in the provider's variables or its machine's identity.
     #[serde(default)]
     pub node_credentials: bool,
     /// PEM certificates of authorities to trust for the endpoint, besides those of the system.
@@ -77,6 +86,20 @@ pub struct BackupTargetStatus {
     pub grace_s: u64,
     /// Whether the cluster only restores from the target.
     pub read_only: bool,
+}
+
+/// A request to delete all backups and restorable times of a stored volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PurgeStoredVolume {
+    /// The stored volume's id. A name is refused, because a live volume can have the same one.
+    pub id: String,
+    /// The id of the cluster that owns it. Required if that is another cluster.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// Deletes it even if it was written in the last 8 days, or its volume exists in this cluster.
+    #[serde(default)]
+    pub force: bool,
 }
 
 /// A request for backups. It names either `sources` or `group`.

@@ -1,177 +1,27 @@
-//! S3 buckets and directories, through the `object_store` crate.
+//! Buckets and directories, through the `object_store` crate.
 
-use super::{PutMode, Store, StoreError, StoreFuture};
-use crate::{Error, Result};
+use super::{ObjectLock, PutMode, Store, StoreError, StoreFuture, s3_locks::S3Locks};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::{
-    BackoffConfig, Certificate, ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig,
-    aws::{AmazonS3Builder, Checksum},
-    local::LocalFileSystem,
-    path::Path,
-};
-use serde::{Deserialize, Serialize};
-use std::{ops::Range, sync::Arc, time::Duration};
+use object_store::{ObjectStore, ObjectStoreExt as _, path::Path};
+use std::{ops::Range, time::Duration};
 
 /// A request may take this long, plus the time for its bytes at [`SLOWEST_RATE`].
-const REQUEST_MAX: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// In bytes per second. Three uploads at this rate fit a link of 2 Mbit/s.
 const SLOWEST_RATE: u64 = 64 << 10;
 /// The library repeats a failed request this often, within about three seconds. Transfers then
 /// report the error and go on trying.
-const RETRIES: usize = 5;
+pub(super) const RETRIES: usize = 5;
 /// The limit of S3 on the keys in one delete request.
 const DELETE_BATCH: usize = 1000;
 
-/// Where a target is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Location {
-    /// `s3://BUCKET[/PREFIX]` or `file:///DIRECTORY`.
-    pub url: String,
-    /// The address of an S3-compatible store.
-    pub endpoint: Option<String>,
-    /// The bucket's region.
-    pub region: Option<String>,
-    /// PEM certificates of further authorities to trust.
-    pub ca_certificates: Option<String>,
-}
-
-/// How to authenticate to an S3 store.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Credentials {
-    /// A directory needs none.
-    None,
-    /// The process's `AWS_*` variables, or else its machine's instance profile.
-    Environment,
-    /// An access key.
-    AccessKey {
-        /// The key's id.
-        id: String,
-        /// The key's secret.
-        secret: String,
-        /// The session token of temporary credentials.
-        token: Option<String>,
-    },
-}
-
-impl Location {
-    /// Prepares a client, without sending a request.
-    ///
-    /// # Errors
-    /// The URL, the endpoint or the certificates are invalid, or the directory does not exist.
-    pub fn open(&self, credentials: &Credentials) -> Result<Arc<dyn Store>> {
-        let (store, prefix) = match self.url.split_once("://") {
-            Some(("file", path)) if path.starts_with('/') => (self.directory(path)?, ""),
-            Some(("s3", rest)) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                (self.bucket(bucket, credentials)?, prefix)
-            }
-            _ => return unusable("a target's URL is s3://BUCKET[/PREFIX] or file:///DIRECTORY"),
-        };
-        let prefix = Path::parse(prefix).or_else(|_| unusable("the URL's prefix is invalid"))?;
-        let secrets = match credentials {
-            Credentials::AccessKey { secret, token, .. } => {
-                token.iter().chain([secret]).cloned().collect()
-            }
-            Credentials::None | Credentials::Environment => Vec::new(),
-        };
-        Ok(Arc::new(Adapter { store, prefix, secrets }))
-    }
-
-    fn directory(&self, path: &str) -> Result<Box<dyn ObjectStore>> {
-        if self.endpoint.is_some() || self.region.is_some() || self.ca_certificates.is_some() {
-            return unusable("a directory has no endpoint, region or certificates");
-        }
-        match LocalFileSystem::new_with_prefix(path) {
-            Ok(store) if std::path::Path::new(path).is_dir() => {
-                Ok(Box::new(store.with_fsync(true)))
-            }
-            _ => unusable(format!(
-                "{path} is not a directory that can be opened; create or mount it on every node"
-            )),
-        }
-    }
-
-    fn bucket(&self, bucket: &str, credentials: &Credentials) -> Result<Box<dyn ObjectStore>> {
-        let is_plain = |text: &str| {
-            !text.is_empty()
-                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-        };
-        let region = self.region.as_deref().unwrap_or("us-east-1");
-        if !is_plain(bucket) || !is_plain(region) {
-            return unusable(
-                "a bucket's name and region consist of letters, digits, '-', '.' and '_'; \
-                 credentials do not belong in the URL",
-            );
-        }
-        // The library panics on a header value with other characters.
-        let is_header =
-            |text: &String| !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic());
-        let mut builder = match credentials {
-            Credentials::Environment => AmazonS3Builder::from_env(),
-            Credentials::AccessKey { id, secret, token } => {
-                if !token.iter().chain([id, secret]).all(is_header) {
-                    return unusable("S3 credentials consist of printable ASCII, without spaces");
-                }
-                let builder =
-                    AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret);
-                token.iter().fold(builder, AmazonS3Builder::with_token)
-            }
-            Credentials::None => {
-                return unusable("an s3:// target needs an access key, or --node-credentials");
-            }
-        };
-        // `Adapter::within` times requests by their size.
-        let mut options = ClientOptions::new().with_timeout_disabled();
-        if let Some(endpoint) = &self.endpoint {
-            options = options.with_allow_http(check_endpoint(endpoint)?);
-            builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
-        }
-        if let Some(pem) = &self.ca_certificates {
-            let bundle = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
-            if bundle.is_empty() {
-                return unusable("the file of authorities holds no PEM certificate");
-            }
-            options = bundle.into_iter().fold(options, ClientOptions::with_root_certificate);
-        }
-        let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..Default::default() };
-        let built = builder
-            .with_bucket_name(bucket)
-            .with_region(region)
-            .with_client_options(options)
-            .with_retry(RetryConfig { backoff, max_retries: RETRIES, retry_timeout: REQUEST_MAX })
-            // S3 refuses a write without a checksum in a bucket that has a default retention period.
-            .with_checksum_algorithm(Checksum::SHA256)
-            .build();
-        match built {
-            Ok(store) => Ok(Box::new(store)),
-            Err(error) => unusable(format!("cannot set up the S3 client: {}", causes(&error))),
-        }
-    }
-}
-
-/// Returns whether the endpoint is plain HTTP.
-fn check_endpoint(endpoint: &str) -> Result<bool> {
-    let is_valid = |url: &url::Url| {
-        matches!(url.scheme(), "http" | "https")
-            && endpoint.starts_with(&format!("{}://", url.scheme()))
-            && endpoint.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._:/[]".contains(&it))
-    };
-    match url::Url::parse(endpoint).ok().filter(is_valid) {
-        Some(url) => Ok(url.scheme() == "http"),
-        None => unusable("an endpoint is https://HOST[:PORT] or http://HOST[:PORT]"),
-    }
-}
-
-fn unusable<T>(message: impl Into<String>) -> Result<T> {
-    Err(Error::Unusable(message.into()))
-}
-
-struct Adapter {
-    store: Box<dyn ObjectStore>,
-    prefix: Path,
+pub(super) struct Adapter {
+    pub(super) store: Box<dyn ObjectStore>,
+    pub(super) locks: Option<S3Locks>,
+    pub(super) prefix: Path,
     /// What must not appear in an error.
-    secrets: Vec<String>,
+    pub(super) secrets: Vec<String>,
 }
 
 impl Adapter {
@@ -183,7 +33,7 @@ impl Adapter {
         &self,
         bytes: u64,
         request: impl Future<Output = object_store::Result<T>>,
-    ) -> std::result::Result<T, StoreError> {
+    ) -> Result<T, StoreError> {
         let limit = REQUEST_MAX + Duration::from_secs(bytes / SLOWEST_RATE);
         match tokio::time::timeout(limit, request).await {
             Ok(result) => result.map_err(|error| self.classify(&error)),
@@ -191,7 +41,7 @@ impl Adapter {
         }
     }
 
-    async fn delete_batch(&self, names: &[String]) -> std::result::Result<(), StoreError> {
+    async fn delete_batch(&self, names: &[String]) -> Result<(), StoreError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let mut deleted = self.store.delete_stream(stream::iter(paths).boxed());
         loop {
@@ -209,13 +59,16 @@ impl Adapter {
         let has = |marks: &[&str]| marks.iter().any(|mark| text.contains(mark));
         let cause = self.secrets.iter().fold(summarize(&text), |text, it| text.replace(it, "…"));
         match error {
-            _ if has(&["<Code>NoSuchBucket<"]) => {
+            _ if has(&["<Code>NoSuchBucket<", "<Code>ContainerNotFound<"]) => {
                 StoreError::Failed(format!("{cause}; create the bucket, or correct the URL"))
             }
             _ if has(&["QuotaExceeded", "StorageFull", "507 Insufficient Storage"])
                 || has(&["(os error 28)", "(os error 122)"]) =>
             {
                 StoreError::Full(cause)
+            }
+            _ if has(&["<Code>NotImplemented<", "501 Not Implemented"]) => {
+                StoreError::Unsupported(cause)
             }
             E::NotFound { .. } => StoreError::NotFound,
             E::AlreadyExists { .. } => StoreError::Exists,
@@ -232,7 +85,7 @@ impl Adapter {
 }
 
 /// The error's text with those of its causes that it does not contain.
-fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let all = std::iter::successors(Some(error), |error| error.source());
     all.map(ToString::to_string).fold(String::new(), |text, cause| match text.contains(&cause) {
         true => text,
@@ -241,14 +94,15 @@ fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     })
 }
 
+/// The text of the first XML element with this name.
+pub(super) fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    document.split_once(&format!("<{name}>"))?.1.split('<').next()
+}
+
 /// Keeps the code and message of an S3 error document, whose other elements can repeat the request's
 /// session token. The result is one short line.
 fn summarize(text: &str) -> String {
-    let element = |name: &str| {
-        let (_, rest) = text.split_once(&format!("<{name}>"))?;
-        rest.split('<').next()
-    };
-    let summary = match (element("Code"), element("Message")) {
+    let summary = match (element(text, "Code"), element(text, "Message")) {
         (Some(code), Some(message)) => format!("{code}: {}", message.trim_end_matches('.')),
         (Some(code), None) => code.to_owned(),
         _ => text.rsplit(" - ").next().unwrap_or(text).to_owned(),
@@ -342,6 +196,25 @@ impl Store for Adapter {
             Ok(())
         })
     }
+
+    fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
+        Box::pin(async move {
+            let Some(locks) = &self.locks else { return Ok(None) };
+            self.within(0, locks.default_lock()).await
+        })
+    }
+
+    fn extend_lock(
+        &self,
+        name: String,
+        lock: ObjectLock,
+        until_ms: Range<u64>,
+    ) -> StoreFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(locks) = &self.locks else { return Ok(()) };
+            self.within(0, locks.extend(&self.path(&name), lock, until_ms)).await
+        })
+    }
 }
 
 /// The library resumes an object whose body breaks off, but not the answer to a listing or a deletion.
@@ -349,9 +222,9 @@ fn is_cut_off(error: &StoreError) -> bool {
     matches!(error, StoreError::Failed(cause) if cause.contains("response body"))
 }
 
-async fn repeat_if_cut_off<T, F: Future<Output = std::result::Result<T, StoreError>>>(
+async fn repeat_if_cut_off<T, F: Future<Output = Result<T, StoreError>>>(
     request: impl Fn() -> F,
-) -> std::result::Result<T, StoreError> {
+) -> Result<T, StoreError> {
     for _ in 0..RETRIES {
         match request().await {
             Err(error) if is_cut_off(&error) => {}
@@ -370,27 +243,5 @@ mod tests {
         let text = "Error performing GET - 400 Bad Request: <Error><Code>ExpiredToken</Code>\
                     <Message>The token\nhas expired.</Message><Token-0>hush</Token-0></Error>";
         assert_eq!(summarize(text), "ExpiredToken: The token has expired");
-    }
-
-    #[test]
-    fn invalid_locations_are_refused_before_any_request() {
-        let key =
-            |id: &str| Credentials::AccessKey { id: id.into(), secret: "s".into(), token: None };
-        for (url, endpoint, credentials, expected) in [
-            ("gs://bucket", None, key("a"), "s3://BUCKET"),
-            ("file://relative", None, Credentials::None, "file:///DIRECTORY"),
-            ("file:///no/such/directory", None, Credentials::None, "mount it"),
-            ("s3://a:b@bucket", None, key("a"), "do not belong in the URL"),
-            ("s3://bucket/a/../b", Some("http://127.0.0.1:1"), key("a"), "prefix"),
-            ("s3://bucket", Some("127.0.0.1:1"), key("a"), "an endpoint is"),
-            ("s3://bucket", Some("http://a:b@127.0.0.1"), key("a"), "an endpoint is"),
-            ("s3://bucket", None, key("a\n"), "printable"),
-            ("s3://bucket", None, Credentials::None, "needs an access key"),
-        ] {
-            let (url, endpoint) = (url.to_owned(), endpoint.map(str::to_owned));
-            let location = Location { url, endpoint, ..Location::default() };
-            let error = location.open(&credentials).err().unwrap().to_string();
-            assert!(error.contains(expected), "{location:?}: {error}");
-        }
     }
 }

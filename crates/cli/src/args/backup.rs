@@ -40,7 +40,7 @@ pub(crate) enum BackupCommand {
         /// The target [default: all targets]
         #[arg(long, alias = "target", value_name = "TARGET", conflicts_with = "url")]
         from: Option<String>,
-        /// Read this s3://BUCKET[/PREFIX] or file:///DIRECTORY without a cluster.
+        /// Read the target with this URL without a cluster.
         #[arg(long, requires = "key_file")]
         url: Option<String>,
         /// The file with the key of --url.
@@ -97,6 +97,23 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Delete all backups and restorable times of a stored volume, such as one of a lost cluster.
+    Purge {
+        /// The stored volume's id. A name is refused, with the ids that it could mean.
+        id: VolumeName,
+        /// The id of the cluster that owns it. Required if that is another cluster.
+        #[arg(long, value_name = "ID")]
+        cluster: Option<String>,
+        /// Delete it even if it was written in the last 8 days, or its volume exists in this cluster.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        from: FromArg,
+        #[command(flatten)]
+        output: OutputArg,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
     /// Delete the objects that nothing needs. The cluster also does this once a day.
     Collect {
         #[command(flatten)]
@@ -148,7 +165,8 @@ pub(crate) enum TargetCommand {
 pub(crate) struct TargetAddArgs {
     /// The target's name: 1 to 63 characters of a-z, 0-9 and '-'.
     pub(crate) name: String,
-    /// s3://BUCKET[/PREFIX], or file:///DIRECTORY for a directory that every node has mounted.
+    /// s3://BUCKET[/PREFIX], gs://BUCKET[/PREFIX], azure://ACCOUNT/CONTAINER[/PREFIX], or
+    /// file:///DIRECTORY for a directory that every node has mounted.
     pub(crate) url: String,
     /// A file with 32 random bytes in base64 or hex, such as from `openssl rand -base64 32`. The key
     /// encrypts everything in the target, and nothing can be restored without it.
@@ -172,15 +190,16 @@ pub(crate) struct TargetAddArgs {
     pub(crate) api: ApiArgs,
 }
 
-/// How to reach an S3 store.
+/// How to reach a store.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "S3")]
+#[command(next_help_heading = "Store")]
 pub(crate) struct S3Args {
-    /// The address of an S3-compatible store, such as `https://s3.example.com` [default:
-    /// AWS_ENDPOINT_URL, or Amazon S3]
+    /// The store's address, such as `https://s3.example.com` [default:
+    /// AWS_ENDPOINT_URL for s3://, or the provider's]
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
-    /// The bucket's region [default: AWS_REGION, AWS_DEFAULT_REGION, or us-east-1]
+    /// The S3 bucket's region [default: AWS_REGION, AWS_DEFAULT_REGION, each node's own with
+    /// --node-credentials, or us-east-1]
     #[arg(long)]
     pub(crate) region: Option<String>,
     /// A PEM file with further certificate authorities to trust for the endpoint.
@@ -192,7 +211,17 @@ pub(crate) struct S3Args {
     /// A file with the access key's secret [default: AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_access_key_file: Option<PathBuf>,
-    /// Store no credentials. Each node uses its own AWS_* variables or its instance profile.
+    /// A file with the JSON key of a Google service account, or with an Azure account key or shared
+    /// access signature [default: GOOGLE_APPLICATION_CREDENTIALS, AZURE_STORAGE_KEY or
+    /// AZURE_STORAGE_SAS_TOKEN]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["access_key_id", "secret_access_key_file", "node_credentials"])]
+    pub(crate) credentials_file: Option<PathBuf>,
+    /// An HTTP proxy, such as `http://proxy:3128` [default: HOLDFAST_BACKUP_PROXY, which may contain
+    /// a password, or each node's HTTPS_PROXY or HTTP_PROXY]
+    #[arg(long, value_name = "URL")]
+    pub(crate) proxy: Option<String>,
+    /// Store no credentials. Each node uses its own AWS_*, GOOGLE_* or AZURE_* variables, or its
+    /// machine's identity.
     #[arg(long, conflicts_with_all = ["access_key_id", "secret_access_key_file"])]
     pub(crate) node_credentials: bool,
 }
@@ -248,7 +277,7 @@ pub(crate) struct BackupExportArgs {
     /// The raw image to create, or a block device that is not mounted. The image is not encrypted.
     #[arg(value_name = "FILE")]
     pub(crate) image: PathBuf,
-    /// The target's s3://BUCKET[/PREFIX] or file:///DIRECTORY.
+    /// The target's URL, as for `backup target add`.
     #[arg(long)]
     pub(crate) url: String,
     /// The file with the target's key.

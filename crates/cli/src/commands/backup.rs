@@ -24,8 +24,8 @@ use crate::{
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, Reason, StoredVolume,
-        Transfer, TransferKind, VolumeFilter,
+        AddBackupTarget, BackupStatus, CollectGarbage, CreateBackup, PurgeStoredVolume, Reason,
+        StoredVolume, Transfer, TransferKind, VolumeFilter,
     },
 };
 use holdfast_meta::ScheduleAction;
@@ -74,6 +74,17 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
                 let deleted = client.delete_backup(&target, &backup.to_string()).await;
                 unless_gone(deleted, &[Reason::NoBackup])?;
             }
+        }
+        BackupCommand::Purge { id, cluster, force, from, output, api } => {
+            let (client, target) = connect(api, from.from.as_deref()).await?;
+            let purge =
+                PurgeStoredVolume { id: id.to_string(), cluster: cluster.clone(), force: *force };
+            show(&client.purge_stored_volume(&target, &purge).await?, output.output, |it| {
+                format!(
+                    "deleted stored volume {id} with {}\n",
+                    counted(it.backups.len() as u64, "backup")
+                )
+            })?;
         }
         BackupCommand::Collect { from, grace, output, api } => {
             let (client, target) = connect(api, from.from.as_deref()).await?;

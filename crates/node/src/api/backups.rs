@@ -3,6 +3,7 @@
 mod create;
 mod promotion;
 mod protection;
+mod purge;
 mod restore;
 mod stored;
 pub(super) mod targets;
@@ -18,9 +19,9 @@ use holdfast_api::{
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, GarbageCollected,
-        PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, Reason, ResolveVolume,
-        RestoreVolume, SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored,
-        VolumeFilter,
+        PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, PurgeStoredVolume, Reason,
+        ResolveVolume, RestoreVolume, SetBackupSchedule, StoredVerified, StoredVolume, Transfer,
+        VerifyStored, VolumeFilter,
     },
 };
 use holdfast_backup::{Error, Target};
@@ -52,6 +53,14 @@ impl BackupApi for ApiService {
         Box::pin(
             async move { stored::list(&open(&self.member, &target).await?, filter.volume).await },
         )
+    }
+
+    fn purge_stored_volume(
+        &self,
+        target: String,
+        purge: PurgeStoredVolume,
+    ) -> ServiceFuture<'_, StoredVolume> {
+        Box::pin(async move { purge::purge(&open(&self.member, &target).await?, purge).await })
     }
 
     fn create_backup(

@@ -6,6 +6,7 @@ pub(crate) mod collector;
 pub(crate) mod detached;
 pub(crate) mod drills;
 mod inflow;
+mod locks;
 mod protect;
 mod registry;
 mod retention;

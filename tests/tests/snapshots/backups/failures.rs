@@ -175,6 +175,7 @@ fn a_limited_backup_resumes_on_another_node_after_its_node_is_killed() {
     let mut model = vec![0; LEAVES * LEAF];
     (0..LEAVES).for_each(|leaf| rig.write("demo", &mut model, leaf * LEAF + MIB, RATE));
 
+    store.take_counts();
     // The first checkpoint uploads the first pack, and commits the second root.
     store.set(|faults| (faults.hold_from_bytes, faults.passes) = (Some(RATE / 2), 1));
     let mut command = rig.command("backup create demo --name one -o json --api");

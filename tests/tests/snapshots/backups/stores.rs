@@ -8,7 +8,7 @@ use holdfast_tests::seaweedfs::SeaweedFs;
 use std::time::Duration;
 
 /// Backs up, protects, deletes, collects, verifies, restores and exports.
-fn exercise(rig: &Rig, access: &str) {
+pub(super) fn exercise(rig: &Rig, access: &str) {
     let mut model = rig.fill();
     rig.run("backup create demo --name one");
     rig.change(0, "demo", &mut model, 1);
@@ -57,6 +57,30 @@ fn seaweedfs_works_with_versioning_and_object_lock() {
     exercise(&rig, &access);
     let versions = store.request("GET", "locked?versions=", &[], "").unwrap();
     assert!(versions.matches("<DeleteMarker>").count() >= 2, "{versions}");
+
+    // The bucket locks for one day. A collection extends that for what the backups need.
+    rig.run("volume unprotect demo");
+    rig.until("backup status", super::is_empty);
+    rig.run("backup collect --grace 0s");
+    let elements = |path: &str, name: &str| -> Vec<String> {
+        let document = store.request("GET", path, &[], "").unwrap();
+        document
+            .split('<')
+            .filter_map(|it| it.strip_prefix(name)?.strip_prefix('>'))
+            .map(Into::into)
+            .collect()
+    };
+    let is_extended = |key: &String| {
+        let end = &elements(&format!("locked/{key}?retention="), "RetainUntilDate")[0];
+        end.parse::<jiff::Timestamp>().unwrap() > moment() + Duration::from_secs(2 * 86_400)
+    };
+    let keys = elements("locked?list-type=2", "Key");
+    let named = |part: &'static str| keys.iter().filter(move |key| key.contains(part));
+    assert!(named("/packs/").count() > 0 && named("/packs/").all(is_extended), "{keys:?}");
+    for part in ["/roots/", "/log/", "holdfast-target"] {
+        assert!(named(part).any(is_extended), "{part}");
+    }
+    assert!(!named("/reserve/").take(1).any(is_extended));
 }
 
 #[test]

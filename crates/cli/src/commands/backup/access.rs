@@ -9,7 +9,11 @@ use std::{env, path::Path};
 /// Returns the location, the key and the credentials of a target that has no name yet.
 pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBackupTarget, Failure> {
     let is_s3 = url.starts_with("s3://");
-    let variable = |name: &str| env::var(name).ok().filter(|value| is_s3 && !value.is_empty());
+    let variable = |name: &str| non_empty(name).filter(|_| is_s3);
+    if args.proxy.as_ref().is_some_and(|proxy| proxy.contains('@')) {
+        let message = "give a proxy with a password in HOLDFAST_BACKUP_PROXY instead of --proxy";
+        return Err(Failure::usage(message.to_owned()));
+    }
     let mut target = AddBackupTarget {
         url: url.to_owned(),
         key: file("the key", key_file)?,
@@ -20,12 +24,27 @@ pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBacku
             .or_else(|| variable("AWS_REGION"))
             .or_else(|| variable("AWS_DEFAULT_REGION")),
         ca_certificates: args.ca_file.as_ref().map(|it| file("certificates", it)).transpose()?,
+        proxy: args
+            .proxy
+            .clone()
+            .or_else(|| non_empty("HOLDFAST_BACKUP_PROXY").filter(|_| !url.starts_with("file://"))),
         node_credentials: args.node_credentials,
         ..AddBackupTarget::default()
     };
     if args.node_credentials {
         return Ok(target);
     }
+    let credentials = |path: &Path| file("the credentials", path);
+    target.credentials = match (&args.credentials_file, url.split_once("://")) {
+        (Some(path), _) => Some(credentials(path)?),
+        (None, Some(("gs", _))) => non_empty("GOOGLE_APPLICATION_CREDENTIALS")
+            .map(|path| credentials(path.as_ref()))
+            .transpose()?,
+        (None, Some(("azure", _))) => {
+            non_empty("AZURE_STORAGE_KEY").or_else(|| non_empty("AZURE_STORAGE_SAS_TOKEN"))
+        }
+        (None, _) => None,
+    };
     target.access_key_id = args.access_key_id.clone().or_else(|| variable("AWS_ACCESS_KEY_ID"));
     (target.secret_access_key, target.session_token) = match &args.secret_access_key_file {
         Some(path) => (Some(file("the access key's secret", path)?), None),
@@ -39,6 +58,10 @@ pub(super) fn read(url: &str, key_file: &Path, args: &S3Args) -> Result<AddBacku
         ));
     }
     Ok(target)
+}
+
+fn non_empty(variable: &str) -> Option<String> {
+    env::var(variable).ok().filter(|value| !value.is_empty())
 }
 
 fn file(what: &str, path: &Path) -> Result<String, String> {

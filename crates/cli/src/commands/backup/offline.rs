@@ -44,10 +44,10 @@ async fn open(url: &str, key_file: &Path, store: &S3Args) -> Result<Target, Fail
     let credentials = match given.access_key_id.zip(given.secret_access_key) {
         Some((id, secret)) => Credentials::AccessKey { id, secret, token: given.session_token },
         None if given.node_credentials => Credentials::Environment,
-        None => Credentials::None,
+        None => given.credentials.map_or(Credentials::None, Credentials::Secret),
     };
-    let AddBackupTarget { endpoint, region, ca_certificates, .. } = given;
-    let location = Location { url: url.to_owned(), endpoint, region, ca_certificates };
+    let AddBackupTarget { endpoint, region, ca_certificates, proxy, .. } = given;
+    let location = Location { url: url.to_owned(), endpoint, region, ca_certificates, proxy };
     let store = location.open(&credentials)?;
     let target = Target::new(url, store, Key::new(&key), Arc::new(SystemHost));
     target.check().await?;

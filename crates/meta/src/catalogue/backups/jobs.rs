@@ -11,7 +11,7 @@ use holdfast_types::VolumeId;
 /// The label of a snapshot that a backup has taken for itself. Its value is the target's name. The
 /// newest one stays, so that the next backup reads only what has changed.
 pub const BACKUP_LABEL: &str = "holdfast.io/backup-target";
-/// The jobs of one volume for one target. They run one after another.
+/// The jobs of one volume for one target. See [`Catalogue::may_run`] for their order.
 const JOBS_MAX: usize = 8;
 const SCHEDULES_MAX: usize = 8;
 /// The backups that a volume's schedules keep together, which bounds the size of its root.
@@ -31,6 +31,49 @@ impl Catalogue {
         jobs
     }
 
+    /// Why the last attempt at a backup of `volume` to `target` failed.
+    #[must_use]
+    pub fn backup_error(&self, volume: VolumeId, target: &TargetName) -> Option<&str> {
+        self.volume(volume)?.backup_results.get(target)?.error.as_deref()
+    }
+
+    /// Whether a job of `volume` may make an attempt now. A job waits for the earlier ones in order to
+    /// share their data, which a full backup does not do. While backups fail, the newest job runs too,
+    /// because the cause may concern only the oldest.
+    #[must_use]
+    pub fn may_run(&self, volume: VolumeId, job: &BackupJob) -> bool {
+        let jobs = self.backup_jobs(volume, &job.target);
+        let is_job = |(_, other): &(&Volume, &BackupJob)| other.id == job.id;
+        job.full
+            || jobs.first().is_some_and(is_job)
+            || jobs.last().is_some_and(is_job) && self.backup_error(volume, &job.target).is_some()
+    }
+
+    /// Ends the jobs of `volume` whose snapshot a recovery has lost, and records why. Their exports may
+    /// never get an engine again.
+    pub(in crate::catalogue) fn end_jobs_without_snapshot(
+        &mut self,
+        volume: VolumeId,
+    ) -> Result<(), Rejected> {
+        if self.feature_level() < crate::FeatureLevel::V6 {
+            return Ok(());
+        }
+        let is_lost = |export: &&Volume| {
+            export.exported().is_some_and(|origin| self.snapshot(origin.snapshot).is_none())
+        };
+        let lost: Vec<_> =
+            self.volumes.find(IndexKey::JobsOf(volume)).filter(is_lost).cloned().collect();
+        for export in lost {
+            for job in &export.backup_jobs {
+                let error =
+                    format!("the snapshot of backup {} was lost; make a new backup", job.name);
+                self.note_error(volume, &job.target, &error)?;
+                self.end_job(export.id, job.id, false)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that `volume` can get a job named `name` for `target` now.
     ///
     /// # Errors
@@ -48,8 +91,11 @@ impl Catalogue {
             return Err(BackupRejection::NameTaken(name.clone()));
         }
         if jobs.len() >= JOBS_MAX {
-            let limit =
-                format!("volume {} has {JOBS_MAX} backups that wait for {target}", volume.name);
+            let limit = format!(
+                "volume {} has {JOBS_MAX} backups that wait for {target}; see `holdfast backup \
+                 status`, and cancel one with `holdfast backup delete`",
+                volume.name
+            );
             return Err(BackupRejection::Limit(limit));
         }
         Ok(())

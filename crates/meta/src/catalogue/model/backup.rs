@@ -11,7 +11,7 @@ pub type TargetName = SnapshotName;
 /// A backup target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupTarget {
-    /// `s3://BUCKET[/PREFIX]` or `file:///DIRECTORY`.
+    /// The URL of the bucket or directory.
     pub url: String,
     /// The address of an S3-compatible store.
     pub endpoint: Option<String>,
@@ -23,7 +23,7 @@ pub struct BackupTarget {
     pub key: TargetKey,
     /// Identifies that key.
     pub key_id: String,
-    /// The store's credentials, encrypted with that key.
+    /// The store's credentials and proxy, encrypted with that key.
     pub credentials: Vec<u8>,
     /// The limit on each node's backup uploads, in bytes per second.
     pub rate_bytes: Option<u64>,

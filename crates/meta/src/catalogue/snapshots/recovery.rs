@@ -86,6 +86,7 @@ impl Catalogue {
             }
         }
         self.volumes.put(Volume { snapshots_unchecked: !complete, ..volume });
+        self.end_jobs_without_snapshot(id)?;
         self.settle_retained(id);
         Ok(())
     }

@@ -143,15 +143,18 @@ pub(super) fn running(
     name: &str,
 ) -> Option<Running> {
     let describe = |export: &Volume, job: &BackupJob| {
-        let snapshot = catalogue.snapshot(export.origin.as_ref()?.snapshot)?;
-        let repository = catalogue.volume(snapshot.volume)?.repository(target);
+        // A job whose snapshot was lost must be found too, so that it can be cancelled.
+        let origin = export.origin.as_ref()?;
+        let snapshot = catalogue.snapshot(origin.snapshot);
+        let repository =
+            catalogue.volume(origin.volume).map_or(origin.volume, |it| it.repository(target));
         let status = BackupStatus {
             target: target.to_string(),
-            volume: snapshot.volume_name.to_string(),
+            volume: snapshot.map_or(&origin.volume_name, |it| &it.volume_name).to_string(),
             volume_id: repository.to_string(),
             name: job.name.to_string(),
-            taken_ms: snapshot.label.created_ms,
-            size_bytes: snapshot.size_bytes,
+            taken_ms: snapshot.map_or(job.started_ms, |it| it.label.created_ms),
+            size_bytes: export.size_bytes,
             group: job.group.iter().map(ToString::to_string).collect(),
             schedule: match &job.kind {
                 BackupKind::Scheduled(schedule) => Some(schedule.to_string()),
@@ -259,19 +262,21 @@ pub(super) async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus
 
 pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     let (member, (volume, name)) = (opened.member, split(text)?);
-    opened.writable()?;
+    let target = opened.target.with_half_reserve();
     let done = match running(&member.catalogue(), &opened.name, volume, name) {
         Some(Running { export, job, repository, .. }) => {
             propose(member, BackupChange::End { export, job, is_complete: false }).await?;
             // A backup is often cancelled because its store fails. The collector then closes its writer.
-            if let Err(error) = opened.target.repository(repository).delete_backup(job).await {
+            if let Err(error) = target.repository(repository).delete_backup(job).await {
                 tracing::warn!(%error, "cannot note a backup's cancellation in its target");
             }
             "cancelled"
         }
         None => {
+            opened.writable()?;
             let (stored, backup) = opened.find_backup(text).await?;
-            stored.repository.delete_backup(backup.id).await.map_err(failed)?;
+            let repository = target.repository(stored.repository.id());
+            repository.delete_backup(backup.id).await.map_err(failed)?;
             if stored.timeline.root.is_damaged(&backup) {
                 let check = member.backups.check_or_log(
                     &opened.name,

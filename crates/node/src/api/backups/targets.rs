@@ -52,10 +52,12 @@ pub(super) async fn add(
         )));
     }
     errors::catch_up(member).await?;
-    errors::require_level(member, FeatureLevel::V5).await?;
+    let is_new =
+        add.proxy.is_some() || matches!(add.url.split_once("://"), Some(("gs" | "azure", _)));
+    errors::require_level(member, if is_new { FeatureLevel::V6 } else { FeatureLevel::V5 }).await?;
     let key = Key::new(&bytes);
     let target = BackupTarget {
-        credentials: seal_credentials(&key, &credentials(&add)?),
+        credentials: seal_credentials(&key, &credentials(&add)?, add.proxy.as_deref()),
         url: add
             .url
             .strip_suffix('/')
@@ -80,8 +82,13 @@ pub(super) async fn add(
     }
     let opened = member.backups.targets.open_record(&target).await;
     let opened = opened.map_err(|error| invalid(error.to_string()))?;
-    if target.read_only { opened.check().await } else { opened.initialize().await }
-        .map_err(failed)?;
+    if target.read_only {
+        opened.check().await.map_err(failed)?;
+    } else {
+        // A full store must accept new credentials, or nobody could delete anything from it.
+        opened.with_half_reserve().initialize().await.map_err(failed)?;
+        opened.refill_reserve().await;
+    }
     store(member, &name, &target).await?;
     member.events.record(format!("backup target {name}: set to {}", target.url));
     Ok(describe(&name, &target))
@@ -90,14 +97,17 @@ pub(super) async fn add(
 fn credentials(add: &AddBackupTarget) -> Result<Credentials, ErrorBody> {
     let (id, secret, token) =
         (add.access_key_id.clone(), add.secret_access_key.clone(), add.session_token.clone());
-    match (id, secret, token, add.node_credentials) {
-        (None, None, None, false) => Ok(Credentials::None),
-        _ if !add.url.starts_with("s3://") => {
-            Err(invalid("only an s3:// target takes credentials"))
+    match (id, secret, token, add.credentials.clone(), add.node_credentials) {
+        (None, None, None, None, false) => Ok(Credentials::None),
+        _ if add.url.starts_with("file://") => Err(invalid("a directory takes no credentials")),
+        (None, None, None, None, true) => Ok(Credentials::Environment),
+        (None, None, None, Some(secret), false) => Ok(Credentials::Secret(secret)),
+        (Some(id), Some(secret), token, None, false) => {
+            Ok(Credentials::AccessKey { id, secret, token })
         }
-        (None, None, None, true) => Ok(Credentials::Environment),
-        (Some(id), Some(secret), token, false) => Ok(Credentials::AccessKey { id, secret, token }),
-        _ => Err(invalid("give either an access key's id and secret, or --node-credentials")),
+        _ => Err(invalid(
+            "give either an access key's id and secret, --credentials-file or --node-credentials",
+        )),
     }
 }
 

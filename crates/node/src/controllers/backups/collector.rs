@@ -51,7 +51,7 @@ pub(crate) async fn collect_target(
     target.check().await?;
     let mut total = GarbageCollected::default();
     for id in backups.repositories(name).await? {
-        let repository = target.repository(id);
+        let repository = target.with_reserve().repository(id);
         let collected = async {
             match collection(backups, name, &repository, grace_s, all).await? {
                 Some(collection) => collect(&repository, collection).await,
@@ -71,6 +71,8 @@ pub(crate) async fn collect_target(
             backups.check_or_log(name, id, daily).await;
         }
     }
+    target.refill_reserve().await;
+    total.problems.extend(super::locks::extend(backups, &target).await);
     Ok(total)
 }
 
@@ -110,5 +112,6 @@ async fn collection(
         || protection.is_some_and(|it| it.target == *name)
         || super::retention::may_be_protected(backups, repository, owner.volume).await?;
     let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
-    Ok((all || is_ours).then_some(collection))
+    // The owner of a purged volume may no longer exist.
+    Ok((all || is_ours || repository.root().await?.is_empty()).then_some(collection))
 }

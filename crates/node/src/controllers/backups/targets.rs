@@ -10,10 +10,10 @@ use crate::{
 };
 use bytes::Bytes;
 use holdfast_backup::{
-    Credentials, Error, Host as _, Key, Location, PutMode, Result, Store, StoreError, StoreFuture,
-    SystemHost, Target, Throttle,
+    Credentials, Error, Host as _, Key, Location, ObjectLock, PutMode, Result, Store, StoreError,
+    StoreFuture, SystemHost, Target, Throttle,
 };
-use holdfast_meta::{BackupTarget, TargetKey, TargetName};
+use holdfast_meta::{BackupTarget, Catalogue, TargetKey, TargetName};
 use holdfast_types::VolumeId;
 use std::{
     collections::BTreeMap,
@@ -42,10 +42,23 @@ struct Opened {
     throttle: Arc<Throttle>,
 }
 
-/// Encrypts credentials for the catalogue.
-pub(crate) fn seal_credentials(key: &Key, credentials: &Credentials) -> Vec<u8> {
-    let json = zeroize::Zeroizing::new(serde_json::to_vec(credentials).unwrap_or_default());
-    key.seal(CREDENTIALS, SystemHost.random(), &json)
+/// Encrypts credentials and a proxy's URL for the catalogue. A proxy needs feature level 6.
+pub(crate) fn seal_credentials(
+    key: &Key,
+    credentials: &Credentials,
+    proxy: Option<&str>,
+) -> Vec<u8> {
+    let json = match proxy {
+        None => serde_json::to_vec(credentials),
+        Some(proxy) => serde_json::to_vec(&(credentials, proxy)),
+    };
+    key.seal(CREDENTIALS, SystemHost.random(), &zeroize::Zeroizing::new(json.unwrap_or_default()))
+}
+
+fn unseal_credentials(key: &Key, sealed: &[u8]) -> Option<(Credentials, Option<String>)> {
+    let json = zeroize::Zeroizing::new(key.unseal(CREDENTIALS, sealed)?);
+    let alone = serde_json::from_slice(&json).map(|credentials| (credentials, None));
+    alone.or_else(|_| serde_json::from_slice(&json)).ok()
 }
 
 impl Targets {
@@ -56,7 +69,11 @@ impl Targets {
     /// Opens a target of the catalogue. It follows later changes of its credentials.
     pub(crate) async fn open(&self, name: &TargetName) -> Result<Target> {
         let opened = self.current(name).await?;
-        let store = Arc::new(CurrentStore { targets: self.clone(), name: name.clone() });
+        let store = Arc::new(CurrentStore {
+            targets: self.clone(),
+            name: name.clone(),
+            url: opened.record.url.clone(),
+        });
         let target =
             Target::new(&opened.record.url, store, opened.key.clone(), Arc::new(SystemHost));
         Ok(target.with_witness(Arc::new(TargetWitness {
@@ -105,37 +122,63 @@ impl Targets {
                 Key::new(&*unwrapped.map_err(locked)?)
             }
         };
-        let json = key.unseal(CREDENTIALS, &record.credentials).map(zeroize::Zeroizing::new);
-        let credentials =
-            json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
+        let (credentials, proxy) =
+            unseal_credentials(&key, &record.credentials).ok_or_else(|| {
                 Error::Unusable(
                     "the target's stored credentials cannot be read; add the target again".into(),
                 )
             })?;
         let BackupTarget { url, endpoint, region, ca_certificates, .. } = record.clone();
-        let location = Location { url, endpoint, region, ca_certificates };
+        let location = Location { url, endpoint, region, ca_certificates, proxy };
         // Opening reads the system's certificates, or a directory that may be on NFS.
         let opened = tokio::task::spawn_blocking(move || location.open(&credentials)).await;
         Ok((key, opened.map_err(|error| Error::Unusable(error.to_string()))??))
     }
 }
 
-/// Sends each request with the credentials that the catalogue has at that time.
+/// Sends each request with the settings that the catalogue has at that time. Every write of the cluster
+/// to one of its targets passes through here.
 struct CurrentStore {
     targets: Targets,
     name: TargetName,
+    /// The name can be removed and then given to another location.
+    url: String,
 }
 
 impl CurrentStore {
     async fn store(&self) -> std::result::Result<Arc<dyn Store>, StoreError> {
-        let opened = self.targets.current(&self.name).await;
-        opened.map(|it| it.store.clone()).map_err(|error| StoreError::Failed(error.to_string()))
+        match self.targets.current(&self.name).await {
+            Ok(opened) if opened.record.url == self.url => Ok(opened.store.clone()),
+            Ok(_) => Err(StoreError::Refused(format!("backup target {} was removed", self.name))),
+            Err(error) => Err(StoreError::Failed(error.to_string())),
+        }
+    }
+
+    /// Runs a request that changes the store, unless or until the target is read-only.
+    fn write<'a>(
+        &'a self,
+        request: impl Future<Output = std::result::Result<(), StoreError>> + Send + 'a,
+    ) -> StoreFuture<'a, ()> {
+        Box::pin(async move {
+            let (name, mut catalogue) = (&self.name, self.targets.cluster.meta.catalogue());
+            let is_read_only =
+                |it: &Arc<Catalogue>| it.backup_target(name).is_ok_and(|target| target.read_only);
+            tokio::select! {
+                biased;
+                true = async { catalogue.wait_for(is_read_only).await.is_ok() } => {}
+                result = request => return result,
+            }
+            Err(StoreError::Refused(format!(
+                "backup target {name} is read-only; add it again without --read-only"
+            )))
+        })
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Store for CurrentStore {
     fn put(&self, name: String, parts: Vec<Bytes>, mode: PutMode) -> StoreFuture<'_, ()> {
-        Box::pin(async move { self.store().await?.put(name, parts, mode).await })
+        self.write(async move { self.store().await?.put(name, parts, mode).await })
     }
 
     fn get(&self, name: String, range: Range<u64>) -> StoreFuture<'_, Bytes> {
@@ -158,6 +201,19 @@ impl Store for CurrentStore {
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
-        Box::pin(async move { self.store().await?.delete(names).await })
+        self.write(async move { self.store().await?.delete(names).await })
+    }
+
+    fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
+        Box::pin(async move { self.store().await?.default_lock().await })
+    }
+
+    fn extend_lock(
+        &self,
+        name: String,
+        lock: ObjectLock,
+        until_ms: Range<u64>,
+    ) -> StoreFuture<'_, ()> {
+        self.write(async move { self.store().await?.extend_lock(name, lock, until_ms).await })
     }
 }

@@ -2,31 +2,51 @@
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
 use crate::peer::TransferRole;
-use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{
-    Backup, Blocks, ChangedSlots, Contents, Error, NewBackup, Purpose, Result, Source, back_up,
+    Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Purpose, Result, Source,
+    back_up, collect,
 };
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, CloneOrigin, Volume};
 use holdfast_types::{Backoff, SlotNo, SnapshotId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
+use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// Runs the export's jobs, oldest first, until it is dropped.
+/// Runs the export's jobs until it is dropped. They run concurrently, so that a failing target does not
+/// hold up another.
 pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
+    let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
-        let oldest = |export: &Volume| {
-            let job = export.backup_jobs.iter().min_by_key(|job| (job.started_ms, job.id))?;
+        let new_job = |export: &Volume| {
+            let job = export.backup_jobs.iter().find(|job| !started.contains(&job.id))?;
             Some((job.clone(), export.origin.clone()?))
         };
-        let (job, origin) = engine.wait_for(&mut touched, oldest).await;
-        let upload = Upload { engine, job: &job, origin };
-        let is_over =
-            |export: &Volume| (oldest(export).is_none_or(|(it, _)| it != job)).then_some(());
         tokio::select! {
-            () = Box::pin(upload.run()) => {}
-            () = engine.wait_for(&mut touched, is_over) => {}
+            (job, origin) = engine.wait_for(&mut touched, new_job) => {
+                started.insert(job.id);
+                running.push(run_job(engine, job, origin, touched.clone()));
+            }
+            Some(id) = running.next() => drop(started.remove(&id)),
         }
     }
+}
+
+/// Returns the job's id when it has ended or was cancelled.
+async fn run_job(
+    engine: &Engine,
+    job: BackupJob,
+    origin: CloneOrigin,
+    mut touched: watch::Receiver<()>,
+) -> u64 {
+    let upload = Upload { engine, job: &job, origin };
+    let is_over = |export: &Volume| (!export.backup_jobs.contains(&job)).then_some(());
+    tokio::select! {
+        biased;
+        () = engine.wait_for(&mut touched, is_over) => {}
+        () = Box::pin(upload.run()) => {}
+    }
+    job.id
 }
 
 struct Upload<'a> {
@@ -41,20 +61,17 @@ impl Upload<'_> {
         let Self { engine, job, origin } = self;
         let (backups, role) = (&engine.backups, TransferRole::Job(job.id));
         let transfer = backups.registry.add(engine.volume, role, Transfer::default());
-        // A backup that waits for the one before it can share that one's data.
-        let is_next = |catalogue: &std::sync::Arc<holdfast_meta::Catalogue>| {
-            catalogue
-                .backup_jobs(origin.volume, &job.target)
-                .first()
-                .is_none_or(|(_, it)| it.id == job.id)
-        };
-        let _ = backups.cluster.meta.catalogue().wait_for(is_next).await;
+        let mut catalogue = backups.cluster.meta.catalogue();
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
+            let _ = catalogue.wait_for(|it| it.may_run(origin.volume, job)).await;
             let result = self.attempt(&transfer).await;
             let error = result.as_ref().err();
             let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
-            if transfer.attempted(error) || is_final {
+            // The success of another job clears the volume's error.
+            let is_unreported =
+                catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
+            if transfer.attempted(error) || is_final || is_unreported {
                 self.report(&result, is_final).await;
             }
             let end = BackupChange::End {
@@ -139,10 +156,17 @@ impl Upload<'_> {
             settings: settings::for_backup(backups, &volume, &job.target).await?,
             full: job.full,
         };
-        let repository =
-            backups.targets.open(&job.target).await?.repository(volume.repository(&job.target));
+        let target = backups.targets.open(&job.target).await?;
+        let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
-        let backup = back_up(&repository, &new, self, &throttle, &transfer.progress).await?;
+        let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
+        if matches!(result, Err(Error::Superseded)) {
+            // A collector has closed the writer, and the packs that arrived later take the space that
+            // it freed. Only another collection can prove that nothing refers to them.
+            let sweep = Collection { grace_ms: u64::MAX, protected: true, force: true };
+            collect(&target.with_half_reserve().repository(repository.id()), sweep).await?;
+        }
+        let backup = result?;
         retention::expire(backups, &repository, volume.id, job).await.map(|()| backup)
     }
 }

@@ -89,6 +89,28 @@ fn a_job_keeps_its_export_its_snapshot_its_engine_and_its_target() {
 }
 
 #[test]
+fn a_job_ends_when_its_snapshot_is_lost_and_a_new_backup_clears_the_error() {
+    let mut catalogue = with_target();
+    catalogue.apply(&Command::RaiseFeatureLevel { level: crate::FeatureLevel::V6 }).unwrap();
+    begin_backup(&mut catalogue, 1, true);
+    begin_backup(&mut catalogue, 2, true);
+    let second = catalogue.backup_jobs(VOLUME, &target())[1].1.clone();
+    assert!(!catalogue.may_run(VOLUME, &second));
+    assert!(catalogue.may_run(VOLUME, &BackupJob { full: true, ..second.clone() }));
+    catalogue.update(VOLUME, |volume| volume.snapshots_unchecked = true).unwrap();
+    let (epoch, found, lost) = (demo(&catalogue).epoch, Vec::new(), vec![id(1)]);
+    apply(
+        &mut catalogue,
+        SnapshotChange::Checked { volume: VOLUME, epoch, found, lost, complete: true },
+    );
+    assert!(catalogue.backup_error(VOLUME, &target()).unwrap().contains("b1 was lost"));
+    assert!(catalogue.may_run(VOLUME, &second));
+    run(&mut catalogue, end(2, true));
+    assert!(catalogue.backup_jobs(VOLUME, &target()).is_empty());
+    assert_eq!(catalogue.backup_error(VOLUME, &target()), None);
+}
+
+#[test]
 fn only_the_snapshot_of_the_newest_complete_backup_stays() {
     let mut catalogue = with_target();
     for (n, is_own, is_complete, kept) in [

@@ -1,0 +1,59 @@
+//! Deletes everything that a repository holds (ADR 0068).
+
+use crate::{
+    Error, Repository, Result, Root, Timeline,
+    log::{self, Summary},
+};
+
+impl Timeline {
+    /// The time of the owner's last backup, checkpoint or log object.
+    #[must_use]
+    pub fn last_written_ms(&self) -> u64 {
+        let backups = self.root.backups.iter().map(|backup| backup.completed_ms);
+        let writers = self.root.writers.iter().map(|writer| writer.updated_ms);
+        backups
+            .chain(writers)
+            .chain(self.runs.iter().map(|run| run.head.time_ms))
+            .max()
+            .unwrap_or(0)
+    }
+}
+
+impl Repository {
+    /// Deletes all backups and restorable times in `seen`. The collector frees their objects after the
+    /// grace period. The owner stays, so a volume that is alive after all starts over.
+    ///
+    /// # Errors
+    /// The store fails, or the repository has changed since `seen` was read.
+    pub async fn purge(&self, seen: &Timeline) -> Result<()> {
+        let (target, now_ms) = (&self.target, self.target.host.now_ms());
+        let purge = |root: &mut Root| {
+            if *root != *seen.root {
+                let changed =
+                    "a cluster has just written to the stored volume, so nothing was deleted";
+                return Err(Error::Unusable(changed.to_owned()));
+            }
+            root.close_writers(|_| true);
+            seen.runs.iter().for_each(|run| root.close_run(run));
+            for backup in &mut root.backups {
+                backup.deleted_ms.get_or_insert(now_ms);
+            }
+            root.keep_ms = 0;
+            Ok(())
+        };
+        self.update(purge).await?;
+        if seen.runs.last().is_none_or(|run| run.closed) {
+            return Ok(());
+        }
+        // A live shipper does not read the root while it appends. A fence makes it start a new run.
+        for number in seen.next_free.. {
+            let mut summary = Summary { salt: target.host.random(), ..Summary::default() };
+            let [index, _] = log::seal(&target.key, &mut summary, &[], &[]);
+            let fence = vec![self.seal_summary(number, &summary), index];
+            if target.create(&self.log_name(number), fence).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

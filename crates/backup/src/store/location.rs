@@ -1,0 +1,329 @@
+//! Validates a target's location and credentials, and sets up the client of its provider.
+
+use super::{
+    Store,
+    adapter::{Adapter, REQUEST_MAX, RETRIES, causes},
+    s3_locks::S3Locks,
+};
+use crate::{Error, Result};
+use object_store::{
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum},
+    azure::{AzureConfigKey, MicrosoftAzureBuilder},
+    client::{HttpConnector as _, ReqwestConnector},
+    gcp::GoogleCloudStorageBuilder,
+    local::LocalFileSystem,
+    path::Path,
+};
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+
+/// The services that give a machine its credentials. A proxy would answer with its own identity.
+const NEVER_PROXIED: &str = "169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
+
+/// Where a target is.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Location {
+    /// `s3://BUCKET`, `gs://BUCKET` or `azure://ACCOUNT/CONTAINER`, each with an optional `/PREFIX`,
+    /// or `file:///DIRECTORY`.
+    pub url: String,
+    /// The store's address, if it is not the provider's default.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// PEM certificates of further authorities to trust.
+    pub ca_certificates: Option<String>,
+    /// The URL of an HTTP proxy, which can contain a password.
+    pub proxy: Option<String>,
+}
+
+/// How to authenticate to a store.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Credentials {
+    /// A directory needs none.
+    None,
+    /// The process's `AWS_*`, `GOOGLE_*` or `AZURE_*` variables, or else its machine's identity.
+    Environment,
+    /// An S3 access key.
+    AccessKey {
+        /// The key's id.
+        id: String,
+        /// The key's secret.
+        secret: String,
+        /// The session token of temporary credentials.
+        token: Option<String>,
+    },
+    /// The JSON key of a Google service account, or an Azure account key or shared access signature.
+    Secret(String),
+}
+
+impl Credentials {
+    /// The texts that must not appear in an error.
+    fn secrets(&self) -> Vec<String> {
+        match self {
+            Self::AccessKey { secret, token, .. } => {
+                token.iter().chain([secret]).cloned().collect()
+            }
+            Self::Secret(secret) => vec![signature(secret).unwrap_or(secret).to_owned()],
+            Self::None | Self::Environment => Vec::new(),
+        }
+    }
+}
+
+/// The secret part of an Azure shared access signature, or `None` for any other text.
+fn signature(token: &str) -> Option<&str> {
+    token.split(['?', '&']).find_map(|pair| pair.strip_prefix("sig=")).filter(|it| !it.is_empty())
+}
+
+impl Location {
+    /// Prepares a client, without sending a request. Only [`Credentials::Environment`] lets the client
+    /// ask a metadata service for credentials.
+    ///
+    /// # Errors
+    /// A setting is invalid, the credentials are of another provider, or the directory does not exist.
+    pub fn open(&self, credentials: &Credentials) -> Result<Arc<dyn Store>> {
+        let (store, locks, prefix) = match self.url.split_once("://") {
+            Some(("file", path)) if path.starts_with('/') => (self.directory(path)?, None, ""),
+            Some(("s3", rest)) => {
+                let (bucket, prefix) = split_name(rest)?;
+                let locks = self.amazon(bucket, credentials)?;
+                (Box::new(locks.store.clone()) as Box<dyn ObjectStore>, Some(locks), prefix)
+            }
+            Some(("gs" | "azure", _)) if self.region.is_some() => {
+                return unusable("only an s3:// target has a region");
+            }
+            Some(("gs", rest)) => {
+                let (bucket, prefix) = split_name(rest)?;
+                (self.google(bucket, credentials)?, None, prefix)
+            }
+            Some(("azure", rest)) if rest.contains('/') => {
+                let (account, rest) = split_name(rest)?;
+                let (container, prefix) = split_name(rest)?;
+                (self.azure(account, container, credentials)?, None, prefix)
+            }
+            _ => {
+                return unusable(
+                    "a target's URL is s3://BUCKET[/PREFIX], gs://BUCKET[/PREFIX], \
+                     azure://ACCOUNT/CONTAINER[/PREFIX] or file:///DIRECTORY",
+                );
+            }
+        };
+        let prefix = Path::parse(prefix).or_else(|_| unusable("the URL's prefix is invalid"))?;
+        Ok(Arc::new(Adapter { store, locks, prefix, secrets: credentials.secrets() }))
+    }
+
+    fn directory(&self, path: &str) -> Result<Box<dyn ObjectStore>> {
+        if *self != (Self { url: self.url.clone(), ..Self::default() }) {
+            return unusable("a directory has no endpoint, region, proxy or certificates");
+        }
+        match LocalFileSystem::new_with_prefix(path) {
+            Ok(store) if std::path::Path::new(path).is_dir() => {
+                Ok(Box::new(store.with_fsync(true)))
+            }
+            _ => unusable(format!(
+                "{path} is not a directory that can be opened; create or mount it on every node"
+            )),
+        }
+    }
+
+    fn amazon(&self, bucket: &str, credentials: &Credentials) -> Result<S3Locks> {
+        // The library panics on a header value with other characters.
+        let is_header =
+            |text: &String| !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic());
+        let mut builder = match credentials {
+            Credentials::Environment => AmazonS3Builder::from_env(),
+            Credentials::AccessKey { id, secret, token } => {
+                if !token.iter().chain([id, secret]).all(is_header) {
+                    return unusable("S3 credentials consist of printable ASCII, without spaces");
+                }
+                let builder =
+                    AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret);
+                token.iter().fold(builder, AmazonS3Builder::with_token)
+            }
+            Credentials::None | Credentials::Secret(_) => {
+                return unusable("an s3:// target needs an access key, or --node-credentials");
+            }
+        };
+        // The target's settings take precedence over the process's variables.
+        let region = self.region.clone().or_else(|| builder.get_config_value(&S3Key::Region));
+        let region = region.filter(|it| !it.is_empty()).unwrap_or_else(|| "us-east-1".to_owned());
+        check_name(&region)?;
+        if let Some(endpoint) = self.endpoint() {
+            builder = builder.with_config(S3Key::S3Endpoint, endpoint);
+        }
+        let options = self.options()?;
+        let client = ReqwestConnector::default().connect(&options).map_err(cannot_set_up)?;
+        let built = builder
+            .with_bucket_name(bucket)
+            .with_region(&region)
+            .with_client_options(options)
+            .with_retry(retry())
+            // S3 refuses a write without a checksum in a bucket that has a default retention period.
+            .with_checksum_algorithm(Checksum::SHA256)
+            .build();
+        Ok(S3Locks { store: built.map_err(cannot_set_up)?, client, region })
+    }
+
+    fn google(&self, bucket: &str, credentials: &Credentials) -> Result<Box<dyn ObjectStore>> {
+        // The library's errors can quote the text, and it does not validate an address in it.
+        let is_key = |text: &str| {
+            let key: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+            key["private_key"].is_string() && key["gcs_base_url"].is_null()
+        };
+        let builder = match credentials {
+            Credentials::Environment => GoogleCloudStorageBuilder::from_env(),
+            Credentials::Secret(key) if is_key(key) => {
+                GoogleCloudStorageBuilder::new().with_service_account_key(key)
+            }
+            _ => {
+                return unusable(
+                    "a gs:// target needs the JSON key of a service account in --credentials-file, \
+                     or --node-credentials",
+                );
+            }
+        };
+        let builder = self.endpoint().into_iter().fold(builder, |it, url| it.with_base_url(url));
+        let builder = builder.with_bucket_name(bucket).with_client_options(self.options()?);
+        Ok(Box::new(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
+    }
+
+    fn azure(
+        &self,
+        account: &str,
+        container: &str,
+        credentials: &Credentials,
+    ) -> Result<Box<dyn ObjectStore>> {
+        let builder = match credentials {
+            Credentials::Environment => MicrosoftAzureBuilder::from_env(),
+            // A connection string has semicolons.
+            Credentials::Secret(secret) if !secret.is_empty() && !secret.contains(';') => {
+                let kind =
+                    signature(secret).map_or(AzureConfigKey::AccessKey, |_| AzureConfigKey::SasKey);
+                MicrosoftAzureBuilder::new().with_config(kind, secret)
+            }
+            _ => {
+                return unusable(
+                    "an azure:// target needs an account key or a shared access signature in \
+                     --credentials-file, or --node-credentials",
+                );
+            }
+        };
+        let builder =
+            self.endpoint().into_iter().fold(builder, |it, url| it.with_endpoint(url.into()));
+        let builder = builder
+            .with_account(account)
+            .with_container_name(container)
+            .with_client_options(self.options()?);
+        Ok(Box::new(builder.with_retry(retry()).build().map_err(cannot_set_up)?))
+    }
+
+    fn endpoint(&self) -> Option<&str> {
+        self.endpoint.as_deref().map(|it| it.trim_end_matches('/'))
+    }
+
+    fn options(&self) -> Result<ClientOptions> {
+        // `Adapter::within` times requests by their size.
+        let mut options = ClientOptions::new().with_timeout_disabled();
+        if let Some(endpoint) = self.endpoint() {
+            options = options.with_allow_http(check_endpoint(endpoint)?);
+        }
+        if let Some(proxy) = &self.proxy {
+            if !url::Url::parse(proxy).is_ok_and(|it| matches!(it.scheme(), "http" | "https")) {
+                return unusable("a proxy is http://HOST[:PORT] or https://HOST[:PORT]");
+            }
+            options = options.with_proxy_url(proxy).with_proxy_excludes(NEVER_PROXIED);
+        }
+        if let Some(pem) = &self.ca_certificates {
+            let bundle = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
+            if bundle.is_empty() {
+                return unusable("the file of authorities holds no PEM certificate");
+            }
+            options = bundle.into_iter().fold(options, ClientOptions::with_root_certificate);
+        }
+        Ok(options)
+    }
+}
+
+fn retry() -> RetryConfig {
+    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..Default::default() };
+    RetryConfig { backoff, max_retries: RETRIES, retry_timeout: REQUEST_MAX }
+}
+
+/// Splits the name of a bucket, an account or a container off the start of a URL's path.
+fn split_name(path: &str) -> Result<(&str, &str)> {
+    let (name, rest) = path.split_once('/').unwrap_or((path, ""));
+    // A query would be stored and shown as part of the prefix.
+    match signature(rest) {
+        Some(_) => unusable("credentials do not belong in the URL"),
+        None => check_name(name).map(|()| (name, rest)),
+    }
+}
+
+fn check_name(name: &str) -> Result<()> {
+    if name.is_empty() || !name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._".contains(&it))
+    {
+        return unusable(
+            "the name of a bucket, account, container or region consists of letters, digits, '-', \
+             '.' and '_'; credentials do not belong in the URL",
+        );
+    }
+    Ok(())
+}
+
+fn cannot_set_up(error: object_store::Error) -> Error {
+    Error::Unusable(format!("cannot set up the store's client: {}", causes(&error)))
+}
+
+/// Returns whether the endpoint is plain HTTP.
+fn check_endpoint(endpoint: &str) -> Result<bool> {
+    let is_valid = |url: &url::Url| {
+        matches!(url.scheme(), "http" | "https")
+            && endpoint.starts_with(&format!("{}://", url.scheme()))
+            && endpoint.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._:/[]".contains(&it))
+    };
+    match url::Url::parse(endpoint).ok().filter(is_valid) {
+        Some(url) => Ok(url.scheme() == "http"),
+        None => unusable("an endpoint is https://HOST[:PORT] or http://HOST[:PORT]"),
+    }
+}
+
+fn unusable<T>(message: impl Into<String>) -> Result<T> {
+    Err(Error::Unusable(message.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_locations_are_refused_before_any_request() {
+        let key =
+            |id: &str| Credentials::AccessKey { id: id.into(), secret: "s".into(), token: None };
+        let (local, secret) =
+            (Some("http://127.0.0.1:1"), |it: &str| Credentials::Secret(it.into()));
+        for (url, endpoint, credentials, expected) in [
+            ("ftp://bucket", local, key("a"), "s3://BUCKET"),
+            ("gs://bucket", local, Credentials::None, "JSON key"),
+            ("gs://bucket", local, key("a"), "JSON key"),
+            ("gs://bucket", local, secret("{}"), "JSON key"),
+            ("azure://account", local, secret("AAAA"), "ACCOUNT/CONTAINER"),
+            ("azure://account/box", local, Credentials::None, "account key"),
+            ("azure://account/box", local, secret(""), "account key"),
+            ("azure://account/box", local, secret("not base64"), "cannot set up"),
+            ("azure://account/box/a?sig=b", local, secret("AAAA"), "do not belong in the URL"),
+            ("file://relative", None, Credentials::None, "file:///DIRECTORY"),
+            ("file:///no/such/directory", None, Credentials::None, "mount it"),
+            ("s3://a:b@bucket", None, key("a"), "do not belong in the URL"),
+            ("s3://bucket/a/../b", Some("http://127.0.0.1:1"), key("a"), "prefix"),
+            ("s3://bucket", Some("127.0.0.1:1"), key("a"), "an endpoint is"),
+            ("s3://bucket", Some("http://a:b@127.0.0.1"), key("a"), "an endpoint is"),
+            ("s3://bucket", None, key("a\n"), "printable"),
+            ("s3://bucket", None, Credentials::None, "needs an access key"),
+        ] {
+            let (url, endpoint) = (url.to_owned(), endpoint.map(str::to_owned));
+            let location = Location { url, endpoint, ..Location::default() };
+            let error = location.open(&credentials).err().unwrap().to_string();
+            assert!(error.contains(expected), "{}: {error}", location.url);
+        }
+    }
+}

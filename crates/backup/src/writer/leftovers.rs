@@ -1,0 +1,37 @@
+//! Keeps a failing upload from holding more space than its checkpoint needs (ADR 0068).
+
+use crate::{Contents, Repository, Root, pack::PackId};
+
+impl Contents {
+    /// The number of the first packs of `attempt` that its checkpoint can refer to. A node is stored
+    /// after its children, so the top node is in the last of them.
+    pub(super) fn packs_of(&self, attempt: u64) -> u32 {
+        let top = self.tree.filter(|top| top.pack.attempt == attempt);
+        top.map_or(0, |top| top.pack.number.saturating_add(1))
+    }
+}
+
+impl Root {
+    /// Closes the writers whose parent is gone, which would otherwise keep all its data. Their uploads
+    /// start again.
+    pub(crate) fn close_orphaned_writers(&mut self) {
+        let trees: Vec<_> = self.backups.iter().map(|backup| backup.contents.tree).collect();
+        self.close_writers(|writer| writer.parent.is_some() && !trees.contains(&writer.parent));
+    }
+}
+
+/// Deletes the packs from `first` on of an attempt that can commit nothing more. No tree refers to them
+/// (I17). After a failure, the collector deletes them later.
+pub(super) async fn delete(repository: &Repository, attempt: u64, first: u32) {
+    let deleted = async {
+        let after = format!("{attempt:016x}");
+        let listed = repository.target.list(&repository.directory("packs"), &after).await?;
+        let packs = listed.iter().filter_map(|(name, _)| PackId::parse(name));
+        let unused = packs.filter(|pack| pack.attempt == attempt && pack.number >= first);
+        let names = unused.map(|pack| repository.pack_name(pack)).collect();
+        repository.target.delete(names).await
+    };
+    if let Err(error) = deleted.await {
+        tracing::debug!(%error, "cannot delete the packs of a failed upload");
+    }
+}
