@@ -97,9 +97,10 @@ fn an_outdated_retention_deletes_nothing_older_than_the_recovery_until_it_is_con
     rig.write("demo", &mut model, 0, MIB);
     let (at, then) = (moment(), model.clone());
     WAIT.until("three runs", || made(&rig).iter().all(|it| it.len() >= 3));
+    // A backup that runs while its schedule is removed becomes a manual one, and never expires.
+    let old = made(&rig);
     both("remove demo often");
     rig.run("backup create demo");
-    let old = made(&rig);
     rig.check_restore(&format!("demo --at {at}"), &then);
     rig.write("demo", &mut model, 0, MIB);
     rig.kill(0).unwrap();
