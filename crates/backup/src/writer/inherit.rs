@@ -46,6 +46,10 @@ impl Job<'_> {
         if now.digest() != self.inventory.digest().wrapping_add(added)
             && !now.has_tree(repository, contents.tree).await?
         {
+            // The collector deletes what a closed writer needs, which is no fault of the store.
+            if repository.root().await?.writers.iter().all(|it| it.attempt != writer.attempt) {
+                return Err(Error::Superseded);
+            }
             let cause = "it has lost objects of this backup during the upload".to_owned();
             return Err(Error::Unreachable(
                 repository.target.url_of(&repository.directory("packs")),
