@@ -119,3 +119,19 @@ fn snapshots_and_clones_survive_the_loss_of_all_metadata() {
     rig.run("volume attach copy");
     rig.check(0, "copy", &states[0]);
 }
+
+#[test]
+fn a_detached_volume_is_rebuilt_from_half_of_its_replicas() {
+    let rig = Rig::start(nodes(3).with(["--replace-after", "2s", "--shrink-after-ms", "1000"]));
+    rig.run("node cordon node3");
+    rig.run(&format!("volume create pair --size {BYTES} --replicas 2 --min-replicas 1"));
+    rig.run("node uncordon node3");
+    rig.run("volume attach pair");
+    let mut model = vec![0; BYTES];
+    rig.change(0, "pair", &mut model, 0);
+    rig.run("volume detach pair");
+    rig.kill(1).unwrap();
+    rig.until("volume show pair", |volume| is_on(volume, &["node1", "node3"]));
+    rig.run("volume attach pair --node node3");
+    rig.check(2, "pair", &model);
+}

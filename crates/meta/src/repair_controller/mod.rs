@@ -422,10 +422,13 @@ impl VolumePlanner<'_> {
             && !set.members.iter().any(|copy| self.needs_replacement(copy))
             && !self.has_snapshot_work();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
-        if self.volume.attached.is_some()
-            || whole
-            || 2 * self.present().count() <= set.members.len()
-        {
+        // Half of the members have every committed write, and an engine can shrink the set to them.
+        // That is only worth it when the others have to be replaced anyway.
+        let left = self.present().count();
+        let can_shrink = 2 * left == set.members.len()
+            && left >= usize::from(self.volume.min_replicas)
+            && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
+        if self.volume.attached.is_some() || whole || 2 * left <= set.members.len() && !can_shrink {
             return None;
         }
         let tends = self.catalogue.maintenance_attachment(self.volume.id);
