@@ -107,7 +107,7 @@ fn a_replica_from_the_middle_of_a_restore_completes_it() {
     rig.run("volume restore demo --as new");
     rig.run("volume attach new");
     assert_eq!(rig.connect(0, "new").read(0, 512), model[..512]);
-    rig.run("volume verify new");
+    rig.run("replica verify new");
     rig.stop(2).unwrap();
     store.set(|faults| faults.hold_from_bytes = None);
     rig.until("backup status", is_empty);
