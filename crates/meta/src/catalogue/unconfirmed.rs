@@ -52,8 +52,6 @@ impl Catalogue {
 
     pub(crate) fn mark_all_unconfirmed(&mut self, incarnation: Incarnation) {
         for mut volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
-            // A job may have been cancelled since, or its backup completed and deleted (ADR 0068).
-            volume.backup_jobs.clear();
             let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
             volume.unconfirmed.get_or_insert(new).reported.clear();
             self.doubt_snapshots(&mut volume);

@@ -9,6 +9,7 @@ mod inflow;
 mod locks;
 mod protect;
 mod registry;
+pub(crate) mod relink;
 mod retention;
 pub(crate) mod settings;
 pub(crate) mod start;

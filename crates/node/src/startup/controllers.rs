@@ -55,6 +55,7 @@ pub(super) fn spawn(
     tasks.spawn(infallible(expiry::announce(cluster())));
     tasks.spawn(infallible(node.diagnostics.usage.clone().record(node.shard.clone())));
     tasks.spawn(infallible(backups::detached::run(node.backups.clone())));
+    tasks.spawn(infallible(backups::relink::run(node.backups.clone())));
     tasks.spawn(infallible(voter_events::run(cluster())));
     tasks.spawn(infallible(snapshots::leader::run(cluster())));
     tasks.spawn(infallible(backups::checks::run(node.backups.clone())));

@@ -99,6 +99,24 @@ fn a_promoted_standby_does_not_follow_again() {
 }
 
 #[test]
+fn an_adopted_volume_continues_the_protection_that_it_had_taken_over() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    old.protect();
+    new.run("cluster export export");
+    new.run("standby create demo");
+    new.run("standby promote demo --accept-data-loss");
+    new.stop(0).unwrap();
+    go_back(&new);
+    new.run("volume adopt demo");
+    new.run("volume attach demo");
+    let model = new.fill();
+    new.run("volume detach demo");
+    new.protection_is("idle");
+    old.check_restore("demo", &model);
+}
+
+#[test]
 fn a_replica_from_the_middle_of_a_restore_completes_it() {
     let (rig, store) = cluster_with_store(nodes(3), BYTES);
     let model = rig.fill();

@@ -158,6 +158,17 @@ pub enum BackupChange {
         /// The step.
         change: crate::DrillChange,
     },
+    /// Gives a recovered volume back the stored volume whose root names it as the owner.
+    Relink {
+        /// The volume.
+        volume: VolumeId,
+        /// The target.
+        target: TargetName,
+        /// The stored volume.
+        repository: VolumeId,
+        /// The retention of the protection that the root records. It replaces no other protection.
+        keep_s: Option<u64>,
+    },
 }
 
 impl BackupChange {
@@ -180,9 +191,10 @@ impl BackupChange {
             | Self::Advance { .. }
             | Self::Promote(_)
             | Self::EndInflow { .. } => FeatureLevel::V5,
-            Self::SetGuard { .. } | Self::FindInflow { .. } | Self::PromoteLocally { .. } => {
-                FeatureLevel::V6
-            }
+            Self::SetGuard { .. }
+            | Self::Relink { .. }
+            | Self::FindInflow { .. }
+            | Self::PromoteLocally { .. } => FeatureLevel::V6,
         }
     }
 }

@@ -138,6 +138,9 @@ impl Catalogue {
             BackupChange::EndInflow { volume, epoch, keep_s } => {
                 self.end_inflow(*volume, *epoch, *keep_s, None)
             }
+            BackupChange::Relink { volume, target, repository, keep_s } => {
+                self.relink(*volume, target, *repository, *keep_s)
+            }
             BackupChange::SetGuard { volume, from, to } => self.set_guard(*volume, *from, *to),
             BackupChange::FindInflow { volume, epoch, inflow } => {
                 self.find_inflow(*volume, *epoch, inflow)
@@ -186,6 +189,24 @@ impl Catalogue {
         }
         self.cluster_mut().backup_targets.remove(name);
         Ok(())
+    }
+
+    fn relink(
+        &mut self,
+        id: VolumeId,
+        target: &TargetName,
+        repository: VolumeId,
+        keep_s: Option<u64>,
+    ) -> Result<(), Rejected> {
+        self.writable_target(target)?;
+        let mut volume = self.active(id)?;
+        volume.check_writable()?;
+        volume.check_no_inflow()?;
+        volume.repositories.insert(target.clone(), repository);
+        volume.backup_results.entry(target.clone()).or_default();
+        let resumed = keep_s.filter(|_| volume.protection.is_none());
+        self.volumes.put(volume);
+        resumed.map_or(Ok(()), |keep_s| self.protect(id, Some((target.clone(), keep_s))))
     }
 
     fn protect(&mut self, id: VolumeId, wanted: Option<(TargetName, u64)>) -> Result<(), Rejected> {

@@ -54,7 +54,7 @@ impl Catalogue {
     /// deleted since, and would then never get an engine and block all later jobs. No snapshot is
     /// deleted.
     pub(in crate::catalogue) fn recover_schedules(&mut self, incarnation: Incarnation) {
-        for mut export in self.select(|it| it.exported().is_some() && it.has_transfer()) {
+        for mut export in self.select(|it| it.exported().is_some()) {
             let jobs = std::mem::take(&mut export.backup_jobs);
             if let Some(mut source) = export.exported().and_then(|it| self.active(it.volume).ok()) {
                 jobs.into_iter().for_each(|job| source.note_interrupted(job));

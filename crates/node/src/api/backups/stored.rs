@@ -239,6 +239,7 @@ pub(super) async fn list(
         let owner = timeline.ok().and_then(|it| it.root.owner);
         let ours = owner.filter(|owner| *owner == opened.member.backups.owner(owner.volume));
         let local = ours.and_then(|owner| catalogue.volume(owner.volume));
+        let local = local.filter(|it| it.repository(&opened.name) == id);
         let is_live =
             |it: &&Volume| catalogue.by_name(&it.name).is_some_and(|named| named.id == it.id);
         all.push(StoredVolume {

@@ -1,0 +1,89 @@
+//! Reconnects the volumes of a recovered catalogue with the stored volumes that they own.
+//!
+//! The catalogue may have forgotten a promotion or a protection. Standbys would then follow a stored
+//! volume that gets no more writes, and take the end of its log for the volume's final state.
+
+use super::{Backups, stored_settings};
+use holdfast_backup::{Error, Result};
+use holdfast_meta::{BackupChange, FeatureLevel, Incarnation, TargetName, Volume, VolumeRole};
+use holdfast_types::VolumeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// How often the leader of a recovered cluster looks for volumes that it has not handled.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Handles each recovered or adopted volume once for each target. Runs until it is dropped.
+pub(crate) async fn run(backups: Backups) {
+    let (cluster, mut done) = (&backups.cluster, BTreeMap::<TargetName, BTreeSet<VolumeId>>::new());
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let (status, catalogue) = (cluster.meta.status(), cluster.catalogue());
+        if status.leader != Some(cluster.me.id)
+            || status.incarnation == Incarnation::FIRST
+            || catalogue.feature_level() < FeatureLevel::V6
+        {
+            continue;
+        }
+        for (target, _) in catalogue.backup_targets().filter(|(_, it)| !it.read_only) {
+            let done = done.entry(target.clone()).or_default();
+            let is_due = |it: &&Volume| {
+                it.recovered_ms().is_some()
+                    && it.role == VolumeRole::Primary
+                    && !done.contains(&it.id)
+            };
+            let due: Vec<_> = catalogue.volumes().filter(is_due).map(|it| it.id).collect();
+            if !due.is_empty() {
+                match relink(&backups, target, &due).await {
+                    Ok(()) => done.extend(due),
+                    Err(error) => {
+                        tracing::debug!(%target, %error, "cannot relink recovered volumes yet")
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) -> Result<()> {
+    let opened = backups.targets.open(target).await?;
+    opened.check().await?;
+    let mut owned = BTreeMap::<VolumeId, Vec<_>>::new();
+    for id in opened.repositories().await? {
+        let root = match opened.repository(id).root().await {
+            Err(error) if error.is_data_loss() => continue,
+            root => root?,
+        };
+        if let Some(owner) = root.owner.filter(|it| *it == backups.owner(it.volume)) {
+            owned
+                .entry(owner.volume)
+                .or_default()
+                .push((id, stored_settings(&root).protection_keep_s));
+        }
+    }
+    for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
+        let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
+        // A volume that already writes to a stored volume of its own stays with that one.
+        let chosen = candidates.into_iter().flatten().max_by_key(|(id, _)| *id == current);
+        let Some((repository, keep_s)) = chosen else { continue };
+        let keep_s = keep_s.filter(|_| volume.protection.is_none());
+        if repository != current || keep_s.is_some() || !volume.backup_results.contains_key(target)
+        {
+            let change = BackupChange::Relink {
+                volume: volume.id,
+                target: target.clone(),
+                repository,
+                keep_s,
+            };
+            backups.propose(change).await.map_err(|error| Error::Volume(error.to_string()))?;
+            let what = if keep_s.is_some() { "backups and its protection" } else { "backups" };
+            backups
+                .cluster
+                .events
+                .record(format!("volume {}: continues its {what} in {target}", volume.name));
+        }
+    }
+    Ok(())
+}
