@@ -38,6 +38,7 @@ impl Repository {
             for backup in &mut root.backups {
                 backup.deleted_ms.get_or_insert(now_ms);
             }
+            root.accept_damage(now_ms);
             root.keep_ms = 0;
             Ok(())
         };

@@ -99,7 +99,10 @@ impl Backups {
         id: VolumeId,
         wanted: Check,
     ) -> Result<Checked> {
-        let repository = self.targets.open(target).await?.repository(id);
+        let opened = self.targets.open(target).await?;
+        // In a full store, the collector may be waiting for this commit.
+        let opened = if wanted.accept_loss { opened.with_reserve() } else { opened };
+        let repository = opened.repository(id);
         let wanted = Check {
             read_only: self.cluster.catalogue().writable_target(target).is_err(),
             ..wanted
