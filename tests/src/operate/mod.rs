@@ -98,6 +98,10 @@ async fn phases(
         }
         return Ok(stress.finish().await?);
     };
+    println!(
+        "events: {:?}",
+        phases.clone().map(|it| scenario.event(it.number)).collect::<Vec<_>>()
+    );
     let world = World::new(dir, scenario, [east, west], journal)?;
     let mut stress = Stress::start(east).await?;
     world.start().await?;

@@ -12,7 +12,8 @@ use crate::chaos::injector::blocking;
 use crate::chaos::plan::Phase;
 use crate::cluster::VOLUME;
 use futures_util::future::try_join_all;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const EXPORT: &str = "export.json";
@@ -42,6 +43,10 @@ impl World<'_> {
     }
 
     pub(super) async fn recover(&self, site: &Site, tenants: &mut [Tenant<'_>]) -> Checked {
+        let mut stored = BTreeMap::new();
+        for tenant in &mut *tenants {
+            stored.insert(tenant.number, tenant.stored().await?);
+        }
         let (node, export) = (self.random.index(site.nodes()), self.dir.join(EXPORT));
         self.journal.fault(
             None,
@@ -80,7 +85,7 @@ impl World<'_> {
         }
         let live: Vec<_> =
             tenants.iter().flat_map(Tenant::volumes).map(|it| it.id.as_str()).collect();
-        let is_deleted = |it: &&serde_json::Value| {
+        let is_deleted = |it: &&Value| {
             it["name"] != VOLUME
                 && !text(&it["name"]).contains('@')
                 && !live.contains(&text(&it["id"]))
@@ -91,7 +96,10 @@ impl World<'_> {
             site.remove("delete_volume", &[text(&volume["id"])]).await
         }))
         .await?;
-        self.each(tenants, async |tenant| tenant.recover(site.index).await).await?;
+        self.each(tenants, async |tenant| {
+            tenant.recover(site.index, &stored[&tenant.number]).await
+        })
+        .await?;
         self.journal.count("recoveries from an export");
         Ok(())
     }
@@ -128,9 +136,8 @@ impl Tenant<'_> {
     }
 
     /// Brings the tenant's volumes back. The model of their contents stays as it is.
-    async fn recover(&mut self, index: usize) -> Checked {
+    async fn recover(&mut self, index: usize, stored: &Value) -> Checked {
         let site = self.sites[index].clone();
-        let mut is_primary_adopted = false;
         for volume in self.volumes().filter(|it| it.site.index == index) {
             let is_standby =
                 self.standby.is_some() && volume.name == self.name && volume.id != self.primary.id;
@@ -140,7 +147,6 @@ impl Tenant<'_> {
                     .await
                     .is_err_and(|it| it.is("no-volume"))
                 {
-                    is_primary_adopted |= volume.id == self.primary.id;
                     site.call("adopt_volume", &[&volume.id], NONE).await?;
                 }
                 // This is refused unless the cluster cannot tell whether a copy had ended.
@@ -157,11 +163,19 @@ impl Tenant<'_> {
             .await?;
             volume.detach().await?;
         }
-        // An adopted volume has none of its settings, and so no link to another volume's backups.
-        if is_primary_adopted && self.stored().await?.is_null() {
-            self.kept_backups.clear();
-            self.delete_secondary().await?;
+        if stored.is_null() || self.is_damaged {
+            return Ok(());
         }
-        Ok(())
+        eventually(async || {
+            let now = self.stored().await?;
+            require!(
+                now["id"] == stored["id"],
+                Progress,
+                "the volume no longer continues its backups in {}: {now}",
+                stored["id"]
+            );
+            Ok(())
+        })
+        .await
     }
 }

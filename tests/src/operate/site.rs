@@ -103,9 +103,6 @@ impl Site {
 
     /// Sends an operation whose outcome does not change the model.
     pub(super) async fn attempt(&self, id: &'static str, args: &[&str], body: Value) {
-        if holdfast_api::operations::all().all(|it| it.id != id) {
-            return;
-        }
         let _ = self.call(id, args, body).await;
     }
 
@@ -126,9 +123,6 @@ impl Site {
         args: &[&str],
         body: Value,
     ) -> Checked<Option<Value>> {
-        if holdfast_api::operations::all().all(|it| it.id != id) {
-            return Ok(None);
-        }
         eventually(async || match self.call(id, args, body.clone()).await {
             Err(error) if error.is("no-path") => Ok(None),
             answer => Ok(Some(answer?)),

@@ -53,13 +53,6 @@ impl Tenant<'_> {
         self.observe_standby().await
     }
 
-    pub(super) async fn delete_secondary(&mut self) -> Checked {
-        let site = &self.sites[1 - self.primary.site.index];
-        (self.secondary, self.standby) = (None, None);
-        self.snapshots.retain(|it| it.site.index != site.index);
-        site.delete_volume(&self.name).await
-    }
-
     /// Creates a standby, turns the former primary into one, or waits for the existing one.
     pub(super) async fn follow(&mut self) -> Checked {
         let stored = self.stored().await?;
