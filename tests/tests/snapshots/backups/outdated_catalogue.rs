@@ -134,8 +134,8 @@ fn a_replica_from_the_middle_of_a_restore_completes_it() {
         rig.exchange_disk(node, rig.root().join(format!("blank{node}")));
     }
     (0..3).for_each(|node| rig.start_with(node, &[]).unwrap());
-    rig.wait_formed().unwrap();
-    rig.run("volume recover new --accept-data-loss --from node3");
+    let recover = "volume recover new --accept-data-loss --from node3";
+    WAIT.until("the recovery", || rig.try_run(recover).code == 0);
     rig.check_attached("new", &model);
 }
 
