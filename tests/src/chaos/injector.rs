@@ -224,8 +224,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Checks a stopped node's disk: every map, slot and checksum.
-    pub(crate) fn inspect(&self, index: usize) -> Result<()> {
+    /// Checks a stopped node's disk: every map, slot and checksum. Returns the report.
+    pub(crate) fn inspect(&self, index: usize) -> Result<String> {
         let mut args = vec!["replica".into(), "inspect".into(), "--deep".into()];
         if let Some(disk) = self.cluster.disk(index) {
             args.extend(["--disk".into(), disk.into_os_string()]);
@@ -235,7 +235,7 @@ impl FaultInjector {
             let name = self.cluster.name(index);
             return Err(Error::Server(format!("{name}: {}\n{}", said.out, said.err)));
         }
-        Ok(())
+        Ok(said.out)
     }
 
     /// Nodes that can be asked.

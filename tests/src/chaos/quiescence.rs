@@ -92,12 +92,12 @@ pub(crate) fn no_others(field: &FaultInjector) -> Result<()> {
 }
 
 /// Stops all nodes the clean way, and checks what they left on their disks.
-pub(crate) fn inspect(field: &FaultInjector) -> Result<()> {
+pub(crate) fn inspect(field: &FaultInjector) -> Result<Vec<String>> {
     let all = 0..field.cluster.len();
     all.clone().try_for_each(|index| field.stop(index))?;
     let left = processes::about(field.cluster.root())?;
     if !left.is_empty() {
         return Err(Error::Server(format!("processes {left:?} are left of {VOLUME}'s nodes")));
     }
-    all.clone().try_for_each(|index| field.inspect(index))
+    all.map(|index| field.inspect(index)).collect()
 }

@@ -1,6 +1,7 @@
 //! The work on a whole cluster that follows the faults of a phase.
 
 use super::failure::{Checked, eventually, require};
+use super::recovery::vacating;
 use super::scenario::Event;
 use super::site::{NONE, items, text};
 use super::tenant::Tenant;
@@ -36,11 +37,11 @@ impl World<'_> {
         ]);
         site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;
         self.journal.fault(None, &format!("{task:?} on {}", site.path(node)));
-        blocking(&site.field, move |field| {
+        let work = blocking(&site.field, move |field| {
             task.begin(&field.cluster, node)?;
             task.finish(&field.cluster, node)
-        })
-        .await?;
+        });
+        vacating(site, async { Ok(work.await?) }).await?;
         self.journal.count("nodes maintained");
         Ok(())
     }

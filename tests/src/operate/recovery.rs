@@ -11,12 +11,13 @@ use crate::Error;
 use crate::chaos::injector::blocking;
 use crate::chaos::plan::Phase;
 use crate::cluster::VOLUME;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const EXPORT: &str = "export.json";
+const VACATE_PAUSE: Duration = Duration::from_secs(2);
 
 impl World<'_> {
     /// Exports the catalogue at a random time of the phase, if `event` will need that.
@@ -105,6 +106,27 @@ impl World<'_> {
     }
 }
 
+/// Runs `removal`, and meanwhile detaches the volumes of lost nodes, as its refusals ask.
+pub(super) async fn vacating(site: &Site, removal: impl Future<Output = Checked>) -> Checked {
+    let detach =
+        async {
+            loop {
+                let all = site.get("list_volumes", &[]).await?;
+                let stranded =
+                    items(&all).iter().filter(|it| it["attached"].to_string().contains("lost-"));
+                join_all(stranded.map(async |it| {
+                    site.attempt("detach_volume", &[text(&it["name"])], NONE).await
+                }))
+                .await;
+                tokio::time::sleep(VACATE_PAUSE).await;
+            }
+        };
+    tokio::select! {
+        removed = removal => removed,
+        failed = detach => failed,
+    }
+}
+
 /// A node without metadata gets a new identity, while the export assigns its disk to the old one.
 async fn take_disks_over(site: &Site) -> Checked {
     let cluster = &site.field.cluster;
@@ -118,7 +140,7 @@ async fn take_disks_over(site: &Site) -> Checked {
     }
     let nodes = site.get("list_nodes", &[]).await?;
     for lost in items(&nodes).iter().filter(|it| text(&it["name"]).starts_with("lost-")) {
-        site.remove("remove_node", &[text(&lost["id"]), "force=true"]).await?;
+        vacating(site, site.remove("remove_node", &[text(&lost["id"]), "force=true"])).await?;
     }
     if site.index == 0 {
         site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;

@@ -234,16 +234,6 @@ impl<'a> World<'a> {
                         "everything was deleted, but {list} returns {left}"
                     );
                 }
-                for node in 0..site.nodes() {
-                    site.turn.set(node);
-                    let metrics = site.call("metrics", &[], NONE).await?;
-                    let used: Vec<_> = text(&metrics)
-                        .lines()
-                        .filter(|it| it.starts_with("holdfast_disk_used_bytes"))
-                        .collect();
-                    let is_empty = !used.is_empty() && used.iter().all(|it| it.ends_with(" 0"));
-                    require!(is_empty, Progress, "a disk does not return its space: {used:?}");
-                }
                 Ok(())
             })
             .await?;
@@ -260,7 +250,27 @@ impl<'a> World<'a> {
             );
             Ok(())
         })
-        .await
+        .await?;
+        for site in &self.sites {
+            eventually(async || {
+                // Only a stopped disk tells its data from the metadata that an empty one has too.
+                let reports = blocking(&site.field, |field| {
+                    field.heal()?;
+                    field.cluster.wait_formed()?;
+                    quiescence::inspect(field)
+                });
+                for report in reports.await? {
+                    require!(
+                        report.contains(" 0 data,"),
+                        Progress,
+                        "a disk does not return its space: {report}"
+                    );
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@
 use crate::cluster::{Cluster, VOLUME};
 use crate::{Error, Result};
 use serde_json::Value;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A replica that is not built, or a node that is not emptied, by then never will be.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -50,7 +50,7 @@ impl MaintenanceTask {
                 }
                 cluster.start(node)?;
                 wait_healthy(cluster, asked)?;
-                cluster.cli(asked, &["node", "remove", "--force", &old])?;
+                remove(cluster, asked, &["node", "remove", "--force", &old])?;
             }
             Self::ExchangeDisk => {
                 let old = disks_of(cluster, asked, node)?;
@@ -73,16 +73,7 @@ impl MaintenanceTask {
                 cluster.wait(asked, &SHOW, HEALTHY_TIMEOUT, "no replica on the old disk", moved)?;
                 wait_healthy(cluster, asked)?;
                 for disk in old {
-                    // The removal is refused until the replicas of other volumes are rebuilt too.
-                    let removed =
-                        |_: &Value| cluster.cli(asked, &["disk", "remove", &disk]).is_ok();
-                    cluster.wait(
-                        asked,
-                        &["disk", "list"],
-                        HEALTHY_TIMEOUT,
-                        "a removed disk",
-                        removed,
-                    )?;
+                    remove(cluster, asked, &["disk", "remove", &disk])?;
                 }
             }
             Self::Service => {
@@ -104,6 +95,20 @@ pub(super) fn open_doors(cluster: &Cluster, asked: usize) -> Result<usize> {
         cluster.cli(asked, &["volume", "relay", VOLUME, cluster.name(node)])?;
     }
     Ok(engine)
+}
+
+/// Runs a removal. If there are other volumes, it is refused until those have left too.
+fn remove(cluster: &Cluster, asked: usize, command: &[&str]) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let is_alone = cluster.json(asked, &["volume", "list"])?[1].is_null();
+        match cluster.cli(asked, command) {
+            Err(_) if !is_alone && began.elapsed() < HEALTHY_TIMEOUT => {
+                std::thread::sleep(cluster.poll)
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
 }
 
 fn wait_healthy(cluster: &Cluster, asked: usize) -> Result<()> {
