@@ -129,10 +129,8 @@ impl Tenant<'_> {
             let asked_ms = now_ms();
             let status = self.primary.site.call("show_protection", &[&self.name], NONE).await?;
             match text(&status["state"]) {
-                "idle" if status["error"].is_null() => {
-                    Ok(("idle", History::of(self.primary.image())))
-                }
-                "current" if status["error"].is_null() => {
+                "idle" => Ok(("idle", History::of(self.primary.image()))),
+                "current" => {
                     Ok(("current", self.primary.since(asked_ms - ProtectionStatus::CURRENT_LAG_MS)))
                 }
                 _ => Err(Failure::Progress(format!("protection does not catch up: {status}"))),

@@ -70,7 +70,12 @@ fn everything_at_once_on_three_nodes() {
 #[test]
 fn two_clusters_and_a_bucket_match_the_model() {
     let events = vec![Event::Recover(1), Event::Nothing];
-    let totals = survive(&Scenario { campaign: on_five(), events, ..Scenario::draw(52, 1) });
+    let totals = survive(&Scenario {
+        campaign: on_five(),
+        events,
+        tenants: vec![1, 3],
+        ..Scenario::draw(52, 1)
+    });
     println!("{totals}");
     for check in ["volumes compared", "backups compared", "recoveries from an export"] {
         assert!(totals.checks.contains_key(check), "no {check}");
