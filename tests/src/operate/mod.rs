@@ -120,7 +120,7 @@ async fn phases(
             )
             .map(drop)
         };
-        world.operate_during(&mut tenants, tenant::STEPS_MIN, faults).await?;
+        world.operate_during(&mut tenants, scenario.steps_min, faults).await?;
         world.wait_healthy().await?;
         stress.client.pause().await;
         world.carry_out(event, &mut tenants).await?;

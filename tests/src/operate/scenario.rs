@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 /// Enough tenants for their operations to overlap most of the time.
 const TENANTS: u64 = 4;
+/// Enough steps for a promotion in most phases.
+const STEPS_MIN: u64 = 14;
 
 /// Work on a whole cluster, which follows the faults of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub struct Scenario {
     pub campaign: Campaign,
     /// The tenants' numbers. Without tenants, there is no second cluster and no bucket.
     pub tenants: Vec<u64>,
+    /// A tenant takes at least this many steps in a phase, however long the faults delay it.
+    pub steps_min: u64,
     /// The event of each phase.
     pub events: Vec<Event>,
     /// The program that the nodes run in the first phase, whose event is then the upgrade.
@@ -50,6 +54,7 @@ impl Scenario {
         Scenario {
             campaign,
             tenants: Vec::new(),
+            steps_min: STEPS_MIN,
             events: Vec::new(),
             previous: None,
             keep_going: false,

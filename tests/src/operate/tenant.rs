@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A tenant takes at least this many steps in a phase, however long the faults delay it.
-pub(super) const STEPS_MIN: u64 = 14;
+/// An intact volume is deleted only after it has had more snapshots and backups than this.
+const NAMES_MIN: u64 = 14;
 /// The pause before a step.
 const PAUSE_MS: std::ops::Range<u64> = 0..600;
 /// Volumes start with 1 MiB, and grow up to this size.
@@ -144,7 +144,7 @@ impl<'a> Tenant<'a> {
             (12 - 9 * standby, Step::Standby),
             (9 * standby * upgraded, Step::Promote),
             (2 * upgraded, Step::DamageBucket),
-            (usize::from(self.serial > STEPS_MIN) * upgraded, Step::StartAgain),
+            (usize::from(self.serial > NAMES_MIN) * upgraded, Step::StartAgain),
         ])
     }
 

@@ -74,6 +74,7 @@ fn two_clusters_and_a_bucket_match_the_model() {
         campaign: on_five(),
         events,
         tenants: vec![1, 3],
+        steps_min: 7,
         ..Scenario::draw(52, 1)
     });
     println!("{totals}");
