@@ -198,11 +198,13 @@ impl<'a> Follower<'a> {
         let open_run = timeline.runs.last().filter(|run| !run.closed && !exact);
         let is_there = self.held.position == goal.position && !goal.is_newer_than(&self.held);
         let is_current = match (self.held.position, open_run) {
-            // A backup can be ahead of the open run for a few seconds, unless its shipper has failed.
+            // A backup can be ahead of the open run for a few seconds, but that run may never continue.
             (Position::Log { run, next }, Some(open)) if run == open.id => {
+                let now_ms = self.repository.target.host.now_ms();
+                let may_continue = now_ms.saturating_sub(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
                 next >= open.head.next
                     && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
-                    && latest.time_ms <= open.head.time_ms.saturating_add(4 * ROOT_INTERVAL_MS)
+                    && (matches!(goal.position, Position::Log { .. }) || may_continue)
             }
             _ => is_there && is_certain,
         };
