@@ -41,8 +41,9 @@ fn any_cuts_of_the_stream_bring_the_same_messages() {
         let (mut filling, mut got) = (false, Vec::new());
         while outbox.bytes() > 0 {
             let (pieces, total) = outbox.gather();
-            let stream: Vec<u8> = pieces.iter().flat_map(|piece| piece.iter().copied()).collect();
-            assert_eq!(stream.len(), total);
+            assert_eq!(pieces.iter().map(|piece| piece.len()).sum::<usize>(), total);
+            let bytes = pieces.iter().flat_map(|piece| piece.iter().copied());
+            let stream: Vec<u8> = bytes.take(step).collect();
             let mut moved = 0;
             let mut rest = &stream[..step.min(total)];
             for place in &mut inbox.receive_buffers() {
