@@ -52,14 +52,7 @@ fn on_three() -> Campaign {
 /// Two nodes more than the volume has replicas, and voters that survive two.
 fn on_five() -> Campaign {
     let (nodes, phases) = (5, 2);
-    Campaign {
-        nodes,
-        phases,
-        tight: false,
-        block_bytes: 4096,
-        paced: true,
-        ..Campaign::draw(52, 1)
-    }
+    Campaign { nodes, phases, tight: false, block_bytes: 4096, ..Campaign::draw(52, 1) }
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn a_standby_keeps_a_deleted_backup_and_a_rehearsal_leaves_the_owner_alone() {
     new.kill(0).unwrap();
     old.run("backup delete demo@two");
     new.start_with(0, &[]).unwrap();
-    WAIT.until("the event", || new.run("events").contains("so the standby keeps it"));
+    WAIT.until("the event", || new.try_run("events").out.contains("so the standby keeps it"));
     let promotion = new.show("standby promote demo --accept-data-loss");
     assert!(number(&promotion["until_ms"]) as i64 >= before.as_millisecond(), "{promotion}");
     new.check_attached("demo", &model);
