@@ -17,7 +17,7 @@ impl Tenant<'_> {
         self.audit_damage().await?;
         if self.is_damaged {
             self.audited_ms = 0;
-            self.audit_offers().await?;
+            self.audit_offers(false).await?;
             // The next backup must upload what the bucket has lost.
             let name = self.start_backup(None, false).await?;
             self.wait_for_backup(&name).await?;
@@ -26,7 +26,7 @@ impl Tenant<'_> {
         }
         self.wait_for_backups().await?;
         self.audit_protection().await?;
-        self.audit_offers().await?;
+        self.audit_offers(true).await?;
         self.audit_drill().await?;
         self.audit_volumes().await?;
         // Errors are tolerated on a damaged stored volume, so a tenant does not keep one for long.
@@ -149,7 +149,8 @@ impl Tenant<'_> {
 
     /// Compares every backup that the cluster offers, and every restorable second since the last
     /// audit. Of the seconds between two writes, it takes the first.
-    async fn audit_offers(&mut self) -> Checked {
+    /// Until a new backup has repaired reported damage, the newest state may be refused.
+    async fn audit_offers(&mut self, is_repaired: bool) -> Checked {
         let stored = self.stored().await?;
         let backups: BTreeSet<_> =
             intact_backups(&stored).iter().map(|it| text(&it["name"]).to_owned()).collect();
@@ -194,8 +195,11 @@ impl Tenant<'_> {
                 Err(cause) => {
                     // A schedule may have deleted the backup.
                     let stored = self.stored().await?;
+                    let is_reported = !is_repaired
+                        && matches!(point, Point::Newest)
+                        && !items(&stored["damage"]).is_empty();
                     require!(
-                        self.expected(&stored, &point).is_none(),
+                        is_reported || self.expected(&stored, &point).is_none(),
                         Truth,
                         "{point} is offered, but cannot be restored: {cause}"
                     );

@@ -139,9 +139,14 @@ pub(crate) fn replace_disk(cluster: &Cluster, node: usize) -> Result<()> {
     let beside = cluster.disk(node).unwrap_or_else(|| cluster.dir(node).to_owned());
     let place =
         |number: usize| beside.with_file_name(format!("{}-disk{number}", cluster.name(node)));
-    let free = (1..).map(place).find(|path| !path.exists());
+    let free =
+        (1..).map(place).find(|path| !path.exists() && !path.with_extension("lost").exists());
     let Some(path) = free else { unreachable!("numbers do not end") };
     std::fs::create_dir(&path).map_err(Error::io("a disk"))?;
+    // A node opens a disk that it has taken over even if its arguments no longer name it.
+    if let Some(old) = cluster.disk(node).filter(|old| old.exists()) {
+        std::fs::rename(&old, old.with_extension("lost")).map_err(Error::io("remove a disk"))?;
+    }
     cluster.exchange_disk(node, path);
     Ok(())
 }
