@@ -67,6 +67,24 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
 }
 
 #[test]
+fn a_deleted_volume_does_not_block_the_removal_of_a_lost_disk() {
+    in_scratch(|dir| {
+        let cluster = Cluster::with_volume(dir, Setup::three(), 1 << 20).unwrap();
+        let disks = cluster.json(0, &["disk", "list"]).unwrap();
+        let lost = disks.as_array().unwrap().iter().find(|disk| disk["node"] == "node3").unwrap();
+        let remove = ["disk", "remove", lost["id"].as_str().unwrap()];
+        cluster.cli(0, &["volume", "detach", VOLUME]).unwrap();
+        cluster.stop(2).unwrap();
+        assert!(cluster.try_cli(0, &remove).unwrap().err.contains("holds a replica"));
+        cluster.cli(0, &["volume", "delete", VOLUME]).unwrap();
+        cluster.cli(0, &remove).unwrap();
+        cluster
+            .wait(0, &["volume", "list"], COME_UP_MAX, "no volume", |it| it[0].is_null())
+            .unwrap();
+    });
+}
+
+#[test]
 fn the_last_copy_is_reported_and_served_until_it_loses_data() {
     let fixture = Fixture::start(["--size", "8MiB"]).unwrap();
     qemu_io(&fixture, "write -P 7 0 1M");

@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
-use holdfast_meta::{Catalogue, Command, Disk, SchedulingState};
+use holdfast_meta::{Catalogue, Command, Disk, LifecyclePhase, SchedulingState};
 use holdfast_replica::DiskStoreError;
 use holdfast_types::{DiskId, NodeId};
 use std::{path::PathBuf, time::Duration};
@@ -228,7 +228,8 @@ async fn forget(member: &NodeContext, path: PathBuf) {
 /// reclaimed. A failed disk cannot delete anything, so only replicas that a volume still lists count.
 fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBody> {
     let is_listed = |volume| {
-        catalogue.volume(volume).is_some_and(|it| it.set.all().any(|copy| copy.disk == disk.disk))
+        let active = catalogue.volume(volume).filter(|it| it.phase == LifecyclePhase::Active);
+        active.is_some_and(|it| it.set.all().any(|copy| copy.disk == disk.disk))
     };
     let held = disk.replicas.iter().find(|held| disk.failure.is_none() || is_listed(held.volume));
     let Some(held) = held else { return Ok(()) };
@@ -246,7 +247,8 @@ pub(super) async fn remove_disk(member: &NodeContext, text: &str) -> Result<(), 
     errors::catch_up(member).await?;
     let catalogue = member.catalogue();
     let disk = errors::disk(member, text)?;
-    let mut volumes = catalogue.volumes();
+    // A lost disk never confirms that it has deleted a replica, so deleted volumes do not count.
+    let mut volumes = catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active);
     if let Some(volume) = volumes.find(|v| v.set.members.iter().any(|m| m.disk == disk.id)) {
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
