@@ -76,7 +76,8 @@ pub enum Error {
     /// Another volume writes to the repository.
     #[error(
         "a standby in cluster {0} was promoted and has taken over this volume's backups; to fail \
-         back, run `holdfast standby create` with --overwrite"
+         back, run `holdfast standby create` with --overwrite; to keep using this volume, run \
+         `holdfast backup create` with --fork"
     )]
     NotOwner(String),
     /// A later attempt, a deletion or the collector has closed this writer.

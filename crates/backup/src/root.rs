@@ -184,6 +184,13 @@ impl Root {
         self.live().find(|it| it.purpose != Purpose::Base && it.name == name)
     }
 
+    /// The earliest time at which the present owner is known to have had the repository.
+    #[must_use]
+    pub fn owned_since_ms(&self) -> Option<u64> {
+        let first_ms = self.backups.iter().map(|it| it.completed_ms).min();
+        first_ms.max(self.taken_over.map(|(time_ms, _)| time_ms))
+    }
+
     /// Whether there is nothing to restore.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -106,7 +106,10 @@ impl Tenant<'_> {
     ) -> Checked<String> {
         let (name, sent_ms) = (self.new_name("b"), now_ms());
         let snapshot = snapshot.map(|it| &self.snapshots[it]);
-        let create = json!({"sources": [snapshot.map_or(&self.name, |it| &it.name)], "name": name, "full": full});
+        let mut create = json!({"sources": [snapshot.map_or(&self.name, |it| &it.name)], "name": name, "full": full});
+        if std::mem::take(&mut self.may_fork) {
+            create["fork"] = true.into();
+        }
         self.while_writing(self.primary.site.must("create_backup", &[TARGET], create)).await?;
         let expected =
             snapshot.map_or_else(|| self.primary.since(sent_ms), |it| it.expected.clone());

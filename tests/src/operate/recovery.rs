@@ -186,6 +186,8 @@ impl Tenant<'_> {
             volume.detach().await?;
         }
         if stored.is_null() || self.is_damaged {
+            // Nothing in the target records a promotion without it, so the manual names this remedy.
+            self.may_fork |= self.has_left_stored_volume && self.primary.site.index == index;
             return Ok(());
         }
         eventually(async || {

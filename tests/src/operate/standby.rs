@@ -136,6 +136,7 @@ impl Tenant<'_> {
             );
             self.world.journal.count("promotions without the bucket");
             self.kept_backups.clear();
+            self.has_left_stored_volume = true;
         }
         Ok(())
     }

@@ -70,6 +70,10 @@ pub(super) struct Tenant<'a> {
     pub(super) audited_ms: u64,
     /// The bucket has lost some of its objects. That permits errors, but never wrong data.
     pub(super) is_damaged: bool,
+    /// It has promoted a standby without the bucket.
+    pub(super) has_left_stored_volume: bool,
+    /// A recovery may have forgotten that promotion, so the next backup has to ask for a fork.
+    pub(super) may_fork: bool,
     serial: u64,
 }
 
@@ -102,6 +106,8 @@ impl<'a> Tenant<'a> {
             stored_ids: BTreeSet::new(),
             audited_ms: 0,
             is_damaged: false,
+            has_left_stored_volume: false,
+            may_fork: false,
             serial: 0,
         }
     }

@@ -120,6 +120,10 @@ pub struct CreateBackup {
     /// Uploads all data again instead of sharing it with earlier backups.
     #[serde(default)]
     pub full: bool,
+    /// If another volume has taken over a source's stored volume, gives the source a new one for
+    /// this backup, its later backups and its protection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fork: bool,
 }
 
 /// A backup, which is known as `VOLUME@NAME`.

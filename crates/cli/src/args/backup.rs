@@ -245,6 +245,9 @@ pub(crate) struct BackupCreateArgs {
     /// Upload all data again instead of sharing it with earlier backups.
     #[arg(long)]
     pub(crate) full: bool,
+    /// If a promoted standby has taken over the volume's backups, start a separate series of them.
+    #[arg(long)]
+    pub(crate) fork: bool,
     /// Return as soon as the backup has started.
     #[arg(long)]
     pub(crate) no_wait: bool,

@@ -180,6 +180,7 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         group: args.group.clone(),
         name: args.name.clone(),
         full: args.full,
+        fork: args.fork,
     };
     let asked_ms = summary::now_ms();
     let mut backups = client.create_backup(&target, &create).await?;

@@ -93,3 +93,23 @@ fn a_stop_mark_counts_only_while_nothing_can_have_followed_it() {
     old.run("standby promote demo --accept-data-loss");
     old.check_attached("demo", &model);
 }
+
+#[test]
+fn a_superseded_volume_forks_its_backups_and_its_protection() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    old.protect();
+    let mut model = old.fill();
+    new.run("standby create demo");
+    new.run("standby promote demo --accept-data-loss");
+    old.change(0, "demo", &mut model, 1);
+    old.until("volume protection demo", |status| status["state"] == "superseded");
+    old.refuses("backup create demo", "--fork");
+
+    old.run("backup create demo --fork --name own");
+    old.run("backup create demo --fork --name again");
+    old.until("volume protection demo", |status| status["state"] == "current");
+    new.run("backup create demo --name theirs");
+    assert_eq!(old.show("backup list").as_array().unwrap().len(), 2);
+    old.check_restore("demo@own", &model);
+}

@@ -202,9 +202,12 @@ impl Catalogue {
         let mut volume = self.active(id)?;
         volume.check_writable()?;
         volume.check_no_inflow()?;
+        let is_moved = volume.repository(target) != repository;
         volume.repositories.insert(target.clone(), repository);
         volume.backup_results.entry(target.clone()).or_default();
-        let resumed = keep_s.filter(|_| volume.protection.is_none());
+        // A protection that moves to another stored volume starts again, with a base.
+        let moved = volume.protection.take_if(|it| is_moved && it.target == *target);
+        let resumed = moved.map(|it| it.keep_s).or(keep_s).filter(|_| volume.protection.is_none());
         self.volumes.put(volume);
         resumed.map_or(Ok(()), |keep_s| self.protect(id, Some((target.clone(), keep_s))))
     }

@@ -1,13 +1,16 @@
 //! Starts backups of volumes, a snapshot or a group.
 
-use super::{Opened, failed, invalid, stored};
+use super::{Opened, failed, invalid, propose, stored};
 use crate::{
     api::{errors, snapshots},
     clock::{compact_time, now_s},
     controllers::backups::start::{self, BackupRequest},
 };
 use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, ErrorCode, Reason};
-use holdfast_meta::{BackupKind, GROUP_VOLUMES_MAX, Snapshot, SnapshotName, Volume};
+use holdfast_meta::{
+    BackupChange, BackupKind, FeatureLevel, GROUP_VOLUMES_MAX, Snapshot, SnapshotName, Volume,
+};
+use holdfast_types::VolumeId;
 
 pub(super) async fn create(
     opened: &Opened<'_>,
@@ -15,7 +18,12 @@ pub(super) async fn create(
 ) -> Result<Vec<BackupStatus>, ErrorBody> {
     let member = opened.member;
     opened.writable()?;
-    let (volumes, snapshots) = sources(opened, &create)?;
+    let (mut volumes, snapshots) = sources(opened, &create)?;
+    if create.fork {
+        for volume in &mut volumes {
+            fork(opened, volume).await?;
+        }
+    }
     let given = create.name.as_deref().map(errors::parse::<SnapshotName>).transpose()?;
     let name = given.or_else(|| snapshots.first().and_then(|it| it.label.name.clone()));
     let mut at_s = now_s();
@@ -60,6 +68,30 @@ pub(super) async fn create(
     };
     started.map_err(|error| snapshots::failed(member, error))?;
     existing(opened, &volumes, &snapshots, &request.name).await
+}
+
+/// Gives the volume a new stored volume, if another volume owns its present one.
+async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody> {
+    let (node, target) = (opened.member, &opened.name);
+    let root = opened.target.repository(volume.repository(target)).root().await.map_err(failed)?;
+    if root.check_owner(node.backups.owner(volume.id)).is_ok() {
+        return Ok(());
+    }
+    errors::require_level(node, FeatureLevel::V6).await?;
+    let repository = VolumeId::random();
+    let relink = BackupChange::Relink {
+        volume: volume.id,
+        target: target.clone(),
+        repository,
+        keep_s: None,
+    };
+    propose(node, relink).await?;
+    volume.repositories.insert(target.clone(), repository);
+    node.events.record(format!(
+        "volume {}: its backups in {target} continue in the new stored volume {repository}",
+        volume.name
+    ));
+    Ok(())
 }
 
 /// The volumes, and their snapshots unless their current contents are meant.

@@ -32,14 +32,19 @@ pub(super) fn wanted(volume: &Volume) -> Option<&TargetName> {
     volume.protection.as_ref().filter(|_| volume.inflow().is_none()).map(|it| &it.target)
 }
 
+/// The target that is [`wanted`], and the stored volume in it.
+fn destination(volume: &Volume) -> Option<(TargetName, VolumeId)> {
+    wanted(volume).map(|target| (target.clone(), volume.repository(target)))
+}
+
 /// Starts to copy the engine's commits. The feed ends with the engine, or when the protection does.
 pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receiver<Batch> {
     let (batches, receiver) = mpsc::channel(1);
     let Engine { volume, epoch, .. } = *engine;
     let cluster = &engine.backups.cluster;
     let catalogues = cluster.meta.catalogue();
-    let target = cluster.volume(volume).and_then(|it| wanted(&it).cloned());
-    let is_wanted = move || catalogues.borrow().volume(volume).and_then(wanted) == target.as_ref();
+    let first = cluster.volume(volume).as_ref().and_then(destination);
+    let is_wanted = move || catalogues.borrow().volume(volume).and_then(destination) == first;
     let started = cluster.shard.of_volume(volume).run(move |shard| async move {
         let Some(feed) = shard.commit_feed(volume, epoch, unchanged) else { return };
         tokio::task::spawn_local(async move {
@@ -93,10 +98,8 @@ pub(super) async fn follow(
         if backups.cluster.volume(engine.volume).is_none_or(|it| wanted(&it).is_none()) {
             feed = None;
         }
-        let found = |it: &Volume| {
-            wanted(it).map(|target| (target.clone(), it.repository(target), it.history))
-        };
-        let (target, id, history) = engine.wait_for(&mut touched, found).await;
+        let found = |it: &Volume| Some((destination(it)?, it.history));
+        let ((target, id), history) = engine.wait_for(&mut touched, found).await;
         let feed = match feed.take() {
             Some(feed) => feed,
             None => open_feed(engine, false).await,
@@ -125,7 +128,8 @@ pub(super) async fn follow(
         // A superseded shipper stays listed, and is not started again for this engine.
         let _ = ended.changed().await;
         if lock(&transfer.time_ms).is_some() {
-            engine.wait_for(&mut touched, |it| (wanted(it) != Some(&target)).then_some(())).await;
+            let refused = Some((target, id));
+            engine.wait_for(&mut touched, |it| (destination(it) != refused).then_some(())).await;
         } else {
             tokio::time::sleep(FEED_INTERVAL).await;
         }

@@ -57,17 +57,21 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
             root => root?,
         };
         if let Some(owner) = root.owner.filter(|it| *it == backups.owner(it.volume)) {
-            owned
-                .entry(owner.volume)
-                .or_default()
-                .push((id, stored_settings(&root).protection_keep_s));
+            owned.entry(owner.volume).or_default().push((
+                root.owned_since_ms(),
+                id,
+                stored_settings(&root).protection_keep_s,
+            ));
         }
     }
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
         let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
-        // A volume that already writes to a stored volume of its own stays with that one.
-        let chosen = candidates.into_iter().flatten().max_by_key(|(id, _)| *id == current);
-        let Some((repository, keep_s)) = chosen else { continue };
+        // A volume still owns the stored volumes that it has left, so the youngest one counts. The
+        // current one is the youngest if its first backup is not complete yet.
+        let chosen = candidates.into_iter().flatten().max_by_key(|(since_ms, id, _)| {
+            (*id == current && since_ms.is_none(), *since_ms, *id == current)
+        });
+        let Some((_, repository, keep_s)) = chosen else { continue };
         let keep_s = keep_s.filter(|_| volume.protection.is_none());
         if repository != current || keep_s.is_some() || !volume.backup_results.contains_key(target)
         {

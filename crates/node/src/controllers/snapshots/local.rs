@@ -125,7 +125,7 @@ impl LocalEngine<'_> {
             return Ok(false);
         };
         let event = format!(
-            "volume {}: its replicas were still copying from backup target {}, and continue to",
+            "volume {}: its replicas were still copying from backup target {}, so the copy continues",
             volume.name, inflow.target
         );
         let (volume, epoch, inflow) = (self.volume, self.epoch, Box::new(inflow));
