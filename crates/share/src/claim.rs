@@ -16,7 +16,7 @@ const YIELD_MAX: Duration = Duration::from_secs(20);
 /// Whether this machine should serve a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It serves when the volume is free, or when the volume's node is gone.
+    /// It serves when the volume is free, or when the node that holds its attachment is gone.
     Standby,
     /// It also asks a running server to stop.
     Assigned,
@@ -46,11 +46,7 @@ impl Claim {
         let mut expect = Expect { if_free: true, ..same.clone() };
         if let Some(attached) = &volume.attached {
             let holder = if attached.home.is_empty() { &attached.node } else { &attached.home };
-            let is_abandoned = match volume.state.as_str() {
-                // This machine has restarted. Another machine's server may not have connected yet.
-                "serving" => volume.sessions == 0 && client.status().await?.name == *holder,
-                _ => client.silence_of(holder).await?.is_some_and(|silence| silence >= gone_after),
-            };
+            let is_abandoned = is_abandoned(client, &volume, holder, gone_after).await?;
             let may_take =
                 is_abandoned || role == Role::Assigned && self.ask(client, &volume).await;
             if !may_take {
@@ -78,6 +74,28 @@ impl Claim {
         }
         since.elapsed() > YIELD_MAX
     }
+}
+
+/// Whether the server on the machine of the node `holder` is gone. The engine says nothing about
+/// that, because it may have moved to another node, where it counts the holder's relay as a session.
+async fn is_abandoned(
+    client: &Client,
+    volume: &VolumeStatus,
+    holder: &str,
+    gone_after: Duration,
+) -> Result<bool, Error> {
+    let engine = volume.attached.as_ref().map(|attached| attached.node.as_str());
+    if volume.clients.iter().any(|it| it.through.as_deref().or(engine) == Some(holder)) {
+        return Ok(false);
+    }
+    let status = client.status().await?;
+    if status.name == holder {
+        // This machine has restarted. Clients can connect only once the volume is served.
+        return Ok(volume.state == "serving");
+    }
+    // Another machine's server may not have connected yet, so its node must be silent or removed.
+    Ok(status.nodes.iter().all(|node| node.name != holder)
+        || client.silence_of(holder).await?.is_some_and(|silence| silence >= gone_after))
 }
 
 fn yield_request(volume: &VolumeStatus) -> String {

@@ -12,6 +12,7 @@ mod kinds;
 mod late;
 mod node_faults;
 mod service;
+mod shares;
 mod snapshots;
 mod standby;
 mod takeover;

@@ -203,7 +203,8 @@ async fn own(
         // Where it was given to; its engine may have moved from there.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
-        let is_used = volume.sessions > 0 || attached.shared;
+        // The engine's sessions would include relays that have no client.
+        let is_used = !volume.clients.is_empty() || attached.shared;
         if args.read_only && !is_here {
             return Ok(client.expecting(same()).attach_volume(name, &attach).await?.volume);
         }
