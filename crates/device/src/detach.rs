@@ -90,6 +90,8 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     } else if force {
         tell(device, Signal::INT);
     }
+    // A frozen file system would keep the device after its unmount, with no path left to thaw it by.
+    crate::freeze::thaw_abandoned();
     for dir in &device.mounted {
         unmount(dir, force).map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => in_use(&format!("files on {} are open", dir.display())),

@@ -8,7 +8,7 @@ use holdfast_tests::cluster::Cluster;
 use holdfast_tests::daemon::binary;
 use holdfast_tests::device::Device;
 use holdfast_tests::{command, tools};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -100,6 +100,28 @@ impl Drop for Thaw<'_> {
     }
 }
 
+/// A control group like that of a systemd unit.
+struct ControlGroup(PathBuf);
+
+impl ControlGroup {
+    /// Returns `None` in a container that may not create one.
+    fn create(name: &str) -> Option<Self> {
+        let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
+        let dir = roots.iter().find(|root| root.join("cgroup.procs").exists())?.join(name);
+        fs::create_dir(&dir).ok().map(|()| Self(dir))
+    }
+
+    fn members(&self) -> PathBuf {
+        self.0.join("cgroup.procs")
+    }
+}
+
+impl Drop for ControlGroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
 #[test]
 fn a_frozen_file_system_is_thawed_however_the_command_ends() {
     on_nodes(|cluster| {
@@ -113,13 +135,29 @@ fn a_frozen_file_system_is_thawed_however_the_command_ends() {
         };
         // The hook stops the node that receives the request, which is not the device's node.
         let node = cluster.pids().unwrap()[2];
-        for (signal, timeout) in [(Signal::KILL, "10m"), (Signal::INT, "10m"), (Signal::STOP, "2s")]
-        {
+        let group = ControlGroup::create(&name);
+        for (case, signal, timeout) in [
+            ("killed", Signal::KILL, "10m"),
+            ("with-guard", Signal::KILL, "10m"),
+            ("interrupted", Signal::INT, "10m"),
+            ("late", Signal::STOP, "2s"),
+        ] {
             let mut create = command!(binary().unwrap(), "snapshot", "create", &slow);
-            create.arg(format!("s{}", signal.as_raw())).arg("--data-dir").arg(cluster.dir(2));
-            create.args(["--before", &format!("kill -STOP {node}"), "--freeze-timeout", timeout]);
+            let members = group.as_ref().map_or("/dev/null".into(), ControlGroup::members);
+            let before = format!("echo $PPID > {}; kill -STOP {node}", members.display());
+            create.arg(case).arg("--data-dir").arg(cluster.dir(2));
+            create.args(["--before", &before, "--freeze-timeout", timeout]);
             let mut create = Process(create.arg("--freeze-dir").arg(&dir).spawn().unwrap());
             until("the freeze", is_frozen);
+            let pid = create.0.id().to_string();
+            if case == "with-guard" {
+                let guard = tools::run(&mut command!("pgrep", "--parent", &pid)).unwrap().out;
+                let guard = Pid::from_raw(guard.trim().parse().unwrap()).unwrap();
+                kill_process_group(guard, Signal::KILL).unwrap();
+            } else if group.is_some() {
+                let members = fs::read_to_string(&members).unwrap();
+                assert_eq!(members.trim(), pid, "the guard would die with the control group");
+            }
             kill_process(Pid::from_child(&create.0), signal).unwrap();
             until("the thaw", || !is_frozen());
             fs::write(dir.join("file"), "writable").unwrap();
@@ -128,8 +166,7 @@ fn a_frozen_file_system_is_thawed_however_the_command_ends() {
             assert!(!create.0.wait().unwrap().success());
         }
         // The snapshot that outlasted its freeze is not kept.
-        let late = format!("@s{} ", Signal::STOP.as_raw());
-        assert!(!run(cluster, &format!("snapshot list {slow}")).contains(&late));
+        assert!(!run(cluster, &format!("snapshot list {slow}")).contains("@late "));
         drop(thaw);
         detach(&dir, || cluster.here(&["device", "detach", &name]).is_ok());
     });

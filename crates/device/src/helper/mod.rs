@@ -85,6 +85,7 @@ fn start() -> Result<(), String> {
     let _ = std::env::set_current_dir("/");
     let volume = launch.order.source.volume.clone();
     protect();
+    crate::freeze::watch();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| error.to_string())?.block_on(async {
         let (ownership, offer) = if launch.takes_over {
