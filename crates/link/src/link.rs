@@ -14,6 +14,7 @@ use std::{
     rc::{Rc, Weak},
     task::{Context, Poll, Waker},
 };
+use tokio::io::{AsyncWriteExt as _, copy, sink};
 
 /// A peer that accepts no queued byte for this long is disconnected. The limit is longer than any
 /// pause of a healthy process, and shorter than what users would call an outage.
@@ -137,6 +138,21 @@ impl Link {
     pub fn finish(&self, why: String) {
         self.finishing.borrow_mut().get_or_insert(why);
         self.wake();
+    }
+
+    /// Once a finished link has sent its queue, waits until the peer has read all of it and closed
+    /// the connection. Closing the socket with unread input would reset the connection, and could
+    /// discard the last frames. The caller limits the time.
+    pub async fn linger(self: Rc<Self>) {
+        // The list of pending links may hold the only other reference.
+        self.outgoing.flush();
+        if self.queued_bytes() == 0
+            && let Some(Self { mut stream, .. }) = Rc::into_inner(self)
+            && stream.shutdown().await.is_ok()
+        {
+            // An error also means that the peer has closed the connection.
+            let _ = copy(&mut stream, &mut sink()).await;
+        }
     }
 
     /// Takes back an emptied record list for decoding a later append.

@@ -12,7 +12,7 @@ use std::{
     cell::{Cell, RefCell},
     rc::Rc,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// The streams to a volume's remote members, and the state changes that tasks wait for.
 pub(super) struct VolumeRuntime {
@@ -25,6 +25,8 @@ pub(super) struct VolumeRuntime {
     stopped: RefCell<Option<StopReason>>,
     /// Notified when the volume starts serving, is resized, drops a member or stops.
     pub(super) changed: Notify,
+    /// Each open stream holds a receiver.
+    pub(super) open_streams: watch::Sender<()>,
     /// The engine's totals at the last [`super::Shard::take_volume_loads`].
     pub(super) sampled: Cell<IoTotals>,
 }
@@ -40,6 +42,7 @@ impl VolumeRuntime {
             replicas,
             stopped,
             changed: Notify::new(),
+            open_streams: watch::Sender::new(()),
             sampled: Cell::default(),
         }
     }

@@ -263,7 +263,8 @@ impl ShardHandle {
     }
 
     /// Detaches a volume: finishes its requests in flight, releases its leases and closes its
-    /// sessions. It also removes an engine that has stopped by itself.
+    /// sessions. It returns when every responsive replica has received the release. It also removes
+    /// an engine that has stopped by itself.
     pub async fn detach(&self, volume: VolumeId) -> Result<(), DetachError> {
         self.of_volume(volume).run(move |shard| async move { shard.detach(volume).await }).await?
     }

@@ -12,8 +12,9 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// The time that a stream gets to send its queued frames after the engine has stopped.
-const FINISH_MAX: Duration = Duration::from_secs(2);
+/// The time that a replica gets to read the last frames after the engine has stopped. A detach waits
+/// for that, so the limit is half of the default lease, which the next engine would wait out.
+const FINISH_MAX: Duration = Duration::from_millis(500);
 
 /// One remote member of an attached volume.
 pub(super) struct RemoteMember {
@@ -90,11 +91,19 @@ pub(super) async fn maintain_stream(
                     attached.stopped().await;
                     sleep(FINISH_MAX).await;
                 };
+                let run = async {
+                    let why = link.run(take).await;
+                    remote.link.take();
+                    if attached.is_stopped() {
+                        link.linger().await;
+                    }
+                    why
+                };
+                let _open = attached.open_streams.subscribe();
                 let why = tokio::select! {
-                    why = link.run(take) => why,
+                    why = run => why,
                     () = gone => return,
                 };
-                remote.link.take();
                 if attached.is_stopped() || remote.is_removed() {
                     return;
                 }

@@ -160,6 +160,12 @@ impl Shard {
         attached.stopped().await;
         // Let the connections collect the last replies.
         yield_to_tasks().await;
+        // A replica closes its stream after it has read the `Release`. The engine stays listed until
+        // then, because its successor fences the replicas as soon as it is gone.
+        if attached.stop_reason() == Some(StopReason::Detached) {
+            attached.request_queue.close_sessions();
+            attached.open_streams.closed().await;
+        }
         self.retire(&attached);
         Ok(())
     }
@@ -231,6 +237,10 @@ impl Shard {
 
     /// Removes an engine, including one that never served and whose streams are still connecting.
     fn retire(&self, attached: &VolumeRuntime) {
+        // A concurrent call may have removed it, and its number may belong to another engine by now.
+        if !self.inner.attached(attached.id()).is_some_and(|it| std::ptr::eq(&*it, attached)) {
+            return;
+        }
         if !attached.is_stopped() {
             attached.stop(StopReason::Detached);
         }

@@ -202,7 +202,7 @@ impl RequestQueue {
     }
 
     /// Closes all sessions without answering their requests in flight.
-    pub(super) fn close_sessions(&self) {
+    pub(crate) fn close_sessions(&self) {
         for (_, session) in self.sessions.borrow_mut().drain() {
             session.close();
         }

@@ -41,8 +41,19 @@ async fn three_replicas_take_what_is_written() {
     assert!(status.has_lease && status.members.iter().all(|member| member.voter));
     assert_eq!(status.members[0].lease_ms, None, "its own node owes it nothing");
     cluster.assert_identical().await;
-    // Handed over in order, nobody waits for a lease.
-    cluster.shard(0).detach(VOLUME).await.unwrap();
+    // A detach waits for a busy replica to read the release, so the next engine waits for no lease.
+    let stall = Duration::from_millis(200);
+    let (stalls, stalled) = tokio::sync::oneshot::channel();
+    let busy = cluster.on(2, move |_| async move {
+        stalls.send(Instant::now()).unwrap();
+        std::thread::sleep(stall);
+    });
+    let detach = async {
+        let since = stalled.await.unwrap();
+        cluster.shard(0).detach(VOLUME).await.unwrap();
+        assert!(since.elapsed() >= stall, "the detach returned before the release was read");
+    };
+    tokio::join!(busy, detach);
     let began = Instant::now();
     cluster.attach(1).await.unwrap();
     assert!(began.elapsed() < lease, "it waited {:?}", began.elapsed());
