@@ -11,8 +11,9 @@ use axum::{
 };
 
 /// Only the node's own files run, no string becomes markup or code, the page talks only to its own
-/// node, and no other page can frame it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+/// node, and no other page can frame it. The hash is that of the script in `index.html`.
+const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; \
+    script-src 'self' 'sha256-MDI1FhfwcPyU5K4BUYjKyml/oGwfum+DkZArfwkuR34='; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
