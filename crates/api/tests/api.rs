@@ -84,8 +84,13 @@ async fn every_question_reaches_the_daemon_as_it_was_asked() {
     client.remove_node("node 3", true).await.unwrap();
     client.remove_node("node3", false).await.unwrap();
     assert_eq!(client.disks().await.unwrap(), []);
-    let add =
-        AddDisk { path: "/d".to_owned(), capacity_bytes: None, overwrite: None, take_over: true };
+    let add = AddDisk {
+        node: None,
+        path: "/d".to_owned(),
+        capacity_bytes: None,
+        overwrite: None,
+        take_over: true,
+    };
     assert_eq!(code(client.add_disk(&add).await), ErrorCode::Invalid);
     assert_eq!(code(client.remove_disk("x").await), ErrorCode::Internal);
     let asked = served.fake.asked.lock().unwrap().clone();

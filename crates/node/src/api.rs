@@ -35,7 +35,6 @@ pub(crate) mod volumes;
 pub use backups::stored_volume;
 
 use crate::{
-    StoreConfig,
     clock::now_s,
     cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
@@ -66,8 +65,6 @@ pub(crate) struct ApiService {
     listeners: Vec<String>,
     registered: watch::Receiver<bool>,
     seeds: watch::Sender<Vec<String>>,
-    /// For disks that are added.
-    store: StoreConfig,
     metrics: Metrics,
     diagnostics: diagnostics::SharedResults,
 }
@@ -78,10 +75,9 @@ impl ApiService {
         listeners: Vec<String>,
         registered: watch::Receiver<bool>,
         seeds: watch::Sender<Vec<String>>,
-        store: StoreConfig,
     ) -> Self {
         let (metrics, diagnostics) = (Metrics::default(), diagnostics::SharedResults::default());
-        Self { member, listeners, registered, seeds, store, metrics, diagnostics }
+        Self { member, listeners, registered, seeds, metrics, diagnostics }
     }
 
     async fn metrics_page(&self, detail: Detail) -> Result<String, ErrorBody> {
@@ -482,7 +478,7 @@ impl DiskApi for ApiService {
 
     fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         Box::pin(async move {
-            let id = nodes::add_disk(&self.member, self.store.clone(), add).await?.to_string();
+            let id = nodes::add_disk(&self.member, add).await?.to_string();
             let disks = ClusterView::without_volumes(&self.member).await.disks();
             disks.into_iter().find(|disk| disk.id == id).ok_or_else(|| {
                 let message = "the disk is open, but is not registered with the cluster yet";

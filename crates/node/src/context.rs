@@ -3,7 +3,7 @@
 
 use crate::{
     cluster::Cluster,
-    config::PlacementConfig,
+    config::{PlacementConfig, StoreConfig},
     controllers::{backups::Backups, data_dir_monitor::DataDirFault, scrub::ScrubSchedule},
     diagnostics::Diagnostics,
     frontends::{
@@ -32,6 +32,8 @@ pub(crate) struct NodeHandles {
     pub(crate) attachments: AttachFailures,
     pub(crate) disks: DiskInventory,
     pub(crate) data_dir_fault: DataDirFault,
+    /// The layout of disks that are added.
+    pub(crate) store: StoreConfig,
     pub(crate) added_disks: AddedDisks,
     pub(crate) known_disks: KnownDisks,
     pub(crate) diagnostics: Diagnostics,

@@ -19,7 +19,7 @@ operations! {
     fn disks() -> Pages<DiskStatus>
         = Route::get("/v1/disks").id("list_disks").roles(&[Viewer, Operator]);
 
-    /// Adds a disk to this node, and formats it if it is blank.
+    /// Adds a disk to a node, and formats it if it is blank.
     fn add_disk(body add: AddDisk) -> Json<DiskStatus>
         = Route::post("/v1/disks");
 
@@ -55,10 +55,14 @@ impl PageKey for DiskStatus {
     }
 }
 
-/// A disk to add to the node that receives the request.
+/// A disk to add to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddDisk {
+    /// Name or id of the node; the default is the node that receives the request. Another node needs
+    /// feature level 6, and accepts `overwrite` only in a secure cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// A directory or raw block device on that node.
     pub path: String,
     /// The maximum space to use for data; the default is all of it.

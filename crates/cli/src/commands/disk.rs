@@ -34,11 +34,14 @@ pub(crate) enum DiskCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Add a disk to the contacted node.
+    /// Add a disk to a node.
     Add {
         /// A directory or raw block device on that node. An empty device is formatted, and a device
         /// with other data is refused.
         path: PathBuf,
+        /// The node's name or id [default: the contacted node]
+        #[arg(long)]
+        node: Option<String>,
         /// Maximum space for data on the disk, such as 100GiB [default: all]
         #[arg(long, value_name = "SIZE", value_parser = values::size)]
         capacity: Option<u64>,
@@ -115,7 +118,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
         DiskCommand::List { api, output } => {
             show(&api.client().await?.disks().await?, output.output, |found| disks(found))?;
         }
-        DiskCommand::Add { path, capacity, overwrite, take_over, api, output } => {
+        DiskCommand::Add { path, node, capacity, overwrite, take_over, api, output } => {
             // The node has a working directory of its own.
             let path = absolute(path)
                 .map_err(|error| format!("{} is not a valid path: {error}", path.display()))?;
@@ -123,6 +126,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
                 return Err(format!("{} is not valid UTF-8", path.display()).into());
             };
             let add = AddDisk {
+                node: node.clone(),
                 path: path.to_owned(),
                 capacity_bytes: *capacity,
                 overwrite: overwrite.map(|fingerprint| fingerprint.to_string()),

@@ -5,7 +5,7 @@ use crate::{
     DiskConfig, NodeError, StoreConfig,
     cluster::PROPOSE_MAX,
     context::NodeContext,
-    peer::PeerQuery,
+    peer::{PeerQuery, PeerResponse, QueryError},
     security::{self, key_rotation},
     storage::disks,
 };
@@ -21,7 +21,8 @@ use tokio::{sync::watch, time::timeout};
 const JOIN_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for an added disk to be in the catalogue.
 const REGISTER_MAX: Duration = Duration::from_secs(10);
-
+/// Longest wait for another node to format and register a disk.
+const ADD_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for another node to remove its disk: one proposal and a checkpoint.
 const REMOVE_MAX: Duration = Duration::from_secs(20);
 
@@ -104,12 +105,44 @@ pub(super) async fn set_scheduling_state(
     Ok(node)
 }
 
-/// Takes a disk of this node into use.
-pub(super) async fn add_disk(
+/// Takes a disk of any node into use.
+pub(super) async fn add_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
+    let named = add.node.as_deref().map(|node| errors::node(member, Some(node))).transpose()?;
+    let Some(node) = named.filter(|node| *node != member.me.id) else {
+        return add_own_disk(member, add).await;
+    };
+    errors::require_level(member, holdfast_meta::FeatureLevel::V6).await?;
+    let AddDisk { node: name, path, capacity_bytes, overwrite, take_over } = add;
+    let query = PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over };
+    let cause = match member.query(node, query, ADD_MAX).await {
+        Ok(PeerResponse::DiskAdded(disk)) => return errors::catch_up(member).await.map(|()| disk),
+        Err(QueryError::Failed(refusal)) => {
+            return Err(ErrorBody::new(ErrorCode::Conflict, refusal, ""));
+        }
+        Ok(_) => "it sent an unexpected response".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let message =
+        format!("node {} did not confirm the new disk: {cause}", name.unwrap_or_default());
+    Err(ErrorBody::new(ErrorCode::Timeout, message, "check `holdfast disk list` later"))
+}
+
+/// Adds a disk to this node at the request of another node.
+pub(crate) async fn add_disk_for_peer(
     member: &NodeContext,
-    store: StoreConfig,
     add: AddDisk,
 ) -> Result<DiskId, ErrorBody> {
+    // Anybody can claim to be a node of a plain cluster, and the device's data is not the cluster's.
+    if add.overwrite.is_some() && !member.security.gate.is_secure() {
+        let message = "in a plain cluster, a node does not overwrite a device for another node";
+        let remedy = "send the request to the disk's own node (--api), or use that node's console";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
+    add_own_disk(member, add).await
+}
+
+async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
+    let store = member.store.clone();
     let config = DiskConfig { path: add.path.into(), capacity_bytes: add.capacity_bytes };
     let failed = |error: NodeError| {
         let remedy = match &error {

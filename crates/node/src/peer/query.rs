@@ -80,6 +80,13 @@ pub(crate) enum PeerQuery {
     Backup(super::BackupQuery),
     /// Measures the node's load or health.
     Diagnostics(DiagnosticsQuery),
+    /// Adds a disk to the node. The fields are those of the API's request.
+    AddDisk {
+        path: String,
+        capacity_bytes: Option<u64>,
+        overwrite: Option<String>,
+        take_over: bool,
+    },
 }
 
 impl PeerQuery {
@@ -109,6 +116,7 @@ impl PeerQuery {
             | Self::SpaceOf { .. } => FeatureLevel::V3,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
+            Self::AddDisk { .. } => FeatureLevel::V6,
         }
     }
 }
@@ -160,6 +168,8 @@ pub(crate) enum PeerResponse {
     Transfers(Vec<super::TransferReport>),
     /// To [`PeerQuery::Diagnostics`].
     Diagnostics(DiagnosticsResponse),
+    /// To [`PeerQuery::AddDisk`].
+    DiskAdded(DiskId),
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -12,7 +12,7 @@ use crate::{
     security::{self, volume_keys},
     storage::space,
 };
-use holdfast_api::types::ErrorBody;
+use holdfast_api::types::{AddDisk, ErrorBody};
 use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus, VolumeStatus};
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
@@ -31,7 +31,7 @@ pub(super) enum AnswerError {
     #[error("the replica is not on its disk")]
     NoReplica,
     #[error("{0}")]
-    RemoveDisk(ErrorBody),
+    Disk(ErrorBody),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error(transparent)]
@@ -109,9 +109,14 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
             let key = volume_keys::unwrap(&member.security, volume, &wrapped).await;
             Ok(key.map(|_| PeerResponse::Done)?)
         }
+        PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over } => {
+            let add = AddDisk { node: None, path, capacity_bytes, overwrite, take_over };
+            let added = api::nodes::add_disk_for_peer(member, add).await;
+            added.map(PeerResponse::DiskAdded).map_err(AnswerError::Disk)
+        }
         PeerQuery::RemoveDisk { disk } => {
             let removed = api::nodes::remove_own_disk(member, disk).await;
-            removed.map(|()| PeerResponse::Done).map_err(AnswerError::RemoveDisk)
+            removed.map(|()| PeerResponse::Done).map_err(AnswerError::Disk)
         }
         PeerQuery::Scrub { volume, begin } => {
             if begin {

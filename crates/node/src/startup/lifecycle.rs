@@ -246,6 +246,7 @@ impl RunningNode {
             diagnostics: Diagnostics::new(inventory.clone(), connections.clone()),
             disks: inventory,
             data_dir_fault: Arc::default(),
+            store: config.store.clone(),
             added_disks: added,
             known_disks: opened,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,
@@ -308,7 +309,6 @@ impl RunningNode {
             addresses.nbd.iter().map(|address| uri::of_listener("nbd", address)).collect(),
             registered.subscribe(),
             seeds.clone(),
-            config.store.clone(),
         ));
         let (metrics, until) = (service.clone(), until_stopped(stopped.clone()));
         tasks.spawn(async move {

@@ -171,6 +171,7 @@ async fn a_disk_comes_and_goes() {
     let mut node = Running::start(config(&dir.path().join("data")));
     node.ready().await;
     let add = holdfast_api::types::AddDisk {
+        node: None,
         path: dir.path().join("more").display().to_string(),
         capacity_bytes: Some(64 << 20),
         overwrite: None,
