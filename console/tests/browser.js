@@ -1,10 +1,11 @@
 // Headless Chromium, and pages that record everything that a correct console never does.
 
+import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { chromium } from 'playwright-core';
-import { ADDRESS, TIMEOUT_MS } from './cluster.js';
+import { ADDRESS, TIMEOUT_MS, until } from './cluster.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -45,7 +46,7 @@ export async function open(browser, url, options = {}) {
   });
   if (process.env.CONSOLE_FROM_DISK) {
     await page.route('**/console/**', (route) => {
-      const name = new URL(route.request().url()).pathname.replace('/console/', '../web/');
+      const name = new URL(route.request().url()).pathname.replace(/.*\/console\//, '../web/');
       return route.fulfill({ path: fileURLToPath(new URL(name, import.meta.url)) });
     });
   }
@@ -64,4 +65,46 @@ export const go = (page, fragment) => page.evaluate((hash) => void (location.has
 export async function signIn(page, token) {
   await page.getByLabel('API token').fill(token);
   await button(page, 'Sign in').click();
+}
+
+/**
+ * Fills in the dialog that the button `name` opens, and submits it. Returns the command that it showed.
+ * @param {Page} page
+ * @param {string} name
+ * @param {Record<string, string | boolean>} fields
+ */
+export async function submit(page, name, fields) {
+  const dialog = page.getByRole('dialog');
+  await button(page, name).click();
+  for (const [label, value] of Object.entries(fields)) {
+    const field = dialog.getByLabel(label, { exact: true });
+    if (typeof value === 'boolean') await field.setChecked(value);
+    else await (['Node', 'Zones'].includes(label) ? field.selectOption(value) : field.fill(value));
+  }
+  const command = await dialog.locator('.equivalent code').innerText();
+  await dialog.locator('footer button').last().click();
+  return command;
+}
+
+/** @param {() => { page: Page, cluster: import('./cluster.js').Cluster }} context */
+export function actor(context) {
+  /**
+   * Performs an action in the console, checks its effect, and then runs the command that the dialog
+   * showed. Changes are idempotent, so that command succeeds only if it parses and asks for the same.
+   * @param {string} name The button that opens the dialog.
+   * @param {Record<string, string | boolean>} fields
+   * @param {() => Promise<unknown>} isDone
+   * @param {string} [undo] Runs before a command that refuses to be repeated.
+   */
+  return async (name, fields, isDone, undo = 'true') => {
+    const { page, cluster } = context();
+    const command = await submit(page, name, fields);
+    const [dialog, failure] = [page.getByRole('dialog'), page.getByRole('dialog').getByRole('alert')];
+    await until(async () => (await dialog.count()) === 0 || (await failure.count()) > 0);
+    assert.deepEqual(await failure.allInnerTexts(), []);
+    assert.ok(await isDone(), name);
+    await cluster.shell(`${undo}; ${command}`);
+    assert.ok(await isDone(), command);
+    await page.locator('main :focus').waitFor();
+  };
 }

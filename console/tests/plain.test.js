@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
-import { createServer } from 'node:http';
+import { createServer, request } from 'node:http';
 import { after, afterEach, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { button, card, go, launch, open } from './browser.js';
+import { actor, button, card, go, launch, open } from './browser.js';
 import { ADDRESS, Cluster, until } from './cluster.js';
 
 /** @type {Cluster} */
@@ -31,29 +31,7 @@ after(async () => {
 const volume = (name) => cluster.api(`v1/volumes/${name}`);
 const dialog = () => page.getByRole('dialog');
 
-/**
- * Performs an action in the console, checks its effect, and then runs the command that the dialog
- * showed. Changes are idempotent, so that command succeeds only if it parses and asks for the same.
- * @param {string} name The button that opens the dialog.
- * @param {Record<string, string>} fields
- * @param {() => Promise<unknown>} isDone
- * @param {string} [undo] Runs before a command that refuses to be repeated.
- */
-async function act(name, fields, isDone, undo = 'true') {
-  await button(page, name).click();
-  for (const [label, value] of Object.entries(fields)) {
-    const field = dialog().getByLabel(label, { exact: true });
-    await (label === 'Node' ? field.selectOption(value) : field.fill(value));
-  }
-  const command = await dialog().locator('.equivalent code').innerText();
-  await dialog().locator('footer button').last().click();
-  const failure = dialog().getByRole('alert');
-  await until(async () => (await dialog().count()) === 0 || (await failure.count()) > 0);
-  assert.deepEqual(await failure.allInnerTexts(), []);
-  assert.ok(await isDone(), name);
-  await cluster.shell(`${undo}; ${command}`);
-  assert.ok(await isDone(), command);
-}
+const act = actor(() => ({ page, cluster }));
 
 test('a volume is created by keyboard alone', async () => {
   await page.getByText('The cluster is ready').waitFor();
@@ -108,7 +86,7 @@ test('each action on a volume works, and so does the command that it shows', asy
   await act('Delete', { 'Type copy to confirm': 'copy' }, isGone);
   await go(page, '#/volumes/db');
   await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
-  await button(page, 'Attach').waitFor();
+  await page.locator('button:focus', { hasText: 'Attach' }).waitFor();
   await act('Revert to db@monday', { 'Type db to confirm': 'db' }, async () => {
     const audit = /** @type {Api.AuditEntry[]} */ (await cluster.api('v1/audit'));
     return audit.some((entry) => entry.what.includes('/revert') && entry.outcome === 'done');
@@ -159,19 +137,6 @@ test('a volume is backed up, and restored from a backup and to a time', async ()
   await act('Restore to a time', fields, async () => (await source('then')).endsWith(`@${atMs}`));
   await go(page, '#/volumes/db');
   await act('Delete the backup db@first', { 'Type first to confirm': 'first' }, async () => !(await hasFirst()));
-});
-
-test('nodes and disks are cordoned and drained', async () => {
-  await page.getByRole('link', { name: 'Nodes' }).click();
-  const is = (/** @type {string} */ state) => async () => (await cluster.api('v1/nodes'))[2].scheduling_state === state;
-  await act('Cordon node3', {}, is('cordoned'));
-  await act('Drain node3', { 'Type node3 to confirm': 'node3' }, is('draining'));
-  await act('Uncordon node3', {}, is('schedulable'));
-  const disk = async () => (await cluster.api('v1/disks'))[2];
-  const name = `the disk ${(await disk()).path} of node3`;
-  await act(`Drain ${name}`, { 'Type node3 to confirm': 'node3' }, async () => (await disk()).draining);
-  await act(`Stop draining ${name}`, {}, async () => !(await disk()).draining);
-  assert.match(await card(page, 'node3').locator('.space small').innerText(), /B of .*iB$/);
 });
 
 test("claims are searchable, and users' text stays text", async () => {
@@ -245,9 +210,26 @@ test('another site can link to the console, but cannot frame it, call the API or
   assert.equal((await fetch(cluster.url(0), { headers })).status, 304);
 });
 
+test("the console works behind a proxy's prefix, also without its trailing slash", async (t) => {
+  const proxy = createServer((incoming, response) => {
+    const [, path] = /^\/tools\/holdfast\/*(.*)/.exec(incoming.url ?? '') ?? [];
+    if (path === undefined) return void response.writeHead(404).end();
+    const { method, headers } = incoming;
+    incoming.pipe(request(cluster.url(0) + path, { method, headers }, (reply) =>
+      reply.pipe(response.writeHead(reply.statusCode ?? 502, reply.headers))).on('error', () => response.destroy()));
+  }).listen(0, ADDRESS);
+  t.after(() => proxy.close());
+  await once(proxy, 'listening');
+  const { port } = /** @type {import('node:net').AddressInfo} */ (proxy.address());
+  const { page: proxied } = await open(browser, `http://${ADDRESS}:${port}/tools/holdfast?a=b#/volumes/db`);
+  await card(proxied, 'Details').waitFor();
+  assert.equal(proxied.url(), `http://${ADDRESS}:${port}/tools/holdfast/?a=b#/volumes/db`);
+  await proxied.close();
+});
+
 test('a hidden tab sends no requests', async () => {
   await go(page, '#/');
-  await page.getByText('All volumes are healthy').waitFor();
+  await page.getByText('The cluster is healthy').waitFor();
   const setHidden = (/** @type {boolean} */ value) => page.evaluate((value) => {
     Object.defineProperty(document, 'hidden', { value, configurable: true });
     document.dispatchEvent(new Event('visibilitychange'));
@@ -266,8 +248,8 @@ test('the page reports that its node has died, and another node shows the damage
   assert.ok(await button(page, 'Create volume').isDisabled());
   const link = await notice.getByRole('link', { name: 'node2' }).getAttribute('href');
   const other = await open(browser, link ?? '');
-  await card(other.page, 'Data safety').getByText(/reduced redundancy|in danger/).waitFor();
-  await card(other.page, 'Diagnosis').getByText('node1').first().waitFor();
+  await card(other.page, 'Data safety').getByText(/cluster needs attention|critical problem/).waitFor();
+  await card(other.page, 'Conditions').getByText('node1').first().waitFor();
   await go(other.page, '#/volumes/old');
   await other.page.locator('.replica.bad', { hasText: 'node1' }).waitFor();
   assert.deepEqual(other.problems, []);

@@ -43,7 +43,7 @@ const browser = await launch();
 const { page, problems } = await open(browser, 'about:blank');
 await time('overview, first load', async () => {
   await page.goto(cluster.url(0));
-  await page.getByText('All volumes are healthy').waitFor();
+  await page.getByText('The cluster is healthy').waitFor();
 });
 console.log(`CPU % of each node with the overview open: ${await cpu()}`);
 await time('volume list', () => go(page, '#/volumes').then(() => page.getByText(/^1–50 of/).waitFor()));

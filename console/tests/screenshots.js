@@ -82,9 +82,24 @@ for (const { layout, overview: { page } } of views) {
   await go(page, '#/');
 }
 
+await cluster.shell('holdfast node drain node3 --no-wait');
+for (const { layout, overview: { page }, volume } of views) {
+  await go(page, '#/nodes');
+  await card(page, 'node3').locator('.conditions .warn').first().waitFor();
+  await save(page, `drain-${layout}`);
+  await card(page, 'node2').getByRole('button', { name: 'Replace' }).click();
+  await save(page, `replace-${layout}`, false);
+  await go(page, '#/');
+  await button(volume.page, 'Change the limits of orders-db').click();
+  await save(volume.page, `limits-${layout}`, false);
+  await volume.page.keyboard.press('Escape');
+  await volume.page.getByLabel('Select after-upgrade').check();
+}
+await cluster.shell('holdfast node uncordon node3');
+
 cluster.kill(2);
 for (const { layout, overview, volume } of views) {
-  await overview.page.getByText('reduced redundancy').first().waitFor();
+  await overview.page.getByText('Some unreachable').waitFor();
   await save(overview.page, `overview-degraded-${layout}`);
   await card(volume.page, 'Engine and replicas').locator('.replica.bad').waitFor();
   await save(volume.page, `volume-degraded-${layout}`);

@@ -3,6 +3,7 @@
 import { Shell } from './components/shell.js';
 import { Empty, PageHeader } from './components/widgets.js';
 import { ApiError, rejection, setToken } from './lib/api.js';
+import { keepFocus } from './lib/focus.js';
 import { html } from './lib/html.js';
 import { route } from './lib/router.js';
 import { caller, may, openSession } from './lib/session.js';
@@ -76,5 +77,6 @@ addEventListener('keydown', (event) => {
 
 // A refused token is dropped at once, because repeated failures lock the user's address out.
 rejection.subscribe(() => rejection.value && setToken(null));
+keepFocus();
 render(html`<${App} />`, document.body);
 openSession().catch((error) => startFailure.set(error));

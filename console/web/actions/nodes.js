@@ -1,22 +1,24 @@
-// The actions on nodes and disks.
+// The actions on nodes, and what those on disks have in common with them.
 
 import { Notice, loaded } from '../components/widgets.js';
 import { command } from '../lib/command.js';
-import { bytes, plural, sentence } from '../lib/format.js';
+import { bytes, parseList, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
+import { caller } from '../lib/session.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
 
 /**
  * @param {{ operation: 'GET /v1/nodes/{node}/drain' | 'GET /v1/disks/{disk}/drain', path: Record<string, string> }} props
  */
-function DrainPreview({ operation, path }) {
-  return loaded(usePoll(operation, 60_000, { path }), ({ moves, stuck }) => html`
+export function DrainPreview({ operation, path }) {
+  return loaded(usePoll(operation, 60_000, { path }), ({ moves, stuck, warning }) => html`
     <p>
       ${plural(moves.length, 'replica')} with about ${bytes(moves.reduce((sum, it) => sum + it.bytes, 0))}
       ${' '}will move. Volumes stay in use.
     </p>
+    ${warning && html`<${Notice} tone="warn">${sentence(warning)}<//>`}
     ${stuck.length > 0 && html`
       <${Notice} tone="warn">
         <strong>${plural(stuck.length, 'replica')} cannot move.</strong>
@@ -67,29 +69,47 @@ export const uncordonNode = (node) => ({
   }),
 });
 
-/** @param {Api.DiskStatus} disk @returns {Action} */
-export const drainDisk = (disk) => ({
-  verb: 'Drain',
-  title: `Drain the disk ${disk.path} of ${disk.node}`,
-  about: html`<${DrainPreview} operation="GET /v1/disks/{disk}/drain" path=${{ disk: disk.id }} />`,
-  operation: 'POST /v1/disks/{disk}/drain',
-  confirm: disk.node,
-  plan: () => ({
-    command: command('disk drain', [disk.id], { 'no-wait': true }),
-    request: { path: { disk: disk.id } },
-    done: `The disk of ${disk.node} is draining.`,
+/** @param {Api.NodeStatus} node @returns {Action} */
+export const removeNode = (node) => ({
+  verb: 'Remove',
+  title: `Remove ${node.name}`,
+  about: 'The node and its disks leave the cluster for good. It must have no voting replicas and no attached ' +
+    'volumes, so drain it first.',
+  warning: node.name === caller.value?.node && 'This node serves the console. Continue on another node afterwards.',
+  operation: 'DELETE /v1/nodes/{node}',
+  fields: node.online ? [] : [
+    { name: 'force', label: 'The node is permanently lost', type: 'checkbox', hint: 'Its non-voting replicas are dropped.' },
+  ],
+  confirm: node.name,
+  plan: ({ force }) => ({
+    command: command('node remove', [node.name], { force: Boolean(force) }),
+    request: { path: { node: node.id }, query: { force: Boolean(force) } },
+    done: `Removed ${node.name}.`,
   }),
 });
 
-/** @param {Api.DiskStatus} disk @returns {Action} */
-export const cancelDiskDrain = (disk) => ({
-  verb: 'Stop drain',
-  title: `Stop draining the disk ${disk.path} of ${disk.node}`,
-  about: 'The disk keeps the replicas that have not moved yet, and accepts new ones.',
-  operation: 'DELETE /v1/disks/{disk}/drain',
-  plan: () => ({
-    command: command('disk drain', [disk.id], { cancel: true }),
-    request: { path: { disk: disk.id } },
-    done: `The disk of ${disk.node} accepts replicas again.`,
-  }),
+/**
+ * @param {'node' | 'disk'} kind
+ * @param {{ id: string, name?: string, tags?: string[] }} owner
+ * @param {string} title What the user calls it.
+ * @returns {Action}
+ */
+export const changeTags = (kind, { id, name = id, tags = [] }, title) => ({
+  verb: 'Tags',
+  submit: 'Save',
+  title: `Change the tags of ${title}`,
+  about: 'Volumes can require tags. If you remove a tag, the replicas that require it move away.',
+  operation: kind === 'node' ? 'POST /v1/nodes/{node}/tags' : 'POST /v1/disks/{disk}/tags',
+  fields: [{ name: 'tags', label: 'Tags', optional: true, value: tags.join(', '), hint: 'For example: ssd, room-2' }],
+  plan: (values) => {
+    const add = parseList(values.tags);
+    const remove = tags.filter((tag) => !add.includes(tag));
+    const lines = Object.entries({ tag: add, untag: remove })
+      .flatMap(([verb, list]) => (list.length > 0 ? command(`${kind} ${verb}`, [name, ...list]) : []));
+    return {
+      command: lines.join(' &&\n') || command(`${kind} tag`, [name, 'TAG']),
+      request: { path: { [kind]: id }, body: { add, remove } },
+      done: `Changed the tags of ${title}.`,
+    };
+  },
 });

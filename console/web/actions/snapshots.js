@@ -1,7 +1,11 @@
 // The actions on snapshots.
 
+import { Notice, Prose, loaded } from '../components/widgets.js';
 import { command } from '../lib/command.js';
-import { dateTime } from '../lib/format.js';
+import { bytes, dateTime, plural, sentence } from '../lib/format.js';
+import { html } from '../lib/html.js';
+import { usePoll } from '../lib/poll.js';
+import { may } from '../lib/session.js';
 import { cloneVolume, managedWarning } from './volumes.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
@@ -43,16 +47,38 @@ export const revertSnapshot = (snapshot, volume) => ({
   }),
 });
 
-/** @param {Api.SnapshotStatus} snapshot @returns {Action} */
-export const deleteSnapshot = (snapshot) => ({
-  verb: 'Delete',
-  title: `Delete ${fullName(snapshot)}`,
-  about: 'The snapshot is lost for good. Its clones keep their data.',
-  operation: 'DELETE /v1/snapshots/{snapshot}',
-  confirm: snapshot.name,
-  plan: () => ({
-    command: command('snapshot delete', [fullName(snapshot)]),
-    request: { path: { snapshot: snapshot.id } },
-    done: `Deleted ${fullName(snapshot)}.`,
-  }),
-});
+const PREVIEW = 'POST /v1/snapshot-deletions/preview';
+
+/** What the deletion of a set of snapshots would free. @param {{ snapshots: Api.SnapshotStatus[] }} props */
+export function DeletionPreview({ snapshots }) {
+  const preview = usePoll(PREVIEW, 60_000, { body: { snapshots: snapshots.map((it) => it.id) } });
+  // The deletion does not depend on its preview.
+  if (preview.error) return html`<p>The space that this frees is unknown. ${sentence(preview.error.message)}</p>`;
+  return may(PREVIEW) && loaded(preview, ({ freed_bytes, total_freed_bytes, clones, blocked }) => html`
+    <p>
+      Deleting ${plural(snapshots.length, 'snapshot')} frees <strong>${bytes(freed_bytes)}</strong> per replica,
+      ${' '}and ${bytes(total_freed_bytes)} in all.
+      ${clones.length > 0 && ` These clones keep the data that they share: ${clones.join(', ')}.`}
+    </p>
+    ${blocked.map((text) => html`<${Notice} tone="warn"><${Prose} text=${sentence(text)} /><//>`)}`);
+}
+
+/** @param {Api.SnapshotStatus[]} snapshots One or more, of one volume. @returns {Action} */
+export function deleteSnapshots(snapshots) {
+  const [first, ...others] = snapshots;
+  const what = others.length > 0 ? `${plural(snapshots.length, 'snapshot')} of ${first.volume}` : fullName(first);
+  const operation = 'DELETE /v1/snapshots/{snapshot}';
+  return {
+    verb: 'Delete',
+    title: `Delete ${what}`,
+    about: html`<p>A deleted snapshot is lost for good.</p><${DeletionPreview} snapshots=${snapshots} />`,
+    operation,
+    confirm: others.length > 0 ? first.volume : first.name,
+    plan: () => ({
+      command: command('snapshot delete', snapshots.map(fullName)),
+      request: { path: { snapshot: first.id } },
+      further: others.map((it) => [operation, { path: { snapshot: it.id } }]),
+      done: `Deleted ${what}.`,
+    }),
+  };
+}

@@ -2,7 +2,7 @@
 // that stays open never affects a later volume of the same name.
 
 import { command } from '../lib/command.js';
-import { bytes, parseSize, sizeArgument } from '../lib/format.js';
+import { bytes, parseList, parseSize, sizeArgument } from '../lib/format.js';
 import { volumeLink } from '../lib/router.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
@@ -52,7 +52,7 @@ export const createVolume = () => ({
   ],
   plan: ({ name, replicas, ...values }) => {
     const { size_bytes, argument } = size(values.size);
-    const [tags, encrypted] = [values.tags.split(/[\s,]+/).filter(Boolean), values.encrypted !== ''];
+    const [tags, encrypted] = [parseList(values.tags), values.encrypted !== ''];
     const options = { size: argument, replicas, tags: tags.join(','), encrypted };
     return {
       command: command('volume create', [name || 'NAME'], options),

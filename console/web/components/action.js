@@ -1,7 +1,7 @@
 // The button, the dialog and the confirmation that every change goes through.
 
 import { ApiError, call, lostSince } from '../lib/api.js';
-import { parseSize, sentence } from '../lib/format.js';
+import { parseSize, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { refreshAll } from '../lib/poll.js';
 import { route } from '../lib/router.js';
@@ -18,22 +18,26 @@ const TOAST_MS = 8000;
  * @typedef {object} Field
  * @property {string} name
  * @property {string} label
- * @property {'name' | 'size' | 'number' | 'text' | 'checkbox' | 'datetime-local'} [type]
+ * @property {'name' | 'path' | 'size' | 'number' | 'text' | 'checkbox' | 'datetime-local'} [type]
  * @property {[string, string][]} [options] The values and texts of a selection.
  * @property {string} [value]
  * @property {string} [hint]
  * @property {boolean} [optional]
+ * @property {[number, number]} [range] The least and the greatest value of a number.
  */
+/** @typedef {[Api.Operation, import('../lib/api.js').Arguments]} Step */
 /**
  * @typedef {object} Plan
  * @property {string} command The equivalent command line.
  * @property {import('../lib/api.js').Arguments} request
+ * @property {Step[]} [further] Requests that follow it in order. A retry skips those that succeeded.
  * @property {string} done What the user is told afterwards.
  * @property {string} [next] The page to open afterwards.
  */
 /**
  * @typedef {object} Action
  * @property {string} verb The text of its buttons.
+ * @property {string} [submit] The text of the dialog's button, if it differs.
  * @property {string} [icon]
  * @property {string} title
  * @property {View} about
@@ -94,6 +98,7 @@ function Dialog({ action }) {
   );
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState(/** @type {ApiError | null} */ (null));
+  const succeeded = useRef(/** @type {Set<string>} */ (new Set())).current;
   useLayoutEffect(() => dialog.current?.showModal(), []);
 
   const plan = action.plan(values);
@@ -110,7 +115,11 @@ function Dialog({ action }) {
     setBusy(true);
     setError(null);
     try {
-      const response = await call(action.operation, plan.request);
+      let response;
+      for (const step of [/** @type {Step} */ ([action.operation, plan.request]), ...(plan.further ?? [])]) {
+        if (!succeeded.has(JSON.stringify(step))) response = await call(...step);
+        succeeded.add(JSON.stringify(step));
+      }
       const { notice } = /** @type {{ notice?: string | null }} */ (response ?? {});
       const message = { done: plan.done, notice };
       toast.set(message);
@@ -145,11 +154,13 @@ function Dialog({ action }) {
             <${Copyable} text=${plan.command} />
           </div>`}
         ${error && html`<${Failure} error=${error} />`}
+        ${error && succeeded.size > 0 && html`
+          <p class="muted">${plural(succeeded.size, 'step')} succeeded before that. Try again to do the rest.</p>`}
         <footer class="buttons">
           <button type="button" onClick=${close}>${isBusy || blocked ? 'Close' : 'Cancel'}</button>
           ${!blocked && html`
             <button class=${confirm === undefined ? 'primary' : 'danger'} aria-busy=${isBusy}
-              autofocus=${inputs.length === 0} disabled=${!isConfirmed}>${action.verb}</button>`}
+              autofocus=${inputs.length === 0} disabled=${!isConfirmed}>${action.submit ?? action.verb}</button>`}
         </footer>
       </form>
     </dialog>`;
@@ -158,12 +169,13 @@ function Dialog({ action }) {
 /** The attributes of each type of field. @type {Record<string, object>} */
 const ATTRIBUTES = {
   name: { pattern: '[a-z0-9][a-z0-9\\-]{0,62}', title: 'Use up to 63 of a-z, 0-9 and "-".' },
+  path: { pattern: '/.*', title: 'Enter an absolute path.' },
   number: { type: 'number', min: 1 },
   'datetime-local': { type: 'datetime-local', step: 1 },
 };
 
 /** @param {{ field: Field, value: string, change: (value: string) => void }} props */
-function Input({ field: { name, label, type = 'text', options, hint, optional }, value, change }) {
+function Input({ field: { name, label, type = 'text', options, hint, optional, range }, value, change }) {
   /** @param {{ currentTarget: HTMLInputElement }} event */
   function onInput({ currentTarget: input }) {
     const isBadSize = type === 'size' && input.value !== '' && !parseSize(input.value);
@@ -180,8 +192,8 @@ function Input({ field: { name, label, type = 'text', options, hint, optional },
     : type === 'checkbox'
       ? html`<input ...${common} type="checkbox" checked=${value !== ''} />`
       : html`
-          <input ...${common} ...${ATTRIBUTES[type]} value=${value} required=${!optional}
-            autocomplete="off" autocapitalize="none" spellcheck=${false} />`;
+          <input ...${common} ...${ATTRIBUTES[type]} ...${range && { min: range[0], max: range[1] }}
+            value=${value} required=${!optional} autocomplete="off" autocapitalize="none" spellcheck=${false} />`;
   return html`
     <div class="field ${type}">
       <label for=${id}>${label}</label>${control}

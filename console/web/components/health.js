@@ -10,7 +10,7 @@ import { Badge, Meter } from './widgets.js';
 export const FILLS_SOON_S = 14 * 86_400;
 
 /** @type {Record<Api.HealthState, [Tone, string]>} */
-export const HEALTH = {
+const HEALTH = {
   healthy: ['good', 'Healthy'],
   rebuilding: ['info', 'Rebuilding'],
   degraded: ['warn', 'Degraded'],
@@ -49,14 +49,20 @@ export const Rebuild = ({ progress: { percent, bytes_per_s, left_s } }) => html`
     </small>
   </div>`;
 
-/** @param {{ used: number, size: number, limits?: Api.DiskLimits | null }} props */
-export function Capacity({ used, size, limits }) {
-  const value = size > 0 ? (100 * used) / size : 0;
-  const tone = value >= (limits?.full ?? 100) ? 'bad' : value >= (limits?.nearly_full ?? 100) ? 'warn' : 'info';
+/** The parts of a disk's capacity, which add up. @param {{ disk?: Api.DiskStatus }} props */
+export function Capacity({ disk }) {
+  if (disk?.used_bytes == null) return html`<span class="muted">No report</span>`;
+  const { used_bytes, snapshot_bytes, available_bytes, other_bytes, capacity_bytes, usage_level } = disk;
+  const tone = usage_level === 'full' ? 'bad' : usage_level === 'nearly-full' ? 'warn' : 'info';
   return html`
     <div class="gauge">
-      <${Meter} value=${value} tone=${tone} label="Used space" />
-      <small class="muted">${bytes(used)} of ${bytes(size)}</small>
+      <${Meter} value=${disk.used_percent ?? 0} tone=${tone} label="Used space" />
+      <small class="muted">
+        ${bytes(used_bytes)} used${snapshot_bytes ? ` (${bytes(snapshot_bytes)} by snapshots)` : ''},
+        ${' '}${bytes(available_bytes)} free
+        ${other_bytes ? html`, <span title="Other files on the file system, and reserves">${bytes(other_bytes)} other</span>` : ''}
+        , of ${bytes(capacity_bytes)}
+      </small>
     </div>`;
 }
 

@@ -9,6 +9,7 @@ import { signOut } from '../lib/session.js';
 import { useStore } from '../lib/store.js';
 import { theme, toggleTheme } from '../lib/theme.js';
 import { ActionHost } from './action.js';
+import { areaOf, problemsOf } from './conditions.js';
 import { Icon, Notice } from './widgets.js';
 
 /** @typedef {{ id: string, title: string, icon: string }} Link */
@@ -17,11 +18,9 @@ import { Icon, Notice } from './widgets.js';
 export function Shell({ links, current, caller, children }) {
   const [lostMs, isDark] = [useStore(lostSince), useStore(theme) === 'dark'];
   const [health, nodes] = [useHealth().data, useNodes().data ?? []];
+  const tally = (/** @type {string[]} */ ...areas) => problemsOf(health).filter((it) => areas.includes(areaOf(it))).length;
   /** @type {Record<string, number | undefined>} */
-  const problems = {
-    volumes: health && health.volumes.in_danger + health.volumes.degraded + health.volumes.rebuilding,
-    nodes: health && health.offline_nodes.length + health.failed_disks.length,
-  };
+  const problems = { volumes: tally('volume'), nodes: tally('cluster', 'node', 'disk'), protection: tally('target') };
   return html`
     <button class="skip" onClick=${() => document.querySelector('h1')?.focus()}>Skip to the content</button>
     <aside class="sidebar">
@@ -31,7 +30,7 @@ export function Shell({ links, current, caller, children }) {
           <a href="#/${id}" aria-current=${id === current ? 'page' : undefined}>
             <${Icon} name=${icon} /><span>${title}</span>
             ${Boolean(problems[id]) && html`
-              <b class="tally">${count(problems[id])}<span class="unseen"> with problems</span></b>`}
+              <b class="tally">${count(problems[id])}<span class="unseen"> unresolved</span></b>`}
           </a>`)}
       </nav>
       <footer>

@@ -33,7 +33,7 @@ export const PageHeader = ({ title, about, children }) => html`
 /** @param {{ title: string, aside?: View, children: View }} props */
 export const Card = ({ title, aside, children }) => html`
   <section class="card" aria-label=${title}>
-    <header><h2>${title}</h2><div class="buttons">${aside}</div></header>
+    <header><h2 tabindex="-1">${title}</h2><div class="buttons">${aside}</div></header>
     ${children}
   </section>`;
 

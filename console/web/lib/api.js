@@ -36,7 +36,7 @@ export function setToken(token) {
  * @property {Record<string, string>} [path] The values of the operation's `{parameters}`.
  * @property {Record<string, string | number | boolean | undefined>} [query]
  * @property {object} [body]
- * @property {boolean} [isSlow] The operation reads a backup target, and gets the time of a change.
+ * @property {boolean} [isSlow] The operation reads a backup target or block maps, and gets the time of a change.
  */
 
 /**

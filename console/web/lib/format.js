@@ -81,3 +81,6 @@ export function parseSize(text) {
   const rounded = Math.ceil(value / 4096) * 4096;
   return rounded > 0 && Number.isSafeInteger(rounded) ? rounded : undefined;
 }
+
+/** Parses a list that is separated by commas or spaces. @param {string} text */
+export const parseList = (text) => text.split(/[\s,]+/).filter(Boolean);

@@ -3,8 +3,9 @@
 import { createVolume } from '../actions/volumes.js';
 import { ActionButton } from '../components/action.js';
 import { IoCharts } from '../components/charts.js';
+import { Conditions } from '../components/conditions.js';
 import { Diagnosis } from '../components/explanation.js';
-import { Capacity, Forecast, HealthBadge, Rebuild } from '../components/health.js';
+import { Capacity, Forecast } from '../components/health.js';
 import { Verdict } from '../components/verdict.js';
 import { Ago, Card, PageHeader, loaded, table } from '../components/widgets.js';
 import { useActivity, useDisks, useHealth, useLog } from '../lib/data.js';
@@ -23,14 +24,14 @@ const link = ({ name }) => html`<a class="name" href=${volumeLink(name)}>${name}
 export function Overview() {
   const [health, activity, events] = [useHealth().data, useActivity(), useLog('GET /v1/events')];
   const disks = useDisks().data;
-  const faults = health ? [...health.offline_nodes, ...health.failed_disks] : [];
-  const trouble = [...faults, health?.stale && 'stale', health?.unhealthy[0]?.health.state].filter(Boolean).join();
+  const conditions = health?.conditions ?? [];
+  const omitted = (health?.condition_count ?? 0) - conditions.length;
   return html`
     <${PageHeader} title="Overview"><${ActionButton} action=${createVolume()} kind="primary" /><//>
     <${Verdict} />
-    ${health && health.unhealthy.length > 0 && html`
-      <${Card} title="Volumes that need attention" aside=${more('#/volumes?show=unhealthy', 'Show all')}>
-        ${unhealthy(health.unhealthy, activity.data)}
+    ${conditions.length > 0 && html`
+      <${Card} title="Conditions" aside=${omitted > 0 && html`<span class="muted">${count(omitted)} more are not listed</span>`}>
+        <${Conditions} conditions=${conditions} />
       <//>`}
     ${loaded(activity, ({ history }) => html`<${IoCharts} history=${history} />`)}
     ${activity.data && html`
@@ -38,27 +39,13 @@ export function Overview() {
         <${Card} title="Busiest volumes" aside=${more('#/volumes', 'All volumes')}>${busiest(activity.data)}<//>
         <${Card} title="Disks that fill first" aside=${more('#/nodes', 'All disks')}>${fullest(activity.data, disks)}<//>
       </div>`}
-    <${Diagnosis} trouble=${trouble} />
+    <${Diagnosis} />
     <${Card} title="Recent events" aside=${more('#/events', 'All events')}>
       ${loaded(events, (all) => table(all.slice(0, ROWS), entryKey, [
         ['Time', (event) => html`<${Ago} ms=${event.at_ms} />`, 'time'],
         ['Event', (event) => sentence(event.what)],
       ], 'Nothing has happened yet.'))}
     <//>`;
-}
-
-/** @param {Api.UnhealthyVolume[]} all @param {Api.Activity} [activity] */
-function unhealthy(all, activity) {
-  /** @param {Api.UnhealthyVolume} volume */
-  const state = ({ name, health }) => {
-    const rebuild = activity?.volumes.find((it) => it.name === name)?.rebuilds[0];
-    return rebuild ? html`<${Rebuild} progress=${rebuild.progress} />` : sentence(health.reason);
-  };
-  return table(all.slice(0, ROWS), (it) => it.name, [
-    ['Volume', link],
-    ['Health', (it) => html`<${HealthBadge} state=${it.health.state} />`],
-    ['State', state, 'wide'],
-  ], '');
 }
 
 /** @param {Api.Activity} activity */
@@ -74,13 +61,9 @@ function fullest({ disks }, statuses) {
   const share = (/** @type {Api.DiskActivity} */ it) => (it.used_bytes ?? 0) / (it.size_bytes || 1);
   const never = Number.MAX_SAFE_INTEGER;
   const ranked = disks.toSorted((a, b) => (a.full_in_s ?? never) - (b.full_in_s ?? never) || share(b) - share(a));
-  /** @param {Api.DiskActivity} disk */
-  const space = ({ id, used_bytes: used, size_bytes: size }) => used == null || size == null
-    ? html`<span class="muted">No report</span>`
-    : html`<${Capacity} used=${used} size=${size} limits=${statuses?.find((it) => it.id === id)?.limits} />`;
   return table(ranked.slice(0, ROWS - 1), (it) => it.id, [
     ['Node', (it) => html`<span class="name" title=${it.path}>${it.node}</span>`],
-    ['Space', space, 'space'],
+    ['Space', ({ id }) => html`<${Capacity} disk=${statuses?.find((it) => it.id === id)} />`, 'space'],
     ['Forecast', (it) => html`<${Forecast} disk=${it} />`],
   ], 'There are no disks yet.');
 }

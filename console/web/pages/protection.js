@@ -2,12 +2,14 @@
 // have no page of their own, so this is where they are brought back.
 
 import { restoreBackup, restoreTime } from '../actions/backups.js';
-import { cloneSnapshot, deleteSnapshot } from '../actions/snapshots.js';
+import { cloneSnapshot, deleteSnapshots } from '../actions/snapshots.js';
 import { rowActions } from '../components/action.js';
+import { Conditions, areaOf } from '../components/conditions.js';
 import { aboutSnapshot } from '../components/history.js';
 import { Transfers } from '../components/transfers.js';
 import { Ago, Card, Empty, Icon, PageHeader, Paged, loaded, table } from '../components/widgets.js';
 import { useStored } from '../lib/backups.js';
+import { useHealth } from '../lib/data.js';
 import { bytes, count, dateTime } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
@@ -19,8 +21,10 @@ const PAGE_SIZE = 15;
 export function Protection() {
   const transfers = usePoll('GET /v1/transfers', 5000).data ?? [];
   const stored = useStored(undefined, undefined);
+  const conditions = (useHealth().data?.conditions ?? []).filter((it) => areaOf(it) === 'target');
   return html`
     <${PageHeader} title="Protection" about="Snapshots undo mistakes. Backups also survive the loss of the cluster." />
+    <${Conditions} conditions=${conditions} />
     ${transfers.length > 0 && html`<${Card} title="Transfers"><${Transfers} transfers=${transfers} /><//>`}
     ${loaded(stored, (targets) => targets.length > 0 ? targets.map(targetCard) : html`
       <${Card} title="Backups">
@@ -66,7 +70,7 @@ function Snapshots() {
           : html`<a class="name" href=${volumeLink(it.volume)}>${it.volume}</a>`],
         ['Snapshot', (it) => html`${it.name}<small class="muted">${aboutSnapshot(it)}</small>`],
         ['Taken', (it) => html`<${Ago} ms=${it.created_ms} />`, 'wide nowrap'],
-        ['', (it) => it.state === 'ready' && rowActions([cloneSnapshot(it), deleteSnapshot(it)]), 'actions'],
+        ['', (it) => it.state === 'ready' && rowActions([cloneSnapshot(it), deleteSnapshots([it])]), 'actions'],
       ], 'There are no snapshots yet.'))}
       ${(next || tokens.length > 0) && html`
         <nav class="pager" aria-label="Pages of snapshots">

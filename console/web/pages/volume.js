@@ -2,23 +2,23 @@
 
 import { createBackup } from '../actions/backups.js';
 import { createSnapshot } from '../actions/snapshots.js';
+import { DEFAULT_WEIGHT, ZONE_RULES, setLimits, setPlacement, setReplicas } from '../actions/volume-settings.js';
 import { attachVolume, cloneVolume, deleteVolume, detachVolume, growVolume, moveEngine } from '../actions/volumes.js';
-import { ActionButton } from '../components/action.js';
+import { ActionButton, rowActions } from '../components/action.js';
 import { IoCharts } from '../components/charts.js';
+import { Conditions } from '../components/conditions.js';
 import { Diagnosis } from '../components/explanation.js';
-import { HEALTH, HealthBadge, usedBytes } from '../components/health.js';
+import { HealthBadge, usedBytes } from '../components/health.js';
 import { VolumeHistory } from '../components/history.js';
 import { Topology } from '../components/topology.js';
 import { Card, Copyable, Facts, Notice, PageHeader, loaded } from '../components/widgets.js';
 import { useTargets } from '../lib/backups.js';
 import { useActivity, useNodes } from '../lib/data.js';
-import { bytes, duration, plural, sentence } from '../lib/format.js';
+import { bytes, count, duration, plural, rate, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
 import { volumeLink } from '../lib/router.js';
 import { may } from '../lib/session.js';
-
-const ZONE_RULES = { soft: 'Different zones where possible', hard: 'Always different zones' };
 
 /** @param {{ name: string }} props */
 export function Volume({ name }) {
@@ -57,33 +57,32 @@ function actions(volume, nodes, targets) {
 
 /** @param {{ volume: Api.VolumeStatus, nodes: Api.NodeStatus[] }} props */
 function Details({ volume, nodes }) {
-  const { name, health, attached, placement, notes = [] } = volume;
+  const { name, attached, conditions = [], notes = [] } = volume;
   const activity = useActivity(name);
-  const isStuck = attached && volume.state !== 'serving';
-  const trouble = health?.state !== 'healthy' ? `${health?.state}` : isStuck ? 'not serving' : '';
-  const warnings = [placement?.problem, ...notes].flatMap((text) => text ?? []);
+  const settings = volume.phase === 'active' && !name.includes('@') &&
+    rowActions([setReplicas(volume), setPlacement(volume), setLimits(volume)]);
   return html`
-    ${health?.reason && html`<${Notice} tone=${HEALTH[health.state][0]}>${sentence(health.reason)}<//>`}
-    ${warnings.map((text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
+    <${Conditions} conditions=${conditions} />
+    ${notes.map((text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
     <div class="columns">
       <${Card} title="Engine and replicas"><${Topology} volume=${volume} nodes=${nodes} /><//>
-      <${Card} title="Details"><div class="body"><${Facts} entries=${facts(volume)} /></div><//>
+      <${Card} title="Details" aside=${settings}><div class="body"><${Facts} entries=${facts(volume)} /></div><//>
     </div>
     ${attached && may('GET /v1/activity') &&
       loaded(activity, ({ history }) => html`<${IoCharts} history=${history} />`)}
-    <${Diagnosis} volume=${name} trouble=${trouble} />
+    <${Diagnosis} volume=${name} />
     ${!name.includes('@') && html`<${VolumeHistory} volume=${volume} />`}`;
 }
 
 /** @param {Api.VolumeStatus} volume @returns {[string, import('../lib/html.js').View][]} */
 function facts(volume) {
-  const { attached, origin, placement, scrub, clients = [], labels = {} } = volume;
+  const { attached, origin, placement, qos, scrub, clients = [], labels = {} } = volume;
   const {
     'kubernetes-namespace': namespace, 'kubernetes-claim': claim, 'kubernetes-pods': pods, ...others
   } = labels;
   const used = usedBytes(volume);
   return [
-    ['Size', `${bytes(volume.size_bytes)}${used === undefined ? '' : `, ${bytes(used)} used`}`],
+    ['Size', `${bytes(volume.size_bytes)}${used === undefined ? '' : `, ${bytes(used)} used${volume.snapshots ? ' with its snapshots' : ''}`}`],
     ['Replicas', `${volume.replicas_wanted}, minimum ${volume.min_replicas}`],
     ['Namespace', namespace],
     ['Claim', claim],
@@ -91,7 +90,15 @@ function facts(volume) {
     ['NBD', attached?.uri && html`<${Copyable} text=${attached.uri} />`],
     ['iSCSI', attached?.iscsi && html`<${Copyable} text=${attached.iscsi} />`],
     ['Clients', clients.map((it) => `${it.machine} (${plural(it.connections, 'connection')})`).join(', ')],
-    ['Placement', placement && [ZONE_RULES[placement.zones], ...placement.tags.map((tag) => `tag ${tag}`)].join(', ')],
+    ['Placement', placement && [
+      ZONE_RULES[placement.zones], ...placement.tags.map((tag) => `tag ${tag}`), placement.local && 'a local replica',
+    ].filter(Boolean).join(', ')],
+    ['Limits', [
+      qos?.max_iops && `${count(qos.max_iops)} IOPS`,
+      qos?.max_bytes_per_s && rate(qos.max_bytes_per_s),
+      qos?.burst_seconds && `bursts of ${duration(qos.burst_seconds)}`,
+      qos?.weight && qos.weight !== DEFAULT_WEIGHT && `weight ${qos.weight}`,
+    ].filter(Boolean).join(', ') || 'None'],
     ['Encryption', volume.wrapped_by ? `Key wrapped by ${volume.wrapped_by}` : 'None'],
     ['Cloned from', origin && html`
       <a href=${volumeLink(origin.volume)}>${origin.volume}${origin.snapshot && `@${origin.snapshot}`}</a>`],
