@@ -5,6 +5,7 @@
 mod activity;
 mod backup;
 mod cluster;
+mod condition;
 mod disk;
 mod error;
 mod event;
@@ -27,6 +28,7 @@ pub use crate::operations::{cluster::*, diagnostics::*, disks::*, nodes::*, volu
 pub use activity::*;
 pub use backup::*;
 pub use cluster::*;
+pub use condition::*;
 pub use disk::*;
 pub use error::*;
 pub use event::*;

@@ -1,6 +1,7 @@
 //! `holdfast doctor`: checks whether this host suits a node, with or without a running one.
 
 mod backend;
+mod cluster;
 mod device;
 mod disks;
 mod flush;
@@ -98,6 +99,7 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
     }
     findings
         .extend(interrupts.run(async { Ok(peers::check(&config, &args.peer_api).await) }).await?);
+    findings.extend(interrupts.run(async { Ok(cluster::check(&config.data_dir).await) }).await?);
     let severity = findings.iter().map(|it| it.verdict.severity).max().unwrap_or(Severity::Ok);
     let report = Report { severity, config: file, findings };
     let text = match args.output.output {

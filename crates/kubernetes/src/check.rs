@@ -3,10 +3,7 @@
 use crate::Error;
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{
-        HealthState, NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase,
-        VolumeStatus,
-    },
+    types::{NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase, VolumeStatus},
 };
 
 /// Volumes that a refusal names.
@@ -66,7 +63,7 @@ impl Check {
             }
             Self::Healthy => {
                 let in_sync = volume.replicas.iter().filter(|copy| copy.holds_all()).count();
-                volume.health.state != HealthState::Healthy && in_sync < status.nodes.len()
+                in_sync < status.nodes.len().min(volume.replicas_wanted.into())
             }
             Self::Empty => true,
         };

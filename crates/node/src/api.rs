@@ -14,7 +14,6 @@ mod events;
 mod feature_level;
 mod from_peer;
 mod grants;
-mod health;
 mod labels;
 mod moves;
 pub(crate) mod nodes;
@@ -178,6 +177,7 @@ impl ClusterApi for ApiService {
                 listeners: self.listeners.clone(),
                 cluster: view.cluster(),
                 feature_level: self.member.meta.cluster().map(|_| level),
+                conditions: Some(view.conditions.listed()),
                 nodes: view.nodes(),
                 disks: view.disks(),
                 volumes: view.volumes(|it| !it.is_internal()),

@@ -1,12 +1,13 @@
 //! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
 pub(crate) mod events;
+mod failures;
 mod queries;
 mod reports;
 mod snapshot_queries;
 pub(crate) mod work;
 
-pub(crate) use queries::REPORT_MAX;
+pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;
 
@@ -37,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) shard: ShardHandle,
     pub(crate) events: EventLog,
     pub(crate) work: Arc<work::WorkCounters>,
+    pub(crate) failures: Arc<failures::Failures>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -57,6 +59,7 @@ impl Cluster {
             shard,
             events,
             work: Arc::default(),
+            failures: Arc::default(),
             links,
             local: Arc::default(),
         }

@@ -42,8 +42,6 @@ pub(crate) struct NodeHandles {
     pub(crate) rules: RepairPolicy,
     /// The tags of this node and its disks.
     pub(crate) placement: PlacementConfig,
-    /// How many distinct seeds this node was started with.
-    pub(crate) seed_count: usize,
 }
 
 impl NodeContext {

@@ -1,14 +1,13 @@
-//! Measures this node for live figures and diagnoses (ADR 0055). Except for one reading of the disk
-//! usage per minute, nothing is measured until a caller asks.
+//! Measures this node for live figures (ADR 0055), and holds the rules for conditions (ADR 0072).
 
 pub(crate) mod diagnosis;
 mod exceptions;
 mod forecast;
+pub(crate) mod history;
 mod probe;
 mod sampler;
 mod shared;
 
-pub(crate) use exceptions::from_report as exceptions_from_report;
 pub(crate) use forecast::full_in_s;
 pub(crate) use probe::WINDOW as PROBE_WINDOW;
 pub(crate) use shared::Shared;
@@ -16,14 +15,15 @@ pub(crate) use shared::Shared;
 use crate::{
     cluster::Cluster,
     frontends::admission::ConnectionLimiter,
-    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions, ThrottledSample},
+    peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions, HealthHistory, ThrottledSample},
     storage::disks::DiskInventory,
 };
 use holdfast_engine::runtime::{DiskStatus, ShardGone};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::sync::watch;
 
 /// Nodes that ask within this time share one census.
-const EXCEPTIONS_AGE_MAX: Duration = Duration::from_secs(1);
+const EXCEPTIONS_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// The measuring instruments of a node.
 pub(crate) struct Diagnostics {
@@ -33,16 +33,26 @@ pub(crate) struct Diagnostics {
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     /// [`forecast::UsageHistory::record`] must run as a task.
     pub(crate) usage: Arc<forecast::UsageHistory>,
+    /// The seeds that this node was started with.
+    pub(crate) seeds: BTreeSet<String>,
+    /// The result of this node's last survey, or its copy of the leader's.
+    pub(crate) history: watch::Sender<Arc<HealthHistory>>,
 }
 
 impl Diagnostics {
-    pub(crate) fn new(disks: DiskInventory, connections: ConnectionLimiter) -> Self {
+    pub(crate) fn new(
+        disks: DiskInventory,
+        connections: ConnectionLimiter,
+        seeds: &[String],
+    ) -> Self {
         Self {
             disks,
             connections,
             sampler: sampler::Sampler::default(),
             exceptions: Shared::default(),
             usage: Arc::default(),
+            seeds: seeds.iter().cloned().collect(),
+            history: watch::Sender::default(),
         }
     }
 
@@ -62,6 +72,13 @@ impl Diagnostics {
                 let mut report = probe::run(cluster, volumes, peers).await?;
                 report.connection_limit = self.connections.exhausted();
                 DiagnosticsResponse::Probe(report)
+            }
+            DiagnosticsQuery::Vitals => DiagnosticsResponse::Vitals(self.vitals(cluster).await?),
+            DiagnosticsQuery::History { known_ms } => {
+                let history = self.history.borrow().clone();
+                DiagnosticsResponse::History(
+                    (history.at_ms != known_ms).then(|| (*history).clone()),
+                )
             }
             DiagnosticsQuery::Throttled(volume) => {
                 let engine = cluster.shard.status_of(vec![volume]).await?.volumes.pop();

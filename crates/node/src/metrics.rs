@@ -15,7 +15,7 @@ mod shards;
 mod text;
 mod volumes;
 
-pub(crate) use cluster::Survey;
+pub(crate) use cluster::{Survey, SurveyedVolume};
 
 use crate::{
     context::NodeContext,

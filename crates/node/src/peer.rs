@@ -7,6 +7,7 @@ mod diagnostics_query;
 mod error;
 #[cfg(test)]
 mod golden;
+mod health_query;
 mod listener;
 mod pool;
 mod query;
@@ -22,6 +23,7 @@ pub(crate) use diagnostics_query::{
     VolumeSample, VolumeTrace,
 };
 pub(crate) use error::QueryError;
+pub(crate) use health_query::{HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use pool::PeerPool;
 pub(crate) use query::{

@@ -3,7 +3,7 @@
 use crate::{Error, Share};
 use holdfast_api::{
     client::Client,
-    types::{AttachVolume, ChangeLabels, Expect, VolumeStatus},
+    types::{AttachVolume, ChangeLabels, Expect, SHARE_STATE_LABEL, VolumeStatus},
 };
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 const YIELD_LABEL: &str = "share-yield";
 /// A server that has not stopped by then is fenced. This exceeds its limit for a clean unmount.
 const YIELD_MAX: Duration = Duration::from_secs(20);
+
+/// The characters of an error that are reported, because all labels of a volume share 4 KiB.
+const ERROR_CHARS_MAX: usize = 200;
 
 /// Whether this machine should serve a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +108,15 @@ fn yield_request(volume: &VolumeStatus) -> String {
 /// Whether a successor waits for the end of the volume's current attachment.
 pub(crate) fn must_yield(volume: &VolumeStatus) -> bool {
     volume.labels.get(YIELD_LABEL) == Some(&yield_request(volume))
+}
+
+/// Tells the cluster that the server of `attachment` runs or, unless `error` is empty, has failed.
+pub(crate) async fn report(client: &Client, volume: &VolumeStatus, attachment: u64, error: &str) {
+    let error = error.replace(char::is_control, " ");
+    let state = format!("{}/{attachment}/{error:.ERROR_CHARS_MAX$}", volume.id);
+    if volume.labels.get(SHARE_STATE_LABEL) != Some(&state) {
+        label(client, volume, SHARE_STATE_LABEL, state).await;
+    }
 }
 
 /// Sets a label. Callers compare it at each poll, and so try again after a failure.

@@ -98,12 +98,15 @@ impl Server {
             let pause = match attempt.await {
                 Ok((slot, volume)) => {
                     logged.clear();
-                    match running.serve(&slot, &volume, stop.as_mut()).await {
-                        Ok(()) => return slot.release(client).await,
-                        Err(error) => tracing::warn!(%error, "the NFS server has stopped"),
-                    }
+                    let Err(error) = running.serve(&slot, &volume, stop.as_mut()).await else {
+                        return slot.release(client).await;
+                    };
+                    tracing::warn!(%error, "the NFS server has stopped");
                     // The next attempt tries again, and logs the cause.
                     drop(slot.release(client).await);
+                    let error = error.to_string();
+                    let report = claim::report(client, &volume, volume.attachment, &error);
+                    drop(timeout(FAILURE_PAUSE, report).await);
                     FAILURE_PAUSE
                 }
                 Err(error) => {
@@ -154,7 +157,7 @@ impl Running {
                 Err(Error::Waiting("this machine has lost contact with the cluster".to_owned()))
             }
             error = watch_device(&self.share.volume) => Err(error),
-            () = self.watch_volume(&device, &root) => {
+            () = self.watch_volume(&device, &root, attachment) => {
                 self.gate.drain().await;
                 Err(Error::Waiting("another machine is taking over".to_owned()))
             }
@@ -208,7 +211,7 @@ impl Running {
     }
 
     /// Grows the file system with the volume. Returns when a successor is waiting.
-    async fn watch_volume(&self, device: &ListedDevice, root: &Path) {
+    async fn watch_volume(&self, device: &ListedDevice, root: &Path, attachment: u64) {
         let client = &self.settings.client;
         let mut failed_bytes = 0;
         loop {
@@ -217,6 +220,7 @@ impl Running {
             if claim::must_yield(&volume) {
                 return;
             }
+            claim::report(client, &volume, attachment, "").await;
             let size_bytes = volume.size_bytes;
             let label = size_bytes.to_string();
             if volume.labels.get(SIZE_LABEL) == Some(&label) || size_bytes == failed_bytes {

@@ -20,7 +20,7 @@ operations! {
     fn activity(query filter: ActivityFilter) -> Json<Activity>
         = Route::get("/v1/activity").roles(&[Viewer, Operator]);
 
-    /// Counts the volumes by health, and lists the volumes, nodes and disks that need attention. It
+    /// Lists the conditions of the cluster, and counts the volumes in each state of health. It
     /// may be polled every second, and is up to five seconds old.
     fn health_summary() -> Json<HealthSummary>
         = Route::get("/v1/health").roles(&[Viewer, Operator]);

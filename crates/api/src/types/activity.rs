@@ -1,6 +1,6 @@
 //! Live figures of volumes, nodes and disks, and the summary of the cluster's health.
 
-use super::{FillStatus, Health, HealthState};
+use super::{Condition, FillStatus, Health, HealthState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -193,6 +193,12 @@ pub struct HealthSummary {
     /// Set when the metadata group has no quorum, with the reason. Changes are then refused, and
     /// attached volumes keep serving.
     pub stale: Option<String>,
+    /// The conditions, the worst first. Of those about volumes, each category has at most 100.
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
+    /// The number of conditions, including those that are not listed.
+    #[serde(default)]
+    pub condition_count: u64,
 }
 
 /// Numbers of volumes by health. Their sum is the number of volumes.

@@ -1,6 +1,9 @@
 //! The cluster and its nodes.
 
-use super::{DiskStatus, FeatureLevelStatus, Role, SecurityStatus, VolumePhase, VolumeStatus};
+use super::{
+    Cause, Condition, DiskStatus, FeatureLevelStatus, Role, SecurityStatus, VolumePhase,
+    VolumeStatus,
+};
 use crate::Caller;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -33,6 +36,9 @@ pub struct Status {
     /// The temporary volumes through which the cluster reads snapshots, such as for a backup.
     #[serde(default)]
     pub internal_volumes: Vec<VolumeStatus>,
+    /// The conditions, as in `GET /v1/health`. Releases before 0.6 do not report them.
+    #[serde(default)]
+    pub conditions: Option<Vec<Condition>>,
 }
 
 impl Status {
@@ -45,6 +51,12 @@ impl Status {
             });
             self.internal_volumes.clear();
             self.disks.clear();
+            if let Some(conditions) = &mut self.conditions {
+                let of_nodes = [Cause::NodeDown, Cause::NetworkPartition, Cause::MetadataQuorum];
+                conditions.retain(|it| of_nodes.contains(&it.cause));
+                conditions.iter_mut().for_each(|it| it.volumes.clear());
+                conditions.extend(self.volumes.iter().flat_map(|it| it.conditions.clone()));
+            }
             self.security.warnings.clear();
             self.security.expiry_warnings.clear();
         }

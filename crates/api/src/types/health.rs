@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 pub struct Health {
     /// The overall health.
     pub state: HealthState,
-    /// A one-sentence explanation; empty when the volume is healthy.
+    /// The explanation and the remedy; empty when the volume is healthy.
     pub reason: String,
 }
 

@@ -1,6 +1,8 @@
 //! Volumes and their replicas.
 
-use super::{CloneOrigin, FillStatus, Health, Placement, ScrubStatus, VolumeBackups, VolumeQos};
+use super::{
+    CloneOrigin, Condition, FillStatus, Health, Placement, ScrubStatus, VolumeBackups, VolumeQos,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -67,9 +69,12 @@ pub struct VolumeStatus {
     /// not in lists.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// Whether it has all the replicas that it should have.
+    /// A summary of its conditions about availability and redundancy.
     #[serde(default)]
     pub health: Health,
+    /// The conditions whose subject it is, the worst first.
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
     /// Its scrub status. Reported for a single served volume, not in lists.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,

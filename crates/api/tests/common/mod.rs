@@ -85,6 +85,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         relays: Vec::new(),
         moves_to: None,
         health: Default::default(),
+        conditions: Vec::new(),
         scrub: None,
         placement: Default::default(),
         origin: None,
@@ -107,6 +108,7 @@ pub(crate) fn status() -> Status {
         nodes: Vec::new(),
         disks: Vec::new(),
         volumes: vec![volume("demo")],
+        conditions: None,
         internal_volumes: Vec::new(),
     }
 }

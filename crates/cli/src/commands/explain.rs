@@ -2,7 +2,7 @@
 
 use super::show;
 use crate::{
-    args::{ApiArgs, Output},
+    args::{ApiArgs, Output, time},
     failure::Failure,
 };
 use holdfast_api::{
@@ -51,6 +51,9 @@ pub(super) fn text(explanation: &Explanation, width: usize) -> String {
         };
         out += &wrapped(severity, &finding.summary, width);
         out += &aligned(&finding.evidence, width);
+        if finding.since_ms > 0 {
+            out += &format!("  Observed since {}\n", time::show(finding.since_ms));
+        }
         if !finding.volumes.is_empty() {
             out += &wrapped("  Affected volumes include: ", &finding.volumes.join(", "), width);
         }

@@ -5,9 +5,9 @@ use crate::{
     args::{ApiArgs, Output},
     failure::Failure,
 };
-use holdfast_api::types::{DiskFullness, HealthState, Status, Transfer, VolumePhase};
+use holdfast_api::types::{DiskFullness, HealthState, Status, SubjectKind, Transfer, VolumePhase};
 use holdfast_types::text::printable;
-use std::{fmt::Write, process::ExitCode};
+use std::{collections::BTreeSet, fmt::Write, process::ExitCode};
 
 /// The most names that the verdict lists for one kind of problem.
 const NAMED_MAX: usize = 5;
@@ -29,8 +29,8 @@ pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failu
 fn table(status: &Status, transfers: &[Transfer]) -> String {
     let cluster = &status.cluster;
     let mut out = match &cluster.id {
-        Some(id) => format!("{}\n\ncluster {id}", verdict(status, transfers)),
-        None => format!("{}\n\nno cluster yet", verdict(status, transfers)),
+        Some(id) => format!("{}\n\ncluster {id}", verdict(status)),
+        None => format!("{}\n\nno cluster yet", verdict(status)),
     };
     // Writing to a String cannot fail.
     let _ = match &cluster.leader {
@@ -82,14 +82,8 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
 }
 
 /// One line that says that the cluster is healthy, or what is wrong with it.
-fn verdict(status: &Status, transfers: &[Transfer]) -> String {
-    let mut problems = Vec::new();
-    if status.cluster.stale.is_some() {
-        problems.push("this node has no working metadata group".to_owned());
-    }
-    for (kind, names) in affected(status, transfers) {
-        problems.push(format!("{kind}: {}", listed(&names)));
-    }
+fn verdict(status: &Status) -> String {
+    let problems = problems(status).unwrap_or_else(|| problems_of_earlier_release(status));
     if !problems.is_empty() {
         return format!("NOT HEALTHY: {}\n{EXPLAIN_HINT}", problems.join("; "));
     }
@@ -101,48 +95,50 @@ fn verdict(status: &Status, transfers: &[Transfer]) -> String {
     )
 }
 
-/// The names of the nodes, disks and volumes that have a problem, grouped by problem.
-fn affected(status: &Status, transfers: &[Transfer]) -> Vec<(&'static str, Vec<String>)> {
-    let mut groups: Vec<(&'static str, Vec<String>)> = Vec::new();
-    let mut add =
-        |kind: &'static str, name: String| match groups.iter().position(|group| group.0 == kind) {
-            Some(at) => groups[at].1.push(name),
-            None => groups.push((kind, vec![name])),
-        };
-    for node in &status.nodes {
-        if !node.online {
-            add("offline nodes", node.name.clone());
-        } else if node.metadata_fault.is_some() {
-            add("nodes with a metadata fault", node.name.clone());
+/// Each category of condition with its subjects, or `None` if the node reports no conditions.
+fn problems(status: &Status) -> Option<Vec<String>> {
+    // The list is cut in a large cluster, but each volume has all its own conditions.
+    let all = status
+        .conditions
+        .as_ref()?
+        .iter()
+        .chain(status.volumes.iter().flat_map(|it| &it.conditions));
+    let mut groups: Vec<(&str, BTreeSet<String>)> = Vec::new();
+    for condition in all.filter(|it| it.is_problem()) {
+        let subject = &condition.subject;
+        let disk = status
+            .disks
+            .iter()
+            .find(|it| subject.kind == SubjectKind::Disk && it.id == subject.name);
+        let name =
+            disk.map_or_else(|| subject.name.clone(), |it| format!("{} on {}", it.path, it.node));
+        match groups.iter_mut().find(|(category, _)| *category == condition.category) {
+            Some((_, names)) => _ = names.insert(name),
+            None => groups.push((&condition.category, [name].into())),
         }
     }
-    for disk in &status.disks {
-        let kind = match disk.fullness {
-            _ if disk.failure.is_some() => "failed disks",
-            DiskFullness::Full => "full disks",
-            DiskFullness::NearlyFull => "nearly full disks",
-            DiskFullness::Room => continue,
-        };
-        add(kind, format!("{} on {}", printable(&disk.path), disk.node));
-    }
-    for volume in &status.volumes {
-        let is_served = volume.attached.is_none() || volume.state == "serving";
-        let kind = match (&volume.phase, volume.health.state) {
-            (VolumePhase::Deleting, _) => continue,
-            _ if !is_served => "attached volumes that are not serving",
-            (_, HealthState::InDanger) => "volumes in danger",
-            (_, HealthState::Degraded) => "degraded volumes",
-            (_, HealthState::Rebuilding) => "rebuilding volumes",
-            (_, HealthState::Unknown) => "volumes of unknown health",
-            (_, HealthState::Healthy) => continue,
-        };
-        add(kind, volume.name.clone());
-    }
-    for volume in &status.volumes {
-        summary::problems(volume, transfers).iter().for_each(|kind| add(kind, volume.name.clone()));
-    }
-    groups.sort_by_key(|(kind, _)| *kind == summary::DAMAGED);
-    groups
+    let line = |(category, names): (&str, BTreeSet<String>)| match listed(&Vec::from_iter(names)) {
+        names if names.is_empty() => category.to_owned(),
+        names => format!("{category}: {}", printable(&names)),
+    };
+    Some(groups.into_iter().map(line).collect())
+}
+
+/// A node before release 0.6 has no conditions, so this only points to the rows of the tables.
+fn problems_of_earlier_release(status: &Status) -> Vec<String> {
+    let nodes = status.nodes.iter().filter(|it| !it.online || it.metadata_fault.is_some());
+    let disks =
+        status.disks.iter().filter(|it| it.failure.is_some() || it.fullness != DiskFullness::Room);
+    let volumes = status.volumes.iter().filter(|it| it.phase == VolumePhase::Active).filter(|it| {
+        it.health.state != HealthState::Healthy
+            || it.attached.is_some() && it.state != "serving"
+            || !it.backups.errors.is_empty()
+    });
+    let names =
+        nodes.map(|it| &it.name).chain(disks.map(|it| &it.path)).chain(volumes.map(|it| &it.name));
+    let names: Vec<_> = names.map(|name| printable(name).to_string()).collect();
+    let rows = (!names.is_empty()).then(|| format!("see {} below", listed(&names)));
+    status.cluster.stale.clone().into_iter().chain(rows).collect()
 }
 
 pub(super) fn listed(names: &[String]) -> String {

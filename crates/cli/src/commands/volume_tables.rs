@@ -183,6 +183,10 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
         let reason = if health.reason.is_empty() { "" } else { ": " };
         let _ = writeln!(out, "health     {}{reason}{}", health.state.as_str(), health.reason);
     }
+    for condition in volume.conditions.iter().filter(|it| it.is_problem() && it.health().is_none())
+    {
+        let _ = writeln!(out, "warning    {}", condition.summary);
+    }
     for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
     {
         let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));

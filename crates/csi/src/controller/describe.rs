@@ -6,8 +6,8 @@ use crate::{
     proto, topology,
 };
 use holdfast_api::types::{
-    BackupStatus, HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus, VolumePhase,
-    VolumeStatus,
+    BackupStatus, Cause, HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus,
+    VolumePhase, VolumeStatus,
 };
 use holdfast_kubernetes::ShareRecord;
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
@@ -77,22 +77,31 @@ pub(super) fn published(volume: &VolumeStatus, share: Option<&ShareRecord>) -> V
     }
 }
 
-/// What is wrong with a volume.
+/// A volume's conditions. Those about its health share an entry, whose reason is that health. Each
+/// other cause has one entry, because the specification allows each reason only once.
 pub(super) fn health(volume: &VolumeStatus) -> proto::VolumeHealth {
-    let status = match volume.health.state {
-        HealthState::Healthy | HealthState::Unknown => None,
-        HealthState::Rebuilding | HealthState::Degraded => Some(VolumeHealthErrorType::Degraded),
-        HealthState::InDanger if volume.state == "serving" || volume.state == "detached" => {
-            Some(VolumeHealthErrorType::Degraded)
+    let entry = |is_inaccessible, reason: String, message: &String| VolumeHealthEntry {
+        status: match is_inaccessible {
+            true => VolumeHealthErrorType::Inaccessible as i32,
+            false => VolumeHealthErrorType::Degraded as i32,
+        },
+        reason,
+        message: message.clone(),
+    };
+    let (health, mut health_statuses) = (&volume.health, Vec::new());
+    if !matches!(health.state, HealthState::Healthy | HealthState::Unknown) {
+        let blocking = [Cause::NotServing, Cause::KeyUnavailable, Cause::ReplicaQuorum];
+        let is_blocked = volume.conditions.iter().any(|it| blocking.contains(&it.cause))
+            // A node before release 0.6 reports only the state.
+            || volume.attached.is_some() && volume.state != "serving";
+        health_statuses.push(entry(is_blocked, health.state.as_str().to_owned(), &health.reason));
+    }
+    for other in volume.conditions.iter().filter(|it| it.is_problem() && it.health().is_none()) {
+        let reason = other.cause.to_string();
+        if health_statuses.iter().all(|it| it.reason != reason) {
+            health_statuses.push(entry(other.cause == Cause::Share, reason, &other.summary));
         }
-        HealthState::InDanger => Some(VolumeHealthErrorType::Inaccessible),
-    };
-    let entry = |status: VolumeHealthErrorType| VolumeHealthEntry {
-        status: status as i32,
-        reason: volume.health.state.as_str().to_owned(),
-        message: volume.health.reason.clone(),
-    };
-    let health_statuses = status.into_iter().map(entry).collect();
+    }
     proto::VolumeHealth { volume_id: VolumeHandle::of(volume), health_statuses }
 }
 

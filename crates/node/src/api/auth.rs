@@ -221,7 +221,7 @@ async fn renew(member: &NodeContext, from: u64) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-fn waits_for(member: &NodeContext) -> Vec<String> {
+pub(super) fn waits_for(member: &NodeContext) -> Vec<String> {
     let catalogue = member.catalogue();
     let due = catalogue
         .trust_store()

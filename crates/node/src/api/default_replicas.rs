@@ -26,7 +26,7 @@ pub(super) fn wanted(member: &NodeContext, catalogue: &Catalogue) -> u8 {
     let group = member.meta.status();
     let joined = group.voters.iter().chain(&group.learners);
     let joined = joined.filter(|node| !catalogue.was_removed(**node)).count();
-    let seeds = member.seed_count.saturating_sub(catalogue.removed_nodes());
+    let seeds = member.diagnostics.seeds.len().saturating_sub(catalogue.removed_nodes());
     registered.len().max(joined).max(seeds).clamp(1, REPLICAS_DEFAULT) as u8
 }
 

@@ -4,7 +4,7 @@ mod activity;
 mod evidence;
 mod health_summary;
 
-use super::{ApiService, errors};
+use super::{ApiService, errors, view::ClusterView};
 use crate::{
     cluster::REPORT_MAX,
     context::NodeContext,
@@ -25,7 +25,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Callers share a load sample for this long. One that polls every second always gets a new one.
 const LOAD_AGE_MAX: Duration = Duration::from_millis(700);
-/// Callers share a health summary for this long, because it visits every volume in the catalogue.
+/// A health summary visits every volume in the catalogue, so callers share it for this long for
+/// each volume, within the following bounds.
+const HEALTH_AGE_PER_VOLUME: Duration = Duration::from_millis(10);
+const HEALTH_AGE_MIN: Duration = Duration::from_millis(200);
 const HEALTH_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// The results that all callers of this node's API share.
@@ -42,8 +45,10 @@ impl ApiService {
         self.diagnostics.load.get(LOAD_AGE_MAX, ClusterLoad::collect(&self.member)).await
     }
 
-    async fn cluster_health(&self, age_max: Duration) -> Arc<ClusterHealth> {
-        self.diagnostics.health.get(age_max, ClusterHealth::collect(&self.member)).await
+    async fn cluster_health(&self) -> Arc<ClusterHealth> {
+        let age = HEALTH_AGE_PER_VOLUME * self.member.catalogue().volume_count() as u32;
+        let collect = async { ClusterHealth::new(ClusterView::of_health(&self.member, &[]).await) };
+        self.diagnostics.health.get(age.clamp(HEALTH_AGE_MIN, HEALTH_AGE_MAX), collect).await
     }
 }
 
@@ -53,22 +58,20 @@ impl DiagnosticsApi for ApiService {
         Box::pin(async move {
             let only = filter.volume.as_ref().map(|name| errors::volume(&self.member, name));
             let only = only.transpose()?.map(|volume| volume.id);
-            let (load, health) =
-                tokio::join!(self.cluster_load(), self.cluster_health(HEALTH_AGE_MAX));
+            let (load, health) = tokio::join!(self.cluster_load(), self.cluster_health());
             Ok(load.activity(&self.member, &health, only, &filter))
         })
     }
 
     fn health_summary(&self) -> ServiceFuture<'_, HealthSummary> {
-        Box::pin(async { Ok(self.cluster_health(HEALTH_AGE_MAX).await.summary.clone()) })
+        Box::pin(async { Ok(self.cluster_health().await.summary.clone()) })
     }
 
     fn explain_cluster(&self) -> ServiceFuture<'_, Explanation> {
         Box::pin(async {
             let explain = async {
-                let (load, health) =
-                    tokio::join!(self.cluster_load(), self.cluster_health(Duration::ZERO));
-                diagnosis::diagnose(&evidence::of_cluster(&self.member, &load, &health).await)
+                let load = self.cluster_load().await;
+                diagnosis::diagnose(&evidence::of_cluster(&self.member, &load).await)
             };
             let shared = self.diagnostics.explanation.get(Duration::from_millis(100), explain);
             Ok(shared.await.as_ref().clone())

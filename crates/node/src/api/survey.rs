@@ -1,40 +1,120 @@
-//! The background work for the metrics page, which keeps scrapes from querying other nodes.
+//! The background survey. It dates conditions, notices stalled tasks, records events, and keeps
+//! scrapes from querying other nodes (ADRs 0057 and 0072).
 
-use super::{ApiService, view::ClusterView};
-use crate::{cluster::QUORUM_SILENT_MS_MAX, metrics::Survey};
-use std::time::{Duration, Instant};
+mod tasks;
+
+use super::{
+    ApiService,
+    diagnostics::ask,
+    view::{ClusterView, has_health, shown_name},
+};
+use crate::{
+    cluster::{QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope},
+    diagnostics::history,
+    metrics::{Survey, SurveyedVolume},
+    peer::{DiagnosticsQuery, DiagnosticsResponse, QueryError},
+};
+use holdfast_types::{DiskId, NodeId};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 use tokio::time::sleep;
 
-/// How often a node checks whether it has to report for the cluster.
-const ROLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest pause between two surveys.
+/// How often a node copies the leader's history or, if it surveys, looks for failures.
+const TICK: Duration = Duration::from_secs(1);
+/// The shortest pause between two surveys, unless a node or a disk has failed or returned.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// The pause after a survey, for each volume in it. Surveys therefore examine 50 volumes a second
-/// on average, however many there are.
-const PAUSE_PER_VOLUME: Duration = Duration::from_millis(20);
+/// The pause after a survey, for each volume of the cluster and for each that it has examined. The
+/// average cost of surveys therefore does not depend on the number of volumes.
+const PAUSE_PER_VOLUME: Duration = Duration::from_millis(5);
+const PAUSE_PER_EXAMINED: Duration = Duration::from_millis(15);
 /// How often engines are sampled for idleness, so that the result does not depend on scrapes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ApiService {
     /// Runs until it is dropped.
-    pub(crate) async fn maintain_metrics(&self) {
+    pub(crate) async fn run_surveys(&self) {
         tokio::join!(self.survey_cluster(), self.sample_engines());
     }
 
     async fn survey_cluster(&self) {
-        let mut due = Instant::now();
+        let (mut due, mut surveyed) = (Instant::now(), Vec::new());
         loop {
-            if !self.reports_for_cluster().await {
+            let reports = self.reports_for_cluster().await;
+            if !reports {
                 self.metrics.publish(None);
-            } else if Instant::now() >= due {
-                let view = ClusterView::collect(&self.member).await;
-                let volumes = view.volumes(|it| !it.is_internal());
-                let count = volumes.len().try_into().unwrap_or(u32::MAX);
-                due = Instant::now() + PAUSE_PER_VOLUME.saturating_mul(count).max(PAUSE_MIN);
-                self.metrics.publish(Some(Survey::new(view.nodes(), volumes)));
             }
-            sleep(ROLE_INTERVAL).await;
+            if reports || !self.copy_history().await {
+                let working = self.working_disks().await;
+                if working != surveyed || Instant::now() >= due {
+                    let pause = Box::pin(self.survey(reports)).await;
+                    (due, surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
+                }
+            } else {
+                surveyed.clear();
+            }
+            sleep(TICK).await;
         }
+    }
+
+    /// The nodes that respond, each with its disks that work.
+    async fn working_disks(&self) -> Vec<(NodeId, Vec<DiskId>)> {
+        let reports = self.member.summaries().await.into_iter();
+        let working = reports.map(|(node, report)| {
+            (
+                node,
+                report.disks.iter().filter(|it| it.failure.is_none()).map(|it| it.disk).collect(),
+            )
+        });
+        working.collect()
+    }
+
+    /// Returns false if the leader runs a release that keeps no history.
+    async fn copy_history(&self) -> bool {
+        let Some(leader) = self.member.meta.status().leader else { return true };
+        let history = &self.member.diagnostics.history;
+        let query = DiagnosticsQuery::History { known_ms: history.borrow().at_ms };
+        match ask(&self.member, leader, query, REPORT_MAX).await {
+            Ok(DiagnosticsResponse::History(Some(newer))) => {
+                drop(history.send_replace(newer.into()))
+            }
+            Err(QueryError::Unsupported(_)) => return false,
+            _ => {}
+        }
+        true
+    }
+
+    /// Advances the history and, if this node `reports`, the events and metrics. Returns the pause
+    /// before the next survey.
+    async fn survey(&self, reports: bool) -> Duration {
+        let member = &self.member;
+        let scope = Scope::everything(member.node_ids().into_iter().filter(|_| reports));
+        let (mut view, spaces) =
+            tokio::join!(ClusterView::of_health(member, &[]), member.disk_space(&scope));
+        // A node that is shutting down cannot judge the others.
+        if !view.evidence.is_up(member.me.id) {
+            return PAUSE_MIN;
+        }
+        let tasks = tasks::unfinished(member, &view).await;
+        view.evidence.task_names = view.task_names(tasks.keys().map(|(subject, _)| subject), None);
+        let (conditions, events) = history::advance(&mut view.evidence, tasks);
+        member.diagnostics.history.send_replace(view.evidence.history.clone());
+        if reports {
+            events.into_iter().for_each(|event| member.events.record(event));
+            let used: BTreeMap<_, _> =
+                spaces.into_iter().flat_map(|space| space.replicas).collect();
+            let volumes =
+                view.catalogue.volumes().filter(|it| has_health(it)).map(|it| SurveyedVolume {
+                    id: it.id,
+                    name: shown_name(it),
+                    size_bytes: it.size_bytes,
+                    used_bytes: it.set.all().filter_map(|it| used.get(&it.replica).copied()).max(),
+                });
+            self.metrics.publish(Some(Survey::new(view.nodes(), volumes.collect(), conditions)));
+        }
+        PAUSE_PER_VOLUME * view.catalogue.volume_count() as u32
+            + PAUSE_PER_EXAMINED * view.evidence.volumes.len() as u32
     }
 
     /// The leader reports. So does every node that has lost contact with the leader, because the

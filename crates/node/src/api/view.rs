@@ -1,10 +1,14 @@
 //! The cluster at one moment: the catalogue as applied here, and what every node
 //! that answers says of itself.
 
-use super::{errors, health, preconditions::shown_id, snapshots};
+mod collect;
+mod evidence;
+mod suspects;
+
+use super::{preconditions::shown_id, snapshots};
 use crate::{
-    cluster::{QUORUM_SILENT_MS_MAX, Scope},
-    context::NodeContext,
+    cluster::QUORUM_SILENT_MS_MAX,
+    diagnostics::diagnosis::{Conditions, Evidence},
     frontends::portals::{self, Portals},
     peer::{EngineReport, NodeReport, QueryError, ReplicaReport},
     storage::{
@@ -14,7 +18,7 @@ use crate::{
     uri,
 };
 use holdfast_api::types::{
-    Attachment, Cluster, DiskFullness, DiskLimits, DiskStatus, ErrorBody, NodeDuty, NodeRole,
+    Attachment, Cluster, DiskFullness, DiskLimits, DiskStatus, Health, NodeDuty, NodeRole,
     NodeStatus, Placement, ReplicaStatus, VolumePhase, VolumeStatus, ZoneRule,
 };
 use holdfast_meta::{
@@ -27,7 +31,10 @@ use std::{collections::BTreeMap, sync::Arc};
 /// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
 pub(super) struct ClusterView {
     me: Node,
-    catalogue: Arc<Catalogue>,
+    pub(super) catalogue: Arc<Catalogue>,
+    /// What the rules need to know of the other fields.
+    pub(super) evidence: Evidence,
+    pub(super) conditions: Conditions,
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
     spaces: BTreeMap<DiskId, SpaceReport>,
@@ -45,98 +52,6 @@ pub(super) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Asks every node about all of its volumes.
-    pub(super) async fn collect(member: &NodeContext) -> Self {
-        let scope = Scope::everything(all_nodes(member));
-        Self::of_cluster(member, &scope).await
-    }
-
-    /// Asks every node about itself and its disks. The view cannot describe volumes.
-    pub(super) async fn without_volumes(member: &NodeContext) -> Self {
-        Self::of_cluster(member, &Scope::disks(all_nodes(member))).await
-    }
-
-    /// Describes one volume, and asks only the nodes that have its engine or a replica.
-    pub(super) async fn volume(
-        member: &NodeContext,
-        name: &str,
-    ) -> Result<VolumeStatus, ErrorBody> {
-        let catalogue = member.catalogue();
-        let unexported = snapshots::exports::placeholder(&catalogue, name);
-        let volume = catalogue.find_volume(name).or(unexported.as_ref());
-        let volume = volume.ok_or_else(|| errors::no_volume(name))?;
-        let scope = Scope::default().with_volume(&catalogue, volume);
-        let serving = volume.serving_nodes().collect();
-        let status =
-            Self::of_scope(member, catalogue.clone(), &scope, serving).await.status(volume);
-        Ok(match unexported {
-            Some(_) => VolumeStatus {
-                attachment: 0,
-                relays: Vec::new(),
-                moves_to: None,
-                snapshots: 0,
-                ..status
-            },
-            None => status,
-        })
-    }
-
-    /// Describes some volumes of `catalogue`, and asks only about them.
-    pub(super) async fn some_volumes(
-        member: &NodeContext,
-        catalogue: &Arc<Catalogue>,
-        volumes: &[&Volume],
-    ) -> Vec<VolumeStatus> {
-        let scope = volumes.iter().fold(Scope::default(), |all, it| all.with_volume(catalogue, it));
-        let view = Self::of_scope(member, catalogue.clone(), &scope, scope.nodes().collect()).await;
-        volumes.iter().map(|volume| view.status(volume)).collect()
-    }
-
-    async fn of_cluster(member: &NodeContext, scope: &Scope) -> Self {
-        let nodes: Vec<NodeId> = scope.nodes().collect();
-        let (view, snapshot_bytes, metadata_faults) = tokio::join!(
-            Self::of_scope(member, member.catalogue(), scope, nodes.clone()),
-            member.snapshot_space(nodes.clone()),
-            member.metadata_faults(nodes)
-        );
-        Self { snapshot_bytes, metadata_faults, ..view }
-    }
-
-    async fn of_scope(
-        member: &NodeContext,
-        catalogue: Arc<Catalogue>,
-        scope: &Scope,
-        portals_of: Vec<NodeId>,
-    ) -> Self {
-        let (reports, mut spaces, ()) = tokio::join!(
-            member.try_reports(scope),
-            member.disk_space(scope),
-            portals::refresh(member, &member.portals, portals_of)
-        );
-        spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
-        let mut silent_ms = BTreeMap::new();
-        for (node, report) in &reports {
-            if report.is_err()
-                && let Some(ms) = member.silent_ms(*node).await
-            {
-                silent_ms.insert(*node, ms);
-            }
-        }
-        Self {
-            me: Node::from((*member.me).clone()),
-            meta: member.meta.status(),
-            reports,
-            spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
-            snapshot_bytes: BTreeMap::new(),
-            unopened: member.disks.unopened(),
-            fill_limits: member.rules.fill_limits,
-            metadata_faults: BTreeMap::new(),
-            silent_ms,
-            portals: member.portals.clone(),
-            catalogue,
-        }
-    }
-
     fn report(&self, node: NodeId) -> Option<&NodeReport> {
         self.reports.get(&node).and_then(|report| report.as_ref().ok())
     }
@@ -322,15 +237,13 @@ impl ClusterView {
         let learners =
             volume.set.learners.iter().map(|copy| self.copy(volume, copy, false, engine));
         let replicas: Vec<ReplicaStatus> = voters.chain(learners).collect();
-        let failed = volume.set.all().filter(|copy| self.is_on_failed_disk(copy));
-        let failed: Vec<String> = failed.map(|copy| copy.disk.to_string()).collect();
-        let wanted = usize::from(volume.replicas);
-        // Another volume may have the name of a retained one.
-        let name =
-            if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() };
         VolumeStatus {
-            health: health::assess(&name, &replicas, wanted, &failed),
-            name,
+            health: match volume.phase {
+                LifecyclePhase::Active => self.conditions.health(volume.id),
+                LifecyclePhase::Deleting => Health::default(),
+            },
+            conditions: self.conditions.of_volume(volume.id).cloned().collect(),
+            name: shown_name(volume),
             id: shown_id(volume),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
@@ -430,9 +343,27 @@ impl ClusterView {
         }
     }
 
-    fn is_on_failed_disk(&self, copy: &holdfast_meta::ReplicaMember) -> bool {
-        let mut disks = self.report(copy.node).into_iter().flat_map(|report| &report.disks);
-        disks.any(|disk| disk.disk == copy.disk && disk.failure.is_some())
+    /// The value of [`ReplicaStatus::state`].
+    fn replica_state(&self, volume: &Volume, copy: &holdfast_meta::ReplicaMember) -> &str {
+        let engine = self.engine(volume).filter(|engine| engine.serving);
+        let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
+        let seen = member.map(|member| member.state.as_str());
+        let Some(report) = self.report(copy.node) else {
+            // An engine keeps trying to fence a frozen node, which is not a rebuild.
+            return seen.filter(|state| *state != "joining").unwrap_or("unreachable");
+        };
+        let disk_works = report.disks.iter().any(|it| it.disk == copy.disk && it.failure.is_none());
+        match (seen, report.replica(copy.replica)) {
+            (_, None) if copy.ready => "lost",
+            (Some("streaming"), _) if !disk_works => "at-risk",
+            (Some("down"), _) if copy.ready => "down",
+            _ if !disk_works => "lost",
+            (Some(state), _) => state,
+            (None, Some(held)) if held.suspect => "suspect",
+            (None, Some(_)) if volume.phase == LifecyclePhase::Deleting => "deleting",
+            (None, Some(_)) => "idle",
+            (None, None) => "creating",
+        }
     }
 
     fn copy(
@@ -447,22 +378,13 @@ impl ClusterView {
             let member = engine.members.iter().find(|member| member.replica == copy.replica)?;
             Some((engine, member))
         });
-        let facts = health::ReplicaFacts {
-            node_answered: self.report(copy.node).is_some(),
-            on_failed_disk: self.is_on_failed_disk(copy),
-            ready: copy.ready,
-            held: held.is_some(),
-            suspect: held.is_some_and(|held| held.suspect),
-            deleting: volume.phase == LifecyclePhase::Deleting,
-            engine_state: seen.map(|(_, member)| member.state.as_str()),
-        };
         ReplicaStatus {
             id: copy.replica.to_string(),
             node: self.name(copy.node),
             disk: copy.disk.to_string(),
             voter,
             ready: copy.ready,
-            state: facts.state().to_owned(),
+            state: self.replica_state(volume, copy).to_owned(),
             lag: seen
                 .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
             last_lsn: held.map(|held| held.last.get()),
@@ -481,9 +403,14 @@ impl ClusterView {
     }
 }
 
-/// The nodes in the catalogue, and this node even before it has registered.
-fn all_nodes(member: &NodeContext) -> impl Iterator<Item = NodeId> {
-    member.node_ids().into_iter().chain([member.me.id])
+/// Whether a volume counts in the reports of health.
+pub(super) fn has_health(volume: &Volume) -> bool {
+    volume.phase == LifecyclePhase::Active && !volume.is_internal()
+}
+
+/// Another volume may have the name of a retained one.
+pub(super) fn shown_name(volume: &Volume) -> String {
+    if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
 }
 
 /// Why this node's catalogue may be out of date and changes are refused, if that is so.

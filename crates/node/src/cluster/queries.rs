@@ -14,7 +14,7 @@ pub(crate) const REPORT_MAX: Duration = Duration::from_millis(1500);
 /// up every step that moves its volumes elsewhere.
 const SILENT_REPORT_MAX: Duration = Duration::from_millis(200);
 /// Longer than it takes a node that starts to connect to the others.
-const SILENT_MS: u64 = 3000;
+pub(crate) const SILENT_MS: u64 = 3000;
 
 impl Cluster {
     /// Asks any node, this one included.

@@ -8,6 +8,7 @@ pub(crate) mod drills;
 mod inflow;
 mod locks;
 mod protect;
+mod reachability;
 mod registry;
 pub(crate) mod relink;
 mod retention;

@@ -137,7 +137,7 @@ impl RepairController {
         self.cluster.work.add(Work::Resync, volumes.len());
         let (reports, spaces, disk_moves) =
             self.ask(&Scope::everything(self.cluster.node_ids())).await;
-        self.record_node_changes(reports.keys().copied().collect());
+        self.answered = Some(reports.keys().copied().collect());
         let sight = ObservedState {
             disk_moves,
             ..self.observed_state(&catalogue, &volumes, &reports, &spaces)
@@ -290,19 +290,6 @@ impl RepairController {
         ObservedState {
             disk_moves,
             ..repair_controller.observed_state(catalogue, &volumes, &reports, &spaces)
-        }
-    }
-
-    /// Says which nodes went away or came back since the last look.
-    fn record_node_changes(&mut self, answer: BTreeSet<NodeId>) {
-        let Some(before) = self.answered.replace(answer.clone()) else { return };
-        for node in before.difference(&answer) {
-            self.cluster
-                .events
-                .record(format!("node {}: does not answer", name_of(&self.cluster, *node)));
-        }
-        for node in answer.difference(&before) {
-            self.cluster.events.record(format!("node {}: answers", name_of(&self.cluster, *node)));
         }
     }
 

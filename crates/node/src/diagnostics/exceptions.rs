@@ -1,12 +1,12 @@
 //! Compares a node's engines and replicas with the catalogue. Only the differences travel to the
-//! node that computes the health summary, so healthy volumes cost no traffic.
+//! node that computes the conditions, so healthy volumes cost no traffic.
 
 use super::Diagnostics;
 use crate::{
-    cluster::Cluster,
-    peer::{Exceptions, NodeReport},
+    cluster::{Cluster, SILENT_MS},
+    peer::{Exceptions, Vitals},
 };
-use holdfast_engine::runtime::{Census, ShardGone};
+use holdfast_engine::runtime::{Census, Shard, ShardGone};
 use holdfast_meta::Catalogue;
 use holdfast_types::{DiskId, NodeId};
 
@@ -20,20 +20,32 @@ impl Diagnostics {
         let disks = disks.iter().map(|disk| (disk.disk, self.failure(disk).is_some()));
         Ok(compare(&catalogue, cluster.me.id, census, disks.collect()))
     }
-}
 
-/// Derives the exceptions of a node with an earlier release from its full, sorted report.
-pub(crate) fn from_report(catalogue: &Catalogue, node: NodeId, report: &NodeReport) -> Exceptions {
-    let serving = || report.engines.iter().filter(|engine| engine.serving);
-    let lagging = serving().flat_map(|engine| &engine.members).filter(|it| it.state != "streaming");
-    let census = Census {
-        serving: serving().map(|engine| engine.volume).collect(),
-        lagging: lagging.map(|member| (member.replica, member.state.clone())).collect(),
-        held: report.replicas.iter().map(|held| held.replica).collect(),
-        suspect: report.replicas.iter().filter(|it| it.suspect).map(|it| it.replica).collect(),
-    };
-    let disks = report.disks.iter().map(|disk| (disk.disk, disk.failure.is_some()));
-    compare(catalogue, node, census, disks.collect())
+    pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
+        let status = cluster.shard.status_of(Vec::new()).await?;
+        let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
+        let marks = catch_ups
+            .iter()
+            .flat_map(|it| [it.progress.passed, it.progress.bytes, it.progress.records]);
+        let busy = status.disks.iter().filter(|disk| disk.in_flight > 0 && disk.failure.is_none());
+        let mut vitals = Vitals {
+            seeds: self.seeds.iter().cloned().collect(),
+            connection_limit: self.connections.exhausted(),
+            busy_disks: busy.map(|disk| (disk.disk, disk.work.operations)).collect(),
+            rebuild_mark: marks.fold(0, u64::wrapping_add),
+            ..Vitals::default()
+        };
+        for peer in status.peers {
+            if peer.alive {
+                vitals.reachable.push(peer.node);
+            } else if cluster.silent_ms(peer.node).await >= Some(SILENT_MS) {
+                vitals
+                    .unreachable
+                    .push((peer.node, peer.error.unwrap_or_else(|| "no response".to_owned())));
+            }
+        }
+        Ok(vitals)
+    }
 }
 
 fn compare(

@@ -1,8 +1,10 @@
 //! The series about the whole cluster: what `holdfast status` shows of nodes and volumes.
 
 use super::text::{MetricKind, MetricsPage};
-use holdfast_api::types::{HealthState, NodeStatus, VolumePhase, VolumeStatus};
-use std::time::Instant;
+use crate::diagnostics::diagnosis::Conditions;
+use holdfast_api::types::{Cause, HealthState, NodeStatus};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeMap, time::Instant};
 
 /// The values of `holdfast_volume_health` are indexes into this list.
 const HEALTH: [HealthState; 4] =
@@ -13,39 +15,38 @@ pub(crate) struct Survey {
     taken: Instant,
     nodes: Vec<NodeStatus>,
     volumes: Vec<SurveyedVolume>,
+    conditions: Conditions,
 }
 
-struct SurveyedVolume {
-    name: String,
-    health: HealthState,
-    size_bytes: u64,
-    /// The estimate for its largest replica; absent if no replica's node responded.
-    used_bytes: Option<u64>,
-    /// It is attached, but no engine serves it.
-    is_unavailable: bool,
+pub(crate) struct SurveyedVolume {
+    pub(crate) id: VolumeId,
+    pub(crate) name: String,
+    pub(crate) size_bytes: u64,
+    /// The space of its largest replica; absent if no replica's node responded.
+    pub(crate) used_bytes: Option<u64>,
 }
 
 impl Survey {
-    /// Volumes that are being deleted are left out, because they lose their replicas on purpose.
-    pub(crate) fn new(nodes: Vec<NodeStatus>, volumes: Vec<VolumeStatus>) -> Self {
-        let active = volumes.into_iter().filter(|volume| volume.phase == VolumePhase::Active);
-        let volumes = active.map(|volume| SurveyedVolume {
-            health: volume.health.state,
-            size_bytes: volume.size_bytes,
-            used_bytes: volume.replicas.iter().filter_map(|replica| replica.used_bytes).max(),
-            is_unavailable: volume.attached.is_some() && volume.state != "serving",
-            name: volume.name,
-        });
-        Self { taken: Instant::now(), nodes, volumes: volumes.collect() }
+    pub(crate) fn new(
+        nodes: Vec<NodeStatus>,
+        volumes: Vec<SurveyedVolume>,
+        conditions: Conditions,
+    ) -> Self {
+        Self { taken: Instant::now(), nodes, volumes, conditions }
     }
 
     pub(super) fn write(&self, page: &mut MetricsPage) {
+        self.count_conditions(page);
         self.each_volume(page);
         self.each_node(page);
         let help = "Volumes in the cluster, by health.";
         let mut family = page.family("holdfast_cluster_volumes", MetricKind::Gauge, help);
         for health in HEALTH {
-            let count = self.volumes.iter().filter(|volume| volume.health == health).count();
+            let count = self
+                .volumes
+                .iter()
+                .filter(|volume| self.conditions.state(volume.id) == health)
+                .count();
             family.add(&[("health", health.as_str())], count);
         }
         let help = "Total size of the cluster's volumes, without replication.";
@@ -56,13 +57,33 @@ impl Survey {
             .add(&[], self.taken.elapsed().as_secs());
     }
 
+    fn count_conditions(&self, page: &mut MetricsPage) {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for it in self.conditions.iter() {
+            *counts.entry((it.cause, it.severity, it.subject.kind)).or_default() += 1;
+        }
+        let help =
+            "Current conditions, by cause, severity and kind of subject; absent if there are none.";
+        let mut family = page.family("holdfast_conditions", MetricKind::Gauge, help);
+        for ((cause, severity, kind), count) in counts {
+            let (cause, severity, kind) =
+                (cause.to_string(), severity.to_string(), kind.to_string());
+            family.add(&[("cause", &cause), ("severity", &severity), ("kind", &kind)], count);
+        }
+    }
+
     fn each_volume(&self, page: &mut MetricsPage) {
         type Value<'a> = &'a dyn Fn(&SurveyedVolume) -> Option<u64>;
         let each: [(&str, &str, Value<'_>); 3] = [
             (
                 "holdfast_volume_health",
                 "Health of a volume: 0 healthy, 1 rebuilding, 2 degraded, 3 in danger.",
-                &|volume| HEALTH.iter().position(|it| *it == volume.health).map(|at| at as u64),
+                &|volume| {
+                    HEALTH
+                        .iter()
+                        .position(|it| *it == self.conditions.state(volume.id))
+                        .map(|at| at as u64)
+                },
             ),
             (
                 "holdfast_volume_used_bytes",
@@ -72,7 +93,12 @@ impl Survey {
             (
                 "holdfast_volume_unavailable",
                 "1 if a volume is attached but is not being served; absent otherwise.",
-                &|volume| volume.is_unavailable.then_some(1),
+                &|volume| {
+                    let mut causes = self.conditions.of_volume(volume.id).map(|it| it.cause);
+                    causes
+                        .any(|it| matches!(it, Cause::NotServing | Cause::KeyUnavailable))
+                        .then_some(1)
+                },
             ),
         ];
         for (metric, help, value) in each {

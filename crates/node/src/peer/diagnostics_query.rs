@@ -1,7 +1,7 @@
 //! Queries for live figures and diagnoses. The encoding is positional, so a released type never
 //! changes.
 
-use super::RebuildReport;
+use super::{HealthHistory, RebuildReport, Vitals};
 use holdfast_engine::runtime::{IoTotals, VolumeCounters};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,10 @@ pub(crate) enum DiagnosticsQuery {
     Probe { volumes: Vec<VolumeId>, peers: Vec<NodeId> },
     /// Returns the throttled time of a volume since its engine started, if the node runs that.
     Throttled(VolumeId),
+    /// Returns the node's [`Vitals`].
+    Vitals,
+    /// Returns the node's history, unless that is of the survey at `known_ms`.
+    History { known_ms: u64 },
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -26,6 +30,8 @@ pub(crate) enum DiagnosticsResponse {
     Exceptions(Exceptions),
     Probe(ProbeReport),
     Throttled(Option<ThrottledSample>),
+    Vitals(Vitals),
+    History(Option<HealthHistory>),
 }
 
 /// The time for which a volume's requests have waited for its limits, and for its share of a disk.

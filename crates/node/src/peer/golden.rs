@@ -233,17 +233,19 @@ fn responses() -> Vec<PeerResponse> {
     ]
 }
 
-fn diagnostics_queries() -> [DiagnosticsQuery; 4] {
+fn diagnostics_queries() -> [DiagnosticsQuery; 6] {
     let probe = DiagnosticsQuery::Probe { volumes: vec![VOLUME], peers: vec![PEER] };
     [
         DiagnosticsQuery::Load,
         DiagnosticsQuery::Exceptions,
         probe,
         DiagnosticsQuery::Throttled(VOLUME),
+        DiagnosticsQuery::Vitals,
+        DiagnosticsQuery::History { known_ms: 7 },
     ]
 }
 
-fn diagnostics_responses() -> [DiagnosticsResponse; 4] {
+fn diagnostics_responses() -> [DiagnosticsResponse; 6] {
     let (volume, disk) = (VOLUME, DISK);
     let (cpu, work) = (CpuTime { run_us: 1, wait_us: 2 }, DiskWork { operations: 3, took_us: 4 });
     let io = IoSample {
@@ -301,11 +303,29 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 4] {
         unreachable: vec![(PEER, "a".into())],
         connection_limit: Some((1, "b".into())),
     };
+    let vitals = super::Vitals {
+        reachable: vec![PEER],
+        unreachable: vec![(PEER, "a".into())],
+        seeds: vec!["b".into()],
+        connection_limit: Some((1, "c".into())),
+        busy_disks: vec![(disk, 2)],
+        rebuild_mark: 3,
+    };
+    let onset =
+        super::Onset { since_ms: 2, announced: Some((super::Subject::Disk(disk), "b".into())) };
+    let task = super::Task { state: "d".into(), mark: 3, progressed_ms: 4, total: 5 };
+    let history = super::HealthHistory {
+        at_ms: 1,
+        onsets: [("a".into(), onset)].into(),
+        tasks: [((super::Subject::Target("c".into()), super::TaskKind::Upgrade), task)].into(),
+    };
     [
         DiagnosticsResponse::Load(load),
         DiagnosticsResponse::Exceptions(exceptions),
         DiagnosticsResponse::Probe(probe),
         DiagnosticsResponse::Throttled(Some(throttled)),
+        DiagnosticsResponse::Vitals(vitals),
+        DiagnosticsResponse::History(Some(history)),
     ]
 }
 

@@ -115,6 +115,9 @@ impl PeerQuery {
             | Self::ReportOf { .. }
             | Self::SpaceOf { .. } => FeatureLevel::V3,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
+            Self::Diagnostics(DiagnosticsQuery::Vitals | DiagnosticsQuery::History { .. }) => {
+                FeatureLevel::V6
+            }
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
             Self::AddDisk { .. } => FeatureLevel::V6,
         }

@@ -243,7 +243,7 @@ impl RunningNode {
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
             attachments: AttachFailures::default(),
-            diagnostics: Diagnostics::new(inventory.clone(), connections.clone()),
+            diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), &config.seeds),
             disks: inventory,
             data_dir_fault: Arc::default(),
             store: config.store.clone(),
@@ -253,7 +253,6 @@ impl RunningNode {
 
             rules: repair::rules(config),
             placement: config.placement.clone(),
-            seed_count: config.seeds.iter().collect::<std::collections::BTreeSet<_>>().len(),
         });
         let peer_handler: Arc<dyn PeerHandler> =
             Arc::new(NodePeerHandler { member: member.clone(), connections: connections.clone() });
@@ -314,7 +313,7 @@ impl RunningNode {
         tasks.spawn(async move {
             tokio::select! {
                 () = until => {}
-                () = metrics.maintain_metrics() => {}
+                () = metrics.run_surveys() => {}
             }
             Ok(())
         });

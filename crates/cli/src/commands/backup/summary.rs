@@ -7,12 +7,9 @@ use crate::{
 };
 use holdfast_api::{
     client::Client,
-    types::{ProtectionStatus, Transfer, TransferKind, VolumeBackups, VolumeFilter, VolumeStatus},
+    types::{Cause, Transfer, TransferKind, VolumeBackups, VolumeFilter, VolumeStatus},
 };
 use holdfast_types::text::printable;
-
-/// The heading for damage in a target, which `status` lists after everything that is failing now.
-pub(crate) const DAMAGED: &str = "volumes with damaged backups";
 
 pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
@@ -38,32 +35,8 @@ fn find<'a>(
     all.iter().find(|it| it.volume == volume.name && it.kind == kind)
 }
 
-fn is_behind(transfer: &Transfer) -> bool {
-    transfer.error.is_some() || transfer.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS)
-}
-
 fn age(at_ms: u64) -> String {
     duration(now_ms().saturating_sub(at_ms) / 1000)
-}
-
-/// The headings under which `status` names the volume.
-pub(crate) fn problems(volume: &VolumeStatus, all: &[Transfer]) -> Vec<&'static str> {
-    let fails = |kind| find(all, volume, kind).is_some_and(|it| it.error.is_some());
-    let checks = [
-        (
-            !volume.backups.errors.is_empty() && !volume.backups.standby,
-            "volumes whose backups fail",
-        ),
-        (
-            find(all, volume, TransferKind::Protection).is_some_and(is_behind),
-            "volumes whose protection is behind",
-        ),
-        (fails(TransferKind::Restore), "stalled restores"),
-        (fails(TransferKind::Standby), "stalled standbys"),
-        (!volume.backups.damage.is_empty(), DAMAGED),
-        (!volume.backups.drill_errors.is_empty(), "volumes whose restore drill failed"),
-    ];
-    checks.into_iter().filter_map(|(applies, heading)| applies.then_some(heading)).collect()
 }
 
 /// A few words for a table.
@@ -83,8 +56,11 @@ pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
     parts.extend(
         backups.last_ms.values().max().map(|last_ms| format!("backup {} ago", age(*last_ms))),
     );
-    if !problems(volume, all).is_empty() {
-        parts.push(if backups.damage.is_empty() { "FAILING" } else { "DAMAGED" }.to_owned());
+    let has = |cause| volume.conditions.iter().any(|it| it.cause == cause);
+    if has(Cause::BackupDamage) {
+        parts.push("DAMAGED".to_owned());
+    } else if has(Cause::BackupTransfer) || has(Cause::Drill) {
+        parts.push("FAILING".to_owned());
     }
     parts.join(", ")
 }

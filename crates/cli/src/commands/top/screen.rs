@@ -5,7 +5,7 @@ use super::{
     tables::{self, Cell, Column, TABLES, VOLUMES},
 };
 use crate::commands::{counted, explain};
-use holdfast_api::types::{Activity, ActivitySort, Explanation, HealthSummary};
+use holdfast_api::types::{Activity, ActivitySort, Cause, Explanation, HealthSummary};
 use holdfast_types::text::printable;
 use ratatui::{
     Frame,
@@ -180,7 +180,14 @@ impl Screen {
         let problems =
             problems.map(|(count, noun, state)| format!("{} {state}", counted(count, noun)));
         let no_quorum = health.stale.as_ref().map(|_| "no metadata quorum".to_owned());
-        let problems: Vec<String> = no_quorum.into_iter().chain(problems).collect();
+        let mut problems: Vec<String> = no_quorum.into_iter().chain(problems).collect();
+        for it in health.conditions.iter().filter(|it| it.is_problem() && it.health().is_none()) {
+            let is_counted = matches!(it.cause, Cause::NodeDown | Cause::DiskFailed)
+                || it.cause == Cause::MetadataQuorum && health.stale.is_some();
+            if !is_counted && !problems.contains(&it.category) {
+                problems.push(it.category.clone());
+            }
+        }
         let verdict = match problems.is_empty() {
             true => Span::from("healthy").green(),
             false => Span::from(format!("NOT HEALTHY: {}", problems.join(", "))).red(),

@@ -171,6 +171,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
         relays: Vec::new(),
         moves_to: None,
         health: Default::default(),
+        conditions: Vec::new(),
         scrub: None,
         placement: Default::default(),
         origin: None,
@@ -226,6 +227,7 @@ impl ClusterApi for Daemon {
     fn status(&self, _: Caller) -> ServiceFuture<'_, Status> {
         self.asked("status");
         answer(Ok(Status {
+            conditions: None,
             internal_volumes: Vec::new(),
             security: Default::default(),
             version: "0".to_owned(),

@@ -7,8 +7,8 @@ use crate::{
     peer::{BackupQuery, PeerQuery, PeerResponse, TransferReport, TransferRole},
 };
 use holdfast_api::types::{Transfer, TransferKind, VolumeBackups};
-use holdfast_meta::{InflowStage, TargetName, Volume};
-use holdfast_types::NodeId;
+use holdfast_meta::{Catalogue, InflowStage, TargetName, Volume};
+use holdfast_types::{NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the catalogue records about a volume's backups.
@@ -53,13 +53,33 @@ pub(super) async fn report(
 
 pub(in crate::api) async fn list(member: &NodeContext, only: Option<&str>) -> Vec<Transfer> {
     let catalogue = latest(member).await;
+    let is_wanted = |volume: &&Volume| {
+        let (id, name) = owner(volume);
+        only.is_none_or(|only| only == name || only == id.to_string())
+    };
+    let volumes: Vec<_> = catalogue.volumes_with_backups().filter(is_wanted).collect();
+    let mut all: Vec<_> =
+        of_volumes(member, &catalogue, &volumes).await.into_values().flatten().collect();
+    all.sort_by(|a, b| (&a.volume, &a.backup).cmp(&(&b.volume, &b.backup)));
+    all
+}
+
+/// The id and the name of the volume itself or, for an export, of the snapshot's volume.
+fn owner(volume: &Volume) -> (VolumeId, &str) {
+    volume
+        .exported()
+        .map_or((volume.id, volume.name.as_str()), |it| (it.volume, it.volume_name.as_str()))
+}
+
+/// The transfers that use the engines of `volumes`, by their [`owner`]. It needs no leader.
+pub(in crate::api) async fn of_volumes(
+    member: &NodeContext,
+    catalogue: &Catalogue,
+    volumes: &[&Volume],
+) -> BTreeMap<VolumeId, Vec<Transfer>> {
     let mut wanted = Vec::new();
-    for volume in catalogue.volumes_with_backups() {
-        let (id, name) =
-            volume.exported().map_or((volume.id, &volume.name), |it| (it.volume, &it.volume_name));
-        if only.is_some_and(|only| only != name.as_str() && only != id.to_string()) {
-            continue;
-        }
+    for volume in volumes {
+        let (id, name) = owner(volume);
         let node = catalogue.engine_node(volume);
         let new = |kind, target: &TargetName| Transfer {
             kind,
@@ -73,7 +93,7 @@ pub(in crate::api) async fn list(member: &NodeContext, only: Option<&str>) -> Ve
             until_ms: None,
             error: None,
         };
-        let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer));
+        let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer, id));
         for job in &volume.backup_jobs {
             let backup = Some(job.name.to_string());
             add(
@@ -96,13 +116,14 @@ pub(in crate::api) async fn list(member: &NodeContext, only: Option<&str>) -> Ve
         }
     }
     let nodes: BTreeSet<_> = wanted.iter().filter_map(|(node, ..)| *node).collect();
+    let only = volumes.first().filter(|_| volumes.len() == 1).map(|volume| volume.id);
     let ask_node =
-        |node| async move { (node, ask(member, node, BackupQuery::Transfers(None)).await) };
+        |node| async move { (node, ask(member, node, BackupQuery::Transfers(only)).await) };
     let mut reports = BTreeMap::new();
     for (node, answer) in futures_util::future::join_all(nodes.into_iter().map(ask_node)).await {
         reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
     }
-    let complete = |(node, key, transfer): (_, _, Transfer)| match reports.remove(&(node, key)) {
+    let mut complete = |node, key, transfer: Transfer| match reports.remove(&(node, key)) {
         Some(TransferReport { done_bytes, total_bytes, lag_ms, until_ms, error, .. }) => Transfer {
             done_bytes: done_bytes.max(transfer.done_bytes),
             total_bytes,
@@ -113,7 +134,9 @@ pub(in crate::api) async fn list(member: &NodeContext, only: Option<&str>) -> Ve
         },
         None => transfer,
     };
-    let mut all: Vec<_> = wanted.into_iter().map(complete).collect();
-    all.sort_by(|a, b| (&a.volume, &a.backup).cmp(&(&b.volume, &b.backup)));
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for (node, key, transfer, id) in wanted {
+        all.entry(id).or_default().push(complete(node, key, transfer));
+    }
     all
 }

@@ -2,7 +2,7 @@
 
 use super::health_summary::ClusterHealth;
 use crate::{
-    api::rebuild_progress,
+    api::{rebuild_progress, view::shown_name},
     clock,
     cluster::name_of,
     context::NodeContext,
@@ -170,10 +170,10 @@ impl ClusterLoad {
             })
         });
         Some(VolumeActivity {
-            name: super::health_summary::shown_name(volume),
+            name: shown_name(volume),
             size_bytes: volume.size_bytes,
             node: volume.attached.map(|attached| name_of(member, attached.node)),
-            health: health.of(id),
+            health: health.conditions.state(id),
             io: self.active.get(&id).map(RateSum::rates).unwrap_or_default(),
             rebuilds: rebuilds.collect(),
         })

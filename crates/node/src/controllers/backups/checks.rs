@@ -26,7 +26,12 @@ const BACKUPS_NAMED_MAX: usize = 5;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(backups: Backups) {
-    tokio::join!(witness::run(&backups), check_wanted(&backups), check_due(&backups));
+    tokio::join!(
+        witness::run(&backups),
+        check_wanted(&backups),
+        check_due(&backups),
+        super::reachability::run(&backups)
+    );
 }
 
 async fn check_wanted(backups: &Backups) {

@@ -5,6 +5,7 @@ use crate::{
     clock::{now, now_s},
     cluster::Cluster,
     controllers::schedules,
+    peer::{Subject, TaskKind},
 };
 use holdfast_meta::Catalogue;
 use holdfast_types::VolumeId;
@@ -30,6 +31,11 @@ pub(crate) async fn run(cluster: Cluster) {
             () = tokio::time::sleep(to_next_second) => None,
             Some(Ok(ended)) = leader.tasks.join_next() => Some(ended),
         };
+        if ended.is_none() {
+            let errors =
+                leader.failing.iter().map(|(id, (_, cause))| (Subject::Volume(*id), cause.clone()));
+            cluster.failures.set(TaskKind::Schedule, errors.collect());
+        }
         if cluster.meta.status().leader != Some(cluster.me.id) {
             // Running snapshots may finish, because the next leader asks for the same names.
             leader.tasks.detach_all();
@@ -55,8 +61,8 @@ struct Leader {
     queue: BTreeSet<(u64, VolumeId)>,
     running: BTreeSet<VolumeId>,
     tasks: JoinSet<(VolumeId, Result<(), String>)>,
-    /// When to try again, for the volumes whose last scheduled snapshot has failed.
-    failing: BTreeMap<VolumeId, u64>,
+    /// When to try again and why, for the volumes whose last scheduled run has failed.
+    failing: BTreeMap<VolumeId, (u64, String)>,
     leftovers: Leftovers,
 }
 
@@ -68,7 +74,11 @@ impl Leader {
         }
         match schedules::active(&self.seen, id).iter().map(|(_, it)| schedules::due_s(it)).min() {
             Some(due_s) if !self.running.contains(&id) => {
-                let due_s = due_s.max(self.failing.get(&id).copied().unwrap_or(0));
+                // The failing schedule may have been changed or removed.
+                if due_s > now_s() {
+                    self.failing.remove(&id);
+                }
+                let due_s = due_s.max(self.failing.get(&id).map_or(0, |(retry_s, _)| *retry_s));
                 self.due.insert(id, due_s);
                 self.queue.insert((due_s, id));
             }
@@ -100,7 +110,8 @@ impl Leader {
                 Ok(()) => {}
                 Err(cause) => {
                     let intervals = volume.all_schedules().map(|(_, it)| it.schedule.interval_s);
-                    self.failing.insert(id, now_s() + intervals.fold(RETRY_S, u64::min));
+                    self.failing
+                        .insert(id, (now_s() + intervals.fold(RETRY_S, u64::min), cause.clone()));
                     if !was_failing {
                         tracing::warn!(volume = %id, %name, cause, "a schedule failed");
                         cluster.events.record(format!("volume {name}: {cause}"));

@@ -1,25 +1,28 @@
-//! Rules for what is down, failed, full or missing.
+//! Rules for nodes and disks that are down, failed, full or missing.
 
 use super::{
-    Draft, Evidence, Place, ReplicaEvidence, Report, VolumeEvidence, measurement,
+    Draft, Evidence, Place, Report, measurement,
     measurements::{bytes, time},
+    replicas::in_sync,
 };
-use crate::peer::ProbeReport;
-use holdfast_api::types::{Cause, HealthState, Measurement, Severity};
+use crate::peer::{ProbeReport, Vitals};
+use holdfast_api::types::{Cause, DiskFullness, Severity};
 use holdfast_types::NodeId;
 use std::collections::BTreeSet;
 
 /// A disk with less available space refuses writes of ordinary size.
-const FULL_BELOW_BYTES: u64 = 4 << 20;
-/// The state of a volume whose engine cannot start without its key contains these words.
-const WAITING_FOR_KEY: &str = "waiting for its key";
+pub(crate) const FULL_BELOW_BYTES: u64 = 4 << 20;
 
 /// Finds nodes that are down, network partitions, and the loss of the metadata quorum.
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    // A node is running if it has responded, or answers the pings of one that has.
+    // A node is running if it has responded, or answers the pings of one that has. Without probes,
+    // it is also running if it renews its leases with other nodes than this one.
     let is_running = |node: NodeId| {
-        evidence.is_up(node) || evidence.probes().any(|(_, probe)| answers(probe, node))
+        evidence.is_up(node)
+            || evidence.probes().any(|(_, probe)| answers(probe, node))
+            || misses(evidence, evidence.me, node)
+                && unprobed(evidence).any(|(_, it)| it.reachable.contains(&node))
     };
     let voters = || evidence.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id);
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
@@ -55,6 +58,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         if let Some(fault) = node.metadata_fault.as_ref().filter(|_| evidence.concerns(place)) {
             let summary = format!("Node {name} cannot take part in the metadata group.");
             let draft = Draft::new(Cause::MetadataQuorum, Severity::Warning, place, summary)
+                .category("nodes with a metadata fault")
                 .fact("reason", fault)
                 .remedy(format!("Repair the data directory of {name}, or free space for it."));
             report.add(draft);
@@ -67,6 +71,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         let voter_count = voters().count();
         let draft =
             Draft::new(Cause::MetadataQuorum, Severity::Critical, Place::Cluster, summary.into())
+                .category("this node has no working metadata group")
                 .fact("voters running", format!("{} of {voter_count}", voter_count - lost.len()))
                 .facts(evidence.stale.as_ref().map(|reason| measurement("reason", reason)))
                 .remedy(
@@ -83,6 +88,46 @@ fn answers(probe: &ProbeReport, node: NodeId) -> bool {
     probe.round_trips.iter().any(|(peer, _)| *peer == node)
 }
 
+/// The vitals of the nodes for which no probe has better evidence.
+fn unprobed(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &Vitals)> {
+    let nodes = evidence.nodes.iter().filter(|(_, node)| node.probe.is_none());
+    nodes.filter_map(|(id, node)| Some((*id, node.vitals.as_ref()?)))
+}
+
+/// Whether `from` has heard nothing from `to` for some seconds.
+fn misses(evidence: &Evidence, from: NodeId, to: NodeId) -> bool {
+    let vitals = evidence.nodes.get(&from).and_then(|node| node.vitals.as_ref());
+    vitals.is_some_and(|it| it.unreachable.iter().any(|(peer, _)| *peer == to))
+}
+
+/// Finds seeds that have never joined. A seed's address may be spelt otherwise than its node's, so
+/// the numbers decide.
+pub(super) fn seeds(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    let joined: BTreeSet<&str> =
+        evidence.nodes.values().map(|node| node.address.as_str()).collect();
+    let lists = evidence.nodes.values().filter_map(|node| Some(&node.vitals.as_ref()?.seeds));
+    let Some(seeds) = lists.max_by_key(|seeds| seeds.len()) else { return };
+    let missing = seeds.len().saturating_sub(joined.len() + evidence.removed_nodes);
+    if missing == 0
+        || evidence.subject_volume().is_some_and(|it| it.replicas.len() >= it.replicas_wanted)
+    {
+        return;
+    }
+    let unknown: Vec<_> =
+        seeds.iter().map(String::as_str).filter(|it| !joined.contains(it)).collect();
+    let summary =
+        format!("The cluster is incomplete: {missing} of its {} seeds never joined.", seeds.len());
+    let draft = Draft::new(Cause::SeedMissing, Severity::Warning, Place::Cluster, summary)
+        .category("a seed has never joined")
+        .fact("seeds that no node advertises", unknown.join(", "))
+        .remedy(
+            "Start the missing node, and read its log if it does not join. If the address is not \
+             needed, remove it from `--seed` on every node.",
+        );
+    report.add(draft);
+}
+
 /// Finds running nodes that cannot reach each other.
 fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
     let evidence = report.evidence;
@@ -92,6 +137,13 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
         let is_starved = |node: NodeId| report.blames(Place::Node(node), &[Cause::Cpu]);
         let cut = probe.unreachable.iter().filter(|(to, _)| {
             is_running(*to) && !answers(probe, *to) && !is_starved(from) && !is_starved(*to)
+        });
+        cuts.extend(cut.map(|(to, error)| (from, *to, error)));
+    }
+    for (from, vitals) in unprobed(evidence) {
+        // A node that has just restarted is missed until the others reconnect, but misses nobody.
+        let cut = vitals.unreachable.iter().filter(|(to, _)| {
+            is_running(*to) && (!evidence.is_up(*to) || misses(evidence, *to, from))
         });
         cuts.extend(cut.map(|(to, error)| (from, *to, error)));
     }
@@ -173,192 +225,27 @@ pub(super) fn disks(report: &mut Report<'_>) {
                      add`). Then run `holdfast disk remove {id}`."
                     ));
             report.add(draft);
-        } else if is_full || disk.is_nearly_full {
-            let (severity, summary) = match is_full {
-                true => (Severity::Critical, format!("Disk {name} is full, and refuses new data.")),
-                false => (Severity::Warning, format!("Disk {name} is nearly full.")),
+        } else if is_full || disk.fullness != DiskFullness::Room {
+            let (severity, category, state) = match disk.fullness {
+                _ if is_full => (Severity::Critical, "full disks", "full, and refuses new data"),
+                DiskFullness::Full => (Severity::Warning, "full disks", "above its full threshold"),
+                _ => (Severity::Warning, "nearly full disks", "nearly full"),
             };
-            let draft = Draft::new(Cause::DiskFull, severity, place, summary)
-                .facts(disk.used_percent.map(|used| measurement("used", format!("{used} %"))))
-                .facts(disk.available_bytes.map(|free| measurement("available", bytes(free))))
-                .facts(disk.snapshot_warning.as_ref().map(|text| measurement("snapshots", text)))
-                .remedy(format!(
-                    "Add a disk to {node} (`holdfast disk add`), delete volumes or snapshots, run \
+            let draft = Draft::new(
+                Cause::DiskFull,
+                severity,
+                place,
+                format!("Disk {name} is {state}."),
+            )
+            .category(category)
+            .facts(disk.used_percent.map(|used| measurement("used", format!("{used} %"))))
+            .facts(disk.available_bytes.map(|free| measurement("available", bytes(free))))
+            .facts(disk.snapshot_warning.as_ref().map(|text| measurement("snapshots", text)))
+            .remedy(format!(
+                "Add a disk to {node} (`holdfast disk add`), delete volumes or snapshots, run \
                      `fstrim` on the clients, or free space on the disk's file system."
-                ));
+            ));
             report.add(draft);
         }
     }
-}
-
-fn in_sync(volume: &VolumeEvidence) -> Measurement {
-    let count = volume.replicas.iter().filter(|replica| replica.is_in_sync()).count();
-    measurement("replicas in sync", format!("{count} of {}", volume.replicas_wanted))
-}
-
-impl ReplicaEvidence {
-    pub(super) fn is_in_sync(&self) -> bool {
-        self.voter && matches!(self.state.as_str(), "streaming" | "idle")
-    }
-
-    /// Whether it is being brought in sync. That includes a learner that already streams.
-    fn is_rebuilding(&self) -> bool {
-        let states = ["creating", "joining", "catching-up", "streaming", "idle"];
-        !self.is_in_sync() && states.contains(&self.state.as_str())
-    }
-
-    fn is_available(&self) -> bool {
-        self.is_in_sync() || self.is_rebuilding() || matches!(&*self.state, "slow" | "at-risk")
-    }
-}
-
-/// Finds why a volume is not served, or lacks replicas.
-pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
-    let (evidence, name) = (report.evidence, &volume.name);
-    let lacks_key = key(report, volume);
-    let voters = || volume.replicas.iter().filter(|replica| replica.voter);
-    let available = voters().filter(|replica| replica.is_available()).count();
-    let lacks_quorum = available * 2 < voters().count();
-    if lacks_quorum {
-        let summary = format!("Volume {name} has too few replicas available to serve I/O.");
-        let draft = Draft::new(Cause::ReplicaQuorum, Severity::Critical, Place::Cluster, summary)
-            .facts(voters().map(|replica| replica_state(evidence, replica)))
-            .remedy(format!(
-                "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
-                 itself. If they are permanently lost, `holdfast volume recover {name}` shows what \
-                 can be recovered."
-            ));
-        report.add_for(volume, draft);
-    }
-    let engine_is_down = volume.engine.is_some_and(|node| !evidence.is_up(node));
-    if let Some(state) = volume.not_serving.as_ref().filter(|_| !lacks_key && !lacks_quorum) {
-        let (summary, remedy) = match volume.engine.map(|node| evidence.name(node)) {
-            Some(node) if engine_is_down => (
-                format!("Volume {name} is attached to {node}, which does not respond."),
-                format!("Bring {node} back, or run `holdfast volume attach {name} --node NODE`."),
-            ),
-            Some(node) => (
-                format!("Volume {name} is attached to {node}, but is not served yet."),
-                format!("If this persists, read `holdfast events` and the log of {node}."),
-            ),
-            None => (
-                format!("Volume {name} cannot be attached yet."),
-                "Wait for the operation to finish; `holdfast events` reports it.".to_owned(),
-            ),
-        };
-        let place = volume.engine.map_or(Place::Cluster, Place::Node);
-        let draft = Draft::new(Cause::NotServing, Severity::Critical, place, summary);
-        report.add_for(volume, draft.fact("state", state).remedy(remedy));
-    }
-    if volume.health.state != HealthState::Healthy {
-        volume.replicas.iter().for_each(|replica| out_of_sync(report, volume, replica));
-        placement(report, volume);
-    }
-}
-
-fn replica_state(evidence: &Evidence, replica: &ReplicaEvidence) -> Measurement {
-    let role = if replica.voter { "" } else { " (learner)" };
-    measurement(
-        format!("replica on {}", evidence.name(replica.node)),
-        format!("{}{role}", replica.state),
-    )
-}
-
-/// Returns whether a missing key keeps the volume from being served.
-fn key(report: &mut Report<'_>, volume: &VolumeEvidence) -> bool {
-    let (evidence, name) = (report.evidence, &volume.name);
-    let failed = volume.keys.iter().filter_map(|(node, error)| Some((*node, error.as_ref()?)));
-    let mut failed: Vec<(NodeId, &String)> = failed.collect();
-    if failed.is_empty() {
-        let waiting = volume.not_serving.as_ref().filter(|state| state.contains(WAITING_FOR_KEY));
-        failed.extend(volume.engine.zip(waiting));
-    }
-    let Some((first, _)) = failed.first() else { return false };
-    let blocks = failed.len() >= volume.keys.len();
-    let (severity, place) = (
-        if blocks { Severity::Critical } else { Severity::Warning },
-        if failed.len() == 1 { Place::Node(*first) } else { Place::Cluster },
-    );
-    let nodes = evidence.names(failed.iter().map(|(node, _)| *node));
-    let summary =
-        format!("Volume {name} cannot be served on {nodes}, where its key is unavailable.");
-    let errors = failed.iter().map(|(node, error)| measurement(evidence.name(*node), error));
-    let draft = Draft::new(Cause::KeyUnavailable, severity, place, summary).facts(errors).remedy(
-        "Give the node the wrapping key that `holdfast volume show` names (`--wrapping-key`), or \
-         restore its access to the key server. Alternatively, attach the volume to a node that has \
-         the key.",
-    );
-    report.add_for(volume, draft);
-    blocks
-}
-
-/// Reports a replica that is not in sync, unless the cause has already been found.
-fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &ReplicaEvidence) {
-    let (evidence, name, node) =
-        (report.evidence, &volume.name, report.evidence.name(replica.node));
-    let place = Place::Node(replica.node);
-    let of_node = [Cause::NodeDown, Cause::NetworkPartition, Cause::SlowNetwork, Cause::Cpu];
-    let of_disk = [Cause::DiskFailed, Cause::DiskFull, Cause::SlowDisk];
-    let engine_is_cut_off = volume
-        .engine
-        .is_some_and(|engine| report.blames(Place::Node(engine), &[Cause::NetworkPartition]));
-    let is_explained = report.blames(place, &of_node)
-        || report.blames(Place::Disk(replica.disk), &of_disk)
-        || (engine_is_cut_off && replica.state == "down");
-    let mut rebuilds = evidence.rebuilds.iter();
-    let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
-    let draft = if replica.is_rebuilding() && (rebuild.is_some() || !is_explained) {
-        let summary = format!("The replica of volume {name} on {node} is being rebuilt.");
-        let mut draft = Draft::new(Cause::Rebuild, Severity::Warning, place, summary)
-            .facts([in_sync(volume), replica_state(evidence, replica)])
-            .remedy(
-                "No action is needed. The rebuild shares disks and the network with clients and \
-                 yields to them, so latency may be higher until it ends. `holdfast top` shows its \
-                 progress.",
-            );
-        if let Some(rebuild) = rebuild {
-            let progress = rebuild.progress;
-            let left = progress.left_s.map(|s| time(s.saturating_mul(1_000_000)));
-            draft = draft
-                .facts(rebuild.source.map(|source| measurement("source", evidence.name(source))))
-                .fact(
-                    "progress",
-                    format!("{} % at {}/s", progress.percent, bytes(progress.bytes_per_s)),
-                )
-                .facts(left.map(|left| measurement("time left", left)));
-        }
-        draft
-    } else if !replica.is_in_sync() && !is_explained {
-        let summary = format!("The replica of volume {name} on {node} is not in sync.");
-        Draft::new(Cause::Replica, report.severity_of_failure(place), place, summary)
-            .facts([replica_state(evidence, replica)])
-            .fact("health", &volume.health.reason)
-            .remedy(format!(
-                "The replica rejoins or is replaced automatically. If this persists, read \
-                 `holdfast events` and the log of {node}."
-            ))
-    } else {
-        return;
-    };
-    report.add_for(volume, draft);
-}
-
-/// Reports a replica that the volume should have and that no disk has taken.
-fn placement(report: &mut Report<'_>, volume: &VolumeEvidence) {
-    if volume.replicas.len() >= volume.replicas_wanted {
-        return;
-    }
-    let (name, have) = (&volume.name, volume.replicas.len());
-    let summary = format!(
-        "Volume {name} has {have} of {} replicas, and no disk has taken another one.",
-        volume.replicas_wanted
-    );
-    let draft = Draft::new(Cause::Placement, Severity::Warning, Place::Cluster, summary)
-        .facts([in_sync(volume)])
-        .facts(volume.placement_problem.as_ref().map(|problem| measurement("reason", problem)))
-        .remedy(format!(
-            "Add or uncordon a node, add a disk (`holdfast disk add`), or relax the volume's \
-             placement rules. `holdfast volume show {name}` lists them."
-        ));
-    report.add_for(volume, draft);
 }

@@ -1,35 +1,44 @@
 //! The input of a diagnosis.
 
 use super::Place;
-use crate::peer::{ProbeReport, VolumeTrace};
-use holdfast_api::types::{FillStatus, Health, HealthCounts, Transfer, VolumeBackups, VolumeQos};
+use crate::peer::{HealthHistory, ProbeReport, Subject, Vitals, VolumeTrace};
+use holdfast_api::types::{DiskFullness, FillStatus, Transfer, VolumeBackups, VolumeQos};
 use holdfast_types::{DiskId, NodeId, VolumeId};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// What is to be explained.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) enum Subject {
+pub(crate) enum Focus {
     /// The first of [`Evidence::volumes`].
     #[default]
     Volume,
-    /// The cluster, which has these volumes.
-    Cluster(HealthCounts),
+    /// The cluster, which has this many volumes.
+    Cluster(u64),
 }
 
 /// Everything that is known about the subject.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
-    pub(crate) subject: Subject,
+    pub(crate) focus: Focus,
+    /// The Unix time of the evidence.
+    pub(crate) now_ms: u64,
+    pub(crate) history: Arc<HealthHistory>,
     /// The node that gathered the evidence.
     pub(crate) me: NodeId,
     /// Why that node has no working metadata group.
     pub(crate) stale: Option<String>,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
-    /// For the cluster, the least healthy, the slowest and the busiest volumes.
+    /// The number of nodes that have been removed from the cluster.
+    pub(crate) removed_nodes: usize,
+    /// The volumes that were examined, by name. The replicas of all others are in sync.
     pub(crate) volumes: Vec<VolumeEvidence>,
-    /// The subject's volumes that use a backup target, by name, each with its transfers.
-    pub(crate) backups: BTreeMap<String, (VolumeBackups, Vec<Transfer>)>,
+    /// The volumes that use a backup target.
+    pub(crate) backups: Vec<BackupEvidence>,
+    /// The names of the volumes and targets whose tasks in the history are of interest.
+    pub(crate) task_names: BTreeMap<Subject, String>,
+    /// The drains that have not finished.
+    pub(crate) drains: BTreeMap<Subject, DrainEvidence>,
     /// The rebuilds on the probed nodes.
     pub(crate) rebuilds: Vec<RebuildEvidence>,
     /// The active volumes whose engines run on the probed nodes.
@@ -39,6 +48,10 @@ pub(crate) struct Evidence {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeEvidence {
     pub(crate) name: String,
+    /// Its peer address.
+    pub(crate) address: String,
+    /// Absent if it did not respond, or runs a release before 0.6.
+    pub(crate) vitals: Option<Vitals>,
     /// Whether it votes in the metadata group.
     pub(crate) is_voter: bool,
     /// Why it did not respond to the node that gathered the evidence.
@@ -57,8 +70,7 @@ pub(crate) struct DiskEvidence {
     pub(crate) failure: Option<String>,
     pub(crate) used_percent: Option<u8>,
     pub(crate) available_bytes: Option<u64>,
-    /// It has reached the threshold at which it accepts no new replicas.
-    pub(crate) is_nearly_full: bool,
+    pub(crate) fullness: DiskFullness,
     /// Set if snapshots are a cause of that.
     pub(crate) snapshot_warning: Option<String>,
 }
@@ -70,13 +82,18 @@ pub(crate) struct VolumeEvidence {
     /// The node that it is attached to.
     pub(crate) engine: Option<NodeId>,
     pub(crate) relays: Vec<NodeId>,
-    /// Its state, if it is attached and not served, or if it is detached and cannot be attached.
+    /// Whether users see it, which they do not if the cluster keeps it for itself.
+    pub(crate) is_shown: bool,
+    /// Whether it is attached for writing.
+    pub(crate) is_writable: bool,
+    pub(crate) awaits_revert: bool,
+    /// Its state, if it is attached and its engine does not answer requests.
     pub(crate) not_serving: Option<String>,
-    pub(crate) health: Health,
+    /// Why its share has no server, if it should have one.
+    pub(crate) share_error: Option<String>,
     pub(crate) replicas_wanted: usize,
     pub(crate) replicas: Vec<ReplicaEvidence>,
     pub(crate) placement_problem: Option<String>,
-    pub(crate) backups: VolumeBackups,
     pub(crate) qos: VolumeQos,
     /// The nodes that were asked to unwrap its key, each with its error if it could not.
     pub(crate) keys: Vec<(NodeId, Option<String>)>,
@@ -97,6 +114,23 @@ pub(crate) struct RebuildEvidence {
     pub(crate) node: NodeId,
     pub(crate) source: Option<NodeId>,
     pub(crate) progress: FillStatus,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BackupEvidence {
+    pub(crate) id: VolumeId,
+    pub(crate) name: String,
+    pub(crate) backups: VolumeBackups,
+    pub(crate) transfers: Vec<Transfer>,
+}
+
+/// What is left on a node or a disk that is being drained.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DrainEvidence {
+    pub(crate) replicas: u64,
+    pub(crate) engines: u64,
+    /// Why one of them cannot leave.
+    pub(crate) obstacle: Option<String>,
 }
 
 /// The load of a volume that may compete with the subject.
@@ -133,7 +167,7 @@ impl Evidence {
     }
 
     pub(super) fn subject_volume(&self) -> Option<&VolumeEvidence> {
-        self.volumes.first().filter(|_| matches!(self.subject, Subject::Volume))
+        self.volumes.first().filter(|_| matches!(self.focus, Focus::Volume))
     }
 
     /// Whether a problem at `place` would affect the subject.

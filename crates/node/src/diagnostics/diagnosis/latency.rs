@@ -168,7 +168,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
         let Some(disk) = evidence.disks.get(&id) else { continue };
         // A starved shard collects completions late, which looks like a slow disk.
         let is_explained = report.blames(Place::Node(disk.node), &[Cause::Cpu])
-            || report.blames(place, &[Cause::DiskFailed]);
+            || report.blames(place, &[Cause::DiskFailed, Cause::SlowDisk]);
         if !evidence.concerns(place) || is_explained {
             continue;
         }

@@ -48,7 +48,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         && trace.io.requests() == 0
         && trace.io.errors == 0
         && trace.throttled.limit_us == 0;
-    if is_stuck && report.problems().next().is_none() {
+    if is_stuck && !report.has_problems() {
         let summary = format!("Volume {name} has requests in flight, but none has completed.");
         let draft = Draft::new(Cause::NotServing, Severity::Warning, place, summary)
             .fact("requests in flight", trace.in_flight_min)
@@ -67,14 +67,17 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
 /// Finds nodes that refuse further clients.
 pub(super) fn connections(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    for (node, probe) in evidence.probes() {
-        let Some((limit, remedy)) = &probe.connection_limit else { continue };
+    for (&node, state) in &evidence.nodes {
+        let probed = state.probe.as_ref().map(|it| &it.connection_limit);
+        let reported = state.vitals.as_ref().map(|it| &it.connection_limit);
+        let Some(Some((limit, remedy))) = probed.or(reported) else { continue };
         let serves = |it: &VolumeEvidence| it.engine == Some(node) || it.relays.contains(&node);
         if evidence.subject_volume().is_none_or(serves) {
             let name = evidence.name(node);
             let summary =
                 format!("Node {name} refuses new clients: it has reached its connection limit.");
             let draft = Draft::new(Cause::Limit, Severity::Warning, Place::Node(node), summary)
+                .category("nodes that refuse clients")
                 .fact("connections in use", format!("{limit} of {limit}"))
                 .remedy(format!("On {name}, {remedy}."));
             report.add(draft);
@@ -141,14 +144,14 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
 pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume) else { return };
-    let is_throttled = report.findings.iter().any(|it| it.cause == Cause::Throttled);
-    if report.problems().next().is_some() || is_throttled && trace.io.errors == 0 {
+    let is_throttled = report.entries.iter().any(|it| it.condition.cause == Cause::Throttled);
+    if report.has_problems() || is_throttled && trace.io.errors == 0 {
         return;
     }
     let io = trace.io;
     let depth = mean_depth(evidence, volume);
     // Below one request in flight, the volume is idle at times, whatever else is busy.
-    let is_shallow = depth < if report.findings.is_empty() { SHALLOW_DEPTH } else { 0.8 };
+    let is_shallow = depth < if report.entries.is_empty() { SHALLOW_DEPTH } else { 0.8 };
     let write_bytes = io.write_bytes.checked_div(io.writes);
     let (severity, summary, remedy) = if io.errors > 0 {
         (

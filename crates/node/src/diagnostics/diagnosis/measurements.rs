@@ -1,7 +1,7 @@
 //! Formats the figures that findings cite and that every explanation lists.
 
 use super::{
-    Evidence, Place, Subject, VolumeEvidence,
+    Conditions, Evidence, Focus, Place, VolumeEvidence,
     latency::{CpuShares, disk_timings},
     measurement,
 };
@@ -31,9 +31,10 @@ pub(super) fn bytes(bytes: u64) -> String {
 }
 
 /// Everything that was measured about the subject.
-pub(super) fn all(evidence: &Evidence) -> Vec<Measurement> {
+pub(super) fn all(evidence: &Evidence, conditions: &Conditions) -> Vec<Measurement> {
     let mut all = Vec::new();
-    if let Subject::Cluster(it) = evidence.subject {
+    if let Focus::Cluster(total) = evidence.focus {
+        let it = conditions.counts(total);
         let counts = format!(
             "{} healthy, {} rebuilding, {} degraded, {} in danger",
             it.healthy, it.rebuilding, it.degraded, it.in_danger
@@ -41,7 +42,7 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Measurement> {
         all.push(measurement("volumes", counts));
     }
     if let Some(volume) = evidence.subject_volume() {
-        all.push(measurement("health", volume.health.state.as_str()));
+        all.push(measurement("health", conditions.state(volume.id).as_str()));
         all.extend(volume.engine.map(|node| measurement("engine", evidence.name(node))));
         all.extend(evidence.trace(volume).map(|it| measurement("client connections", it.sessions)));
         all.extend(requests(evidence, volume));

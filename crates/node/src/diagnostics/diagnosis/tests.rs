@@ -1,10 +1,12 @@
 //! Each test changes one thing in the evidence of a healthy, busy cluster of three nodes.
 
+mod conditions;
+
 use super::*;
 use crate::peer::{CpuTime, DiskWork, IoSample, MemberTrace, ProbeReport, VolumeTrace};
 use Cause::*;
-use holdfast_api::types::{FillStatus, Health, HealthCounts};
-use holdfast_types::VolumeId;
+use holdfast_api::types::{FillStatus, HealthState, Severity};
+use holdfast_types::{DiskId, NodeId, VolumeId};
 
 const SECOND_US: u64 = 1_000_000;
 const DB: VolumeId = VolumeId::from_u128(1);
@@ -24,12 +26,12 @@ fn work(operations: u64, each_us: u64) -> Vec<DiskWork> {
 /// The volume `db` has its engine on node1, and does 8000 writes of 1 ms per second.
 fn healthy() -> Evidence {
     let mut evidence = Evidence { me: node(1), ..Evidence::default() };
-    let health = Health { state: HealthState::Healthy, reason: String::new() };
     let mut volume = VolumeEvidence {
         id: DB,
         name: "db".to_owned(),
         engine: Some(node(1)),
-        health,
+        is_shown: true,
+        is_writable: true,
         replicas_wanted: 3,
         ..VolumeEvidence::default()
     };
@@ -82,9 +84,8 @@ fn trace(evidence: &mut Evidence) -> &mut VolumeTrace {
     &mut probe(evidence, 1).volumes[0]
 }
 
-fn set_replica(evidence: &mut Evidence, number: usize, state: &str, health: HealthState) {
+fn set_replica(evidence: &mut Evidence, number: usize, state: &str) {
     evidence.volumes[0].replicas[number - 1].state = state.to_owned();
-    evidence.volumes[0].health.state = health;
 }
 
 fn cut(evidence: &mut Evidence, from: u128, to: u128) {
@@ -134,10 +135,11 @@ fn a_healthy_volume_has_no_finding_whether_busy_idle_or_detached() {
 #[test]
 fn a_restore_explains_slow_requests_and_a_standby_why_it_cannot_be_attached() {
     let mut evidence = healthy();
-    evidence.volumes[0].backups.restoring = true;
-    assert!(assert_problems(&evidence, &[(Restore, "")]).summary.contains("being restored"));
-    (evidence.volumes[0].backups.standby, evidence.volumes[0].engine) = (true, None);
-    assert!(assert_problems(&evidence, &[(Restore, "")]).summary.contains("cannot be attached"));
+    evidence.backups.push(BackupEvidence { id: DB, name: "db".into(), ..Default::default() });
+    evidence.backups[0].backups.restoring = true;
+    assert!(assert_problems(&evidence, &[]).summary.contains("being restored"));
+    (evidence.backups[0].backups.standby, evidence.volumes[0].engine) = (true, None);
+    assert!(assert_problems(&evidence, &[]).summary.contains("cannot be attached"));
 }
 
 #[test]
@@ -230,7 +232,7 @@ fn a_silent_node_is_down_unless_another_node_reaches_it() {
     let mut evidence = healthy();
     silence(&mut evidence, 3);
     cut(&mut evidence, 1, 3);
-    set_replica(&mut evidence, 3, "down", HealthState::Degraded);
+    set_replica(&mut evidence, 3, "down");
     assert_problems(&evidence, &[(NetworkPartition, "node3")]);
     let leaderless = Evidence { stale: Some("no leader".to_owned()), ..evidence.clone() };
     assert_problems(&leaderless, &[(NetworkPartition, "node3")]);
@@ -241,7 +243,7 @@ fn a_silent_node_is_down_unless_another_node_reaches_it() {
     );
     silence(&mut evidence, 2);
     cut(&mut evidence, 1, 2);
-    set_replica(&mut evidence, 2, "down", HealthState::InDanger);
+    set_replica(&mut evidence, 2, "down");
     let all = [(NodeDown, "node2"), (NodeDown, "node3"), (MetadataQuorum, ""), (ReplicaQuorum, "")];
     assert_problems(&evidence, &all);
 }
@@ -264,14 +266,14 @@ fn a_fault_that_the_volume_does_not_depend_on_concerns_only_the_cluster() {
     evidence.volumes[0].replicas_wanted = 2;
     evidence.disks.get_mut(&disk(3)).unwrap().failure = Some("EIO".to_owned());
     assert_problems(&evidence, &[]);
-    evidence.subject = Subject::Cluster(HealthCounts::default());
+    evidence.focus = Focus::Cluster(2);
     assert_problems(&evidence, &[(DiskFailed, "node3")]);
 }
 
 #[test]
 fn a_replica_that_is_out_of_sync_is_explained_by_its_cause_if_one_is_known() {
     let mut evidence = healthy();
-    set_replica(&mut evidence, 2, "lost", HealthState::Degraded);
+    set_replica(&mut evidence, 2, "lost");
     assert_problems(&evidence, &[(Replica, "node2")]);
     evidence.disks.get_mut(&disk(2)).unwrap().available_bytes = Some(0);
     assert_problems(&evidence, &[(DiskFull, "node2")]);
@@ -284,7 +286,7 @@ fn a_replica_that_is_out_of_sync_is_explained_by_its_cause_if_one_is_known() {
 #[test]
 fn the_cluster_has_one_finding_for_all_rebuilds_on_a_node() {
     let mut evidence = healthy();
-    set_replica(&mut evidence, 3, "catching-up", HealthState::Rebuilding);
+    set_replica(&mut evidence, 3, "catching-up");
     let progress = FillStatus { percent: 25, bytes_per_s: 3 << 19, ..FillStatus::default() };
     evidence.rebuilds.push(RebuildEvidence { volume: DB, node: node(3), source: None, progress });
     let other = VolumeEvidence {
@@ -293,7 +295,7 @@ fn the_cluster_has_one_finding_for_all_rebuilds_on_a_node() {
         ..evidence.volumes[0].clone()
     };
     evidence.volumes.push(other);
-    evidence.subject = Subject::Cluster(HealthCounts::default());
+    evidence.focus = Focus::Cluster(2);
     let finding = assert_problems(&evidence, &[(Rebuild, "node3")]).findings.remove(0);
     assert_eq!(finding.volumes, ["db", "web"]);
     assert!(finding.evidence.contains(&measurement("progress", "25 % at 1.5 MiB/s")));

@@ -1,0 +1,202 @@
+//! Lists the work that was requested and has not finished, each with a mark of its progress.
+//!
+//! Work that waits in a queue has the mark of the whole queue, so it stalls only when that does.
+
+use crate::{
+    api::{
+        auth,
+        view::{ClusterView, has_health},
+    },
+    cluster::name_of,
+    context::NodeContext,
+    diagnostics::{diagnosis::Evidence, history::Tasks},
+    peer::{Subject, Task, TaskKind},
+};
+use holdfast_api::types::TransferKind;
+use holdfast_meta::{Catalogue, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement};
+use holdfast_types::NodeId;
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+/// A stored volume that has not been checked for this long has missed a daily check.
+const CHECK_OVERDUE_MS: u64 = 2 * 86_400_000;
+
+struct Finder<'a> {
+    member: &'a NodeContext,
+    catalogue: &'a Catalogue,
+    evidence: &'a Evidence,
+    tasks: Tasks,
+}
+
+pub(super) async fn unfinished(member: &NodeContext, view: &ClusterView) -> Tasks {
+    let blockers = member.meta.level_blockers().await;
+    let (catalogue, evidence) = (&*view.catalogue, &view.evidence);
+    let mut finder = Finder { member, catalogue, evidence, tasks: Tasks::new() };
+    let blockers: Vec<_> = blockers.iter().map(ToString::to_string).collect();
+    let keyless = auth::waits_for(member).into_iter().map(|node| format!("it waits for {node}"));
+    for (kind, causes) in [(TaskKind::Upgrade, blockers), (TaskKind::KeyChange, keyless.collect())]
+    {
+        if !causes.is_empty() {
+            finder.add(Subject::Cluster, kind, causes.join(", "), &causes);
+        }
+    }
+    for (kind, failing) in member.failures.all() {
+        failing.into_iter().for_each(|(subject, error)| finder.add(subject, kind, error, ()));
+    }
+    for (disk, completed) in
+        evidence.nodes.values().flat_map(|it| &it.vitals).flat_map(|it| &it.busy_disks)
+    {
+        finder.add(Subject::Disk(*disk), TaskKind::DiskIo, "operations are in flight", completed);
+    }
+    finder.copies();
+    finder.transfers();
+    finder.snapshots();
+    catalogue.volumes().filter(|it| !it.is_internal()).for_each(|volume| finder.steps(volume));
+    finder.tasks
+}
+
+fn mark(progress: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    progress.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl Finder<'_> {
+    fn add(
+        &mut self,
+        subject: Subject,
+        kind: TaskKind,
+        state: impl Into<String>,
+        progress: impl Hash,
+    ) {
+        let task = Task { state: state.into(), mark: mark(progress), ..Task::default() };
+        self.tasks.insert((subject, kind), task);
+    }
+
+    fn waits_for(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
+        let names: Vec<_> = nodes.into_iter().map(|node| name_of(self.member, node)).collect();
+        format!("it waits for {}", names.join(", "))
+    }
+
+    /// Rebuilds, moves of replicas and drains, which share the cluster's limits on rebuilds.
+    fn copies(&mut self) {
+        let (catalogue, evidence) = (self.catalogue, self.evidence);
+        // A node of an earlier release does not report its progress, and is assumed to make some.
+        let nodes = evidence.nodes.values().filter(|node| node.down.is_none());
+        let copied =
+            nodes.map(|it| it.vitals.as_ref().map_or(evidence.now_ms, |it| it.rebuild_mark));
+        // A small replica is copied between two surveys, and leaves only a new generation.
+        let sets = catalogue.volumes().map(|it| it.set.generation.get().saturating_sub(1));
+        let queue = copied.chain(sets).fold(0, u64::wrapping_add);
+        for (subject, drain) in &evidence.drains {
+            let mark = mark((queue, drain.replicas, drain.engines));
+            let task = Task { mark, total: drain.replicas, ..Task::default() };
+            self.tasks.insert((subject.clone(), TaskKind::Drain), task);
+        }
+        for volume in &evidence.volumes {
+            if let Some(replica) =
+                volume.replicas.iter().find(|it| volume.is_shown && it.is_rebuilding())
+            {
+                self.add(
+                    Subject::Volume(volume.id),
+                    TaskKind::Rebuild,
+                    self.waits_for([replica.node]),
+                    queue,
+                );
+            }
+        }
+        for volume in catalogue.volumes().filter(|it| has_health(it)) {
+            let has_rules = volume.rules != PlacementRules::default();
+            let obstacle = has_rules.then(|| placement::obstacle(catalogue, volume)).flatten();
+            let moves = !volume.replica_moves.is_empty()
+                || volume.set.members.len() > volume.replicas.into();
+            if let Some(state) =
+                obstacle.or_else(|| moves.then(|| "a replica has to leave".to_owned()))
+            {
+                self.add(Subject::Volume(volume.id), TaskKind::Placement, state, queue);
+            }
+        }
+    }
+
+    /// A transfer with an error is a condition already.
+    fn transfers(&mut self) {
+        let evidence = self.evidence;
+        let all = || {
+            evidence
+                .backups
+                .iter()
+                .flat_map(|volume| volume.transfers.iter().map(|it| (volume.id, it)))
+        };
+        let mut queues = BTreeMap::<_, u64>::new();
+        for (_, it) in all().filter(|(_, it)| it.kind != TransferKind::Protection) {
+            let queue = queues.entry((&it.node, it.kind == TransferKind::Backup)).or_default();
+            *queue = mark((*queue, &it.backup, it.done_bytes));
+        }
+        for (id, transfer) in all().filter(|(_, it)| it.error.is_none()) {
+            let node = transfer.node.as_ref();
+            let node = node.filter(|name| {
+                evidence.nodes.values().any(|it| it.name == **name && it.down.is_none())
+            });
+            let kind = match transfer.kind {
+                TransferKind::Backup => TaskKind::Backup,
+                TransferKind::Restore => TaskKind::Restore,
+                // A standby that runs has nothing to copy while its source is idle.
+                TransferKind::Standby if node.is_none() => TaskKind::Standby,
+                TransferKind::Standby | TransferKind::Protection => continue,
+            };
+            let state =
+                node.map_or("no node runs it".to_owned(), |node| format!("it runs on {node}"));
+            self.add(
+                Subject::Volume(id),
+                kind,
+                state,
+                queues.get(&(&transfer.node, kind == TaskKind::Backup)),
+            );
+        }
+    }
+
+    fn snapshots(&mut self) {
+        let catalogue = self.catalogue;
+        for snapshot in catalogue.provisional_snapshots() {
+            if matches!(snapshot.stage, SnapshotStage::Creating(_)) {
+                self.add(
+                    Subject::Volume(snapshot.volume),
+                    TaskKind::Snapshot,
+                    "a snapshot is being created",
+                    snapshot.id,
+                );
+            }
+        }
+        for volume in catalogue.volumes() {
+            let (subject, deleted) =
+                (Subject::Volume(volume.id), catalogue.deletable_snapshots(volume.id).next());
+            if let Some(id) = volume.revert {
+                self.add(subject, TaskKind::Snapshot, "the volume is being reverted", id);
+            } else if let Some(id) = deleted {
+                self.add(subject, TaskKind::Snapshot, "a snapshot is being deleted", id);
+            }
+        }
+    }
+
+    /// The other steps that the catalogue records as pending.
+    fn steps(&mut self, volume: &Volume) {
+        let (subject, nodes) = (Subject::Volume(volume.id), volume.set.all().map(|it| it.node));
+        if volume.phase == LifecyclePhase::Deleting {
+            return self.add(subject, TaskKind::Deletion, self.waits_for(nodes), ());
+        } else if volume.unconfirmed.is_some() {
+            self.add(subject, TaskKind::Confirmation, self.waits_for(nodes), ());
+        } else if let Some(node) = volume.engine_move {
+            self.add(subject, TaskKind::EngineMove, self.waits_for([node]), (node, volume.epoch));
+        }
+        for target in volume.backup_results.keys() {
+            let checked_ms = volume.backup_check(target).map_or(0, |it| it.daily.0);
+            if checked_ms > 0 && self.evidence.now_ms.saturating_sub(checked_ms) > CHECK_OVERDUE_MS
+            {
+                let state = format!("volume {} has not been checked for two days", volume.name);
+                self.add(Subject::Target(target.to_string()), TaskKind::TargetCheck, state, ());
+            }
+        }
+    }
+}

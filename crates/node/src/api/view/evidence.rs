@@ -1,0 +1,176 @@
+//! Describes a view to the rules that find conditions.
+
+use super::{ClusterView, has_health, shown_name, stale_reason};
+use crate::{
+    api::{backups::transfers, qos},
+    clock::now_ms,
+    context::NodeContext,
+    diagnostics::diagnosis::{
+        BackupEvidence, DiskEvidence, Evidence, NodeEvidence, ReplicaEvidence, VolumeEvidence,
+    },
+    peer::Subject,
+};
+use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer};
+use holdfast_meta::{LifecyclePhase, Node, Volume, placement};
+use holdfast_types::{DiskId, VolumeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl ClusterView {
+    /// The reports must cover `examined`. Backups and tasks are those of `only`, or of all volumes.
+    pub(super) fn to_evidence(
+        &self,
+        member: &NodeContext,
+        examined: &[&Volume],
+        only: Option<&[&Volume]>,
+        mut transfers: BTreeMap<VolumeId, Vec<Transfer>>,
+    ) -> Evidence {
+        let active = examined.iter().filter(|it| it.phase == LifecyclePhase::Active);
+        let mut volumes: Vec<_> = active.map(|it| self.volume_evidence(it)).collect();
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        let with_backups: BTreeSet<_> = match only {
+            Some(volumes) => volumes.iter().map(|it| it.id).collect(),
+            None => self
+                .catalogue
+                .volumes_with_backups()
+                .map(|it| it.id)
+                .chain(transfers.keys().copied())
+                .collect(),
+        };
+        let backups = with_backups.into_iter().filter_map(|id| {
+            let volume = self.catalogue.volume(id).filter(|it| has_health(it))?;
+            let (name, backups) = (shown_name(volume), transfers::summary(volume));
+            Some(BackupEvidence {
+                id,
+                name,
+                backups,
+                transfers: transfers.remove(&id).unwrap_or_default(),
+            })
+        });
+        let history = member.diagnostics.history.borrow().clone();
+        let nodes = [&self.me].into_iter().chain(self.catalogue.nodes());
+        Evidence {
+            now_ms: now_ms(),
+            me: self.me.id,
+            stale: stale_reason(&self.meta),
+            nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
+            disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
+            removed_nodes: self.catalogue.removed_nodes(),
+            volumes,
+            backups: backups.collect(),
+            task_names: self.task_names(history.tasks.keys().map(|(subject, _)| subject), only),
+            history,
+            ..Evidence::default()
+        }
+    }
+
+    /// The names of those volumes and targets among `subjects` that still exist and concern `only`.
+    pub(in crate::api) fn task_names<'a>(
+        &self,
+        subjects: impl Iterator<Item = &'a Subject>,
+        only: Option<&[&Volume]>,
+    ) -> BTreeMap<Subject, String> {
+        let concerns =
+            |test: &dyn Fn(&Volume) -> bool| only.is_none_or(|all| all.iter().any(|it| test(it)));
+        let name = |subject: &Subject| match subject {
+            Subject::Volume(id) if concerns(&|it| it.id == *id) => {
+                self.catalogue.volume(*id).map(shown_name)
+            }
+            Subject::Target(name) => {
+                let (target, _) =
+                    self.catalogue.backup_targets().find(|(it, _)| it.as_str() == name)?;
+                concerns(&|it| it.backup_results.contains_key(target)).then(|| name.clone())
+            }
+            _ => None,
+        };
+        subjects.filter_map(|subject| Some((subject.clone(), name(subject)?))).collect()
+    }
+
+    fn node_evidence(&self, node: &Node) -> NodeEvidence {
+        NodeEvidence {
+            name: node.name.clone(),
+            address: node.peer.clone(),
+            is_voter: self.meta.voters.contains(&node.id),
+            down: self.reports.get(&node.id).and_then(|it| Some(it.as_ref().err()?.to_string())),
+            silent_ms: self.silent_ms.get(&node.id).copied(),
+            metadata_fault: self.metadata_faults.get(&node.id).cloned(),
+            ..NodeEvidence::default()
+        }
+    }
+
+    fn disk_evidence(&self, disk: DiskStatus) -> Option<(DiskId, DiskEvidence)> {
+        let id = disk.id.parse().ok()?;
+        // The catalogue learns of a full disk only after some seconds.
+        let fullness = match (disk.fullness, disk.used_percent.zip(disk.limits)) {
+            (DiskFullness::Room, Some((used, limits))) if used >= limits.nearly_full.min(99) => {
+                DiskFullness::NearlyFull
+            }
+            (known, _) => known,
+        };
+        let evidence = DiskEvidence {
+            node: self.catalogue.disk(id).map_or(self.me.id, |disk| disk.node),
+            path: disk.path,
+            failure: disk.failure,
+            used_percent: disk.used_percent,
+            available_bytes: disk.available_bytes,
+            fullness,
+            snapshot_warning: disk.space_warning,
+        };
+        Some((id, evidence))
+    }
+
+    fn volume_evidence(&self, volume: &Volume) -> VolumeEvidence {
+        let replicas = volume.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
+            node: replica.node,
+            disk: replica.disk,
+            voter: at < volume.set.members.len(),
+            state: self.replica_state(volume, replica).to_owned(),
+        });
+        let is_short = volume.set.all().count() < volume.replicas.into();
+        VolumeEvidence {
+            id: volume.id,
+            name: shown_name(volume),
+            engine: volume.attached.map(|attached| attached.node),
+            relays: volume.relays.iter().copied().collect(),
+            is_shown: !volume.is_internal(),
+            is_writable: volume.attached.is_some_and(|attached| !attached.read_only),
+            awaits_revert: volume.revert.is_some(),
+            not_serving: self.why_not_serving(volume),
+            share_error: self.share_error(volume),
+            replicas_wanted: volume.replicas.into(),
+            replicas: replicas.collect(),
+            placement_problem: is_short
+                .then(|| placement::obstacle(&self.catalogue, volume))
+                .flatten(),
+            qos: qos::to_api(volume.qos),
+            keys: Vec::new(),
+        }
+    }
+
+    /// An engine stays in the state `serving` while it waits for leases or for a quorum.
+    fn why_not_serving(&self, volume: &Volume) -> Option<String> {
+        let node = volume.attached?.node;
+        Some(self.state(volume, self.engine(volume))).filter(|state| state != "serving").or_else(
+            || {
+                let (_, reason) =
+                    self.report(node)?.waiting.iter().find(|(id, _)| *id == volume.id)?;
+                Some(format!("it {reason}"))
+            },
+        )
+    }
+
+    /// A restored volume has the label of another one, which the id tells.
+    fn share_error(&self, volume: &Volume) -> Option<String> {
+        let label = volume.labels.get(SHARE_STATE_LABEL)?;
+        let (attachment, error) =
+            label.strip_prefix(&format!("{}/", volume.id))?.split_once('/')?;
+        if !error.is_empty() {
+            return Some(error.to_owned());
+        }
+        let holder = self.catalogue.attached_node(volume)?;
+        let is_current = attachment == self.catalogue.attachment_no(volume.id).get().to_string();
+        let is_gone = self.engine(volume).is_none_or(|engine| engine.sessions == 0)
+            || self.reports.get(&holder).is_some_and(Result::is_err);
+        (is_current && is_gone)
+            .then(|| format!("its server on {} is not connected", self.name(holder)))
+    }
+}

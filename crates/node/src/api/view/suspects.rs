@@ -1,0 +1,49 @@
+//! Selects the volumes whose replicas have to be examined, so that healthy ones cost no traffic. It
+//! decides nothing about health, and may select too many.
+
+use crate::{
+    api::diagnostics::ask,
+    cluster::{REPORT_MAX, Scope},
+    context::NodeContext,
+    diagnostics::diagnosis::FULL_BELOW_BYTES,
+    peer::{DiagnosticsQuery, DiagnosticsResponse},
+};
+use futures_util::future::join_all;
+use holdfast_api::types::SHARE_STATE_LABEL;
+use holdfast_meta::Volume;
+use holdfast_types::VolumeId;
+use std::collections::BTreeSet;
+
+pub(super) async fn find(member: &NodeContext) -> BTreeSet<VolumeId> {
+    let nodes = member.node_ids();
+    let asked: Vec<_> =
+        nodes.iter().map(|it| ask(member, *it, DiagnosticsQuery::Exceptions, REPORT_MAX)).collect();
+    let scope = Scope::disks(nodes.clone());
+    let (answers, spaces) = tokio::join!(join_all(asked), member.disk_space(&scope));
+    let (mut answered, mut good_disks) = (BTreeSet::new(), BTreeSet::new());
+    let (mut replicas, mut suspects) = (BTreeSet::new(), BTreeSet::new());
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        let Ok(DiagnosticsResponse::Exceptions(found)) = answer else { continue };
+        answered.insert(node);
+        good_disks.extend(found.disks.iter().filter(|(_, failed)| !failed).map(|(disk, _)| *disk));
+        replicas.extend(found.absent.into_iter().chain(found.suspect));
+        replicas.extend(found.lagging.into_iter().map(|(replica, _)| replica));
+        suspects.extend(found.not_serving);
+    }
+    for full in spaces.iter().filter(|space| space.free_bytes < FULL_BELOW_BYTES) {
+        good_disks.remove(&full.disk);
+    }
+    let is_suspect = |volume: &&Volume| {
+        volume.set.members.len() < volume.replicas.into()
+            || !volume.set.learners.is_empty()
+            || volume
+                .set
+                .all()
+                .any(|it| !good_disks.contains(&it.disk) || replicas.contains(&it.replica))
+            || volume.attached.is_some_and(|attached| !answered.contains(&attached.node))
+            || volume.revert.is_some()
+            || volume.labels.contains_key(SHARE_STATE_LABEL)
+    };
+    suspects.extend(member.catalogue().volumes().filter(is_suspect).map(|volume| volume.id));
+    suspects
+}

@@ -1,0 +1,24 @@
+//! The errors of the leader's controllers, which its survey turns into conditions.
+
+use crate::peer::{Subject, TaskKind};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+type Errors = BTreeMap<TaskKind, Vec<(Subject, String)>>;
+
+/// The tasks whose last attempt has failed, each with its error.
+#[derive(Default)]
+pub(crate) struct Failures(Mutex<Errors>);
+
+impl Failures {
+    /// Replaces all failures of one kind.
+    pub(crate) fn set(&self, kind: TaskKind, failing: Vec<(Subject, String)>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(kind, failing);
+    }
+
+    pub(crate) fn all(&self) -> Errors {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}

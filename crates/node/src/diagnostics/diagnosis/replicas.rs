@@ -1,0 +1,247 @@
+//! Rules for a volume's availability and redundancy, from which its health follows.
+
+use super::{
+    Draft, Evidence, FULL_BELOW_BYTES, Place, ReplicaEvidence, Report, VolumeEvidence, measurement,
+    measurements::{bytes, time},
+};
+use holdfast_api::types::{Cause, Measurement, Severity};
+use holdfast_types::NodeId;
+
+/// The state of a volume whose engine cannot start without its key contains these words.
+const WAITING_FOR_KEY: &str = "waiting for its key";
+
+pub(super) fn in_sync(volume: &VolumeEvidence) -> Measurement {
+    measurement("replicas in sync", format!("{} of {}", volume.in_sync(), volume.replicas_wanted))
+}
+
+impl VolumeEvidence {
+    fn in_sync(&self) -> usize {
+        self.replicas.iter().filter(|replica| replica.is_in_sync()).count()
+    }
+
+    /// Whether less than a majority of the desired replicas is in sync.
+    pub(super) fn lacks_majority(&self) -> bool {
+        self.in_sync() * 2 <= self.replicas_wanted
+    }
+
+    fn severity_of_missing_replica(&self) -> Severity {
+        if self.lacks_majority() { Severity::Critical } else { Severity::Warning }
+    }
+}
+
+impl ReplicaEvidence {
+    pub(super) fn is_in_sync(&self) -> bool {
+        self.voter && matches!(self.state.as_str(), "streaming" | "idle")
+    }
+
+    /// Whether it is being brought in sync. That includes a learner that already streams.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        let states = ["creating", "joining", "catching-up", "streaming", "idle"];
+        !self.is_in_sync() && states.contains(&self.state.as_str())
+    }
+
+    fn lacks_space(&self, evidence: &Evidence) -> bool {
+        let available = evidence.disks.get(&self.disk).and_then(|disk| disk.available_bytes);
+        available.is_some_and(|bytes| bytes < FULL_BELOW_BYTES)
+    }
+
+    fn is_available(&self) -> bool {
+        self.is_in_sync() || self.is_rebuilding() || matches!(&*self.state, "slow" | "at-risk")
+    }
+}
+
+/// Finds why a volume is not served, or lacks replicas.
+pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let (evidence, name) = (report.evidence, &volume.name);
+    let lacks_key = key(report, volume);
+    let voters = || volume.replicas.iter().filter(|replica| replica.voter);
+    let available = voters().filter(|replica| replica.is_available()).count();
+    let lacks_quorum = available * 2 < voters().count();
+    if lacks_quorum {
+        let summary = format!("Volume {name} has too few replicas available to serve I/O.");
+        let draft = Draft::new(Cause::ReplicaQuorum, Severity::Critical, Place::Cluster, summary)
+            .facts(voters().map(|replica| replica_state(evidence, replica)))
+            .remedy(format!(
+                "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
+                 itself. If they are permanently lost, `holdfast volume recover {name}` shows what \
+                 can be recovered."
+            ));
+        report.add_for(volume, draft);
+    }
+    space(report, volume);
+    if let Some((engine, state)) =
+        volume.engine.zip(volume.not_serving.as_ref()).filter(|_| !lacks_key)
+    {
+        let node = evidence.name(engine);
+        let (summary, remedy) = match evidence.is_up(engine) {
+            false => (
+                format!("Volume {name} is attached to {node}, which does not respond."),
+                format!("Bring {node} back, or run `holdfast volume attach {name} --node NODE`."),
+            ),
+            true => (
+                format!("Volume {name} is attached to {node}, but is not being served."),
+                format!("If this persists, read `holdfast events` and the log of {node}."),
+            ),
+        };
+        let draft = Draft::new(Cause::NotServing, Severity::Critical, Place::Node(engine), summary);
+        report.add_for(volume, draft.symptom(lacks_quorum).fact("state", state).remedy(remedy));
+    }
+    if volume.awaits_revert {
+        let summary = format!("Volume {name} cannot be attached until it has been reverted.");
+        let draft = Draft::new(Cause::Snapshot, Severity::Info, Place::Cluster, summary)
+            .category("volumes that are being reverted")
+            .facts([in_sync(volume)])
+            .remedy("Wait for the revert to finish; `holdfast events` reports it.");
+        report.add_for(volume, draft);
+    }
+    if volume.in_sync() < volume.replicas_wanted {
+        let others = volume.replicas.iter().filter(|replica| !replica.is_in_sync());
+        others.for_each(|replica| out_of_sync(report, volume, replica));
+        placement(report, volume);
+    }
+}
+
+/// Reports a volume whose writes cannot reach a majority of its voters for lack of space.
+fn space(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let evidence = report.evidence;
+    let voters = || volume.replicas.iter().filter(|replica| replica.voter);
+    let full = || voters().filter(|replica| replica.lacks_space(evidence));
+    let usable = voters().filter(|it| it.is_available() && !it.lacks_space(evidence)).count();
+    if !volume.is_writable || full().next().is_none() || usable * 2 > voters().count() {
+        return;
+    }
+    let summary =
+        format!("Volume {} has no space for new data, so writes fail or wait.", volume.name);
+    let draft = Draft::new(Cause::NoSpace, Severity::Critical, Place::Cluster, summary)
+        .category("volumes without space")
+        .fact("nodes with a full disk", evidence.names(full().map(|replica| replica.node)))
+        .remedy("Add disks (`holdfast disk add`), delete volumes or snapshots, or run `fstrim` on the clients.");
+    report.add_for(volume, draft);
+}
+
+fn replica_state(evidence: &Evidence, replica: &ReplicaEvidence) -> Measurement {
+    let role = if replica.voter { "" } else { " (learner)" };
+    measurement(
+        format!("replica on {}", evidence.name(replica.node)),
+        format!("{}{role}", replica.state),
+    )
+}
+
+/// Returns whether a missing key keeps the volume from being served.
+fn key(report: &mut Report<'_>, volume: &VolumeEvidence) -> bool {
+    let (evidence, name) = (report.evidence, &volume.name);
+    let failed = volume.keys.iter().filter_map(|(node, error)| Some((*node, error.as_ref()?)));
+    let mut failed: Vec<(NodeId, &String)> = failed.collect();
+    if failed.is_empty() {
+        let waiting = volume.not_serving.as_ref().filter(|state| state.contains(WAITING_FOR_KEY));
+        failed.extend(volume.engine.zip(waiting));
+    }
+    let Some((first, _)) = failed.first() else { return false };
+    let blocks = failed.len() >= volume.keys.len();
+    let (severity, place) = (
+        if blocks { Severity::Critical } else { Severity::Warning },
+        if failed.len() == 1 { Place::Node(*first) } else { Place::Cluster },
+    );
+    let nodes = evidence.names(failed.iter().map(|(node, _)| *node));
+    let summary =
+        format!("Volume {name} cannot be served on {nodes}, where its key is unavailable.");
+    let errors = failed.iter().map(|(node, error)| measurement(evidence.name(*node), error));
+    let draft = Draft::new(Cause::KeyUnavailable, severity, place, summary).facts(errors).remedy(
+        "Give the node the wrapping key that `holdfast volume show` names (`--wrapping-key`), or \
+         restore its access to the key server. Alternatively, attach the volume to a node that has \
+         the key.",
+    );
+    report.add_for(volume, draft);
+    blocks
+}
+
+/// Reports a replica that is not in sync, as a symptom if the cause has already been found.
+fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &ReplicaEvidence) {
+    let (evidence, name, node) =
+        (report.evidence, &volume.name, report.evidence.name(replica.node));
+    let place = Place::Node(replica.node);
+    let of_node = [Cause::NodeDown, Cause::NetworkPartition, Cause::SlowNetwork, Cause::Cpu];
+    let of_disk = [Cause::DiskFailed, Cause::DiskFull, Cause::SlowDisk];
+    let engine_is_cut_off = volume
+        .engine
+        .is_some_and(|engine| report.blames(Place::Node(engine), &[Cause::NetworkPartition]));
+    let is_explained = report.blames(place, &of_node)
+        || report.blames(Place::Disk(replica.disk), &of_disk)
+        || (engine_is_cut_off && replica.state == "down");
+    let mut rebuilds = evidence.rebuilds.iter();
+    let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
+    let severity = volume.severity_of_missing_replica();
+    let draft = if replica.is_rebuilding() && !replica.lacks_space(evidence) {
+        let summary = format!("The replica of volume {name} on {node} is being rebuilt.");
+        let mut draft = Draft::new(Cause::Rebuild, severity, place, summary).symptom(is_explained && rebuild.is_none())
+            .remedy(
+                "No action is needed. The rebuild shares disks and the network with clients, so I/O \
+                 may be slower until it ends. `holdfast top` shows its progress.",
+            );
+        if let Some(rebuild) = rebuild {
+            let progress = rebuild.progress;
+            let left = progress.left_s.map(|s| time(s.saturating_mul(1_000_000)));
+            draft = draft
+                .facts(rebuild.source.map(|source| measurement("source", evidence.name(source))))
+                .fact(
+                    "progress",
+                    format!("{} % at {}/s", progress.percent, bytes(progress.bytes_per_s)),
+                )
+                .facts(left.map(|left| measurement("time left", left)));
+        }
+        draft
+    } else if replica.state == "slow" {
+        let summary =
+            format!("The replica of volume {name} on {node} cannot keep up with the writes.");
+        Draft::new(Cause::ReplicaBehind, severity, place, summary).remedy(format!(
+            "Repair the disk or the network of {node}, or limit the writes (`holdfast volume qos \
+             {name}`). Meanwhile the replica is a learner where possible, and is replaced after \
+             `--replace-after` if another node has space."
+        ))
+    } else {
+        let (state, remedy) = obstacle(evidence, replica, &node);
+        let summary = format!("Volume {name} lacks a replica: the replica on {node} is {state}.");
+        Draft::new(Cause::Replica, severity, place, summary).symptom(is_explained).remedy(remedy)
+    };
+    report.add_for(volume, draft.facts([in_sync(volume), replica_state(evidence, replica)]));
+}
+
+/// Why a replica on `node` is not catching up, and the remedy.
+fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'static str, String) {
+    let has_failed = evidence.disks.get(&replica.disk).is_some_and(|disk| disk.failure.is_some());
+    let add_disk = format!(
+        "The cluster replaces it when another disk can take it. If none can, add a disk to {node} \
+         (`holdfast disk add`)."
+    );
+    let wait =
+        "It rejoins when it can, or is replaced after `--replace-after` if a node has free space.";
+    match replica.state.as_str() {
+        "at-risk" => ("on a disk that would not survive a restart", add_disk),
+        _ if has_failed => ("on a failed or missing disk", add_disk),
+        _ if replica.lacks_space(evidence) => ("on a full disk", add_disk),
+        "lost" => ("missing", add_disk),
+        "suspect" => ("damaged and being reset", wait.to_owned()),
+        _ => ("unavailable", wait.to_owned()),
+    }
+}
+
+/// Reports a replica that the volume should have and that no disk has taken.
+fn placement(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    if volume.replicas.len() >= volume.replicas_wanted {
+        return;
+    }
+    let (name, have) = (&volume.name, volume.replicas.len());
+    let summary = format!(
+        "Volume {name} has {have} of {} replicas, and no disk has taken another one.",
+        volume.replicas_wanted
+    );
+    let draft =
+        Draft::new(Cause::Placement, volume.severity_of_missing_replica(), Place::Cluster, summary)
+            .facts([in_sync(volume)])
+            .facts(volume.placement_problem.as_ref().map(|problem| measurement("reason", problem)))
+            .remedy(format!(
+                "Add or uncordon a node, add a disk (`holdfast disk add`), or relax the volume's \
+             placement rules. `holdfast volume show {name}` lists them."
+            ));
+    report.add_for(volume, draft);
+}

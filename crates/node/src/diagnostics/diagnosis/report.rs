@@ -1,0 +1,164 @@
+//! Collects the conditions that the rules find.
+
+use super::{
+    Evidence, VolumeEvidence,
+    conditions::{Entry, VOLUMES_NAMED_MAX},
+};
+use crate::peer::Subject;
+use holdfast_api::types::{
+    Cause, Condition, ConditionSubject, DrainProgress, Measurement, Severity, SubjectKind,
+};
+use holdfast_types::{DiskId, NodeId};
+use std::collections::BTreeSet;
+
+/// Where a cause lies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    Cluster,
+    Node(NodeId),
+    Disk(DiskId),
+}
+
+/// A condition that is being written.
+pub(super) struct Draft {
+    place: Place,
+    condition: Condition,
+}
+
+impl Draft {
+    pub(super) fn new(cause: Cause, severity: Severity, place: Place, summary: String) -> Self {
+        let condition = Condition {
+            subject: ConditionSubject::default(),
+            category: String::new(),
+            cause,
+            severity,
+            node: None,
+            disk: None,
+            summary,
+            evidence: Vec::new(),
+            remedy: String::new(),
+            volumes: Vec::new(),
+            since_ms: u64::MAX,
+            symptom: false,
+            progress: None,
+        };
+        Self { place, condition }
+    }
+
+    pub(super) fn fact(self, label: impl Into<String>, value: impl ToString) -> Self {
+        self.facts([measurement(label, value)])
+    }
+
+    pub(super) fn facts(mut self, facts: impl IntoIterator<Item = Measurement>) -> Self {
+        self.condition.evidence.extend(facts);
+        self
+    }
+
+    pub(super) fn remedy(mut self, remedy: impl Into<String>) -> Self {
+        self.condition.remedy = remedy.into();
+        self
+    }
+
+    /// Replaces the category that follows from the cause.
+    pub(super) fn category(mut self, category: &str) -> Self {
+        category.clone_into(&mut self.condition.category);
+        self
+    }
+
+    /// Sets a start time before the first survey that finds the condition.
+    pub(super) fn since(mut self, since_ms: u64) -> Self {
+        self.condition.since_ms = since_ms;
+        self
+    }
+
+    pub(super) fn symptom(mut self, symptom: bool) -> Self {
+        self.condition.symptom = symptom;
+        self
+    }
+
+    pub(super) fn progress(mut self, progress: DrainProgress) -> Self {
+        self.condition.progress = Some(progress);
+        self
+    }
+}
+
+pub(super) fn measurement(label: impl Into<String>, value: impl ToString) -> Measurement {
+    Measurement { label: label.into(), value: value.to_string() }
+}
+
+/// The conditions so far.
+pub(super) struct Report<'a> {
+    pub(super) evidence: &'a Evidence,
+    pub(super) entries: Vec<Entry>,
+    problems: BTreeSet<(Place, Cause)>,
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn new(evidence: &'a Evidence) -> Self {
+        Self { evidence, entries: Vec::new(), problems: BTreeSet::new() }
+    }
+
+    /// Adds a condition about its place, which affects all volumes that use that.
+    pub(super) fn add(&mut self, mut draft: Draft) {
+        let affected =
+            self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(draft.place));
+        let names = affected.take(VOLUMES_NAMED_MAX).map(|it| it.name.clone());
+        draft.condition.volumes = names.collect();
+        let (subject, name) = match draft.place {
+            Place::Cluster => (Subject::Cluster, String::new()),
+            Place::Node(id) => (Subject::Node(id), self.evidence.name(id)),
+            Place::Disk(id) => (Subject::Disk(id), id.to_string()),
+        };
+        self.add_about(subject, &name, draft);
+    }
+
+    pub(super) fn add_for(&mut self, volume: &VolumeEvidence, draft: Draft) {
+        self.add_about(Subject::Volume(volume.id), &volume.name, draft);
+    }
+
+    pub(super) fn add_about(&mut self, subject: Subject, name: &str, draft: Draft) {
+        let (evidence, Draft { place, mut condition }) = (self.evidence, draft);
+        let kind = match subject {
+            Subject::Cluster => SubjectKind::Cluster,
+            Subject::Node(_) => SubjectKind::Node,
+            Subject::Disk(_) => SubjectKind::Disk,
+            Subject::Volume(_) => SubjectKind::Volume,
+            Subject::Target(_) => SubjectKind::Target,
+        };
+        condition.subject = ConditionSubject { kind, name: name.to_owned() };
+        condition.volumes.extend((kind == SubjectKind::Volume).then(|| name.to_owned()));
+        (condition.node, condition.disk) = match place {
+            Place::Cluster => (None, None),
+            Place::Node(id) => (Some(evidence.name(id)), None),
+            Place::Disk(id) => {
+                (evidence.disks.get(&id).map(|it| evidence.name(it.node)), Some(id.to_string()))
+            }
+        };
+        let node = condition.node.as_deref().unwrap_or_default();
+        let key = format!("{kind}/{name}/{}/{node}/{}", condition.cause, condition.category);
+        let known = evidence.history.onsets.get(&key).map(|onset| onset.since_ms);
+        condition.since_ms = known.unwrap_or(condition.since_ms.min(evidence.now_ms));
+        if condition.is_problem() {
+            self.problems.insert((place, condition.cause));
+        }
+        self.entries.push(Entry { subject, key, condition });
+    }
+
+    /// Whether a problem with one of `causes` has been found at `place`.
+    pub(super) fn blames(&self, place: Place, causes: &[Cause]) -> bool {
+        causes.iter().any(|cause| self.problems.contains(&(place, *cause)))
+    }
+
+    pub(super) fn has_problems(&self) -> bool {
+        !self.problems.is_empty()
+    }
+
+    /// A failure at `place` is critical if a volume that uses it is unavailable or in danger.
+    pub(super) fn severity_of_failure(&self, place: Place) -> Severity {
+        let mut affected = self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(place));
+        match affected.any(|it| it.not_serving.is_some() || it.lacks_majority()) {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Rules for work that was requested and makes no progress.
+
+use super::{Draft, Evidence, Place, Report, VolumeEvidence, measurement};
+use crate::peer::{Subject, Task, TaskKind};
+use holdfast_api::types::{Cause, DrainProgress, Severity};
+
+/// A step that copies no data takes less than this, even with an election and an engine's start.
+const STEP_S: u64 = 20;
+/// Copying between nodes shows progress within this time, even when it yields to clients.
+const STALL_S: u64 = 60;
+/// A transfer advances by whole packs, which takes minutes on a slow link.
+const TRANSFER_S: u64 = 300;
+
+const SEE_VOLUME: &str = "Resolve the conditions of the volume's nodes and disks. If they have none, \
+    read `holdfast volume show {}` and `holdfast events`.";
+const SEE_TRANSFER: &str = "Check that the volume is available, and that the node that `holdfast \
+    backup status` names can reach the target.";
+
+/// How a task is reported. In the texts, `{}` stands for the name of its subject.
+struct Rule {
+    cause: Cause,
+    /// The time without progress after which it is a problem.
+    after_s: u64,
+    category: &'static str,
+    summary: &'static str,
+    remedy: &'static str,
+}
+
+fn rule(kind: TaskKind) -> Option<Rule> {
+    Some(match kind {
+        TaskKind::Drain => return None,
+        TaskKind::DiskIo => Rule {
+            cause: Cause::SlowDisk,
+            after_s: STEP_S / 2,
+            category: "stalled disks",
+            summary: "Disk {} has stalled: its operations do not complete.",
+            remedy: "Check the device with `smartctl` and the kernel log, and replace it if it \
+                 has failed.",
+        },
+        TaskKind::Rebuild => Rule {
+            cause: Cause::Stalled,
+            after_s: STALL_S,
+            category: "stalled rebuilds",
+            summary: "The rebuild of volume {} makes no progress.",
+            remedy: SEE_VOLUME,
+        },
+        TaskKind::Placement => Rule {
+            cause: Cause::Stalled,
+            after_s: STALL_S,
+            category: "misplaced volumes",
+            summary: "The replicas of volume {} are not moving to where they should be.",
+            remedy: SEE_VOLUME,
+        },
+        TaskKind::EngineMove => Rule {
+            cause: Cause::Stalled,
+            after_s: STEP_S,
+            category: "stalled moves",
+            summary: "The engine of volume {} has not moved as requested.",
+            remedy: SEE_VOLUME,
+        },
+        TaskKind::Deletion => Rule {
+            cause: Cause::Stalled,
+            after_s: STEP_S,
+            category: "stalled deletions",
+            summary: "The deletion of volume {} has not finished.",
+            remedy: "Bring back the nodes and disks of its replicas, or remove them from the \
+                 cluster.",
+        },
+        TaskKind::Confirmation => Rule {
+            cause: Cause::Stalled,
+            after_s: STEP_S,
+            category: "unconfirmed volumes",
+            summary: "The replicas of volume {} have not confirmed the recovered catalogue.",
+            remedy: "Start the nodes of its replicas. If they are lost, run `holdfast volume \
+                 recover {}`.",
+        },
+        TaskKind::Snapshot => Rule {
+            cause: Cause::Snapshot,
+            after_s: STEP_S,
+            category: "stalled snapshots",
+            summary: "A snapshot operation of volume {} has not finished.",
+            remedy: SEE_VOLUME,
+        },
+        TaskKind::Schedule => Rule {
+            cause: Cause::Schedule,
+            after_s: 0,
+            category: "volumes whose schedules fail",
+            summary: "A schedule of volume {} fails.",
+            remedy: "Remove the cause of the error. The cluster retries within a minute.",
+        },
+        TaskKind::Backup => Rule {
+            cause: Cause::BackupTransfer,
+            after_s: TRANSFER_S,
+            category: "stalled backups",
+            summary: "The backup of volume {} makes no progress.",
+            remedy: SEE_TRANSFER,
+        },
+        TaskKind::Restore => Rule {
+            cause: Cause::BackupTransfer,
+            after_s: TRANSFER_S,
+            category: "stalled restores",
+            summary: "The restore of volume {} makes no progress.",
+            remedy: SEE_TRANSFER,
+        },
+        TaskKind::Standby => Rule {
+            cause: Cause::BackupTransfer,
+            after_s: STALL_S,
+            category: "stalled standbys",
+            summary: "The standby {} is not following its source.",
+            remedy: SEE_TRANSFER,
+        },
+        TaskKind::TargetAccess => Rule {
+            cause: Cause::BackupTarget,
+            after_s: 0,
+            category: "unreachable backup targets",
+            summary: "Backup target {} cannot be read.",
+            remedy: "Do what the error says. If the target is no longer needed, run `holdfast \
+                 backup target remove {}`.",
+        },
+        TaskKind::TargetCheck => Rule {
+            cause: Cause::BackupTarget,
+            // A cluster that was shut down needs this time to catch up.
+            after_s: 3600,
+            category: "unchecked backup targets",
+            summary: "The daily checks of backup target {} do not finish.",
+            remedy: "Run `holdfast backup verify VOLUME --from {}`, which shows the error.",
+        },
+        TaskKind::KeyChange => Rule {
+            cause: Cause::Stalled,
+            after_s: STALL_S,
+            category: "a key change has stalled",
+            summary: "The change of the cluster's keys has not finished.",
+            remedy: "Start the nodes that it waits for, or remove them from the cluster.",
+        },
+        TaskKind::Upgrade => Rule {
+            cause: Cause::Upgrade,
+            // Operators try a release on some nodes first.
+            after_s: 86_400,
+            category: "an upgrade is unfinished",
+            summary: "The upgrade has not finished, so the features of the new release are \
+                 unavailable.",
+            remedy: "Upgrade and start every node. With `--feature-level manual`, then run \
+                 `holdfast cluster raise-level`.",
+        },
+    })
+}
+
+/// Both times are from the surveying node's clock, so all nodes get the same result.
+fn idle_s(evidence: &Evidence, task: &Task) -> u64 {
+    evidence.history.at_ms.saturating_sub(task.progressed_ms) / 1000
+}
+
+/// Finds the tasks that have failed or stalled.
+pub(super) fn stalled(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    for ((subject, kind), task) in &evidence.history.tasks {
+        let Some(rule) = rule(*kind) else { continue };
+        let severity = match kind {
+            _ if idle_s(evidence, task) >= rule.after_s => Severity::Warning,
+            TaskKind::Upgrade => Severity::Info,
+            _ => continue,
+        };
+        let draft = |place, name: &str| {
+            Draft::new(rule.cause, severity, place, rule.summary.replace("{}", name))
+                .category(rule.category)
+                .since(task.progressed_ms)
+                .fact("state", &task.state)
+                .remedy(rule.remedy.replace("{}", name))
+        };
+        match (subject, evidence.task_names.get(subject)) {
+            (_, Some(name)) => report.add_about(subject.clone(), name, draft(Place::Cluster, name)),
+            (Subject::Disk(id), _) if evidence.concerns(Place::Disk(*id)) => {
+                report.add(draft(Place::Disk(*id), &evidence.disk_name(*id)));
+            }
+            (Subject::Cluster, _) if evidence.concerns(Place::Cluster) => {
+                report.add(draft(Place::Cluster, ""))
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Reports the progress of each drain, and why it cannot finish.
+pub(super) fn drains(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    for (subject, drain) in &evidence.drains {
+        let (place, name, cancel) = match *subject {
+            Subject::Node(id) => {
+                let name = evidence.name(id);
+                (Place::Node(id), format!("node {name}"), format!("node uncordon {name}"))
+            }
+            Subject::Disk(id) => {
+                let name = evidence.disk_name(id);
+                (Place::Disk(id), format!("disk {name}"), format!("disk drain {id} --cancel"))
+            }
+            _ => continue,
+        };
+        let task = evidence.history.tasks.get(&(subject.clone(), TaskKind::Drain));
+        let idle_s = task.map(|task| idle_s(evidence, task)).filter(|idle_s| *idle_s >= STALL_S);
+        let idle =
+            idle_s.map(|idle_s| format!("nothing has moved for {idle_s} s; see `holdfast events`"));
+        let draft = match drain.obstacle.clone().or(idle) {
+            Some(reason) => {
+                let summary = format!("The drain of {name} cannot finish.");
+                Draft::new(Cause::DrainStuck, Severity::Warning, place, summary)
+                    .category("drains that cannot finish")
+                    .fact("reason", reason)
+                    .remedy(format!("Do what the reason says, or cancel with `holdfast {cancel}`."))
+            }
+            None => {
+                let summary = format!("The drain of {name} is in progress.");
+                Draft::new(Cause::Drain, Severity::Info, place, summary)
+                    .category("drains")
+                    .remedy(format!("Wait for it, or cancel it with `holdfast {cancel}`."))
+            }
+        };
+        let total = task.map_or(0, |task| task.total).max(drain.replicas);
+        let draft = draft
+            .fact("replicas left", format!("{} of {total}", drain.replicas))
+            .facts((drain.engines > 0).then(|| measurement("engines left", drain.engines)))
+            .progress(DrainProgress { done: total - drain.replicas, total });
+        if evidence.concerns(place) {
+            report.add(draft);
+        }
+    }
+}
+
+/// Reports a share whose server has failed or is gone.
+pub(super) fn share(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let (name, Some(error)) = (&volume.name, &volume.share_error) else { return };
+    let summary = format!("The share of volume {name} has no working NFS server.");
+    let draft = Draft::new(Cause::Share, Severity::Warning, Place::Cluster, summary)
+        .category("shares without a server")
+        .fact("reason", error)
+        .remedy(format!(
+            "Read the server's log, and start a server on a working machine. If the volume is no \
+             longer shared, run `holdfast volume label {name} share-state-`."
+        ));
+    report.add_for(volume, draft);
+}

@@ -1,0 +1,91 @@
+//! The views of the list, and its history.
+
+use super::*;
+use crate::{
+    diagnostics::history::{Tasks, advance},
+    peer::{Subject, Task, TaskKind, Vitals},
+};
+use HealthState::{Degraded, Healthy, InDanger, Rebuilding};
+
+/// The evidence that `status` has.
+fn unprobed() -> Evidence {
+    let mut evidence = Evidence { focus: Focus::Cluster(1), ..healthy() };
+    evidence.nodes.values_mut().for_each(|node| node.probe = None);
+    evidence
+}
+
+#[test]
+fn a_volumes_health_follows_from_its_conditions() {
+    for (states, full_disks, health, reason) in [
+        (["streaming", "idle", "streaming"], 0, Healthy, ""),
+        (["streaming", "streaming", "down"], 0, Degraded, "on node3 is unavailable"),
+        (["streaming", "streaming", "slow"], 0, Degraded, "on node3 cannot keep up"),
+        (["streaming", "streaming", "lost"], 0, Degraded, "add a disk to node3"),
+        (["catching-up", "streaming", "streaming"], 0, Rebuilding, "on node1 is being rebuilt"),
+        (["catching-up", "streaming", "streaming"], 1, Degraded, "on node1 is on a full disk"),
+        (["streaming"; 3], 1, Healthy, ""),
+        (["streaming"; 3], 2, InDanger, "no space"),
+        (["streaming", "unreachable", "lost"], 0, InDanger, "holdfast volume recover db"),
+        (["creating"; 3], 0, InDanger, "No action is needed"),
+    ] {
+        let mut evidence = unprobed();
+        (1..).zip(states).for_each(|(number, state)| set_replica(&mut evidence, number, state));
+        evidence.disks.values_mut().take(full_disks).for_each(|it| it.available_bytes = Some(0));
+        let found = Conditions::of(&evidence).health(DB);
+        assert!(found.state == health && found.reason.contains(reason), "{states:?}: {found:?}");
+    }
+    let mut evidence = unprobed();
+    evidence.volumes[0].not_serving = Some("attaching".to_owned());
+    assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
+}
+
+#[test]
+fn thousands_of_volumes_are_counted_but_not_listed() {
+    let mut evidence = unprobed();
+    silence(&mut evidence, 3);
+    set_replica(&mut evidence, 3, "down");
+    let db = evidence.volumes.remove(0);
+    let copy = |id| VolumeEvidence { id: VolumeId::from_u128(id), ..db.clone() };
+    evidence.volumes = (1..=5000).map(copy).collect();
+    let conditions = Conditions::of(&evidence);
+    assert_eq!((conditions.counts(5000).degraded, conditions.listed().len()), (5000, 101));
+    assert_problems(&evidence, &[(NodeDown, "node3")]);
+}
+
+#[test]
+fn running_nodes_are_partitioned_only_if_they_miss_each_other() {
+    let mut evidence = unprobed();
+    for (from, to, expected) in [(1, 3, &[][..]), (3, 1, &[(NetworkPartition, "node3")])] {
+        let vitals =
+            Vitals { unreachable: vec![(node(to), "timed out".into())], ..Vitals::default() };
+        evidence.nodes.get_mut(&node(from)).unwrap().vitals = Some(vitals);
+        assert_problems(&evidence, expected);
+    }
+}
+
+#[test]
+fn a_task_is_a_condition_from_its_last_progress_until_its_next() {
+    let mut evidence = unprobed();
+    evidence.task_names.insert(Subject::Volume(DB), "db".to_owned());
+    for (now_s, mark, since_s) in
+        [(0, 1, None), (100, 2, None), (159, 2, None), (160, 2, Some(100)), (170, 3, None)]
+    {
+        evidence.now_ms = now_s * 1000;
+        let task = ((Subject::Volume(DB), TaskKind::Rebuild), Task { mark, ..Task::default() });
+        let (conditions, _) = advance(&mut evidence, [task].into());
+        assert_eq!(conditions.iter().next().map(|it| it.since_ms / 1000), since_s, "at {now_s}");
+    }
+}
+
+#[test]
+fn a_disk_failure_is_one_event_even_if_its_node_restarts() {
+    let (mut evidence, mut events) = (unprobed(), Vec::new());
+    for (has_failed, is_down) in [(true, false), (false, true), (true, false), (false, false)] {
+        evidence.disks.get_mut(&disk(2)).unwrap().failure = has_failed.then(|| "EIO".to_owned());
+        evidence.nodes.get_mut(&node(2)).unwrap().down = is_down.then(String::new);
+        events.extend(advance(&mut evidence, Tasks::new()).1);
+    }
+    let starts = ["Disk /d on node2", "Node node2", "resolved: Node", "resolved: Disk"];
+    assert_eq!(events.len(), starts.len(), "{events:?}");
+    assert!(events.iter().zip(starts).all(|(event, start)| event.starts_with(start)), "{events:?}");
+}

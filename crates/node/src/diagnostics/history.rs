@@ -1,0 +1,62 @@
+//! Carries start times and the progress of tasks from one survey to the next.
+
+use super::diagnosis::{Conditions, Evidence};
+use crate::peer::{HealthHistory, Onset, Subject, Task, TaskKind};
+use holdfast_api::types::Cause;
+use std::collections::BTreeMap;
+
+/// The start and the end of these conditions are events. Controllers record the others.
+const ANNOUNCED: [Cause; 5] = [
+    Cause::NodeDown,
+    Cause::NetworkPartition,
+    Cause::DiskFailed,
+    Cause::SlowDisk,
+    Cause::DrainStuck,
+];
+
+/// The unfinished work that a survey has found.
+pub(crate) type Tasks = BTreeMap<(Subject, TaskKind), Task>;
+
+/// Adds a survey to the history in `evidence`. Returns its conditions and the events to record.
+pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions, Vec<String>) {
+    let (before, at_ms) = (evidence.history.clone(), evidence.now_ms);
+    for (key, task) in &mut tasks {
+        let earlier = before.tasks.get(key);
+        task.total = task.total.max(earlier.map_or(0, |it| it.total));
+        let unchanged = earlier.filter(|it| it.mark == task.mark);
+        task.progressed_ms = unchanged.map_or(at_ms, |it| it.progressed_ms.min(at_ms));
+    }
+    evidence.history = HealthHistory { at_ms, tasks, onsets: before.onsets.clone() }.into();
+    let conditions = Conditions::of(evidence);
+    let (mut onsets, mut events) = (BTreeMap::new(), Vec::new());
+    for entry in conditions.entries() {
+        let condition = &entry.condition;
+        let onset = before.onsets.get(&entry.key).cloned().unwrap_or_else(|| {
+            let announced = ANNOUNCED.contains(&condition.cause).then(|| {
+                let detail =
+                    condition.evidence.first().map(|it| format!(" ({}: {})", it.label, it.value));
+                events.push(format!(
+                    "{}{}",
+                    condition.summary.trim_end_matches('.'),
+                    detail.unwrap_or_default()
+                ));
+                (entry.subject.clone(), condition.summary.clone())
+            });
+            Onset { since_ms: condition.since_ms, announced }
+        });
+        onsets.insert(entry.key.clone(), onset);
+    }
+    for (key, onset) in &before.onsets {
+        let is_hidden = |id| evidence.disks.get(id).is_some_and(|disk| !evidence.is_up(disk.node));
+        match onset.announced.as_ref().filter(|_| !onsets.contains_key(key)) {
+            // A failed disk has not recovered when its node stops reporting it.
+            Some((Subject::Disk(id), _)) if is_hidden(id) => {
+                _ = onsets.insert(key.clone(), onset.clone())
+            }
+            Some((_, summary)) => events.push(format!("resolved: {summary}")),
+            None => {}
+        }
+    }
+    std::sync::Arc::make_mut(&mut evidence.history).onsets = onsets;
+    (conditions, events)
+}

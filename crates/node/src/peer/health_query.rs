@@ -1,0 +1,85 @@
+//! What nodes exchange to compute conditions, at feature level 6 (ADR 0072). The encoding is
+//! positional, so a released type never changes.
+
+use holdfast_types::{DiskId, NodeId, VolumeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What a node knows about its health beside its report, without measuring anything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Vitals {
+    /// The peers that renew their leases.
+    pub(crate) reachable: Vec<NodeId>,
+    /// The peers that have been silent for some seconds, with the error of the last connection.
+    pub(crate) unreachable: Vec<(NodeId, String)>,
+    /// The distinct seeds that the node was started with.
+    pub(crate) seeds: Vec<String>,
+    /// The number of client connections that the node allows and the remedy, if all are in use.
+    pub(crate) connection_limit: Option<(u64, String)>,
+    /// The disks with operations in flight, each with the number that it has completed.
+    pub(crate) busy_disks: Vec<(DiskId, u64)>,
+    /// A number that changes whenever a rebuild on the node makes progress.
+    pub(crate) rebuild_mark: u64,
+}
+
+/// What the surveys remember. The leader keeps it, and the other nodes copy it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HealthHistory {
+    /// The Unix time of the last survey.
+    pub(crate) at_ms: u64,
+    /// The conditions of that survey, by a key that is the same on every node.
+    pub(crate) onsets: BTreeMap<String, Onset>,
+    pub(crate) tasks: BTreeMap<(Subject, TaskKind), Task>,
+}
+
+/// The start of a condition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Onset {
+    pub(crate) since_ms: u64,
+    /// Its subject and summary, if its start was recorded as an event.
+    pub(crate) announced: Option<(Subject, String)>,
+}
+
+/// What a condition or a task is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    Cluster,
+    Node(NodeId),
+    Disk(DiskId),
+    Volume(VolumeId),
+    Target(String),
+}
+
+/// The kinds of work that become a condition when they make no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum TaskKind {
+    Drain,
+    DiskIo,
+    Rebuild,
+    Placement,
+    EngineMove,
+    Deletion,
+    Confirmation,
+    Snapshot,
+    Schedule,
+    Backup,
+    Restore,
+    Standby,
+    TargetAccess,
+    TargetCheck,
+    KeyChange,
+    Upgrade,
+}
+
+/// Work that was requested and has not finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Task {
+    /// What it waits for, or its last error.
+    pub(crate) state: String,
+    /// A number that changes whenever it makes progress.
+    pub(crate) mark: u64,
+    /// The Unix time of the first survey with this mark.
+    pub(crate) progressed_ms: u64,
+    /// The most replicas that a drain has had left.
+    pub(crate) total: u64,
+}
