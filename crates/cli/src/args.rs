@@ -13,6 +13,7 @@ mod csi;
 mod device;
 mod doctor;
 mod expect;
+mod image;
 mod kubernetes;
 mod node;
 mod placement;
@@ -25,6 +26,7 @@ mod share;
 mod snapshot;
 mod store;
 pub(crate) mod time;
+pub(crate) mod typed;
 pub(crate) mod values;
 mod volume_size;
 
@@ -39,6 +41,7 @@ pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use expect::ExpectArgs;
+pub(crate) use image::EncodingArgs;
 pub(crate) use kubernetes::{
     CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs,
 };
@@ -274,7 +277,7 @@ pub(crate) struct OutputArg {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DirArg {
     /// Data directory of the node or quick start.
-    #[arg(long, value_name = "DIR", default_value = "./holdfast-data", env = "HOLDFAST_DATA_DIR")]
+    #[arg(long, value_name = "DIR", default_value = "./holdfast-data", value_parser = typed::path(), env = "HOLDFAST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
 }
 
@@ -284,10 +287,10 @@ pub(crate) struct OfflineDisk {
     #[command(flatten)]
     pub(crate) dir: DirArg,
     /// The node's disk, if it is not DIR/disk.
-    #[arg(long, value_name = "PATH", env = "HOLDFAST_DISK")]
+    #[arg(long, value_name = "PATH", value_parser = typed::path(), env = "HOLDFAST_DISK")]
     pub(crate) disk: Option<PathBuf>,
     /// Directory of the write-ahead log, if it is on a separate disk.
-    #[arg(long, value_name = "DIR", env = "HOLDFAST_WAL_DISK")]
+    #[arg(long, value_name = "DIR", value_parser = typed::path(), env = "HOLDFAST_WAL_DISK")]
     pub(crate) wal_disk: Option<PathBuf>,
 }
 
@@ -339,7 +342,7 @@ mod tests {
             &["volume", "create", "demo", "--size", "1GiB", "--replicas", "0"],
             &["volume", "resize", "demo"],
             &["volume", "clone", "db@", "copy"],
-            &["volume", "import", "db", "db.img", "--format", "vmdk"],
+            &["volume", "import", "db", "db.img", "--format", "zip"],
             &["snapshot", "create", "db"],
             &["snapshot", "create", "db", "wal", "monday"],
             &["snapshot", "create", "db", "7"],

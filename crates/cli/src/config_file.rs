@@ -5,10 +5,15 @@
 //! checked by the parser that checks the flag.
 
 use clap::{
-    ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr, parser::ValueSource,
+    Arg, ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr, parser::ValueSource,
 };
 use holdfast_io::text;
-use std::{ffi::OsString, path::Path};
+use std::{
+    any::TypeId,
+    ffi::OsString,
+    path::{Path, PathBuf},
+    slice,
+};
 use toml::{Table, Value};
 
 use crate::{
@@ -24,6 +29,8 @@ const DOCTOR: &str = "doctor";
 const PACKAGED: &str = "/etc/holdfast/node.toml";
 /// Settings that no file holds: where the file is.
 const NOT_IN_FILE: [&str; 1] = ["config"];
+/// The remedy for a file with the wrong syntax.
+const FORM: &str = r#"write each setting once, without sections, as in voters = 3, full = "92%" or tag = ["a", "b"]"#;
 
 /// Why the program does not get to its work.
 #[derive(Debug)]
@@ -54,7 +61,8 @@ pub(crate) fn parse(
     let text = text::read(path, text::SMALL_BYTES_MAX)
         .map_err(|error| in_file(format!("cannot read the configuration: {error} (--config)")))?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
-        in_file(format!("invalid TOML: {}", error.to_string().trim_end().replace('\n', "\n  ")))
+        let error = error.to_string().trim_end().replace('\n', "\n  ");
+        in_file(format!("invalid TOML: {error}\n  {FORM}"))
     })?;
     let mut settings = settings(&table).map_err(in_file)?;
     // The command learns which file was read, even if no flag named it.
@@ -64,8 +72,9 @@ pub(crate) fn parse(
     // Flags and environment passed above; what fails now is a value of the file.
     parse_with(command, &args).map_err(|error| {
         let text = error.render().to_string();
-        let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        in_file(cause.to_owned())
+        // The first paragraph includes the possible values.
+        let cause = text.trim_start_matches("error: ").lines().take_while(|it| !it.is_empty());
+        in_file(cause.map(str::trim).collect::<Vec<_>>().join(" "))
     })
 }
 
@@ -92,7 +101,7 @@ fn config_path<'a>(cli: &'a Cli, matches: &ArgMatches) -> Option<(&'static str, 
 }
 
 /// The settings that a file may hold, in the order of `--help`.
-pub(crate) fn file_settings(node: &Command) -> impl Iterator<Item = &clap::Arg> {
+pub(crate) fn file_settings(node: &Command) -> impl Iterator<Item = &Arg> {
     node.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
         !arg.is_hide_set() && !NOT_IN_FILE.contains(&id) && id != "help" && id != "version"
@@ -107,36 +116,69 @@ fn settings(table: &Table) -> Result<Vec<Setting>, String> {
     let Some(node) = cli.find_subcommand(COMMAND) else {
         unreachable!("the command exists, see the tests");
     };
-    let known: Vec<&str> = file_settings(node).map(|arg| arg.get_id().as_str()).collect();
-    let mut found = Vec::new();
+    let mut found: Vec<Setting> = Vec::new();
     for (key, value) in table {
-        if !known.contains(&key.as_str()) {
-            return Err(format!(
-                "unknown setting {key:?}; valid settings are {}",
-                known.join(", ")
-            ));
+        if value.is_table() {
+            return Err(format!("{key} is a section; {FORM}"));
         }
-        let many = file_settings(node)
-            .find(|arg| arg.get_id() == key.as_str())
-            .is_some_and(|arg| arg.get_value_delimiter().is_some());
-        let values = match value {
-            Value::Array(items) if many => {
-                items.iter().map(|item| scalar(key, item)).collect::<Result<_, _>>()?
-            }
-            Value::Array(_) => return Err(format!("{key} takes one value, not a list")),
-            one => vec![scalar(key, one)?],
+        let id = key.to_lowercase().replace('-', "_");
+        let is_named = |arg: &&Arg| {
+            arg.get_id() == &*id || arg.get_all_aliases().is_some_and(|all| all.contains(&&*id))
         };
-        found.push((key.clone(), values));
+        let Some(arg) = file_settings(node).find(is_named) else {
+            let known: Vec<_> = file_settings(node).map(|arg| arg.get_id().as_str()).collect();
+            return Err(match known.iter().find(|it| id.strip_suffix('s') == Some(it)) {
+                Some(singular) => format!("unknown setting {key:?}; write {singular}"),
+                None => format!("unknown setting {key:?}; valid settings are {}", known.join(", ")),
+            });
+        };
+        let id = arg.get_id().to_string();
+        if found.iter().any(|(other, _)| *other == id) {
+            return Err(format!("{id} is set twice; remove {key}"));
+        }
+        let values = match arg.get_value_delimiter() {
+            Some(_) => list(arg, value)?,
+            None => vec![scalar(arg, value)?],
+        };
+        found.push((id, values));
     }
     Ok(found)
 }
 
-fn scalar(key: &str, value: &Value) -> Result<String, String> {
+/// The items of an array, or of a string with commas or line breaks between them.
+fn list(arg: &Arg, value: &Value) -> Result<Vec<String>, String> {
+    let mut items = Vec::new();
+    for each in value.as_array().map_or(slice::from_ref(value), Vec::as_slice) {
+        let text = scalar(arg, each)?;
+        let parts = text.split([',', '\n']).filter(|part| !part.trim().is_empty());
+        // "/mnt/a,b" would become the disks /mnt/a and ./b.
+        let is_fragment =
+            |part: &str| !part.trim().starts_with(['/', '.']) && !Path::new(part).exists();
+        if arg.get_id() == "disk" && text.starts_with('/') && parts.clone().any(is_fragment) {
+            return Err(format!(
+                r#"the path {text:?} contains a comma; write disk = ["/a", "/b"]"#
+            ));
+        }
+        items.extend(parts.map(str::to_owned));
+    }
+    Ok(items)
+}
+
+fn scalar(arg: &Arg, value: &Value) -> Result<String, String> {
+    let key = arg.get_id();
+    let integers = [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>()];
+    let is_integer = integers.iter().any(|it| arg.get_value_parser().type_id() == *it);
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Integer(number) => Ok(number.to_string()),
+        Value::Boolean(_) if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() => {
+            Err(format!(r#"{key} takes a path; write {key} = "/a", or remove the line"#))
+        }
         Value::Boolean(truth) => Ok(truth.to_string()),
-        _ => Err(format!("{key} takes a string or a number, but its type is {}", value.type_str())),
+        // The setting's parser refuses this, and shows its range and unit.
+        Value::Float(number) if is_integer => Ok(format!("{number:?}")),
+        Value::Array(_) => Err(format!("{key} takes one value, not a list; remove the brackets")),
+        _ => Err(format!(r#"{key} cannot be a {}; write {key} = "…""#, value.type_str())),
     }
 }
 
@@ -188,12 +230,43 @@ mod tests {
     }
 
     #[test]
+    fn values_are_read_as_people_type_them() {
+        for (typed, plain) in [
+            ("full = '92 %'", "full = 92"),
+            ("Lease-ms = '1.5s'", "lease_ms = 1500"),
+            ("poll_us = '50us'", "poll_us = 50"),
+            ("unapplied_mib = '2 GiB'", "unapplied_mib = 2048"),
+            ("seed = 'a:1, b:2,'", "seed = ['a:1', 'b:2']"),
+            ("disk = '/no/a, /no/b'", "disk = ['/no/a', '/no/b']"),
+            ("disk_tag = '/a = x, /b=y'", "disk_tag = ['/a=x', '/b=y']"),
+            ("tag = ''", "tag = []"),
+            ("secure = 'Yes'", "secure = true"),
+            ("bootstrap = 'Alone'", "form = 'alone'"),
+        ] {
+            let read = |file| NodeSettings { config: None, ..parse_node(file, &[]).unwrap() };
+            assert_eq!(format!("{:?}", read(typed)), format!("{:?}", read(plain)));
+        }
+    }
+
+    #[test]
     fn a_mistake_in_the_file_is_named() {
         for (file, words) in [
             ("leese_ms = 5", &["leese_ms", "lease_ms"][..]),
             ("lease_ms = 5", &["--lease-ms", "5"]),
             ("lease_ms = [5]", &["lease_ms", "list"]),
-            ("lease_ms = 1.5", &["lease_ms"]),
+            ("lease_ms = 1.5", &["--lease-ms", "500ms"]),
+            ("full = 0.92", &["92%"]),
+            ("full = 92%", &["\"92%\""]),
+            ("wal_segment_mib = '64MB'", &["64MiB"]),
+            ("zone = 1.10", &["zone = \""]),
+            ("backend = 'fast'", &["threads"]),
+            ("seeds = []", &["write seed"]),
+            ("seed = 'a:1 b:2'", &["write a list"]),
+            ("disk = '/a /b'", &["write a list"]),
+            ("disk = ['/mnt/a,b']", &["comma"]),
+            ("data_dir = '~/data'", &["full path"]),
+            ("wal_disk = false", &["takes a path"]),
+            ("lease_ms = 500\nlease-ms = 600", &["twice"]),
             ("lease_ms = ", &["TOML", "lease_ms"]),
             ("config = 'x'", &["config"]),
             ("parent = 5", &["parent"]),

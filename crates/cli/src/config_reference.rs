@@ -17,6 +17,10 @@ A node (`holdfast node`) takes each setting from its flag, then the environment,
 with an error that names the file. Where several values are allowed, flag and environment separate them by
 commas, and the file takes a list. Sizes are written as `10GiB`; `10GB`, and `10G` too, are 10 times 1000³ bytes.
 
+A number may include its unit, as in `92%`, `2s` or `1GiB`; the file needs quotes around such a value. A switch takes
+`true`, `yes`, `on`, `1` or their opposites. Keys and keywords may be in any case, and spaces around list items are ignored.
+The node does not expand `~`, variables or wildcards, and refuses a new directory that is written with them.
+
 Configuration, token, key, secret, certificate and export files may be UTF-8 or UTF-16, with or without a byte order mark,
 and may have CRLF line endings and trailing blank lines. A carriage return at the end of a `HOLDFAST_` or `VAULT_` variable is ignored.
 

@@ -1,8 +1,9 @@
 //! Settings from the environment: a node and those who ask it have the same names for them, often
 //! in the same shell.
 
+use crate::args::typed;
 use clap::{
-    Arg, ArgMatches, Command,
+    Arg, ArgAction, ArgMatches, Command,
     builder::Resettable,
     error::{ContextKind, ContextValue, Error},
 };
@@ -36,7 +37,7 @@ pub(crate) fn drop_carriage_returns() -> io::Result<()> {
 /// Parses the command line and the variables of the command that is called. What is wrong with a
 /// setting of a node is no concern of `holdfast status`, though both may be `holdfast`'s.
 pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
-    let command = without_empty(command);
+    let command = lenient(without_empty(command));
     let called = without_any(command.clone()).try_get_matches_from(typed);
     let command = match called {
         Ok(called) => without_callers(command, &called),
@@ -44,6 +45,16 @@ pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches
         Err(_) => command,
     };
     command.try_get_matches_from(typed)
+}
+
+/// The command with keywords in any case, and with the usual spellings of true and false.
+fn lenient(command: Command) -> Command {
+    let command = command.mut_args(|arg| match arg.get_action() {
+        ArgAction::SetTrue => arg.value_parser(typed::switch),
+        action if action.takes_values() => arg.ignore_case(true),
+        _ => arg,
+    });
+    command.mut_subcommands(lenient)
 }
 
 /// The command without the variables of those that only name a subcommand of theirs.

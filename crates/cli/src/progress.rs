@@ -40,6 +40,11 @@ impl Progress {
         self.draw(&line(self.label, percent, self.started.elapsed()));
     }
 
+    /// Shows the bytes that are done of a stream whose length is unknown.
+    pub(crate) fn set_count(&self, done: u64) {
+        self.draw(&format!("{} {}", self.label, size::show(done)));
+    }
+
     /// Shows the bytes that are done, the rate, and the remaining time if the total is known.
     pub(crate) fn set_bytes(&mut self, done: u64, total: Option<u64>) {
         let now = Instant::now();

@@ -32,6 +32,7 @@ mod mkfs;
 mod netlink;
 mod program;
 mod registry;
+mod sequential;
 mod source;
 mod spec;
 mod superblock;
@@ -49,5 +50,6 @@ pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use registry::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, lost, now,
 };
+pub use sequential::SequentialClient;
 pub use source::Source;
 pub use spec::DeviceChoice;

@@ -3,13 +3,16 @@
 use crate::certificates::start_tls;
 use holdfast_frontend::nbd::{AgreedExport, ClientHandshake, Mode, proto::option_reply};
 use holdfast_io::net::{Address, Stream};
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, os::fd::AsRawFd as _, path::PathBuf, time::Duration};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::timeout,
 };
 
+/// The longest path in a socket address (unix(7)). A node may have bound a shorter, relative one.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Longest wait for a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for an answer to the handshake: a node lets clients of a volume that does not serve yet
@@ -92,6 +95,11 @@ impl Source {
     ) -> Result<(Stream, AgreedExport), ConnectFailure> {
         let connecting = async {
             match self.address.strip_prefix("unix:") {
+                Some(path) if path.len() > SOCKET_PATH_BYTES_MAX => {
+                    let socket = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, 0.into())?;
+                    let short = format!("/proc/self/fd/{}", socket.as_raw_fd());
+                    Stream::connect(&Address::Unix(short.into())).await
+                }
                 Some(path) => Stream::connect(&Address::Unix(PathBuf::from(path))).await,
                 None => Stream::dial(&self.address).await,
             }

@@ -7,13 +7,27 @@ use holdfast_tests::loop_device::LoopDevice;
 use holdfast_tests::{command, device, tools};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::process::Stdio;
 
 /// A name that QEMU would otherwise parse as options.
 const ODD: &str = "json:{},file=a'b";
 
 fn qemu_img(rig: &Rig, line: &str) -> String {
     tools::succeed(command!("qemu-img").args(line.split(' ')).current_dir(rig.root())).unwrap()
+}
+
+/// Runs `volume export … | volume import …`.
+fn pipe(rig: &Rig, export: &str, import: &str) {
+    let mut writer =
+        rig.command(&format!("volume export {export}")).stdout(Stdio::piped()).spawn().unwrap();
+    let reader = rig
+        .command(&format!("volume import {import}"))
+        .stdin(writer.stdout.take().unwrap())
+        .output()
+        .unwrap();
+    assert!(writer.wait().unwrap().success() && reader.status.success(), "{export}: {reader:?}");
 }
 
 fn check_detached(rig: &Rig, volume: &str, expected: &[u8]) {
@@ -48,6 +62,14 @@ fn images_and_block_devices_make_the_round_trip_and_stay_sparse() {
     rig.run("volume import qcow old.qcow2 --size 9MiB");
     check_detached(&rig, "qcow", &[&old[..], &[0; MIB]].concat());
 
+    for format in ["vmdk", "vdi", "vpc", "vhdx"] {
+        rig.run(&format!("volume export demo@s0 old.{format}"));
+        qemu_img(&rig, &format!("compare -f qcow2 -F {format} old.qcow2 old.{format}"));
+    }
+    pipe(&rig, "demo -", &format!("streamed - --size {BYTES}"));
+    pipe(&rig, "streamed - --format vhd --compression zstd", "staged -");
+    check_detached(&rig, "staged", &live);
+
     if device::is_possible() {
         let disk = LoopDevice::new(&file("device"), BYTES as u64).unwrap();
         fs::write(disk.path(), pattern(1, BYTES)).unwrap();
@@ -79,12 +101,35 @@ fn an_import_reads_only_its_image_and_leaves_nothing_behind_when_it_fails() {
         tools::run(rig.command("volume import new other").env("PATH", file("bin"))).unwrap();
     assert!(missing.code == 1 && missing.err.contains("qemu-utils"), "{missing:?}");
 
-    // The header is valid, but the cluster size is not, so the copy itself fails.
-    qemu_img(&rig, "convert -f raw -O qcow2 other broken.qcow2");
+    // The tables are valid, but a compressed cluster is not, so the copy itself fails.
+    fs::write(file("ones"), vec![1; MIB]).unwrap();
+    qemu_img(&rig, "convert -c -f raw -O qcow2 ones broken.qcow2");
     let mut broken = fs::read(file("broken.qcow2")).unwrap();
-    broken[23] = 40;
-    fs::write(file("broken.qcow2"), broken).unwrap();
-    rig.refuses("volume import new broken.qcow2", "qemu-img failed");
+    broken[0x5_0000..].fill(0xff);
+    fs::write(file("broken.qcow2"), &broken).unwrap();
+    rig.refuses("volume import new broken.qcow2", "error while reading");
+    fs::write(file("broken.qcow2"), &broken[..broken.len() / 2]).unwrap();
+    rig.refuses("volume import new broken.qcow2", "truncated");
+
+    // A stream turns out to be too long or damaged only after its volume has been created.
+    rig.run("volume export demo cut.img.gz");
+    rig.refuses("volume import new cut.img.gz --size 5MiB", "raise --size");
+    let whole = fs::read(file("cut.img.gz")).unwrap();
+    fs::write(file("cut.img.gz"), &whole[..whole.len() - 1]).unwrap();
+    rig.refuses("volume import new cut.img.gz --size 16MiB", "truncated");
+    rig.refuses("volume export demo demo.tar.gz", "does not write .tar");
+    rig.refuses("support-bundle bundle.zip", "JSON");
+
+    // An export fails when its reader leaves, and a signal ends it while its reader stalls.
+    for is_stalled in [false, true] {
+        let mut child = rig.command("volume export demo -").stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        match is_stalled {
+            true => kill_process(Pid::from_child(&child), Signal::INT).unwrap(),
+            false => child.stdout = None,
+        }
+        assert_eq!(child.wait().unwrap().code(), Some(1));
+    }
 
     // A stand-in for qemu-img copies for ever.
     let script = "#!/bin/sh\n[ $1 = --version ] || { : > $MARK; exec /bin/sleep 600; }\n";
@@ -124,7 +169,8 @@ fn a_secure_cluster_is_reached_with_a_token_and_a_certificate() {
     let data = pattern(1, MIB);
     fs::write(rig.root().join("in"), &data).unwrap();
     rig.run(&format!("volume import new in --encrypted {remote} admin"));
-    rig.run(&format!("volume export new first {remote} admin"));
+    pipe(&rig, &format!("new - {remote} admin"), &format!("piped - --size 1MiB {remote} admin"));
+    rig.run(&format!("volume export piped first {remote} admin"));
     assert!(rig.run("audit --last 200").contains("copy-") && rig.names("client list").is_empty());
 
     rig.run("client create reader --volume new --read-only --out a,b");

@@ -1,9 +1,10 @@
 //! `holdfast backup …`
 
 use super::{
-    ApiArgs, AtArgs, DataSource, OutputArg,
+    ApiArgs, AtArgs, DataSource, EncodingArgs, OutputArg,
     schedule::{BackupScheduleArgs, DrillCommand, ScheduleCommand},
     snapshot::{finite, name},
+    typed,
     values::size,
 };
 use clap::{ArgAction, Args, Subcommand};
@@ -133,7 +134,7 @@ pub(crate) enum BackupCommand {
     /// Test that the newest backups can be restored, now or regularly.
     #[command(subcommand)]
     Drill(DrillCommand),
-    /// Write a sparse raw image from a bucket or directory, without a cluster.
+    /// Write a disk image from a bucket or directory, without a cluster.
     Export(BackupExportArgs),
 }
 
@@ -231,7 +232,7 @@ pub(crate) struct S3Args {
 pub(crate) struct BackupCreateArgs {
     /// A volume, a snapshot as VOLUME@SNAPSHOT, or volumes separated by commas, which are backed up
     /// at one instant.
-    #[arg(value_name = "SOURCE", required_unless_present = "group", num_args = 1, action = ArgAction::Set, value_delimiter = ',')]
+    #[arg(value_name = "SOURCE", required_unless_present = "group", num_args = 1, action = ArgAction::Set, value_delimiter = ',', value_parser = typed::item::<DataSource>)]
     pub(crate) sources: Vec<DataSource>,
     /// Back up this snapshot group instead.
     #[arg(long, value_name = "NAME", conflicts_with = "sources", value_parser = name)]
@@ -277,9 +278,12 @@ pub(crate) struct BackupExportArgs {
     /// A backup, or the name or id of a stored volume for its newest state.
     #[arg(value_name = "VOLUME[@BACKUP]")]
     pub(crate) source: BackupRef,
-    /// The raw image to create, or a block device that is not mounted. The image is not encrypted.
+    /// The image file to create, a block device that is not mounted, or - for standard output. The
+    /// image is not encrypted.
     #[arg(value_name = "FILE")]
     pub(crate) image: PathBuf,
+    #[command(flatten)]
+    pub(crate) encoding: EncodingArgs,
     /// The target's URL, as for `backup target add`.
     #[arg(long)]
     pub(crate) url: String,

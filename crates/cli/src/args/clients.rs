@@ -1,6 +1,7 @@
 //! What a node grants its clients.
 
-use clap::{Args, ValueEnum, value_parser};
+use super::typed;
+use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
 /// Heading of what concerns clients.
@@ -24,7 +25,7 @@ pub(crate) enum Medium {
 pub(crate) struct ClientArgs {
     /// Total memory in MiB for client connections and requests. Requests wait when it is exhausted
     /// [default: a quarter of the process's memory limit, from 64 to 4096]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(CLIENT_MEMORY_MIB_MIN as i64..=1_048_576), env = "HOLDFAST_CLIENT_MEMORY_MIB")]
+    #[arg(long, value_name = "N", value_parser = typed::mebibytes(CLIENT_MEMORY_MIB_MIN as u32..=1_048_576), env = "HOLDFAST_CLIENT_MEMORY_MIB")]
     pub(crate) client_memory_mib: Option<u32>,
 
     /// A file with the CHAP names and secrets of the iSCSI initiators that may log in, in lines
@@ -51,6 +52,7 @@ pub(crate) struct ClientArgs {
         long,
         value_name = "SOURCE,…",
         value_delimiter = ',',
+        value_parser = typed::item::<String>,
         env = "HOLDFAST_WRAPPING_KEY",
         hide_env_values = true
     )]

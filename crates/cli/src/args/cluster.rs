@@ -1,6 +1,6 @@
 //! `holdfast cluster …`
 
-use super::{ApiArgs, DirArg, OutputArg};
+use super::{ApiArgs, DirArg, OutputArg, typed};
 use clap::Subcommand;
 use std::path::PathBuf;
 
@@ -28,7 +28,7 @@ pub(crate) enum ClusterCommand {
     RaiseLevel {
         /// Do not wait for these nodes, which are down. If one returns with an older release, it is
         /// refused until it is upgraded.
-        #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
+        #[arg(long, value_name = "NODE,…", value_delimiter = ',', value_parser = typed::item::<String>)]
         without: Vec<String>,
         #[command(flatten)]
         output: OutputArg,
@@ -55,7 +55,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "PATH")]
         disk: Vec<PathBuf>,
         /// Directory of the write-ahead logs, if they are on a separate disk.
-        #[arg(long, value_name = "DIR", env = "HOLDFAST_WAL_DISK")]
+        #[arg(long, value_name = "DIR", value_parser = typed::path(), env = "HOLDFAST_WAL_DISK")]
         wal_disk: Option<PathBuf>,
         /// Perform the recovery, confirming that the unreachable voters will never return.
         #[arg(long)]

@@ -1,6 +1,6 @@
 //! `holdfast doctor`
 
-use super::{NodeSettings, OutputArg, values::host_and_port};
+use super::{NodeSettings, OutputArg, values::peer};
 use clap::{Arg, Args};
 
 /// The node settings that the help of `doctor` lists. It accepts all the others too.
@@ -12,7 +12,7 @@ const SHOWN: [&str; 8] =
 #[command(mut_args = hide_unless_shown)]
 pub(crate) struct DoctorArgs {
     /// Also compare this host's clock with that of the nodes whose management API listens here.
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = host_and_port)]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = peer)]
     pub(crate) peer_api: Vec<String>,
     #[command(flatten)]
     pub(crate) output: OutputArg,

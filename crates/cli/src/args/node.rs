@@ -1,8 +1,8 @@
 //! `holdfast node …`
 
 use super::{
-    ClientArgs, DISKS, FaultArg, Listen, PlacementArgs, SecurityArgs, StoreArgs, TimingArgs,
-    values::{host_and_port, label, socket_address},
+    ClientArgs, DISKS, FaultArg, Listen, PlacementArgs, SecurityArgs, StoreArgs, TimingArgs, typed,
+    values::{host_and_port, label, peer, socket_address},
 };
 use crate::commands::NodeCommand;
 use clap::{Args, ValueEnum, builder::ValueParser, value_parser};
@@ -29,7 +29,7 @@ pub(crate) struct NodeSettings {
     pub(crate) config: Option<PathBuf>,
 
     /// Directory for the node's identity, its metadata and its sockets.
-    #[arg(long, value_name = "DIR", default_value = "./holdfast-data", env = "HOLDFAST_DATA_DIR")]
+    #[arg(long, value_name = "DIR", default_value = "./holdfast-data", value_parser = typed::path(), env = "HOLDFAST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
 
     /// The node's name, unique in the cluster [default: the host's name]
@@ -99,7 +99,7 @@ pub(crate) struct NetworkArgs {
     /// node; it may include the node itself. A majority of the seeds forms the cluster, and nodes
     /// that join later can name any running member. Without seeds, the node forms a single-node
     /// cluster.
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = host_and_port, env = "HOLDFAST_SEED")]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = peer, env = "HOLDFAST_SEED")]
     pub(crate) seed: Vec<String>,
 
     /// How a new node forms a cluster if none of its seeds belongs to one. If seed lists differ
@@ -118,7 +118,7 @@ pub(crate) struct NetworkArgs {
     pub(crate) nbd_advertise: Option<String>,
 
     /// Serve NBD on this unix socket too [default: DIR/nbd.sock]
-    #[arg(long, value_name = "PATH", env = "HOLDFAST_NBD_SOCKET")]
+    #[arg(long, value_name = "PATH", value_parser = typed::path(), env = "HOLDFAST_NBD_SOCKET")]
     pub(crate) nbd_socket: Option<PathBuf>,
 
     /// Serve volumes as iSCSI targets on this TCP address, such as 0.0.0.0:3260; port 0 picks a
@@ -186,13 +186,13 @@ impl From<LevelPolicyArg> for LevelPolicy {
 pub(crate) struct DiskArgs {
     /// Directories or raw block devices for replicas, separated by commas [default: DIR/disk]. An
     /// empty device is formatted, and a device with other data is refused.
-    #[arg(long, value_name = "PATH,…", value_delimiter = ',', env = "HOLDFAST_DISK")]
+    #[arg(long, value_name = "PATH,…", value_delimiter = ',', value_parser = typed::path(), env = "HOLDFAST_DISK")]
     pub(crate) disk: Vec<PathBuf>,
 
     /// Format a device even though it is not empty. The error that refuses the device shows its
     /// fingerprint. The fingerprint identifies the current contents, so leaving it set cannot
     /// format another device, or this one twice.
-    #[arg(long, value_name = "FINGERPRINT,…", value_delimiter = ',', env = "HOLDFAST_OVERWRITE")]
+    #[arg(long, value_name = "FINGERPRINT,…", value_delimiter = ',', value_parser = typed::item::<Fingerprint>, env = "HOLDFAST_OVERWRITE")]
     pub(crate) overwrite: Vec<Fingerprint>,
 }
 

@@ -1,6 +1,9 @@
 //! Settings and commands about where replicas are to be.
 
-use super::{ApiArgs, OutputArg, values::percent};
+use super::{
+    ApiArgs, OutputArg,
+    typed::{self, percent},
+};
 use clap::{Args, ValueEnum};
 use holdfast_api::types::ZoneRule;
 use holdfast_meta::{FillLimits, Tag, Tags, VolumeName};
@@ -16,11 +19,11 @@ const PLACEMENT_HEADING: &str = "Placement";
 pub(crate) struct PlacementArgs {
     /// Tags for this node and all its disks, such as ssd,room-2. Volumes can require tags for their
     /// replicas. `holdfast node tag` adds more at run time [default: none]
-    #[arg(long, value_name = "TAG,…", value_delimiter = ',', env = "HOLDFAST_TAG")]
+    #[arg(long, value_name = "TAG,…", value_delimiter = ',', value_parser = typed::item::<Tag>, env = "HOLDFAST_TAG")]
     pub(crate) tag: Vec<Tag>,
 
     /// Tags for one disk, such as /mnt/a=ssd. A disk can have several [default: none]
-    #[arg(long, value_name = "PATH=TAG,…", value_delimiter = ',', env = "HOLDFAST_DISK_TAG")]
+    #[arg(long, value_name = "PATH=TAG,…", value_delimiter = ',', value_parser = typed::item::<DiskTag>, env = "HOLDFAST_DISK_TAG")]
     pub(crate) disk_tag: Vec<DiskTag>,
 
     /// Usage at which a disk gets no new replicas; 100 disables the limit. Use the same value on
@@ -79,8 +82,9 @@ impl FromStr for DiskTag {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.rsplit_once('=') {
             Some((path, tag)) if !path.is_empty() => {
-                let tag = tag.parse().map_err(|bad: holdfast_meta::BadTag| bad.to_string())?;
-                Ok(Self { path: path.into(), tag })
+                let tag =
+                    tag.trim().parse().map_err(|bad: holdfast_meta::BadTag| bad.to_string())?;
+                Ok(Self { path: typed::clean_path(path.into())?, tag })
             }
             _ => Err(format!("{text:?} is not a disk tag; write PATH=TAG, such as /mnt/a=ssd")),
         }

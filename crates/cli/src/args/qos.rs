@@ -1,6 +1,6 @@
 //! The flags for a volume's limits and weight.
 
-use super::values::size;
+use super::{typed, values::size};
 use clap::Args;
 use holdfast_api::types::SetQos;
 
@@ -14,7 +14,7 @@ pub(crate) struct QosArgs {
     #[arg(long, value_name = "SIZE", value_parser = bandwidth)]
     max_bandwidth: Option<u64>,
     /// Seconds of its limits that the volume may save up and spend at any speed, at most 3600.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = typed::seconds(0..=u32::MAX))]
     burst_seconds: Option<u32>,
     /// Share of a busy disk relative to other volumes, from 1 to 10000. Volumes start with 100.
     #[arg(long, value_name = "N")]

@@ -1,7 +1,9 @@
 //! `holdfast` without a subcommand.
 
-use super::{ClientArgs, DirArg, FaultArg, Listen, StoreArgs, TimingArgs, VolumeSize, values};
-use clap::{Args, value_parser};
+use super::{
+    ClientArgs, DirArg, FaultArg, Listen, StoreArgs, TimingArgs, VolumeSize, typed, values,
+};
+use clap::Args;
 use holdfast_io::signature::Fingerprint;
 use holdfast_meta::VolumeName;
 use std::{
@@ -16,7 +18,7 @@ pub(crate) struct QuickStartArgs {
     pub(crate) dir: DirArg,
 
     /// Number of node processes; 1 runs the node in this process.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(1..=9), env = "HOLDFAST_NODES")]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = typed::count::<u8>(1..=9), env = "HOLDFAST_NODES")]
     pub(crate) nodes: u8,
 
     /// IP address on which the nodes listen.
@@ -67,12 +69,12 @@ pub(crate) struct SingleArgs {
     pub(crate) iscsi: Option<Listen>,
 
     /// Serve NBD on this unix socket [default: DIR/nbd.sock]
-    #[arg(long, value_name = "PATH", env = "HOLDFAST_NBD_SOCKET")]
+    #[arg(long, value_name = "PATH", value_parser = typed::path(), env = "HOLDFAST_NBD_SOCKET")]
     pub(crate) nbd_socket: Option<PathBuf>,
 
     /// A directory or raw block device for the data [default: DIR/disk]. An empty device is
     /// formatted, and a device with other data is refused.
-    #[arg(long, value_name = "PATH", env = "HOLDFAST_DISK")]
+    #[arg(long, value_name = "PATH", value_parser = typed::path(), env = "HOLDFAST_DISK")]
     pub(crate) disk: Option<PathBuf>,
 
     /// Format the device even though it is not empty. The error that refuses the device shows its

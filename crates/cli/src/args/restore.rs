@@ -3,8 +3,9 @@
 use super::{
     ApiArgs, AtArgs, BackupRef, FromArg, OutputArg, RequiredTags, ToArg, VolumeSize, ZonesArg,
     snapshot::{finite, name},
+    typed,
 };
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 use holdfast_api::types::RestoreVolume;
 use holdfast_meta::VolumeName;
 use std::time::Duration;
@@ -66,10 +67,10 @@ pub(crate) struct RestoreArgs {
 #[command(next_help_heading = "Instead of the stored settings")]
 pub(crate) struct Overrides {
     /// Number of replicas, each on a different node.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     replicas: Option<u8>,
     /// Smallest replica set that keeps serving when replicas fail one by one.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     min_replicas: Option<u8>,
     /// Tags that the disk of each replica, or its node, must have; or none.
     #[arg(long, value_name = "TAG,…")]

@@ -3,8 +3,9 @@
 use super::{
     ApiArgs, FromArg, OutputArg, ToArg,
     snapshot::{finite, label},
+    typed,
 };
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 use holdfast_meta::VolumeName;
 use jiff::civil::Time;
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
@@ -73,16 +74,16 @@ pub(crate) struct WhenArgs {
 #[group(required = true, multiple = true)]
 pub(crate) struct KeepArgs {
     /// Keep the newest N. The schedule deletes those of its own that no --keep option keeps.
-    #[arg(long, alias = "keep-last", value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, alias = "keep-last", value_name = "N", value_parser = typed::count::<u32>(1..=u32::MAX))]
     pub(crate) keep: Option<u32>,
     /// Keep the newest of each of the last N days that have one.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u32>(1..=u32::MAX))]
     pub(crate) keep_daily: Option<u32>,
     /// Keep the newest of each of the last N weeks that have one.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u32>(1..=u32::MAX))]
     pub(crate) keep_weekly: Option<u32>,
     /// Keep the newest of each of the last N months that have one.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u32>(1..=u32::MAX))]
     pub(crate) keep_monthly: Option<u32>,
 }
 

@@ -1,6 +1,6 @@
 //! Who is let in: settings of a node, `holdfast token …` and `holdfast client …`.
 
-use super::{ApiArgs, OutputArg, values::DurationArg};
+use super::{ApiArgs, OutputArg, typed, values::DurationArg};
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_api::types::Role;
 use holdfast_meta::VolumeName;
@@ -86,7 +86,7 @@ pub(crate) enum ClientCommand {
         /// The client's name in the audit log.
         name: String,
         /// The volumes that the client may open.
-        #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = typed::item::<VolumeName>, required = true)]
         volume: Vec<VolumeName>,
         /// Allow only reads.
         #[arg(long)]

@@ -1,6 +1,6 @@
 //! `holdfast share`
 
-use super::{ApiArgs, KindArg, values::DurationArg};
+use super::{ApiArgs, KindArg, typed, values::DurationArg};
 use clap::{Args, ValueEnum};
 use holdfast_meta::VolumeName;
 use holdfast_share::IpNet;
@@ -40,7 +40,7 @@ pub(crate) struct ShareArgs {
 pub(crate) struct ShareServerArgs {
     /// The NFS lease. A client that is cut off for longer loses its locks, and after a failover the
     /// others wait this long for a client that does not return.
-    #[arg(long, value_name = "SECONDS", default_value_t = 12, value_parser = clap::value_parser!(u32).range(4..=180))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 12, value_parser = typed::seconds(4..=180))]
     pub(crate) lease_seconds: u32,
     /// Replace a server whose node has been unreachable for this long. Use the same value on all
     /// machines.

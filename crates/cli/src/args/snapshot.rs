@@ -3,6 +3,7 @@
 use super::{
     ApiArgs, DurationArg, OutputArg,
     schedule::{KeepArgs, ScheduleCommand},
+    typed,
 };
 use clap::{ArgAction, Args, Subcommand};
 use holdfast_meta::VolumeName;
@@ -107,7 +108,7 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct SnapshotCreateArgs {
     /// The volume. Several volumes, separated by commas, get a group of snapshots that preserves
     /// the order of writes between them.
-    #[arg(value_name = "VOLUME,…", required = true, num_args = 1, action = ArgAction::Set, value_delimiter = ',')]
+    #[arg(value_name = "VOLUME,…", required = true, num_args = 1, action = ArgAction::Set, value_delimiter = ',', value_parser = typed::item::<VolumeName>)]
     pub(crate) volumes: Vec<VolumeName>,
     /// The snapshot's name: 1 to 63 characters of a-z, 0-9 and '-', and not only digits.
     #[arg(value_parser = name)]

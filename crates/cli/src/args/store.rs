@@ -1,7 +1,10 @@
 //! Settings that the quick start hands to each of its nodes, and a node takes itself.
 
-use super::values::{Backend, DurationArg, size};
-use clap::{Args, value_parser};
+use super::{
+    typed,
+    values::{Backend, DurationArg, size},
+};
+use clap::Args;
 use holdfast_node::{LogDisk, SHARDS_MAX};
 use std::path::PathBuf;
 
@@ -16,12 +19,12 @@ pub(crate) const TIMING: &str = "Timing (the same on all nodes of a cluster)";
 pub(crate) struct StoreArgs {
     /// Number of data plane threads, each of which serves some of the disks and volumes [default:
     /// one for each disk, within the limits on CPUs and memory]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=i64::from(SHARDS_MAX)), env = "HOLDFAST_SHARDS")]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_SHARDS")]
     pub(crate) shards: Option<u16>,
 
     /// Divide each new directory of --disk into this many disks, so that several shards can use one
     /// drive. Existing disks and raw devices stay whole.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=i64::from(SHARDS_MAX)), env = "HOLDFAST_DISK_PARTS")]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_DISK_PARTS")]
     pub(crate) disk_parts: u16,
 
     /// The disk I/O backend.
@@ -32,28 +35,28 @@ pub(crate) struct StoreArgs {
     /// if only --wal-segments is given. A log in a directory is resized online, and a log on a raw
     /// device keeps the size it was formatted with [default: the log takes 1/32 of the disk, from
     /// 64 MiB to 8 GiB]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1024), env = "HOLDFAST_WAL_SEGMENT_MIB")]
+    #[arg(long, value_name = "N", value_parser = typed::mebibytes(1..=1024), env = "HOLDFAST_WAL_SEGMENT_MIB")]
     pub(crate) wal_segment_mib: Option<u32>,
 
     /// Number of segments in each disk's write-ahead log; 16 if only --wal-segment-mib is given
     /// [default: see --wal-segment-mib]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(4..=1024), env = "HOLDFAST_WAL_SEGMENTS")]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u32>(4..=1024), env = "HOLDFAST_WAL_SEGMENTS")]
     pub(crate) wal_segments: Option<u32>,
 
     /// A directory on a faster disk for the write-ahead logs of all disks. The logs move there
     /// online. Afterwards no disk opens without its log, so a failure of this disk fails them all
     /// [default: each log is on its own disk]
-    #[arg(long, value_name = "DIR", env = "HOLDFAST_WAL_DISK")]
+    #[arg(long, value_name = "DIR", value_parser = typed::path(), env = "HOLDFAST_WAL_DISK")]
     pub(crate) wal_disk: Option<PathBuf>,
 
     /// Use instead of --wal-disk to move the logs from DIR back to their own disks, after which DIR
     /// is no longer needed. `holdfast disk list` shows where the logs are.
-    #[arg(long, value_name = "DIR", conflicts_with = "wal_disk", env = "HOLDFAST_WAL_DISK_LEAVE")]
+    #[arg(long, value_name = "DIR", conflicts_with = "wal_disk", value_parser = typed::path(), env = "HOLDFAST_WAL_DISK_LEAVE")]
     pub(crate) wal_disk_leave: Option<PathBuf>,
 
     /// Maximum MiB of logged writes that are not yet applied to the data area. Each GiB needs up to
     /// 32 MB of memory [default: 4096, or as much as the log holds]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=65536), env = "HOLDFAST_UNAPPLIED_MIB")]
+    #[arg(long, value_name = "N", value_parser = typed::mebibytes(1..=65536), env = "HOLDFAST_UNAPPLIED_MIB")]
     pub(crate) unapplied_mib: Option<u32>,
 
     /// Maximum space for data on each disk, such as 100GiB. A directory keeps the value that it was
@@ -98,17 +101,17 @@ pub(crate) struct FaultArg {
 pub(crate) struct TimingArgs {
     /// How long an engine may serve reads without contacting a quorum. A failover from a lost node
     /// waits this long. Before you shorten it, stop all nodes for at least the old duration.
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u32).range(100..=60_000), env = "HOLDFAST_LEASE_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = typed::millis(100..=60_000), env = "HOLDFAST_LEASE_MS")]
     pub(crate) lease_ms: u32,
 
     /// Remove a replica from its volume's replica set after it has not kept up for this long, so
     /// that the volume can tolerate another failure. It rejoins once it has caught up.
-    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = value_parser!(u32).range(500..=3_600_000), env = "HOLDFAST_SHRINK_AFTER_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = typed::millis(500..=3_600_000), env = "HOLDFAST_SHRINK_AFTER_MS")]
     pub(crate) shrink_after_ms: u32,
 
     /// Microseconds for which a busy node polls for the next request before it sleeps, trading idle
     /// CPU time for lower latency. 0 disables polling; use that under a limit of less than one CPU.
-    #[arg(long, value_name = "US", default_value_t = 100, value_parser = value_parser!(u32).range(0..=400), env = "HOLDFAST_POLL_US")]
+    #[arg(long, value_name = "US", default_value_t = 100, value_parser = typed::micros(0..=400), env = "HOLDFAST_POLL_US")]
     pub(crate) poll_us: u32,
 
     /// Replace the replicas and the metadata vote of a node that is offline for this long: 90s,
@@ -122,24 +125,24 @@ pub(crate) struct TimingArgs {
     pub(crate) scrub_every: DurationArg,
 
     /// Maximum scrub rate for each replica, in MiB per second [default: what clients leave]
-    #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(1..=100_000), env = "HOLDFAST_SCRUB_MIB")]
+    #[arg(long, value_name = "MIB", value_parser = typed::mebibytes(1..=100_000), env = "HOLDFAST_SCRUB_MIB")]
     pub(crate) scrub_mib: Option<u32>,
 
     /// Fail a request that waits longer than this for unreachable replicas. A write that timed out
     /// may still take effect. 0 waits forever.
-    #[arg(long, value_name = "MS", default_value_t = 0, env = "HOLDFAST_IO_TIMEOUT_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = typed::millis(0..=u32::MAX), env = "HOLDFAST_IO_TIMEOUT_MS")]
     pub(crate) io_timeout_ms: u32,
 
     /// Heartbeat interval of the metadata group's leader.
-    #[arg(long, value_name = "MS", default_value_t = 150, value_parser = value_parser!(u32).range(10..=10_000), env = "HOLDFAST_HEARTBEAT_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 150, value_parser = typed::millis(10..=10_000), env = "HOLDFAST_HEARTBEAT_MS")]
     pub(crate) heartbeat_ms: u32,
 
     /// Minimum election timeout. A metadata voter starts an election if it has not heard from a
     /// leader for a time between this and --election-max-ms.
-    #[arg(long, value_name = "MS", default_value_t = 600, value_parser = value_parser!(u32).range(50..=60_000), env = "HOLDFAST_ELECTION_MIN_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 600, value_parser = typed::millis(50..=60_000), env = "HOLDFAST_ELECTION_MIN_MS")]
     pub(crate) election_min_ms: u32,
 
     /// Maximum election timeout; see --election-min-ms.
-    #[arg(long, value_name = "MS", default_value_t = 1200, value_parser = value_parser!(u32).range(100..=120_000), env = "HOLDFAST_ELECTION_MAX_MS")]
+    #[arg(long, value_name = "MS", default_value_t = 1200, value_parser = typed::millis(100..=120_000), env = "HOLDFAST_ELECTION_MAX_MS")]
     pub(crate) election_max_ms: u32,
 }

@@ -1,7 +1,7 @@
 //! Values that arguments take, and their parsers.
 
 use bytesize::ByteSize;
-use clap::{ValueEnum, builder::RangedI64ValueParser, value_parser};
+use clap::ValueEnum;
 use holdfast_io::BackendChoice;
 use std::{net::SocketAddr, str::FromStr};
 
@@ -46,7 +46,7 @@ impl FromStr for DurationArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "never" {
+        if text.trim().eq_ignore_ascii_case("never") {
             return Ok(Self(u64::MAX));
         }
         // `M` means months to humantime, but is more likely a typo for minutes. Several flags
@@ -68,7 +68,7 @@ impl FromStr for Listen {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text {
+        match &*text.trim().to_lowercase() {
             "none" => Ok(Self(None)),
             _ => socket_address(text).map(|address| Self(Some(address))).map_err(|_| {
                 format!(
@@ -81,7 +81,7 @@ impl FromStr for Listen {
 
 /// An address to listen on.
 pub(crate) fn socket_address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| {
+    text.trim().parse().map_err(|_| {
         format!("{text:?} is not an address; write IP:PORT, such as 127.0.0.1:10819 or [::]:10819")
     })
 }
@@ -106,17 +106,17 @@ pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
     if named && numbered { Ok(text.to_owned()) } else { wrong() }
 }
 
+/// One of several addresses to connect to.
+pub(crate) fn peer(text: &str) -> Result<String, String> {
+    super::typed::item_with(text, host_and_port)
+}
+
 /// A size in bytes: `10GiB`, `500MB`, `4096`.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    match text.parse::<ByteSize>() {
+    match text.trim().parse::<ByteSize>() {
         Ok(size) if size.as_u64() > 0 => Ok(size.as_u64()),
         _ => Err(format!("{text:?} is not a size; write a number and a unit, such as 10GiB")),
     }
-}
-
-/// A part of a hundred.
-pub(crate) fn percent() -> RangedI64ValueParser<u8> {
-    value_parser!(u8).range(1..=100)
 }
 
 /// A logical block size.

@@ -21,7 +21,14 @@ pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCod
 
 /// In `file`, or on standard output.
 pub(super) fn keep(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
-    match file {
+    match file.filter(|file| *file != "-") {
+        Some(file) if !holdfast_image::is_plain_name(file) => {
+            let remedy = "use a name that ends in .json, or pipe the output into another program";
+            let file = file.display();
+            return Err(
+                format!("the name {file} promises another format than JSON; {remedy}").into()
+            );
+        }
         None => print(|out| out.write_all(text.as_bytes()))?,
         // A pipe or a device is written to, and not replaced.
         Some(file) if file.exists() && !file.is_file() => std::fs::write(file, text)

@@ -5,11 +5,11 @@ mod tables;
 
 use super::{explain, show};
 use crate::{
-    args::{ApiArgs, Output},
+    args::{ApiArgs, Output, typed},
     failure::Failure,
     stop::Interrupts,
 };
-use clap::{Args, value_parser};
+use clap::Args;
 use holdfast_api::{
     client::{Client, ClientError},
     types::{Activity, ActivityFilter, Explanation, HealthSummary},
@@ -34,10 +34,10 @@ const UPDATES_MAX: usize = 64;
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// Seconds between updates.
-    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = typed::count::<u64>(1..=3600))]
     interval: u64,
     /// Number of volumes to list, the busiest first.
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = value_parser!(u32).range(1..=500))]
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = typed::count::<u32>(1..=500))]
     volumes: u32,
     /// Output format; `json` prints one sample and exits.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]

@@ -9,15 +9,19 @@ mod import;
 pub(super) use export::{ExportArgs, export};
 pub(super) use import::{ImportArgs, import};
 
-use super::{device, grants::write_certificates};
-use crate::{failure::Failure, print::remark};
+use super::{device, grants::write_certificates, show, text_of};
+use crate::{args::Output, failure::Failure, print::remark};
 use holdfast_api::{
     client::{ApiEndpoint, Client},
     types::{CreateClient, Status, VolumeStatus},
 };
 use holdfast_device::{DeviceSpec, Source};
 use holdfast_types::{VolumeId, text::printable};
-use std::path::{Path, absolute};
+use serde::Serialize;
+use std::{
+    io::{self, Write as _},
+    path::{Path, absolute},
+};
 
 /// A temporary certificate outlasts any copy, and expires if the command is killed.
 const CERTIFICATE_LIFETIME_S: u64 = 7 * 86_400;
@@ -75,7 +79,22 @@ fn temporary_name(purpose: &str) -> String {
     format!("{purpose}-{}-{:.8}", holdfast_device::now(), VolumeId::random().to_string())
 }
 
-fn failed(action: &str, path: &Path, cause: impl ToString) -> Failure {
+/// Prints the result of an export, on standard error if the image has taken standard output.
+pub(super) fn report<T: Serialize>(
+    result: &T,
+    output: Output,
+    is_stdout: bool,
+    table: impl FnOnce(&T) -> String,
+) -> Result<(), Failure> {
+    if !is_stdout {
+        return show(result, output, table);
+    }
+    // A closed standard error must not fail a complete export.
+    let _ = io::stderr().write_all(text_of(result, output, table)?.as_bytes());
+    Ok(())
+}
+
+pub(super) fn failed(action: &str, path: &Path, cause: impl ToString) -> Failure {
     let message = format!("cannot {action} {}: {}", path.display(), cause.to_string());
     printable(&message).into_owned().into()
 }

@@ -12,12 +12,12 @@ use super::{
 use crate::{
     args::{
         ApiArgs, DataSource, ExpectArgs, Output, OutputArg, PlaceVolumeArgs, ProtectArgs, QosArgs,
-        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, values::block_size,
+        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed, values::block_size,
     },
     failure::Failure,
     print::{print_more, remark},
 };
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 use holdfast_api::client::{Client, ClientError};
 use holdfast_api::types::{
     AttachVolume, Changed, CreateVolume, MoveVolume, Reason, RebalanceCluster, RelayVolume,
@@ -43,12 +43,12 @@ pub(crate) enum VolumeCommand {
     /// The clone starts out detached, on the disks of its source, and has the source's placement
     /// rules and encryption key. The source can be deleted afterwards.
     Clone(CloneArgs),
-    /// Create a volume from a raw or qcow2 image, or from a block device. Needs qemu-img.
+    /// Create a volume from a disk image, a block device or a pipe. Needs qemu-img.
     ///
+    /// The image may be compressed. A damaged image, or one that contradicts its name, is refused.
     /// Zeroes take no space. If the import fails or is interrupted, the volume is deleted.
     Import(ImportArgs),
-    /// Write a volume or a snapshot to a sparse raw or qcow2 image, or to a block device. Needs
-    /// qemu-img.
+    /// Write a volume or a snapshot to a disk image, a block device or a pipe. Needs qemu-img.
     ///
     /// A volume is exported from a temporary snapshot, so it can stay in use.
     Export(ExportArgs),
@@ -140,11 +140,11 @@ pub(crate) enum VolumeCommand {
         /// The volume.
         name: VolumeName,
         /// Number of replicas, each on a different node.
-        #[arg(value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+        #[arg(value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         replicas: u8,
         /// Smallest replica set that keeps serving when replicas fail one by one [default:
         /// unchanged]
-        #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+        #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         min_replicas: Option<u8>,
         #[command(flatten)]
         output: OutputArg,
@@ -295,10 +295,10 @@ pub(crate) struct VolumeOptions {
     #[arg(long, value_name = "BYTES", default_value = "512", value_parser = block_size)]
     pub(crate) block_size: u32,
     /// Number of replicas, each on a different node [default: 3, or the number of nodes if smaller]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) replicas: Option<u8>,
     /// Smallest replica set that keeps serving when replicas fail one by one.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = typed::count::<u8>(1..=7))]
     pub(crate) min_replicas: u8,
     /// Tags that the disk of each replica, or its node, must have [default: none]
     #[arg(long, value_name = "TAG,…")]
@@ -341,7 +341,7 @@ pub(crate) struct CloneArgs {
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: Option<VolumeSize>,
     /// Number of replicas, each on a different node [default: as for the source]
-    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=7))]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) replicas: Option<u8>,
     #[command(flatten)]
     pub(crate) qos: QosArgs,

@@ -90,6 +90,10 @@ fn backups_transfer_only_changes_and_any_of_them_can_be_deleted() {
     assert!(stored_bytes(&store) < before - 5 * MIB);
     assert!(rig.root().join("image").metadata().unwrap().blocks() * 512 < BYTES as u64);
     rig.refuses(&format!("backup export demo image --url {}", access(&store)), "--overwrite");
+    rig.run(&format!("backup export demo image.qcow2.zst --url {}", access(&store)));
+    let compare = "zstd -d image.qcow2.zst && qemu-img compare -f raw -F qcow2 image image.qcow2";
+    let mut compare = holdfast_tests::command!("sh", "-c", compare);
+    holdfast_tests::tools::succeed(compare.current_dir(rig.root())).unwrap();
     rig.check_restore("demo@grown", &states[0].1);
     has(&rig.run("backup verify demo@grown"), &["intact"]);
     rig.run("backup delete demo@grown demo@full");

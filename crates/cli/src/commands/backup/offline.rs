@@ -3,9 +3,9 @@
 use super::{Listed, access, restore::resolve_time, tables};
 use crate::{
     args::{BackupExportArgs, BackupRef, S3Args, time},
-    commands::show,
+    commands::transfer::{failed, report},
     failure::Failure,
-    image::{Format, OutputImage},
+    image::export_pieces,
     print::remark,
     progress::Progress,
     size,
@@ -14,9 +14,10 @@ use crate::{
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::types::{AddBackupTarget, StoredVolume};
 use holdfast_backup::{Credentials, Image, Key, Location, Point, SystemHost, Target, Timeline};
+use holdfast_image::Output;
 use holdfast_types::{VolumeId, text::printable};
 use serde::Serialize;
-use std::{path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 /// The repositories that are read at the same time.
 const READS_MAX: usize = 32;
@@ -26,6 +27,8 @@ const READS_MAX: usize = 32;
 struct Exported {
     source: String,
     image: String,
+    format: String,
+    compression: String,
     size_bytes: u64,
     time_ms: u64,
 }
@@ -135,30 +138,31 @@ async fn choose(
 pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     let BackupExportArgs { source, url, .. } = args;
     let at_ms = resolve_time(&args.at, Some(source))?;
-    let cannot = |error| format!("cannot export to {}: {error}", args.image.display());
+    let cannot = |error: io::Error| failed("export to", &args.image, error);
     let target = open(url, &args.key_file, &args.store).await?;
     let all = read(&target, url, Some(&source.volume)).await?;
     let (id, point) = choose(&all, source, at_ms).await?;
     let Point { size_bytes, time_ms, .. } = point;
+    // A signal must still end the wait for the reader of a named pipe.
+    let file = Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
     let mut interrupts = Interrupts::new()?;
-    let file =
-        OutputImage::create(&args.image, Some(Format::Raw), args.overwrite).map_err(cannot)?;
     let copy = async {
-        let mut writer = file.writer(size_bytes).map_err(cannot)?;
         let image = Image::open(&target.repository(id), point).await?;
         let (counted, mut bar) = (holdfast_backup::Progress::default(), Progress::new("export"));
-        let mut pieces = image.read_all(&counted);
-        while let Some((offset, data)) = pieces.try_next().await? {
-            writer.write(offset, &data).map_err(cannot)?;
+        let pieces = image.read_all(&counted).map_err(io::Error::other).map_ok(|(offset, data)| {
             let (done, total) = counted.get();
             bar.set_bytes(done, total);
-        }
-        Ok(writer.write(size_bytes, &[]).map_err(cannot)?)
+            (offset, data.into())
+        });
+        export_pieces(pieces, size_bytes, &file).await.map_err(cannot)
     };
     interrupts.run(copy).await?;
+    let (format, compression) = (file.format.to_string(), file.compression.to_string());
+    let is_stdout = file.is_stdout();
     file.finish().map_err(cannot)?;
     let (source, image) = (source.to_string(), args.image.display().to_string());
-    show(&Exported { source, image, size_bytes, time_ms }, args.output.output, |it| {
+    let exported = Exported { source, image, format, compression, size_bytes, time_ms };
+    report(&exported, args.output.output, is_stdout, |it| {
         let (size, time) = (size::show(size_bytes), time::show_exact(time_ms));
         format!("exported {} ({size}) as of {time} to {}\n", it.source, printable(&it.image))
     })

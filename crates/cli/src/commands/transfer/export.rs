@@ -1,11 +1,10 @@
 //! `holdfast volume export`
 
-use super::{failed, temporary_name, with_export};
+use super::{failed, report, temporary_name, with_export};
 use crate::{
-    args::{ApiArgs, DataSource, OutputArg},
-    commands::show,
+    args::{ApiArgs, DataSource, EncodingArgs, OutputArg},
     failure::Failure,
-    image::{self, Format, OutputImage},
+    image,
     print::remark,
     size,
     stop::Interrupts,
@@ -16,6 +15,7 @@ use holdfast_api::{
     types::{AttachVolume, CreateSnapshot, SnapshotDetail},
 };
 use holdfast_device::Source;
+use holdfast_image::{Output, qemu_img};
 use holdfast_types::text::printable;
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
@@ -29,12 +29,11 @@ const DISCONNECT_POLL: Duration = Duration::from_millis(50);
 pub(crate) struct ExportArgs {
     /// A volume, or a snapshot as VOLUME@SNAPSHOT.
     source: DataSource,
-    /// The image file to create, or a block device that is not mounted. The image of an encrypted
-    /// volume is not encrypted.
+    /// The image file to create, a block device that is not mounted, or - for standard output. The
+    /// image of an encrypted volume is not encrypted.
     image: PathBuf,
-    /// The image's format [default: qcow2 for a name that ends in .qcow2, otherwise raw]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
+    #[command(flatten)]
+    encoding: EncodingArgs,
     /// Replace an existing file, or write over a block device.
     #[arg(long)]
     overwrite: bool,
@@ -53,16 +52,19 @@ pub(crate) struct ExportArgs {
 struct Exported {
     source: String,
     image: String,
-    format: Format,
+    format: String,
+    compression: String,
     size_bytes: u64,
 }
 
 pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
     let cannot = |error: std::io::Error| failed("export to", &args.image, error);
-    image::check_installed().await?;
+    qemu_img::check_installed().map_err(cannot)?;
     let client = args.api.client().await?;
+    // A signal must still end the wait for the reader of a named pipe.
+    let image =
+        Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
     let mut interrupts = Interrupts::new()?;
-    let image = OutputImage::create(&args.image, args.format, args.overwrite).map_err(cannot)?;
     let size_bytes = match &args.source {
         DataSource::Snapshot(name) => {
             export_snapshot(&client, name.as_str(), &image, args, &mut interrupts).await?
@@ -87,10 +89,17 @@ pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
             exported?
         }
     };
-    let (source, format) = (args.source.to_string(), image.format);
+    let (source, is_stdout) = (args.source.to_string(), image.is_stdout());
+    let (format, compression) = (image.format.to_string(), image.compression.to_string());
     image.finish().map_err(cannot)?;
-    let exported = Exported { source, image: args.image.display().to_string(), format, size_bytes };
-    show(&exported, args.output.output, |it| {
+    let exported = Exported {
+        source,
+        image: args.image.display().to_string(),
+        format,
+        compression,
+        size_bytes,
+    };
+    report(&exported, args.output.output, is_stdout, |it| {
         format!("exported {} ({}) to {}\n", it.source, size::show(size_bytes), printable(&it.image))
     })
 }
@@ -99,7 +108,7 @@ pub(crate) async fn export(args: &ExportArgs) -> Result<(), Failure> {
 async fn export_snapshot(
     client: &Client,
     name: &str,
-    image: &OutputImage,
+    image: &Output,
     args: &ExportArgs,
     interrupts: &mut Interrupts,
 ) -> Result<u64, Failure> {
@@ -117,7 +126,7 @@ async fn export_snapshot(
         let attach = AttachVolume { node: None, read_only: true };
         let volume = client.attach_snapshot(name, &attach).await?.volume;
         let copy = async |source: &Source| {
-            let copy = image.copy_from(source, snapshot.size_bytes);
+            let copy = image::export(source, snapshot.size_bytes, image);
             interrupts
                 .run(async { copy.await.map_err(|it| failed("export to", &args.image, it)) })
                 .await

@@ -2,11 +2,12 @@
 
 use super::{failed, with_export};
 use crate::{
-    args::{ApiArgs, OutputArg, VolumeSize},
+    args::{ApiArgs, EncodingArgs, OutputArg, VolumeSize},
     commands::volume::{VolumeOptions, changed, check_name_is_free, name_taken},
     failure::Failure,
-    image::{self, Format, InputImage},
+    image,
     print::remark,
+    progress::Progress,
     stop::Interrupts,
 };
 use clap::Args;
@@ -15,22 +16,22 @@ use holdfast_api::{
     types::{AttachVolume, Changed, Expect, Reason},
 };
 use holdfast_device::Source;
+use holdfast_image::{Contents, Input, qemu_img};
 use holdfast_meta::VolumeName;
 use holdfast_types::BLOCK_BYTES;
-use std::path::PathBuf;
+use std::{io, path::PathBuf};
 
 /// `holdfast volume import`
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     /// The name of the new volume. An existing volume is never overwritten.
     name: VolumeName,
-    /// An image file, or a block device that is not mounted.
+    /// An image file, a block device that is not mounted, or - for standard input.
     image: PathBuf,
-    /// The image's format, which is never guessed from its contents [default: qcow2 for a name
-    /// that ends in .qcow2, otherwise raw]
-    #[arg(long, value_enum)]
-    format: Option<Format>,
-    /// The volume's size, at least that of the image [default: the image's size]
+    #[command(flatten)]
+    encoding: EncodingArgs,
+    /// The volume's size, at least that of the image. With it, a piped or compressed raw image
+    /// needs no temporary copy [default: the image's size]
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     size: Option<VolumeSize>,
     #[command(flatten)]
@@ -41,18 +42,31 @@ pub(crate) struct ImportArgs {
     api: ApiArgs,
 }
 
-pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
-    let cannot = |cause: String| failed("import", &args.image, cause);
-    image::check_installed().await?;
-    let image =
-        InputImage::open(&args.image, args.format).map_err(|error| cannot(error.to_string()))?;
-    args.size.iter().filter_map(VolumeSize::notice).for_each(|notice| remark(&notice));
-    let needed = image.size_bytes.checked_next_multiple_of(BLOCK_BYTES as u64).unwrap_or(u64::MAX);
-    let size_bytes = args.size.as_ref().map_or(needed, |size| size.bytes);
-    if size_bytes < needed {
-        return Err(cannot(format!("it needs a volume of at least {needed} bytes")));
+/// Checks the image, and returns it with the volume's size. This blocks, and a signal may end the
+/// process, because nothing has been created yet.
+fn check(image: Input, size: Option<&VolumeSize>) -> io::Result<(Contents, u64)> {
+    size.and_then(VolumeSize::notice).iter().for_each(|notice| remark(notice));
+    let progress = Progress::new("reading");
+    let image = image.check(size.is_some(), &mut move |bytes| progress.set_count(bytes))?;
+    let mut needed = 0;
+    if let Contents::File(image) = &image {
+        image.warning.iter().for_each(|warning| remark(warning));
+        needed = image.size_bytes.checked_next_multiple_of(BLOCK_BYTES as u64).unwrap_or(u64::MAX);
     }
+    match size.map_or(needed, |size| size.bytes) {
+        size_bytes if size_bytes >= needed => Ok((image, size_bytes)),
+        _ => Err(io::Error::other(format!("it needs a volume of at least {needed} bytes"))),
+    }
+}
+
+pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
+    let cannot = |cause: io::Error| failed("import", &args.image, cause);
+    qemu_img::check_installed().map_err(cannot)?;
+    let image = Input::open(&args.image, args.encoding.into()).map_err(cannot)?;
     let (client, name) = (args.api.client().await?, args.name.as_str());
+    // Reading a stream can take hours, so the name is checked both before and after it.
+    check_name_is_free(&client, name).await?;
+    let (image, size_bytes) = check(image, args.size.as_ref()).map_err(cannot)?;
     let status = client.status().await?;
     check_name_is_free(&client, name).await?;
     let mut interrupts = Interrupts::new()?;
@@ -72,7 +86,9 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     let imported: Result<Changed, Failure> = async {
         let volume = attached?.volume;
         let copy = async |target: &Source| {
-            interrupts.run(async { image.copy_to(target).await.map_err(cannot) }).await
+            interrupts
+                .run(async { image::import(image, target, size_bytes).await.map_err(cannot) })
+                .await
         };
         with_export(&client, &status, &volume, None, copy).await?;
         Ok(own.detach_volume(name).await?)
