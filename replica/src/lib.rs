@@ -18,11 +18,11 @@ pub use disk_store::{
     DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreError, DiskStoreOptions, EntryBody, EntryMeta,
     EntryMetaError, Event, Extents, FillError, FillPass, FormatOptions, FreshSlots, HOLD_MS_MAX,
     LogSpace, META_VERSION, MetaOp, NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments,
-    RecoveryReport, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
+    RecoveryReport, ReplicaLayers, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
-    FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,
+    Deletion, FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,
     VolumeSummary, disk_ids_at, fsck,
 };

@@ -3,7 +3,7 @@
 use super::{
     ReplicaError, Shard, ShardGone, ShardHandle, SnapshotAction, SnapshotError, SnapshotPoint,
 };
-use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest};
+use holdfast_replica::{Deletion, DiskStore, Event, NewVolume, ReadError, SlotDigest};
 use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use tokio::sync::oneshot;
@@ -105,21 +105,39 @@ impl ShardHandle {
             .await?
     }
 
-    /// Lists the snapshots that each disk keeps only as the origin of clones
-    /// ([`holdfast_replica::DiskStore::origins`]).
-    pub async fn origins(&self) -> Result<Vec<(DiskId, SnapshotId)>, ShardGone> {
-        self.gather(|shard| {
-            let mut origins = Vec::new();
-            for (_, disk_store) in shard.inner.core.borrow().disk_stores() {
-                let disk = disk_store.disk_id();
-                origins.extend(disk_store.origins().into_iter().map(|origin| (disk, origin)));
-            }
-            origins
+    /// Returns the bytes that a deletion would free on a disk ([`DiskStore::preview_deletion`]).
+    pub async fn preview_deletion(
+        &self,
+        disk: DiskId,
+        deletion: Deletion,
+    ) -> Result<Result<u64, ReadError>, ReplicaError> {
+        self.of_disk(disk)
+            .run(move |shard| async move {
+                match shard.call(|core| core.preview_deletion(disk, deletion)).await? {
+                    Event::Snapshot { result: Ok(SnapshotReply::Usage(bytes)), .. } => {
+                        Ok(Ok(bytes))
+                    }
+                    Event::Snapshot { result: Err(error), .. } => Ok(Err(error)),
+                    _ => unreachable!("a preview is answered by a usage reply"),
+                }
+            })
+            .await?
+    }
+
+    /// Reads a value from each disk store that has not failed.
+    pub async fn read_disks<T: Send + 'static>(
+        &self,
+        read: impl Fn(&DiskStore) -> T + Clone + Send + 'static,
+    ) -> Result<Vec<(DiskId, T)>, ShardGone> {
+        self.gather(move |shard| {
+            let core = shard.inner.core.borrow();
+            let working = core.disk_stores().filter(|(_, it)| it.failure().is_none());
+            working.map(|(_, it)| (it.disk_id(), read(it))).collect()
         })
         .await
     }
 
-    /// Lets a disk merge one of its [`Self::origins`]. This affects only how data is shared.
+    /// Lets a disk merge one of its [`DiskStore::origins`]. This affects only how data is shared.
     pub async fn release_origin(&self, disk: DiskId, origin: SnapshotId) -> Result<(), ShardGone> {
         self.of_disk(disk)
             .run(move |shard| async move {

@@ -6,7 +6,7 @@ use crate::{
     core::{EngineEvent, SnapshotAction, SnapshotError},
     error::ReplicaError,
 };
-use holdfast_replica::{DiskStore, NewVolume, Tag};
+use holdfast_replica::{Deletion, DiskStore, NewVolume, Tag};
 use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::SnapshotRequest;
 
@@ -73,6 +73,19 @@ impl ShardCore {
         request: SnapshotRequest,
     ) -> Result<Tag, ReplicaError> {
         self.call(disk, |disk_store, _, tag| disk_store.snapshot_request(tag, volume, request))
+    }
+
+    /// Measures what a deletion would free on a disk ([`DiskStore::preview_deletion`]).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Self::create_replica`].
+    pub fn preview_deletion(
+        &mut self,
+        disk: DiskId,
+        deletion: Deletion,
+    ) -> Result<Tag, ReplicaError> {
+        self.call(disk, |disk_store, _, tag| disk_store.preview_deletion(tag, deletion))
     }
 
     /// Requests digests of a snapshot's slots that are newer than `above`

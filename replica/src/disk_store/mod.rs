@@ -55,7 +55,7 @@ pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, M
 pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, FillPass, HOLD_MS_MAX, SlotDigest};
 pub(crate) use recovery::history::is_of;
 pub use replica_label::REPLICA_LABEL_BYTES_MAX;
-pub use usage::{DiskSpace, LogSpace};
+pub use usage::{DiskSpace, LogSpace, ReplicaLayers};
 
 use self::{
     apply::log_migration::LogMigration,

@@ -4,4 +4,5 @@ pub(crate) mod apply;
 mod calls;
 mod clone;
 pub(crate) mod pending;
+mod preview;
 pub(crate) mod tasks;

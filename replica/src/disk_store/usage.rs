@@ -2,7 +2,7 @@
 
 use super::DiskStore;
 use crate::store::SlotStore;
-use holdfast_types::{ReplicaId, SLOT_BYTES, VolumeId};
+use holdfast_types::{ReplicaId, SLOT_BYTES, SnapshotId, VolumeId};
 
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,11 +13,12 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// Bytes that growth could add, if the underlying storage has them.
     pub growth_bytes: u64,
-    /// An estimate of the bytes that only snapshots hold.
-    pub snapshot_bytes: u64,
-    /// The approximate usage of each replica, estimated from the size of its map.
+    /// The applied data of each replica and its snapshots. Shared data counts once.
     pub replicas: Vec<(ReplicaId, u64)>,
 }
+
+/// A replica, the bytes that only it needs, and the bytes that it can share at each fork point.
+pub type ReplicaLayers = (ReplicaId, u64, Vec<(SnapshotId, u64)>);
 
 /// The space usage of a disk's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,31 +41,46 @@ impl DiskStore {
     /// Returns the space usage of the disk.
     #[must_use]
     pub fn disk_space(&self) -> DiskSpace {
-        let replicas = self.shares(self.storage.store.map_leaves());
-        DiskSpace { replicas, ..self.disk_space_of(&[]) }
+        self.disk_space_of(&self.storage.store.volumes().map(|it| it.volume).collect::<Vec<_>>())
     }
 
     /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
     #[must_use]
     pub fn disk_space_of(&self, volumes: &[VolumeId]) -> DiskSpace {
         let store = &self.storage.store;
-        let (_, taken) = store.taken_slots();
+        let used =
+            |id: &VolumeId| Some((store.volume(*id)?.replica, bytes(store.used_slots(*id)?)));
         DiskSpace {
-            used_bytes: bytes(taken + self.storage.space.reserved()),
+            used_bytes: bytes(store.taken_slots() + self.storage.space.reserved()),
             free_bytes: bytes(self.creditor().credits_now().slots),
             growth_bytes: bytes(SlotStore::promised(store.growth_slots())),
-            snapshot_bytes: bytes(store.snapshot_slots()),
-            replicas: self.shares(volumes.iter().filter_map(|id| store.map_leaves_of(*id))),
+            replicas: volumes.iter().filter_map(used).collect(),
         }
     }
 
-    /// Divides the data slots among replicas in proportion to their map leaves.
-    fn shares(&self, leaves: impl Iterator<Item = (ReplicaId, u64)>) -> Vec<(ReplicaId, u64)> {
+    /// Returns the bytes that only snapshots hold. Where there are clones, this is an estimate.
+    #[must_use]
+    pub fn snapshot_bytes(&self) -> u64 {
         let store = &self.storage.store;
-        let all = u128::from(store.map_leaves_total());
-        let (data, _) = store.taken_slots();
-        let share = |leaves: u64| (u128::from(data) * u128::from(leaves) / all.max(1)) as u64;
-        leaves.map(|(replica, leaves)| (replica, bytes(share(leaves)))).collect()
+        bytes(store.volumes().filter_map(|it| store.snapshot_slots(it.volume)).sum())
+    }
+
+    /// Returns the bytes that are new in an applied snapshot since the previous one.
+    #[must_use]
+    pub fn written_bytes(&self, snapshot: SnapshotId) -> Option<u64> {
+        self.storage.store.written_slots(snapshot).map(bytes)
+    }
+
+    /// Lists the replicas that can share data with others.
+    #[must_use]
+    pub fn layers(&self) -> Vec<ReplicaLayers> {
+        let store = &self.storage.store;
+        let all = store.volumes().filter_map(|state| {
+            let (own, layers) = store.layers(state.volume)?;
+            let layers = layers.into_iter().map(|(id, slots)| (id, bytes(slots)));
+            Some((state.replica, bytes(own), layers.collect()))
+        });
+        all.collect()
     }
 }
 

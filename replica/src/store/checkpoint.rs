@@ -152,9 +152,8 @@ impl SlotStore {
         superblock.generation += 1;
         superblock.start = log.start;
         // The root is set with the others.
-        superblock.snapshots = self
-            .has_snapshots
-            .then_some(SnapshotRoot { frozen_pages: TreeRoot::EMPTY, slots: self.snapshot_slots });
+        superblock.snapshots =
+            self.has_snapshots.then_some(SnapshotRoot { frozen_pages: TreeRoot::EMPTY, slots: 0 });
         let Ring { base, config, stream, indexed, .. } = log.ring;
         superblock.log = place;
         (superblock.wal_base, superblock.config) = (base, config);

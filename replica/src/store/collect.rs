@@ -177,7 +177,8 @@ impl SlotStore {
             }
             Err(other) => return Err(other),
         };
-        self.snapshot_slots = self.snapshot_slots.saturating_sub(slots.len() as u64);
+        let freed = slots.len() as i64;
+        self.volumes.count((index, leaf), -freed, -freed);
         slots.into_iter().for_each(|slot| self.free_mapped(slot));
         self.cache.remove((index, leaf));
         self.release_page(index, child, 0, leaf);
@@ -225,6 +226,7 @@ impl SlotStore {
         let own: Vec<_> = pages.filter(|(.., page)| page.generation > inherited).collect();
         own.into_iter().for_each(|(level, at, _)| self.release_page(index, child, level, at));
         self.set_cursor(index, 0);
+        self.volumes.merge_counts(index, child);
         self.volumes.set_parent(index, None);
         if let Some(child) = child {
             self.volumes.set_parent(child, parent);
@@ -247,9 +249,6 @@ impl SlotStore {
             if let Some(head) = self.volumes.get_mut(index) {
                 head.copy_upto = parent_lsn;
             }
-        }
-        if self.volumes.frozen_count() == 0 {
-            self.snapshot_slots = 0;
         }
     }
 }

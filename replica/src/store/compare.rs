@@ -13,15 +13,6 @@ use holdfast_types::{
 /// The number of leaves that a comparison reads ahead in each map.
 const READ_AHEAD: usize = 8;
 
-/// The progress of [`SlotStore::measure`].
-#[derive(Debug, Default)]
-pub(crate) struct Measurement {
-    next_leaf: u64,
-    slots: u64,
-    /// The parent and the children when it began.
-    neighbours: Option<(Option<u32>, Vec<u32>)>,
-}
-
 impl SlotStore {
     fn frozen_index(&self, id: SnapshotId) -> u32 {
         let Some(index) = self.volumes.index(MapId::Frozen(id)) else {
@@ -31,7 +22,7 @@ impl SlotStore {
     }
 
     fn children(&self, index: u32) -> Vec<u32> {
-        self.volumes.frozen(index).map(|frozen| frozen.children.clone()).unwrap_or_default()
+        self.volumes.children(index).to_vec()
     }
 
     fn leaf_ref(&self, (index, leaf): LeafKey) -> PageRef {
@@ -64,22 +55,24 @@ impl SlotStore {
         Ok(self.own_leaf(index, from))
     }
 
-    fn own_leaf(&self, index: u32, from: u64) -> Option<u64> {
+    pub(super) fn own_leaf(&self, index: u32, from: u64) -> Option<u64> {
         let (_, inherited) = self.volumes.frozen_at(self.volumes.parent(index));
         self.volumes.get(index)?.map.next_leaf_after(from, inherited)
     }
 
     /// Whether a child has the same leaf, unchanged.
-    fn is_shared_down(&self, (index, leaf): LeafKey) -> bool {
-        let children = self.volumes.frozen(index).into_iter().flat_map(|frozen| &frozen.children);
-        let mut children = children.filter_map(|child| self.volumes.get(*child));
-        children.any(|child| {
+    fn is_shared_down(&self, key: LeafKey) -> bool {
+        self.is_shared_with(key, self.volumes.children(key.0))
+    }
+
+    pub(super) fn is_shared_with(&self, (index, leaf): LeafKey, descendants: &[u32]) -> bool {
+        descendants.iter().filter_map(|it| self.volumes.get(*it)).any(|child| {
             child.map.leaf(leaf) == self.leaf_ref((index, leaf)) && !child.map.is_leaf_dirty(leaf)
         })
     }
 
     /// Loads one leaf of several maps.
-    fn leaves_of(&mut self, maps: &[u32], leaf: u64) -> Result<(), NotReady> {
+    pub(super) fn leaves_of(&mut self, maps: &[u32], leaf: u64) -> Result<(), NotReady> {
         let mut result = Ok(());
         for index in maps {
             match self.leaf_of((*index, leaf)) {
@@ -92,7 +85,7 @@ impl SlotStore {
     }
 
     /// Starts loading the leaves that `next` yields after `leaf`, unless enough loads are under way.
-    fn read_ahead(
+    pub(super) fn read_ahead(
         &mut self,
         maps: &[u32],
         mut leaf: u64,
@@ -132,46 +125,29 @@ impl SlotStore {
             return Err(why);
         }
         let (inherited, _) = self.volumes.inherited_upto(index, leaf);
-        let own = self.records_of(key).into_iter().filter(|(_, record)| record.birth > inherited);
-        let mut slots: Vec<PhysSlot> = own.filter_map(|(_, record)| record.phys).collect();
-        for child in children.into_iter().filter(|_| !mutant::active(Mutant::SharedSlotFreed)) {
-            let named: Vec<PhysSlot> =
-                self.records_of((child, leaf)).iter().filter_map(|(_, it)| it.phys).collect();
-            slots.retain(|slot| !named.contains(slot));
-        }
-        Ok(Some(slots))
+        let heirs = if mutant::active(Mutant::SharedSlotFreed) { &[] } else { &children[..] };
+        Ok(Some(self.unshared_slots(key, inherited, heirs)))
     }
 
-    /// Counts the slots that only this snapshot names, in up to `leaves` more leaves. Returns the
-    /// total when it is known.
-    pub(crate) fn measure(
+    /// Returns the slots of a loaded leaf that were born after `inherited` and that no heir names.
+    pub(super) fn unshared_slots(
         &mut self,
-        id: SnapshotId,
-        progress: &mut Measurement,
-        leaves: usize,
-    ) -> Result<Option<u64>, NotReady> {
-        let index = self.frozen_index(id);
-        if let Some(known) = self.volumes.frozen(index).and_then(|frozen| frozen.exclusive_slots) {
-            return Ok(Some(known));
+        key: LeafKey,
+        inherited: Lsn,
+        heirs: &[u32],
+    ) -> Vec<PhysSlot> {
+        let own = self.records_of(key).into_iter().filter(|(_, record)| record.birth > inherited);
+        let mut slots: Vec<PhysSlot> = own.filter_map(|(_, record)| record.phys).collect();
+        for heir in heirs {
+            let named = self.slots_of((*heir, key.1));
+            slots.retain(|slot| !named.contains(slot));
         }
-        let neighbours = (self.volumes.parent(index), self.children(index));
-        let began_with = progress.neighbours.get_or_insert_with(|| neighbours.clone());
-        let is_steady =
-            |other: &u32| self.volumes.frozen(*other).is_some_and(|it| it.cursor.is_none());
-        let is_lasting =
-            *began_with == neighbours && neighbours.0.iter().chain(&neighbours.1).all(is_steady);
-        for _ in 0..leaves {
-            let Some(leaf) = self.next_own_leaf(index, progress.next_leaf)? else {
-                if let Some(frozen) = self.volumes.frozen_mut(index).filter(|_| is_lasting) {
-                    frozen.exclusive_slots = Some(progress.slots);
-                }
-                return Ok(Some(progress.slots));
-            };
-            progress.slots +=
-                self.exclusive_in((index, leaf))?.map_or(0, |slots| slots.len() as u64);
-            progress.next_leaf = leaf + 1;
-        }
-        Ok(None)
+        slots
+    }
+
+    /// Returns the slots that a loaded leaf names.
+    pub(super) fn slots_of(&mut self, key: LeafKey) -> Vec<PhysSlot> {
+        self.records_of(key).iter().filter_map(|(_, record)| record.phys).collect()
     }
 
     /// Finds the next leaf at or after `from` that differs between two snapshots, and adds its

@@ -5,6 +5,7 @@
 //! never changes its volume address, and belongs to the oldest map that names it.
 
 use super::{
+    counts::CountScan,
     page::TreeKind,
     sorted::SortedSet,
     tree::PageTree,
@@ -12,7 +13,7 @@ use super::{
 };
 use holdfast_io::DiskError;
 use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
-use std::{cell::OnceCell, collections::BTreeSet, ops::RangeInclusive};
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 /// The maximum number of maps on a disk. It is more than twice a cluster's limit on snapshots.
 pub(super) const MAPS_MAX: usize = 1 << 18;
@@ -57,10 +58,22 @@ impl Lineage {
 pub(super) enum Retention {
     /// It is a snapshot of a replica on this disk.
     Listed = 0,
-    /// Its volume is elsewhere. It stays while it has children, so that further clones share it.
+    /// Other disks may have clones of it. It stays while it has children, so that they share it
+    /// after a move.
     Origin = 1,
     /// It is deleted, and stays only while it has several children.
     Hidden = 2,
+}
+
+impl Retention {
+    /// Whether a map with this many children stays.
+    pub(super) fn keeps(self, children: usize) -> bool {
+        match self {
+            Self::Listed => true,
+            Self::Origin => children > 0,
+            Self::Hidden => children > 1,
+        }
+    }
 }
 
 /// Whether the interior pages of a frozen map are in memory.
@@ -100,18 +113,12 @@ pub(super) struct Frozen {
     pub(super) used_ms: u64,
     /// The collector leaves it alone until this time, because a catch-up needs it.
     pub(super) pinned_until_ms: u64,
-    /// The number of slots that only this map names, while its neighbours stay the same.
-    pub(super) exclusive_slots: Option<u64>,
 }
 
 impl Frozen {
     /// Whether its retention and its children keep it from being collected.
     pub(super) fn is_kept(&self) -> bool {
-        match self.retention {
-            Retention::Listed => true,
-            Retention::Origin => !self.children.is_empty(),
-            Retention::Hidden => self.children.len() > 1,
-        }
+        self.retention.keeps(self.children.len())
     }
 
     pub(super) fn new(id: SnapshotId, generation: u64, pages: u64, retention: Retention) -> Self {
@@ -125,7 +132,6 @@ impl Frozen {
             residency: Residency::Unloaded,
             used_ms: 0,
             pinned_until_ms: 0,
-            exclusive_slots: None,
         }
     }
 }
@@ -145,8 +151,7 @@ pub(super) struct Volumes {
     pub(super) dirty: SortedSet<u32>,
     /// The stored form.
     pub(super) catalogue: PageTree,
-    /// A cache for `SlotStore::map_leaves_total`, cleared by any mutable access to a map.
-    pub(super) map_leaves_total: OnceCell<u64>,
+    pub(super) scan: CountScan,
 }
 
 impl Volumes {
@@ -159,7 +164,7 @@ impl Volumes {
             frozen: BTreeSet::new(),
             dirty: SortedSet::default(),
             catalogue: PageTree::new(TreeKind::Catalogue, [0; 16]),
-            map_leaves_total: OnceCell::new(),
+            scan: CountScan::default(),
         }
     }
 
@@ -175,7 +180,6 @@ impl Volumes {
     }
 
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut StoredReplica> {
-        self.map_leaves_total.take();
         self.entries.get_mut(index as usize)?.as_mut()
     }
 
@@ -214,6 +218,16 @@ impl Volumes {
 
     pub(super) fn parent(&self, index: u32) -> Option<u32> {
         self.get(index)?.lineage.parent
+    }
+
+    pub(super) fn children(&self, index: u32) -> &[u32] {
+        self.frozen(index).map_or(&[], |frozen| &frozen.children)
+    }
+
+    /// Whether a map exists, and neither a removal nor the collector has begun to free it.
+    pub(super) fn is_intact(&self, index: u32) -> bool {
+        self.get(index).is_some_and(|it| !it.removing)
+            && self.frozen(index).is_none_or(|it| it.cursor.is_none())
     }
 
     /// Iterates over a map's ancestors, nearest first.
@@ -275,7 +289,9 @@ impl Volumes {
             self.entries.push(None);
         }
         self.unused.remove(&index);
-        self.map_leaves_total.take();
+        if map.counts.known().is_none() {
+            self.scan.waiting.insert(index);
+        }
         self.entries[index as usize] = Some(map);
         self.register(index);
         true
@@ -328,17 +344,12 @@ impl Volumes {
     pub(super) fn link(&mut self, index: u32) {
         if let Some(parent) = self.parent(index).and_then(|parent| self.frozen_mut(parent)) {
             parent.children.push(index);
-            parent.exclusive_slots = None;
-        }
-        if let Some(frozen) = self.frozen_mut(index) {
-            frozen.exclusive_slots = None;
         }
     }
 
     fn unlink(&mut self, index: u32) {
         if let Some(parent) = self.parent(index).and_then(|parent| self.frozen_mut(parent)) {
             parent.children.retain(|child| *child != index);
-            parent.exclusive_slots = None;
         }
     }
 
@@ -354,7 +365,6 @@ impl Volumes {
     /// Forgets a map whose removal is durable.
     pub(super) fn forget(&mut self, index: u32) {
         self.unlink(index);
-        self.map_leaves_total.take();
         if let Some(map) = self.entries[index as usize].take() {
             self.frozen.remove(&(map.state.volume, map.state.applied, index));
         }

@@ -303,11 +303,15 @@ impl SlotStore {
         if let Some(new) = new {
             assert_eq!(self.slots.get(new), Some(SlotState::Held), "slot {} was not taken", new.0);
             self.slots.set(new, SlotState::Data);
+            self.volumes.count(key, 1, 0);
         }
         if let Some(MapRecord { phys: Some(old), birth, .. }) = before {
             match birth > self.volumes.inherited_upto(key.0, key.1).0 {
-                true => self.free_mapped(old),
-                false => self.snapshot_slots += 1,
+                true => {
+                    self.free_mapped(old);
+                    self.volumes.count(key, -1, 0);
+                }
+                false => self.volumes.count(key, 0, 1),
             }
         }
     }

@@ -16,6 +16,7 @@ mod checkpoint;
 mod codec;
 mod collect;
 mod compare;
+mod counts;
 mod error;
 mod extent;
 mod forest;
@@ -29,6 +30,7 @@ mod log_location;
 mod map;
 mod page;
 mod pages;
+mod preview;
 mod punched;
 mod reclaim;
 mod record;
@@ -39,12 +41,12 @@ mod sorted;
 mod space;
 mod superblock;
 mod tree;
+mod usage;
 mod volume;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use compare::Measurement;
 pub use error::StoreError;
 pub use extent::disk_ids_at;
 pub(crate) use forest::{MapId, Unreadable};
@@ -52,6 +54,8 @@ pub(crate) use frozen_load::NotReady;
 pub use fsck::{FsckOptions, FsckReport, Inconsistency, VolumeSummary, fsck};
 pub(crate) use leaf::{LeafFormat, LeafNo, MAP_SLOTS_MAX};
 pub(crate) use map::MapLookup;
+pub use preview::Deletion;
+pub(crate) use preview::Measurement;
 pub(crate) use record::MapRecord;
 pub use record::PhysSlot;
 pub(crate) use space::PhysRun;
@@ -216,8 +220,6 @@ pub(crate) struct SlotStore {
     has_snapshots: bool,
     /// The sum of the heads' `shared_pages`.
     shared_pages: u64,
-    /// An estimate of the data slots that only snapshots name.
-    snapshot_slots: u64,
     /// The time of the last [`Self::tick`].
     now_ms: u64,
     /// Leaves being loaded, with the names of their maps.
@@ -300,7 +302,6 @@ impl SlotStore {
             collector: Collector::new(&volumes),
             has_snapshots: superblock.snapshots.is_some(),
             shared_pages: volumes.iter().map(|(_, head)| head.shared_pages).sum(),
-            snapshot_slots: superblock.snapshots.map_or(0, |snapshots| snapshots.slots),
             now_ms: 0,
             pool,
             files,
@@ -365,6 +366,7 @@ impl SlotStore {
     pub(crate) fn remove_volume(&mut self, id: VolumeId) -> bool {
         let Some(damaged) = self.volume(id).map(|state| state.map_lost) else { return false };
         self.unlist_all(id, damaged);
+        self.keep_fork_points(id);
         self.remove_head(MapId::Staging(id));
         self.remove_head(id.into())
     }
@@ -394,6 +396,7 @@ impl SlotStore {
     pub(crate) fn flush(&mut self, queue: &mut IoQueue) {
         if self.failure.is_none() {
             self.collect();
+            self.scan_counts();
         }
         self.flush_loads(queue);
         self.flush_frozen_loads(queue);

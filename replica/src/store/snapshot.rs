@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 /// sink needs to store one reply.
 const PIN_MS: u64 = 10_000;
 
-const ALL_LSNS: RangeInclusive<Lsn> = Lsn::ZERO..=Lsn::new(u64::MAX);
+pub(super) const ALL_LSNS: RangeInclusive<Lsn> = Lsn::ZERO..=Lsn::new(u64::MAX);
 
 impl SlotStore {
     /// Whether a map can be read.
@@ -129,7 +129,9 @@ impl SlotStore {
             (entry.copy_upto, entry.shared_pages) = (map.lsn, pages);
             self.shared_pages += pages;
             let (map, frozen) = (entry.map.unloaded(), Some(frozen));
+            let counts = std::mem::take(&mut entry.counts);
             let frozen_index = self.volumes.add(StoredReplica {
+                counts,
                 map,
                 lineage,
                 frozen,
@@ -278,6 +280,28 @@ impl SlotStore {
             .collect()
     }
 
+    /// Turns a deleted snapshot that a catch-up has fetched into an origin, for clones that follow.
+    pub(crate) fn keep_as_origin(&mut self, volume: VolumeId, id: SnapshotId) {
+        if let Some(index) = self.listed_index(volume, id) {
+            self.retain(index, Retention::Origin);
+        }
+    }
+
+    /// Turns the hidden fork points above a replica that is being removed into origins. If the
+    /// replica has moved, the last clone to follow it needs them to find the shared data there.
+    pub(super) fn keep_fork_points(&mut self, volume: VolumeId) {
+        let maps = &self.volumes;
+        let is_hidden_fork = |index: &u32| {
+            maps.is_named(*index)
+                && maps
+                    .frozen(*index)
+                    .is_some_and(|it| it.retention == Retention::Hidden && it.is_kept())
+        };
+        let ancestors = maps.index(volume).into_iter().flat_map(|head| maps.ancestors(head));
+        let found: Vec<u32> = ancestors.filter(is_hidden_fork).collect();
+        found.into_iter().for_each(|index| self.retain(index, Retention::Origin));
+    }
+
     /// Lets an origin be merged into its clone.
     pub(crate) fn release_origin(&mut self, id: SnapshotId) {
         let is_it = |index: &u32| {
@@ -350,12 +374,16 @@ impl SlotStore {
         Some(self.volumes.frozen(self.volumes.frozen_of(volume, lsns).rfind(fits)?)?.id)
     }
 
-    /// Describes a replica's maps as of `applied` for a catch-up.
+    /// Describes a replica's snapshots and fork points as of `applied` for a catch-up.
     pub(crate) fn source_maps(&self, volume: VolumeId, applied: Lsn) -> SourceMaps {
         let volumes = &self.volumes;
         let Some(head) = volumes.index(volume) else { return SourceMaps::default() };
         let key = |index: u32| (volumes.frozen_at(Some(index)).0, index);
-        let is_usable = |index: &u32| volumes.is_named(*index) && key(*index).0 <= applied;
+        let is_usable = |index: &u32| {
+            volumes.is_named(*index)
+                && key(*index).0 <= applied
+                && (volumes.is_listed(*index, volume) || volumes.is_fork_point(*index))
+        };
         let parent = |index: u32| volumes.ancestors(index).find(is_usable);
         // A parent has a lower LSN than its children, so this order puts it first.
         let mut positions = BTreeMap::new();

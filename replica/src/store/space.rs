@@ -11,7 +11,7 @@ use super::{
 };
 use holdfast_io::{DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult};
 use holdfast_types::{
-    DISCARD_SLOTS_MAX, ReplicaId, SLOT_BYTES,
+    DISCARD_SLOTS_MAX, SLOT_BYTES,
     mutant::{self, Mutant},
 };
 use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
@@ -207,46 +207,20 @@ impl SlotStore {
             >= self.pages_wanted() / 2 + self.copy_pages() + pages
     }
 
-    /// Returns an estimate of the data slots that only snapshots name.
-    pub(crate) fn snapshot_slots(&self) -> u64 {
-        self.snapshot_slots.min(self.slots.total(SlotState::Data))
-    }
-
     /// Returns how many of `slots` free slots can be promised after metadata overhead.
     pub(crate) fn promised(slots: u64) -> u64 {
         let (promised, of) = PROMISED_OF;
         slots / of * promised + slots % of * promised / of
     }
 
-    /// Returns the number of data slots, and the number of backed slots that are not free.
-    pub(crate) fn taken_slots(&self) -> (u64, u64) {
-        let taken = self.slots().saturating_sub(self.slots.total(SlotState::Free));
-        (self.slots.total(SlotState::Data), taken)
+    /// Returns the number of backed slots that are not free.
+    pub(crate) fn taken_slots(&self) -> u64 {
+        self.slots().saturating_sub(self.slots.total(SlotState::Free))
     }
 
     /// Returns how many slots growth could add, at the end of the file or in punched runs.
     pub(crate) fn growth_slots(&self) -> u64 {
         self.growth.capacity.saturating_sub(self.slots.count()) + self.punched.count()
-    }
-
-    /// Lists the replicas that are not being removed, each with the number of slots that its stored
-    /// map leaves cover.
-    pub(crate) fn map_leaves(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
-        let stay = self.volumes.iter().filter(|(_, replica)| replica.is_replica());
-        stay.map(|(_, replica)| replica.map_leaves())
-    }
-
-    /// The sum of [`Self::map_leaves`].
-    pub(crate) fn map_leaves_total(&self) -> u64 {
-        *self.volumes.map_leaves_total.get_or_init(|| self.map_leaves().map(|(_, it)| it).sum())
-    }
-
-    /// The entry of [`Self::map_leaves`] for one volume.
-    pub(crate) fn map_leaves_of(
-        &self,
-        volume: holdfast_types::VolumeId,
-    ) -> Option<(ReplicaId, u64)> {
-        Some(self.volumes.get(self.volumes.index(volume)?)?.map_leaves())
     }
 
     /// Returns how many freed slots the running and the next checkpoint will make allocatable.
@@ -451,11 +425,5 @@ impl SlotStore {
         }
         self.growth.no_space = false;
         self.growth.tight = false;
-    }
-}
-
-impl super::volume::StoredReplica {
-    fn map_leaves(&self) -> (ReplicaId, u64) {
-        (self.state.replica, self.map.leaves() * LeafFormat::of(self.state.encrypted).records())
     }
 }

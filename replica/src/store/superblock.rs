@@ -104,7 +104,7 @@ pub(super) struct Superblock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotRoot {
     pub(super) frozen_pages: TreeRoot,
-    /// An estimate of the data slots that only snapshots name.
+    /// Zero. Releases before 0.6 estimated the slots that only snapshots name here.
     pub(super) slots: u64,
 }
 

@@ -89,11 +89,6 @@ impl PageTree {
         self.dirty[0].contains(leaf)
     }
 
-    /// Leaves that have a page.
-    pub(super) fn leaves(&self) -> u64 {
-        self.leaves
-    }
-
     /// Levels of interior pages, at least 1.
     pub(super) fn height(&self) -> usize {
         self.levels.len()

@@ -20,6 +20,7 @@
 //!  168 pages                 8
 //!  176 collector's cursor    8   plus one; zero before the collector begins
 //!  184 retention             1   0 listed, 1 origin, 2 hidden
+//! 2656 slot counts          16   owned 8, dropped 8, each plus 2^40; only with at most 157 spans
 //! 2672 family               16   this and the next two fields only with a lineage, which leaves
 //! 2688 since                 8   room for 158 spans
 //! 2696 parent's index        4   plus one; zero: there is none
@@ -30,6 +31,7 @@
 
 use super::{
     codec::{bytes_at, put, u16_at, u32_at, u64_at},
+    counts::SlotCounts,
     forest::{Frozen, Lineage, MapId, Retention},
     page::{PAGE_BYTES, PageRef, TreeKind},
     superblock::COUNTER_MAX,
@@ -51,6 +53,8 @@ const SPAN_BYTES: usize = 16;
 const FETCHED_AT: usize = SPANS_AT + EPOCH_SPANS_MAX * SPAN_BYTES;
 const LINEAGE_SPANS: usize = 2;
 const LINEAGE_AT: usize = FETCHED_AT - LINEAGE_SPANS * SPAN_BYTES;
+const SPANS_WITH_COUNTS_MAX: usize = EPOCH_SPANS_MAX - LINEAGE_SPANS - 1;
+const COUNTS_AT: usize = LINEAGE_AT - SPAN_BYTES;
 const REPLICA_LABEL_AT: usize = FETCHED_AT + 8;
 const REPLICA_LABEL_TEXT_AT: usize = REPLICA_LABEL_AT + 2;
 /// Maximum size of a replica label, which takes the rest of the volume page.
@@ -123,6 +127,7 @@ pub(super) struct StoredReplica {
     pub(super) copy_upto: Lsn,
     /// The number of a head's pages that a frozen map names too.
     pub(super) shared_pages: u64,
+    pub(super) counts: SlotCounts,
     pub(super) frozen: Option<Box<Frozen>>,
 }
 
@@ -138,6 +143,7 @@ impl StoredReplica {
             lineage,
             copy_upto: Lsn::ZERO,
             shared_pages: 0,
+            counts: SlotCounts::default(),
             frozen: None,
         }
     }
@@ -187,6 +193,10 @@ impl StoredReplica {
             put(page, LINEAGE_AT, &family.to_bytes());
             put(page, LINEAGE_AT + 16, &since.get().to_le_bytes());
             put(page, LINEAGE_AT + 24, &parent.map_or(0, |index| index + 1).to_le_bytes());
+        }
+        if let Some(counts) = self.counts.known() {
+            spans_max = SPANS_WITH_COUNTS_MAX;
+            counts.encode(&mut page[COUNTS_AT..]);
         }
         if let Some(frozen) = &self.frozen {
             flags |= FLAG_FROZEN;
@@ -288,6 +298,10 @@ impl StoredReplica {
             lineage,
             copy_upto: Lsn::ZERO,
             shared_pages: 0,
+            counts: match spans <= SPANS_WITH_COUNTS_MAX {
+                true => SlotCounts::decode(&page[COUNTS_AT..]),
+                false => SlotCounts::UNKNOWN,
+            },
             frozen,
         })
     }

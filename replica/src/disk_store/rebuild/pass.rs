@@ -13,7 +13,7 @@ use crate::disk_store::{
     replica::{Replica, VolIx},
 };
 use crate::store::{MapId, NotReady, SlotStore, Unreadable};
-use holdfast_types::{IdSet, Lsn, VolumeId};
+use holdfast_types::{IdMap, Lsn, VolumeId};
 use holdfast_wire::{
     Refusal,
     catchup::SourceState,
@@ -129,11 +129,13 @@ pub(crate) fn adopt_source_state(
         // The new head is not the volume at the log's old position.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
-    let listed: IdSet<_> =
-        opened.maps.frozen.iter().filter(|map| map.label.is_some()).map(|map| map.id).collect();
+    let is_listed: IdMap<_, _> =
+        opened.maps.frozen.iter().map(|map| (map.id, map.label.is_some())).collect();
     for snapshot in store.snapshots(volume.id, opened.applied) {
-        if !listed.contains(&snapshot.id) {
-            store.delete_snapshot(volume.id, snapshot.id);
+        match is_listed.get(&snapshot.id) {
+            Some(true) => {}
+            Some(false) => store.keep_as_origin(volume.id, snapshot.id),
+            None => store.delete_snapshot(volume.id, snapshot.id),
         }
     }
 }

@@ -41,16 +41,18 @@ pub(super) fn needed<'a>(
     // The number of children that belong to this volume.
     let mut children = vec![0; maps.frozen.len()];
     let own = maps.frozen.iter().filter(|map| map.volume == volume.id);
-    for parent in own.clone().map(|map| map.parent).chain([maps.parent]).flatten() {
+    for parent in own.map(|map| map.parent).chain([maps.parent]).flatten() {
         children[parent as usize] += 1;
     }
-    let is_blank =
-        applied == Lsn::ZERO && !own.clone().any(|map| store.has_map(MapId::Frozen(map.id)));
+    let has_map = |map: &&FrozenMap| store.has_map(MapId::Frozen(map.id));
+    let newest_held = maps.frozen.iter().rfind(has_map).map_or(Lsn::ZERO, |map| map.lsn);
+    // A new replica fetches the fork points, which clones share. Fetching one that is older than a
+    // map on this disk would store their common data twice.
+    let is_new_fork = |map: &FrozenMap| applied == Lsn::ZERO && map.lsn >= newest_held;
     let is_needed = |(at, map): &(usize, &FrozenMap)| match map.volume == volume.id {
         // A deleted snapshot is needed only so that its children share it.
-        true => map.label.is_some() || map.lsn > applied && children[*at] > 1,
-        // This is the origin of a clone.
-        false => is_blank && children[*at] > 0,
+        true => map.label.is_some() || map.lsn > applied && children[*at] > 1 || is_new_fork(map),
+        false => is_new_fork(map),
     };
     let skipped = usize::from(mutant::active(Mutant::RebuildSkipsSnapshot));
     maps.frozen.iter().enumerate().filter(is_needed).skip(skipped).collect()

@@ -96,7 +96,8 @@ impl DiskStore {
         if self.snapshots.is_empty() {
             return;
         }
-        for attention in self.snapshot_handler().turn() {
+        let now_ms = self.clock.now_ms();
+        for attention in self.snapshot_handler().turn(now_ms) {
             match attention {
                 Attention::Digest(tag, at, task) => self.copier().start_digest(tag, at, task),
                 Attention::Damaged(volume) => self.controller().give_up(volume),

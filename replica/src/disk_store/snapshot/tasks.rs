@@ -3,7 +3,7 @@
 //! These are rare, so each is simply tried again in every turn until its snapshot is applied and
 //! its map pages are loaded.
 
-use super::clone::PendingClone;
+use super::{clone::PendingClone, preview::Preview};
 use crate::disk_store::{
     Event, ReadError, Tag,
     apply::pass::ApplyPass,
@@ -17,10 +17,10 @@ use crate::disk_store::{
     storage::Storage,
     token::{IoPurpose, token},
 };
-use crate::store::{MAP_SLOTS_MAX, MapId, Measurement, NotReady, Unreadable};
+use crate::store::{Deletion, MAP_SLOTS_MAX, MapId, NotReady, Unreadable};
 use holdfast_io::{DiskError, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, VolumeId, block_crc, unbind_crc,
+    BLOCK_BYTES, BlockNo, Lsn, SlotNo, SnapshotId, VolumeId, block_crc, unbind_crc,
 };
 use holdfast_wire::{
     Refusal,
@@ -31,7 +31,7 @@ use slab::Slab;
 /// The maximum number of requests in progress.
 const TASKS_MAX: usize = 64;
 /// The number of leaves that one request examines in a turn, which takes under a millisecond.
-const LEAVES_PER_TURN: usize = 32;
+pub(super) const LEAVES_PER_TURN: usize = 32;
 /// A page of changes ends once it has this many slots (1 GiB), or has taken this many leaves.
 const CHANGED_MAX: usize = 16_384;
 
@@ -39,6 +39,7 @@ const CHANGED_MAX: usize = 16_384;
 #[derive(Debug)]
 pub(crate) enum SnapshotWork {
     Request(SnapshotRequest),
+    Preview(Box<Preview>),
     Digest { snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64 },
 }
 
@@ -49,7 +50,6 @@ struct SnapshotTask {
     work: SnapshotWork,
     changed: Vec<SlotNo>,
     leaves: usize,
-    measurement: Measurement,
     /// The block and the checksum of the read or write that is in flight.
     in_flight: Option<(BlockNo, u32)>,
 }
@@ -72,6 +72,8 @@ pub(crate) struct SnapshotTasks {
     has_more: bool,
     /// Whether a task or a clone waits for a record that is not applied.
     awaits_record: bool,
+    /// Whether a task waits for writes to be applied.
+    pub(super) awaits_writes: bool,
 }
 
 impl SnapshotTasks {
@@ -95,12 +97,14 @@ impl SnapshotTasks {
     /// Whether a caller waits for something that an apply pass would do now.
     pub(crate) fn await_apply_pass(&self, replicas: &ReplicaTable) -> bool {
         let waits = !self.is_empty() && (self.awaits_record || !self.queries.is_empty());
-        self.has_unsaved_clones() || waits && replicas.has_due_snapshot_ops()
+        self.has_unsaved_clones()
+            || waits && replicas.has_due_snapshot_ops()
+            || self.awaits_writes && replicas.has_appliable()
     }
 }
 
 /// Why a task has no reply yet, or will have none.
-enum Stop {
+pub(super) enum Stop {
     Waits,
     Failed(ReadError),
 }
@@ -112,7 +116,7 @@ impl From<Refusal> for Stop {
 }
 
 /// Maps a store's answer for the map page that covers `block`.
-fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
+pub(super) fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
     move |why| match why {
         NotReady::Loading => Stop::Waits,
         NotReady::Unreadable(Unreadable::Damaged) => {
@@ -134,9 +138,8 @@ pub(crate) struct SnapshotHandler<'a> {
 
 impl SnapshotHandler<'_> {
     pub(super) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
-        let (changed, measurement) = (Vec::new(), Measurement::default());
         let task =
-            SnapshotTask { tag, volume, work, changed, leaves: 0, measurement, in_flight: None };
+            SnapshotTask { tag, volume, work, changed: Vec::new(), leaves: 0, in_flight: None };
         if self.tasks.tasks.len() >= TASKS_MAX {
             return self.out.say(task.answer(Err(Refusal::Full.into())));
         }
@@ -145,8 +148,9 @@ impl SnapshotHandler<'_> {
     }
 
     /// Tries every task that is not waiting for its own disk operation.
-    pub(super) fn turn(&mut self) -> Vec<Attention> {
+    pub(super) fn turn(&mut self, now_ms: u64) -> Vec<Attention> {
         (self.tasks.has_more, self.tasks.awaits_record) = (false, false);
+        self.tasks.awaits_writes = false;
         for query in &self.tasks.queries {
             self.replicas.end_hold(query.volume);
         }
@@ -158,7 +162,8 @@ impl SnapshotHandler<'_> {
             if task.repairs().is_some_and(|block| repairing.contains(&block)) {
                 return true;
             }
-            let stepped = task.in_flight.is_none().then(|| self.step(number, task, &mut attention));
+            let stepped =
+                task.in_flight.is_none().then(|| self.step(number, task, &mut attention, now_ms));
             repairing.extend(task.repairs().filter(|_| task.in_flight.is_some()));
             let result = match stepped {
                 None | Some(Err(Stop::Waits)) => return true,
@@ -188,7 +193,7 @@ impl SnapshotHandler<'_> {
     }
 
     /// Succeeds once the replica has the snapshot in its store.
-    fn listed(&mut self, volume: VolumeId, snapshot: SnapshotId) -> Result<VolIx, Stop> {
+    pub(super) fn listed(&mut self, volume: VolumeId, snapshot: SnapshotId) -> Result<VolIx, Stop> {
         let at = self.replicas.may_show(self.health, volume)?;
         if self.storage.store.is_listed(volume, snapshot) {
             return Ok(at);
@@ -205,9 +210,15 @@ impl SnapshotHandler<'_> {
         number: usize,
         task: &mut SnapshotTask,
         attention: &mut Vec<Attention>,
+        now_ms: u64,
     ) -> Result<Option<SnapshotReply>, Stop> {
         let request = match &mut task.work {
             SnapshotWork::Request(request) => request,
+            SnapshotWork::Preview(preview) => {
+                let bytes = self.preview(preview, now_ms)?;
+                self.tasks.has_more |= bytes.is_none();
+                return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
+            }
             SnapshotWork::Digest { snapshot, above, from, count } => {
                 let at = self.listed(task.volume, *snapshot)?;
                 attention.push(Attention::Digest(
@@ -245,11 +256,9 @@ impl SnapshotHandler<'_> {
             }
             SnapshotRequest::Usage { snapshot } => {
                 self.listed(task.volume, *snapshot)?;
-                let slots =
-                    self.storage.store.measure(*snapshot, &mut task.measurement, LEAVES_PER_TURN);
-                if let Some(slots) = slots.map_err(stop_at(BlockNo::new(0)))? {
-                    return Ok(Some(SnapshotReply::Usage(slots * SLOT_BYTES as u64)));
-                }
+                let snapshots = vec![(task.volume, *snapshot)];
+                let deletion = Deletion { snapshots, ..Deletion::default() };
+                task.work = SnapshotWork::Preview(Preview::new(deletion, now_ms));
             }
             SnapshotRequest::ReadBlock { snapshot, block } => {
                 self.listed(task.volume, *snapshot)?;
@@ -346,7 +355,9 @@ impl SnapshotTask {
 
     fn answer(&self, result: Result<SnapshotReply, ReadError>) -> Event {
         match self.work {
-            SnapshotWork::Request(_) => Event::Snapshot { tag: self.tag, result },
+            SnapshotWork::Request(_) | SnapshotWork::Preview(_) => {
+                Event::Snapshot { tag: self.tag, result }
+            }
             SnapshotWork::Digest { .. } => {
                 Event::Digest { tag: self.tag, result: result.map(|_| Vec::new()) }
             }

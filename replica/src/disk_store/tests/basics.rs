@@ -678,8 +678,7 @@ fn a_disk_tells_how_much_of_it_each_replica_takes() {
     let slots = |bytes: u64| bytes / SLOT_BYTES as u64;
     assert!(slots(space.used_bytes - empty.used_bytes) >= 256, "{space:?}");
     let [large, small] = [0, 1].map(|at| slots(space.replicas[at].1));
-    assert!(large + small <= 256 && large + small >= 250, "{space:?}");
-    assert!((170..=200).contains(&large), "by the size of its map: {space:?}");
+    assert_eq!((large, small), (192, 64));
 }
 
 #[test]

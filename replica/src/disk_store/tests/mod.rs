@@ -21,5 +21,6 @@ mod short;
 mod snapshot_model;
 mod snapshot_rig;
 mod snapshots;
+mod usage;
 
 use holdfast_testkit::disk;

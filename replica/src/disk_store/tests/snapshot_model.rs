@@ -6,6 +6,7 @@ use super::{
     pair::small_options,
     rig::{MIB, Rig},
     snapshot_rig::{BLOCKS, Subject},
+    usage::{check_counts, check_preview},
 };
 use holdfast_types::SnapshotId;
 
@@ -61,6 +62,9 @@ fn run(seed: u64) {
                 subjects.iter_mut().for_each(|subject| subject.writer.commit_all(&mut source));
             }
             (4, _) => sink.crash(),
+            (12, _) if seed.is_multiple_of(2) => {
+                drop(source.disk_store.storage.store.take_counts())
+            }
             (5, _) => subject.check(&mut source),
             (6..9, _) => drop(subject.stream(&mut sink, rng.below(12) as usize)),
             (9..12, _) => {
@@ -85,8 +89,12 @@ fn run(seed: u64) {
         subject.check(&mut source);
         subject.check(&mut sink);
     }
+    for odds in [2, 1] {
+        check_counts(&mut source);
+        check_preview(&mut source, &mut subjects, || rng.one_in(odds));
+    }
     for rig in [&mut source, &mut sink] {
-        rig.collect();
+        check_counts(rig);
         subjects.iter().for_each(|subject| rig.delete_replica(subject.id));
         let report = rig.collect();
         assert_eq!((report.data_slots, report.frozen_maps), (0, 0), "everything is freed");

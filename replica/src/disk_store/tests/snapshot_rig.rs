@@ -249,7 +249,7 @@ fn assert_same(found: &[SlotDigest], wanted: &Content, what: &str) {
 
 impl Rig {
     /// Makes a call and waits for its answer.
-    fn call<T>(
+    pub(super) fn call<T>(
         &mut self,
         call: impl FnOnce(&mut super::super::DiskStore, Tag),
         pick: impl Fn(&Event) -> Option<T>,

@@ -48,7 +48,7 @@ fn a_snapshot_holds_only_what_was_overwritten_and_deleting_it_frees_that() {
     subject.write(&mut rig, 4, 1);
     assert_eq!(rig.collect().data_slots, 12);
     assert_eq!((usage(&mut rig, &subject, first), usage(&mut rig, &subject, second)), (2, 1));
-    assert_eq!(rig.disk_store.disk_space().snapshot_bytes, 3 * SLOT_BYTES as u64);
+    assert_eq!(rig.disk_store.snapshot_bytes(), 3 * SLOT_BYTES as u64);
 
     let changes =
         SnapshotRequest::Changes { base: Some(second), target: first, from: SlotNo::new(0) };
@@ -237,7 +237,7 @@ fn deletions_beside_a_client_share_their_apply_passes() {
     }
     // One pass applies the deletions, and the next one stores the freed space.
     assert_eq!(Vec::from_iter(checkpoints), [0, 1, 2].map(|n| n * SNAPSHOT_PASS_PAUSE_MS));
-    assert_eq!(rig.disk_store.storage.store.snapshot_slots(), 0);
+    assert_eq!(rig.disk_store.snapshot_bytes(), 0);
     subject.check(&mut rig);
 }
 

@@ -256,8 +256,8 @@ fn volume_states_come_back_with_what_a_page_holds() {
     state.epochs =
         (1..600).map(|n| EpochSpan { epoch: Epoch::new(n), first: Lsn::new(2 * n) }).collect();
     let mut expected = state.clone();
-    // Spans above the applied LSN come back from the WAL; of the others the newest 160.
-    expected.epochs = expected.epochs[500 - 160..500].to_vec();
+    // Spans above the applied LSN come back from the WAL; of the others the newest 157.
+    expected.epochs = expected.epochs[500 - 157..500].to_vec();
     rig.checkpoint();
     let rig = Rig::open(rig.disk);
     assert_eq!(rig.store.volume(volume), Some(&expected));

@@ -174,6 +174,7 @@ fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
         ..volume_state(0xabc)
     });
     volume.removing = true;
+    volume.counts = counts::SlotCounts::UNKNOWN;
     volume.map.touch(1000);
     volume.map.set(2, 0, child(7));
     let mut page = blank();
@@ -193,6 +194,18 @@ fn volume_page() {
     let read = StoredReplica::decode(&page[..]).unwrap();
     assert_eq!((read.state, read.removing), (volume.state, true));
     assert_eq!((read.map.root(), read.map.height()), (child(7), 2));
+}
+
+#[test]
+fn slot_counts_take_the_place_of_an_epoch_span() {
+    let (mut volume, mut page) = a_volume(0);
+    assert_eq!(StoredReplica::decode(&page[..]).unwrap().counts.known(), None);
+    volume.counts = counts::SlotCounts::default();
+    (volume.counts.owned, volume.counts.dropped) = (5, -1);
+    volume.encode(&mut page[..]);
+    volume.encode_root(&mut page[..]);
+    assert_eq!(hex::encode(&page[2656..2672]), "0500000000010000ffffffffff000000");
+    assert_eq!(StoredReplica::decode(&page[..]).unwrap().counts, volume.counts);
 }
 
 /// Its fetched LSN is zero, which is what it was.
@@ -248,6 +261,7 @@ fn the_forms_of_snapshots() {
     };
     let mut stored = StoredReplica {
         lineage,
+        counts: counts::SlotCounts::UNKNOWN,
         frozen: Some(Box::new(frozen)),
         ..StoredReplica::new(volume_state(1))
     };

@@ -1,0 +1,159 @@
+//! Predicts what the collector frees after a set of snapshots is deleted (ADR 0073).
+//!
+//! The collector merges a map only into a single child, so each map that goes has at most one
+//! *heir*, its nearest surviving descendant. The map frees its own slots that the heir does not name.
+
+use super::{
+    NotReady, SlotStore,
+    forest::{MapId, Retention, Volumes},
+};
+use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
+use std::collections::BTreeSet;
+
+/// A deletion whose effect on one disk is to be predicted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deletion {
+    /// The snapshots to delete, with their volumes.
+    pub snapshots: Vec<(VolumeId, SnapshotId)>,
+    /// Those among them that the disk would keep while it has a clone of them.
+    pub origins: Vec<SnapshotId>,
+    /// The volumes whose current data is discarded with them.
+    pub heads: Vec<VolumeId>,
+    /// Snapshots that were deleted earlier, although the disk may not know that yet.
+    pub earlier: Vec<SnapshotId>,
+}
+
+/// A map that the deletion removes.
+#[derive(Debug)]
+struct Merge {
+    /// The map, and its heir if it has one. The names reveal that an index was reused.
+    maps: Vec<(u32, MapId)>,
+    /// The birth LSN and the page generation up to which its contents belong to an ancestor.
+    inherited: (Lsn, u64),
+    next_leaf: u64,
+}
+
+/// The progress of [`SlotStore::measure`].
+#[derive(Debug)]
+pub(crate) struct Measurement {
+    merges: Vec<Merge>,
+    slots: u64,
+}
+
+impl Measurement {
+    /// The volumes whose unapplied writes can change the result.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = VolumeId> {
+        self.merges.iter().flat_map(|it| &it.maps).filter_map(|(_, name)| match name {
+            MapId::Head(volume) => Some(*volume),
+            _ => None,
+        })
+    }
+}
+
+impl Volumes {
+    /// Lists all maps that are related to one of `maps`, parents first.
+    fn relatives(&self, maps: impl Iterator<Item = u32>) -> Vec<u32> {
+        let (mut seen, mut all) = (BTreeSet::new(), Vec::new());
+        for index in maps {
+            let upwards = [index].into_iter().chain(self.ancestors(index));
+            all.extend(
+                upwards.take_while(|it| seen.insert(*it)).filter(|it| self.parent(*it).is_none()),
+            );
+        }
+        let mut next = 0;
+        while let Some(&index) = all.get(next) {
+            all.extend(self.children(index));
+            next += 1;
+        }
+        all
+    }
+
+    /// Returns each map's heir once the `changed` maps are collected. A survivor is its own heir.
+    fn heirs(&self, maps: &[u32], changed: &IdMap<MapId, Retention>) -> IdMap<u32, u32> {
+        let mut heirs: IdMap<u32, u32> = IdMap::default();
+        for (index, entry) in maps.iter().rev().filter_map(|it| Some((*it, self.get(*it)?))) {
+            let mut below = self.children(index).iter().filter_map(|it| heirs.get(it).copied());
+            let retention = changed.get(&entry.name());
+            let survives = match &entry.frozen {
+                Some(frozen) => retention.unwrap_or(&frozen.retention).keeps(below.clone().count()),
+                None => retention.is_none(),
+            };
+            let heir = if survives && self.is_intact(index) { Some(index) } else { below.next() };
+            heirs.extend(heir.map(|heir| (index, heir)));
+        }
+        heirs
+    }
+}
+
+impl SlotStore {
+    /// Finds the maps that a deletion removes, beyond those that go anyway.
+    pub(crate) fn plan_measurement(&self, deletion: &Deletion) -> Measurement {
+        let volumes = &self.volumes;
+        let snapshots = deletion.snapshots.iter().map(|(_, id)| MapId::Frozen(*id));
+        let deleted = snapshots.chain(deletion.heads.iter().copied().map(MapId::Head));
+        let maps = volumes.relatives(deleted.clone().filter_map(|it| volumes.index(it)));
+        let mut changed: IdMap<_, _> =
+            deletion.earlier.iter().map(|id| (MapId::Frozen(*id), Retention::Hidden)).collect();
+        let before = volumes.heirs(&maps, &changed);
+        changed.extend(deleted.map(|name| (name, Retention::Hidden)));
+        changed.extend(deletion.origins.iter().map(|id| (MapId::Frozen(*id), Retention::Origin)));
+        let after = volumes.heirs(&maps, &changed);
+        let stood = |index: &u32| before.get(index) == Some(index);
+        let named = |index: &u32| Some((*index, volumes.get(*index)?.name()));
+        let merge = |index: &u32| Merge {
+            maps: [index].into_iter().chain(after.get(index)).filter_map(named).collect(),
+            inherited: volumes.frozen_at(volumes.ancestors(*index).find(stood)),
+            next_leaf: 0,
+        };
+        let removed = maps.iter().filter(|it| stood(it) && after.get(it) != Some(it));
+        Measurement { merges: removed.map(merge).collect(), slots: 0 }
+    }
+
+    /// Examines up to `leaves` more leaves, and returns the number of freed slots when it is known.
+    pub(crate) fn measure(
+        &mut self,
+        deletion: &Deletion,
+        progress: &mut Measurement,
+        leaves: usize,
+    ) -> Result<Option<u64>, NotReady> {
+        for _ in 0..leaves {
+            let Some(merge) = progress.merges.last_mut() else { return Ok(Some(progress.slots)) };
+            let is_current = |(index, name): &(u32, MapId)| {
+                self.volumes.is_intact(*index)
+                    && self.volumes.get(*index).is_some_and(|it| it.name() == *name)
+            };
+            if !merge.maps.iter().all(is_current) {
+                *progress = self.plan_measurement(deletion);
+                continue;
+            }
+            match self.measure_leaf(merge)? {
+                Some(slots) => progress.slots += slots,
+                None => drop(progress.merges.pop()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts the slots that the map's next leaf frees, or returns `None` after the last leaf.
+    fn measure_leaf(&mut self, merge: &mut Merge) -> Result<Option<u64>, NotReady> {
+        let maps: Vec<u32> = merge.maps.iter().map(|(index, _)| *index).collect();
+        maps.iter().try_for_each(|index| self.tree_of(*index))?;
+        let (birth, generation) = merge.inherited;
+        let own =
+            |store: &Self, from| store.volumes.get(maps[0])?.map.next_leaf_after(from, generation);
+        let differs = |store: &Self, leaf| !store.is_shared_with((maps[0], leaf), &maps[1..]);
+        let Some(leaf) = own(self, merge.next_leaf) else { return Ok(None) };
+        let mut freed = 0;
+        if differs(self, leaf) {
+            if let Err(why) = self.leaves_of(&maps, leaf) {
+                self.read_ahead(&maps, leaf, |it, from| {
+                    own(it, from).filter(|at| differs(it, *at))
+                });
+                return Err(why);
+            }
+            freed = self.unshared_slots((maps[0], leaf), birth, &maps[1..]).len() as u64;
+        }
+        merge.next_leaf = leaf + 1;
+        Ok(Some(freed))
+    }
+}

@@ -1,0 +1,119 @@
+//! Derives the space of replicas and snapshots from the slot counts, without I/O (ADR 0073).
+//! A result is `None` while one of its maps lacks counts.
+
+use super::{
+    SlotStore,
+    counts::SlotCounts,
+    forest::{MapId, Retention, Volumes},
+    snapshot::ALL_LSNS,
+};
+use holdfast_types::{SnapshotId, VolumeId};
+
+/// The most layers that are reported for a replica. Newer ones count as its own data.
+const LAYERS_MAX: usize = 64;
+
+impl Volumes {
+    fn counts(&self, index: u32) -> Option<SlotCounts> {
+        self.get(index)?.counts.known()
+    }
+
+    fn volume_of(&self, index: u32) -> Option<VolumeId> {
+        Some(self.get(index)?.state.volume)
+    }
+
+    /// Sums the slots that a volume's frozen maps own.
+    fn frozen_slots(&self, volume: VolumeId) -> Option<i64> {
+        self.frozen_of(volume, ALL_LSNS).map(|it| Some(self.counts(it)?.owned)).sum()
+    }
+
+    /// Whether a frozen map is a *fork point*, at which a clone or a reverted volume branches off.
+    pub(super) fn is_fork_point(&self, index: u32) -> bool {
+        let (Some(entry), Some(frozen)) = (self.get(index), self.frozen(index)) else {
+            return false;
+        };
+        let branches = |child: &u32| {
+            self.get(*child).is_some_and(|it| it.lineage.since >= entry.state.applied)
+        };
+        frozen.is_kept()
+            && (frozen.retention == Retention::Origin
+                || frozen.children.len() > 1
+                || frozen.children.iter().any(branches))
+    }
+
+    /// Returns the slots that a fork point adds to the fork point above it.
+    fn layer_slots(&self, fork: u32) -> Option<i64> {
+        let mut child = self.counts(fork)?;
+        let mut slots = child.owned;
+        for index in self.ancestors(fork).take_while(|it| !self.is_fork_point(*it)) {
+            let counts = self.counts(index)?;
+            slots += (counts.owned - child.dropped).max(-slots);
+            child = counts;
+        }
+        Some(slots)
+    }
+}
+
+impl SlotStore {
+    /// Returns the slots of a replica and its snapshots. Clones divide the slots of an origin whose
+    /// volume is not on this disk, so that the replicas add up to the disk's data.
+    pub(crate) fn used_slots(&self, volume: VolumeId) -> Option<u64> {
+        let maps = &self.volumes;
+        let head = maps.index(volume)?;
+        let (mut slots, mut sharers) =
+            (maps.counts(head)?.owned + maps.frozen_slots(volume)?, 1_i64);
+        for index in maps.ancestors(head).filter(|it| maps.volume_of(*it) != Some(volume)) {
+            if maps.index(maps.volume_of(index)?).is_some() {
+                break;
+            }
+            sharers = sharers.saturating_mul(maps.children(index).len().max(1) as i64);
+            slots += maps.counts(index)?.owned / sharers;
+        }
+        Some(unsigned(slots))
+    }
+
+    /// Returns the slots that are new in a snapshot since its parent.
+    pub(crate) fn written_slots(&self, snapshot: SnapshotId) -> Option<u64> {
+        Some(unsigned(self.volumes.counts(self.volumes.index(MapId::Frozen(snapshot))?)?.owned))
+    }
+
+    /// Returns the slots that only a replica's snapshots name. With clones, this is an estimate.
+    pub(crate) fn snapshot_slots(&self, volume: VolumeId) -> Option<u64> {
+        let maps = &self.volumes;
+        let (mut child, mut live) = (maps.index(volume)?, 0);
+        let is_own = |index: &u32| maps.volume_of(*index) == Some(volume);
+        for index in maps.ancestors(child).take_while(is_own) {
+            let users = maps.children(index).iter().filter(|it| **it == child || !is_own(it));
+            let dropped = users.filter_map(|it| Some(maps.counts(*it)?.dropped)).min()?;
+            live += maps.counts(index)?.owned - dropped;
+            child = index;
+        }
+        Some(unsigned(maps.frozen_slots(volume)? - live.max(0)))
+    }
+
+    /// Splits the slots that a new copy of a replica needs into its own, and a *layer* for each fork
+    /// point. Returns `None` if the replica has no layers.
+    pub(crate) fn layers(&self, volume: VolumeId) -> Option<(u64, Vec<(SnapshotId, u64)>)> {
+        let maps = &self.volumes;
+        let head = maps.index(volume)?;
+        let is_foreign = |index: &u32| maps.volume_of(*index) != Some(volume);
+        let foreign: Vec<u32> = maps.ancestors(head).filter(is_foreign).collect();
+        let oldest_first = foreign.into_iter().rev().chain(maps.frozen_of(volume, ALL_LSNS));
+        let (mut own, mut layers) =
+            (maps.counts(head)?.owned + maps.frozen_slots(volume)?, Vec::new());
+        for fork in oldest_first.filter(|it| maps.is_fork_point(*it)) {
+            let slots = maps.layer_slots(fork)?;
+            if is_foreign(&fork) {
+                own += slots;
+            }
+            if slots > 0 && layers.len() < LAYERS_MAX {
+                own -= slots;
+                layers.push((maps.frozen(fork)?.id, unsigned(slots)));
+            }
+        }
+        (!layers.is_empty()).then_some((unsigned(own), layers))
+    }
+}
+
+fn unsigned(slots: i64) -> u64 {
+    slots.try_into().unwrap_or(0)
+}
