@@ -68,7 +68,7 @@ fn select_disks_near(
         let best = |on: Option<NodeId>| {
             let fits =
                 |disk: &Disk| usable(disk) && !taken(disk) && on.is_none_or(|on| on == disk.node);
-            around.best(request.size_bytes, room, fits)
+            around.best(request.size_bytes, room, |_| 0, fits)
         };
         let best = best(near).or_else(|| best(None));
         let Some(best) = best else { unreachable!("there are as many places as wanted") };
@@ -230,11 +230,12 @@ impl PlacementContext<'_> {
     }
 
     /// The best disk for one more replica of a volume of `size_bytes`. `room`: the bytes that a disk still
-    /// has for data, where that is known.
+    /// has for data, where that is known. A clone prefers the disk on which it needs the fewest bytes.
     pub(crate) fn best(
         &self,
         size_bytes: u64,
         room: impl Fn(DiskId) -> Option<u64>,
+        needed_bytes: impl Fn(DiskId) -> u64,
         usable: impl Fn(&Disk) -> bool,
     ) -> Option<(NodeId, DiskId)> {
         let fits = |disk: &&Disk| usable(disk) && self.allows(disk);
@@ -247,7 +248,13 @@ impl PlacementContext<'_> {
             // first, not to refuse.
             // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
             let place = (disk.node, disk.path.as_str());
-            (self.replicas_in_zone(disk.node), free < i128::from(size_bytes), -free, place)
+            (
+                self.replicas_in_zone(disk.node),
+                needed_bytes(disk.id),
+                free < i128::from(size_bytes),
+                -free,
+                place,
+            )
         });
         best.map(|disk| (disk.node, disk.id))
     }

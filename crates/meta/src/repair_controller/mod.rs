@@ -16,11 +16,13 @@
 mod engines;
 mod moves;
 pub mod preview;
+mod sharing;
 mod space;
 #[cfg(test)]
 mod tests;
 
 pub use moves::{MoveReason, ProposedMove};
+pub use sharing::{Footprint, Sharing};
 pub use space::DiskUtilization;
 
 use crate::{
@@ -33,6 +35,7 @@ use holdfast_types::{
     mutant::{self, Mutant},
 };
 use moves::MovePlanner;
+use sharing::{LayersInTransit, clone_depth};
 use space::has_free_space;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +60,11 @@ pub struct ObservedState {
     pub spaces: BTreeMap<DiskId, DiskUtilization>,
     /// What replicas take on their disks, about, as far as that is known.
     pub held_bytes: BTreeMap<ReplicaId, u64>,
+    /// The used bytes of each disk that no replica accounts for: logged writes, maps, and data that
+    /// is being freed.
+    pub unattributed_bytes: BTreeMap<DiskId, u64>,
+    /// The data that clones share.
+    pub sharing: Sharing,
     /// Nodes that were asked for the key of an encrypted volume, and cannot unwrap it.
     pub keyless: BTreeSet<(VolumeId, NodeId)>,
     /// Every node is known to support [`Command::MoveWithinNode`].
@@ -132,14 +140,21 @@ fn plan_for(
     let mut cases: Vec<VolumePlanner<'_>> = active()
         .map(|volume| VolumePlanner { catalogue, observed: sight, rules, volume })
         .collect();
-    cases.sort_by_key(|case| (case.present().count(), case.volume.id));
+    cases.sort_by_cached_key(|case| {
+        (case.present().count(), clone_depth(catalogue, case.volume), case.volume.id)
+    });
+    let mut transit = LayersInTransit::new();
+    for case in &cases {
+        case.volume.set.learners.iter().for_each(|copy| case.note_transit(copy, &mut transit));
+    }
     let mut commands = Vec::new();
     for case in cases {
-        let next = case.next(&building, &mut new_id);
+        let next = case.next(&building, &transit, &mut new_id);
         if let Some(Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. }) =
             &next
         {
             *building.entry(member.node).or_default() += 1;
+            case.note_transit(member, &mut transit);
         }
         commands.extend(next);
     }
@@ -286,6 +301,7 @@ impl VolumePlanner<'_> {
     fn next(
         &self,
         building: &BTreeMap<NodeId, usize>,
+        transit: &LayersInTransit,
         new_id: &mut dyn FnMut() -> ReplicaId,
     ) -> Option<Command> {
         if let Some(departure) = self.plan_engine_move() {
@@ -313,13 +329,19 @@ impl VolumePlanner<'_> {
         }
         let idle =
             |node: NodeId| building.get(&node).copied().unwrap_or(0) < self.rules.rebuilds_max;
-        if let Some((node, disk)) = self.choose_disk(|disk| idle(disk.node)) {
-            return Some(self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }));
-        }
-        match self.choose_disk(|_| true) {
-            Some(_) => None,
-            None => self.evict_failed_replica(),
-        }
+        let Some((_, best)) = self.choose_disk(|_| true) else {
+            return self.evict_failed_replica();
+        };
+        // A move waits for a busy node that has its shared data, but a repair takes any node.
+        let is_repair = self.present().count() < self.wanted();
+        let is_cheap = |disk| is_repair || self.needed_bytes(disk) <= self.needed_bytes(best);
+        let (node, disk) = self.choose_disk(|disk| idle(disk.node) && is_cheap(disk.id))?;
+        (!self.awaits_relative(disk, transit))
+            .then(|| self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }))
+    }
+
+    fn needed_bytes(&self, disk: DiskId) -> u64 {
+        self.observed.needed_bytes(self.catalogue, self.volume, disk)
     }
 
     fn add(&self, member: ReplicaMember) -> Command {
@@ -355,7 +377,7 @@ impl VolumePlanner<'_> {
             return Some((disk.node, disk.id));
         }
         let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
-        around.best(self.volume.size_bytes, room, able)
+        around.best(self.volume.size_bytes, room, |disk| self.needed_bytes(disk), able)
     }
 
     /// The replicas that stay.
@@ -374,8 +396,6 @@ impl VolumePlanner<'_> {
         // One that is being deleted is in the way of another on the same disk.
         let mut old = self.catalogue.dropped().filter(|dropped| leaves(dropped));
         let space = self.observed.spaces.get(&disk.id);
-        let bytes =
-            self.volume.set.all().filter_map(|copy| self.observed.held_bytes.get(&copy.replica));
         // A lost learner is dropped first instead, which earlier releases understand too.
         let is_replaced = |copy: &ReplicaMember| {
             let is_voter = self.volume.set.members.contains(copy);
@@ -393,7 +413,7 @@ impl VolumePlanner<'_> {
                 self.rules,
                 disk.id,
                 space,
-                bytes.max().copied().unwrap_or(0),
+                self.needed_bytes(disk.id),
             )
     }
 

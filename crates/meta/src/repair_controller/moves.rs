@@ -64,6 +64,8 @@ pub struct ProposedMove {
     pub to: DiskId,
     /// What is copied, as far as that is known.
     pub bytes: u64,
+    /// What the old disk gains. It is less than `bytes` if clones there keep shared data.
+    pub freed_bytes: u64,
     /// What for.
     pub why: MoveReason,
 }
@@ -71,11 +73,10 @@ pub struct ProposedMove {
 /// Where replicas are, and how full disks are; as it is, or as it will be after some moves.
 pub(super) struct MovePlanner<'a> {
     catalogue: &'a Catalogue,
-    observed: &'a ObservedState,
+    observed: ObservedState,
     rules: RepairPolicy,
     /// Volumes that can spare a move.
     volumes: BTreeMap<VolumeId, PlacedVolume<'a>>,
-    spaces: BTreeMap<DiskId, DiskUtilization>,
     /// A node of each zone.
     zones: Vec<NodeId>,
     /// Disks that something happens to.
@@ -119,13 +120,12 @@ impl<'a> MovePlanner<'a> {
         let busy = busy.filter(|disk| sight.disks.contains_key(disk)).collect();
         let zones: BTreeMap<&str, NodeId> =
             catalogue.nodes().map(|node| (node.zone.as_str(), node.id)).collect();
-        let (volumes, spaces) = (volumes.collect(), sight.spaces.clone());
+        let volumes = volumes.collect();
         Self {
             catalogue,
-            observed: sight,
+            observed: sight.clone(),
             rules,
             volumes,
-            spaces,
             zones: zones.into_values().collect(),
             busy,
         }
@@ -142,10 +142,12 @@ impl<'a> MovePlanner<'a> {
     /// What is under way of a move counts as done.
     pub(super) fn take(&mut self, step: &ProposedMove) {
         for (disk, change) in [(step.from, false), (step.to, true)] {
-            if let Some(space) = self.spaces.get_mut(&disk) {
-                *space = if change { space.with(step.bytes) } else { space.without(step.bytes) };
+            if let Some(space) = self.observed.spaces.get_mut(&disk) {
+                *space =
+                    if change { space.with(step.bytes) } else { space.without(step.freed_bytes) };
             }
         }
+        self.observed.sharing.relocate(step.replica, step.from, step.to);
         let node = self.catalogue.disk(step.to).map(|disk| disk.node);
         let placed = self.volumes.get_mut(&step.volume);
         let copies = placed.into_iter().flat_map(|placed| placed.copies.iter_mut());
@@ -183,19 +185,23 @@ impl<'a> MovePlanner<'a> {
                 if !may(copy.node) || !is_wrong && !is_crowded() {
                     return None;
                 }
-                let bytes = self.bytes(placed);
                 let better = |to: &Disk| {
                     (is_wrong || around.replicas_in_zone(to.node) < crowd)
                         && may(to.node)
                         && !busy.contains(&to.id)
-                        && self.accepts_replica(placed, Some(copy), to, bytes)
+                        && self.accepts_replica(placed, Some(copy), to)
                 };
                 // Cheaper than to look for the best of none.
                 self.catalogue.disks().find(|to| around.allows(to) && better(to))?;
-                let room = |disk| self.spaces.get(&disk).map(|space| space.free_bytes);
-                let (_, to) = around.best(placed.volume.size_bytes, room, better)?;
+                let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+                let (_, to) = around.best(
+                    placed.volume.size_bytes,
+                    room,
+                    |to| self.needed_bytes(placed, to),
+                    better,
+                )?;
                 let why = if is_wrong { MoveReason::Rules } else { MoveReason::Zone };
-                Some(self.step(placed, copy, to, bytes, why))
+                Some(self.step(placed, copy, to, why))
             })
         })
     }
@@ -204,18 +210,22 @@ impl<'a> MovePlanner<'a> {
     fn by_locality(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
             let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
-            let bytes = self.bytes(placed);
             let takes = |to: &Disk| {
                 to.node == user
                     && !self.busy.contains(&to.id)
-                    && self.accepts_replica(placed, None, to, bytes)
+                    && self.accepts_replica(placed, None, to)
             };
             self.catalogue.disks().find(|to| takes(to))?;
             let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
                 let around = self.placement_context(placed, copy);
-                let room = |disk| self.spaces.get(&disk).map(|space| space.free_bytes);
-                let (_, to) = around.best(placed.volume.size_bytes, room, takes)?;
-                let step = self.step(placed, copy, to, bytes, MoveReason::Near);
+                let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+                let (_, to) = around.best(
+                    placed.volume.size_bytes,
+                    room,
+                    |to| self.needed_bytes(placed, to),
+                    takes,
+                )?;
+                let step = self.step(placed, copy, to, MoveReason::Near);
                 (around.replicas_in_zone(user) <= around.replicas_in_zone(copy.node))
                     .then_some(step)
             });
@@ -230,10 +240,12 @@ impl<'a> MovePlanner<'a> {
 
     /// A replica on a disk that is full, or, if `all`, much fuller than another one.
     fn by_utilization(&self, may: &dyn Fn(NodeId) -> bool, all: bool) -> Option<ProposedMove> {
-        let known =
-            |disk: &&Disk| self.spaces.contains_key(&disk.id) && !self.busy.contains(&disk.id);
-        let taken =
-            |disk: &Disk| self.spaces.get(&disk.id).copied().unwrap_or_default().millionths();
+        let known = |disk: &&Disk| {
+            self.observed.spaces.contains_key(&disk.id) && !self.busy.contains(&disk.id)
+        };
+        let taken = |disk: &Disk| {
+            self.observed.spaces.get(&disk.id).copied().unwrap_or_default().millionths()
+        };
         let mut disks: Vec<&Disk> = self.catalogue.disks().filter(known).collect();
         // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
         disks.sort_by_key(|disk| (taken(disk), disk.node, disk.path.as_str()));
@@ -254,19 +266,23 @@ impl<'a> MovePlanner<'a> {
         sources.sort_by_key(|disk| !full(disk));
         let mut shares: BTreeMap<&Tags, u32> = BTreeMap::new();
         sources.into_iter().find_map(|from| {
-            let (before, is_full) = (taken(from), full(from));
+            // Logged writes would follow their replica, and deleted data leaves without a move.
+            let unattributed = self.observed.unattributed_bytes.get(&from.id).copied().unwrap_or(0);
+            let before = self.observed.spaces.get(&from.id)?.without(unattributed).millionths();
+            let is_full = full(from);
             let must = is_full || mutant::active(Mutant::MovesForNothing);
             let steps = on.get(&from.id)?.iter().filter_map(|(placed, copy)| {
                 let most = match must {
                     true => u32::MAX,
                     false => before.saturating_sub(self.margin(placed.volume.id)?),
                 };
-                let bytes = self.bytes(placed);
-                let least = self.spaces.get(&from.id)?.used_bytes / NEGLIGIBLE_DIVISOR;
+                let freed = self.observed.freed_bytes(placed.volume, copy);
+                let needed = |to: &Disk| self.needed_bytes(placed, to.id);
+                let least = self.observed.spaces.get(&from.id)?.used_bytes / NEGLIGIBLE_DIVISOR;
                 let around = self.placement_context(placed, copy);
                 let (rules, crowd) = (around.rules, around.replicas_in_zone(copy.node));
                 let share = *shares.entry(&rules.tags).or_insert_with(|| self.share(rules));
-                if bytes <= least || !must && (before <= share || self.is_near(placed, copy)) {
+                if freed <= least || !must && (before <= share || self.is_near(placed, copy)) {
                     return None;
                 }
                 // The emptiest that can take it.
@@ -275,19 +291,22 @@ impl<'a> MovePlanner<'a> {
                         may(to.node)
                             && around.allows(to)
                             && (is_full || around.replicas_in_zone(to.node) <= crowd)
-                            && self.accepts_replica(placed, Some(copy), to, bytes)
-                            && self.with(to.id, bytes) <= most
+                            && self.accepts_replica(placed, Some(copy), to)
+                            && (!is_full
+                                || self.has_room(to, needed(to) + self.logged_bytes(copy, freed)))
+                            && (must || needed(to) <= freed)
+                            && self.with(to.id, needed(to)) <= most
                     })
                 };
                 // A full disk does not wait for a better one than there is, but for those that are busy.
                 let any = || to(most).filter(|_| must && self.busy.is_empty());
                 let to = to(share.min(most)).or_else(any)?;
-                let left = self.spaces.get(&from.id)?.without(bytes).millionths();
+                let left = self.observed.spaces.get(&from.id)?.without(freed).millionths();
                 let why = if is_full { MoveReason::Full } else { MoveReason::Even };
-                let fuller = left.max(self.with(to.id, bytes));
+                let fuller = left.max(self.with(to.id, needed(to)));
                 let beside = self.catalogue.engine_node(placed.volume) == Some(from.node);
-                let key = (beside, fuller, bytes, copy.replica);
-                Some((key, self.step(placed, copy, to.id, bytes, why)))
+                let key = (beside, fuller, needed(to), copy.replica);
+                Some((key, self.step(placed, copy, to.id, why)))
             });
             steps.min_by_key(|(key, _)| *key).map(|(_, step)| step)
         })
@@ -296,7 +315,7 @@ impl<'a> MovePlanner<'a> {
     /// Whether a disk counted as full and still does.
     fn is_full(&self, disk: DiskId) -> bool {
         let before = self.catalogue.fullness(disk);
-        let space = self.spaces.get(&disk).copied().unwrap_or_default();
+        let space = self.observed.spaces.get(&disk).copied().unwrap_or_default();
         let limits = limits(self.catalogue, self.rules, disk);
         before == Fullness::Full && fullness(space, limits, before) == Fullness::Full
     }
@@ -306,17 +325,18 @@ impl<'a> MovePlanner<'a> {
         placed: &PlacedVolume<'_>,
         copy: &ReplicaMember,
         to: DiskId,
-        bytes: u64,
         why: MoveReason,
     ) -> ProposedMove {
         let (volume, replica, from) = (placed.volume.id, copy.replica, copy.disk);
-        ProposedMove { volume, replica, from, to, bytes, why }
+        let (bytes, freed_bytes) =
+            (self.needed_bytes(placed, to), self.observed.freed_bytes(placed.volume, copy));
+        ProposedMove { volume, replica, from, to, bytes, freed_bytes, why }
     }
 
     /// How full the disks are together that have the tags of `rules`.
     fn share(&self, rules: &PlacementRules) -> u32 {
         let tagged = |disk: &DiskId| is_tagged(self.catalogue, rules, *disk);
-        let spaces = self.spaces.iter().filter(|(disk, _)| tagged(disk));
+        let spaces = self.observed.spaces.iter().filter(|(disk, _)| tagged(disk));
         let add = |sum: DiskUtilization, (_, space): (&DiskId, &DiskUtilization)| DiskUtilization {
             used_bytes: sum.used_bytes.saturating_add(space.used_bytes),
             free_bytes: sum.free_bytes.saturating_add(space.free_bytes),
@@ -326,7 +346,7 @@ impl<'a> MovePlanner<'a> {
 
     /// How full a disk is with so many bytes more.
     fn with(&self, disk: DiskId, bytes: u64) -> u32 {
-        self.spaces.get(&disk).copied().unwrap_or_default().with(bytes).millionths()
+        self.observed.spaces.get(&disk).copied().unwrap_or_default().with(bytes).millionths()
     }
 
     /// Whether disks are evened out with a volume's replicas, by themselves or because somebody asked.
@@ -347,11 +367,8 @@ impl<'a> MovePlanner<'a> {
         }
     }
 
-    /// What a replica of a volume takes: as much as the largest is known to.
-    fn bytes(&self, placed: &PlacedVolume<'_>) -> u64 {
-        let sizes =
-            placed.copies.iter().filter_map(|copy| self.observed.held_bytes.get(&copy.replica));
-        sizes.max().copied().unwrap_or(0)
+    fn needed_bytes(&self, placed: &PlacedVolume<'_>, to: DiskId) -> u64 {
+        self.observed.needed_bytes(self.catalogue, placed.volume, to)
     }
 
     fn placement_context(
@@ -371,7 +388,6 @@ impl<'a> MovePlanner<'a> {
         placed: &PlacedVolume<'_>,
         moves: Option<&ReplicaMember>,
         to: &Disk,
-        bytes: u64,
     ) -> bool {
         let on_node = placed.copies.iter().find(|other| other.node == to.node);
         // While a replica lags for lack of space, only a move off a full disk can finish.
@@ -382,6 +398,18 @@ impl<'a> MovePlanner<'a> {
         (placed.copies.iter().all(is_level) || moves.is_some_and(relieves))
             && on_node.is_none_or(|other| Some(other) == moves && other.disk != to.id)
             && self.observed.is_open(self.catalogue, to, on_node.is_some())
-            && has_free_space(self.catalogue, self.rules, to.id, self.spaces.get(&to.id), bytes)
+            && self.has_room(to, self.needed_bytes(placed, to.id))
+    }
+
+    fn has_room(&self, to: &Disk, bytes: u64) -> bool {
+        has_free_space(self.catalogue, self.rules, to.id, self.observed.spaces.get(&to.id), bytes)
+    }
+
+    /// Estimates the logged writes of a replica of `bytes` from its share of its disk's data.
+    fn logged_bytes(&self, copy: &ReplicaMember, bytes: u64) -> u64 {
+        let logged = self.observed.unattributed_bytes.get(&copy.disk).copied().unwrap_or(0);
+        let used = self.observed.spaces.get(&copy.disk).map_or(0, |space| space.used_bytes);
+        let data = used.saturating_sub(logged).max(bytes).max(1);
+        (u128::from(logged) * u128::from(bytes) / u128::from(data)) as u64
     }
 }

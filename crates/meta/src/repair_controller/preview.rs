@@ -1,6 +1,8 @@
 //! What would move, without moving anything.
 
-use super::{MovePlanner, MoveReason, ObservedState, ProposedMove, RepairPolicy, VolumePlanner};
+use super::{
+    MovePlanner, MoveReason, ObservedState, ProposedMove, RepairPolicy, VolumePlanner, clone_depth,
+};
 use crate::{
     Catalogue, Command, LifecyclePhase, ReplicaMember, SchedulingState, TagOwner, Volume, placement,
 };
@@ -73,7 +75,10 @@ pub fn drain(
     let is_here = |copy: &&ReplicaMember| {
         [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk)].contains(&target)
     };
-    for volume in catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active) {
+    let mut volumes: Vec<_> =
+        catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active).collect();
+    volumes.sort_by_cached_key(|volume| clone_depth(catalogue, volume));
+    for volume in volumes {
         let case = VolumePlanner { catalogue: &drained, observed: &sight, rules, volume };
         let Some(copy) = volume.set.all().find(is_here) else {
             let has_engine = volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target);
@@ -94,9 +99,17 @@ pub fn drain(
                 continue;
             }
         };
-        let bytes = sight.held_bytes.get(&copy.replica).copied().unwrap_or(0);
+        let (bytes, freed_bytes) = (case.needed_bytes(to), sight.freed_bytes(volume, copy));
         let (replica, from) = (copy.replica, copy.disk);
-        found.moves.push(ProposedMove { volume: volume.id, replica, from, to, bytes, why });
+        found.moves.push(ProposedMove {
+            volume: volume.id,
+            replica,
+            from,
+            to,
+            bytes,
+            freed_bytes,
+            why,
+        });
         // The next volume finds that space taken.
         let is_new = volume.set.all().all(|other| other.disk != to);
         if let Some(node) = drained.disk(to).map(|disk| disk.node).filter(|_| is_new) {
@@ -109,6 +122,7 @@ pub fn drain(
             let _ = drained.apply(&add);
             sight.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
         }
+        sight.sharing.relocate(replica, from, to);
     }
     found
 }
@@ -118,7 +132,7 @@ impl VolumePlanner<'_> {
     ///
     /// # Errors
     /// Why the replica cannot leave, and the remedy.
-    fn destination(&self, leaving: &ReplicaMember) -> Result<Option<DiskId>, String> {
+    pub(super) fn destination(&self, leaving: &ReplicaMember) -> Result<Option<DiskId>, String> {
         let (volume, set) = (self.volume, &self.volume.set);
         let can_serve = match volume.attached {
             Some(_) => self.observed.served.contains_key(&volume.id),

@@ -3,6 +3,7 @@
 
 mod disks;
 mod rebalancing;
+mod sharing;
 
 use super::*;
 use crate::{

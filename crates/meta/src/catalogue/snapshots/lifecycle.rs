@@ -161,10 +161,11 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(in crate::catalogue) fn check_deletable(
-        &self,
-        snapshot: &Snapshot,
-    ) -> Result<(), Rejected> {
+    /// Checks that a snapshot can be deleted now.
+    ///
+    /// # Errors
+    /// It is attached, being backed up, or the target of a revert.
+    pub fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), Rejected> {
         if let Some(export) = self.export_of(snapshot.id).filter(|it| !it.backup_jobs.is_empty()) {
             return Err(BackupRejection::Uploading(export.name.clone()).into());
         }

@@ -5,6 +5,7 @@
 mod change;
 mod clones;
 mod lifecycle;
+mod origins;
 mod recovery;
 mod retained;
 mod schedules;

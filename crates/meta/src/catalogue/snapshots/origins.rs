@@ -1,0 +1,35 @@
+//! Decides how long a disk keeps a deleted snapshot for clones that are elsewhere (ADR 0073).
+
+use crate::{Catalogue, Disk, LifecyclePhase, Volume, placement};
+use holdfast_types::SnapshotId;
+
+impl Catalogue {
+    /// Whether a disk with one clone of this snapshot keeps the snapshot after its deletion, because
+    /// another clone may move there.
+    #[must_use]
+    pub fn has_several_clones(&self, snapshot: SnapshotId) -> bool {
+        self.clones_of(snapshot).nth(1).is_some()
+    }
+
+    /// Whether a clone or the origin of one is leaving a disk or may be about to arrive there. The
+    /// disk then keeps all deleted origins, because the catalogue does not know which ones it shares.
+    #[must_use]
+    pub fn has_clones_in_transit(&self, disk: &Disk) -> bool {
+        let clones = self.volumes().filter(|it| it.exported().is_none());
+        let pairs =
+            clones.filter_map(|it| Some([Some(it), self.volume(it.origin.as_ref()?.volume)]));
+        let mut related = pairs.flatten().flatten();
+        related.any(|it| it.phase == LifecyclePhase::Active && self.is_in_transit(it, disk))
+    }
+
+    fn is_in_transit(&self, volume: &Volume, disk: &Disk) -> bool {
+        let members = &volume.set.members;
+        let is_misplaced = !placement::satisfies_rules(self, volume);
+        if let Some(copy) = members.iter().find(|copy| copy.disk == disk.id) {
+            return is_misplaced || self.is_leaving(copy);
+        }
+        let staying = members.iter().filter(|copy| !self.is_leaving(copy)).count();
+        (is_misplaced || staying < usize::from(volume.replicas))
+            && placement::is_open(self, volume, disk)
+    }
+}

@@ -1,0 +1,135 @@
+//! What a move needs and frees when clones share data, and the order that preserves the sharing
+//! (ADR 0073).
+
+use super::{ObservedState, VolumePlanner};
+use crate::{Catalogue, ReplicaMember, Volume};
+use holdfast_types::{DiskId, ReplicaId, SnapshotId, VolumeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The data of a replica that can share some of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Footprint {
+    /// The bytes that only this replica needs.
+    pub own_bytes: u64,
+    /// The *layers*: the bytes that a disk stores once for all descendants of a snapshot.
+    pub layers: Vec<(SnapshotId, u64)>,
+}
+
+/// The footprints of replicas, and the replicas that use each layer of each disk.
+#[derive(Clone, Debug, Default)]
+pub struct Sharing {
+    footprints: BTreeMap<ReplicaId, Footprint>,
+    users: BTreeMap<(DiskId, SnapshotId), BTreeSet<ReplicaId>>,
+}
+
+impl Sharing {
+    /// Records what a disk reports about a replica.
+    pub fn insert(&mut self, disk: DiskId, replica: ReplicaId, footprint: Footprint) {
+        for (layer, _) in &footprint.layers {
+            self.users.entry((disk, *layer)).or_default().insert(replica);
+        }
+        self.footprints.insert(replica, footprint);
+    }
+
+    /// Counts a planned move as done.
+    pub(super) fn relocate(&mut self, replica: ReplicaId, from: DiskId, to: DiskId) {
+        let Some(footprint) = self.footprints.remove(&replica) else { return };
+        for (layer, _) in &footprint.layers {
+            self.users.entry((from, *layer)).or_default().remove(&replica);
+        }
+        self.insert(to, replica, footprint);
+    }
+
+    fn users(&self, disk: DiskId, layer: SnapshotId) -> usize {
+        self.users.get(&(disk, layer)).map_or(0, BTreeSet::len)
+    }
+
+    fn of_volume(&self, volume: &Volume) -> Option<&Footprint> {
+        volume.set.members.iter().find_map(|copy| self.footprints.get(&copy.replica))
+    }
+}
+
+impl ObservedState {
+    /// The space that a new replica of `volume` needs on a disk.
+    #[must_use]
+    pub fn needed_bytes(&self, catalogue: &Catalogue, volume: &Volume, to: DiskId) -> u64 {
+        let Some(footprint) = self.sharing.of_volume(volume) else { return self.largest(volume) };
+        footprint.own_bytes + self.missing_layers(catalogue, volume, to).map(|it| it.1).sum::<u64>()
+    }
+
+    /// The space that removing one of the replicas of `volume` frees.
+    #[must_use]
+    pub fn freed_bytes(&self, volume: &Volume, copy: &ReplicaMember) -> u64 {
+        let Some(footprint) = self.sharing.of_volume(volume) else { return self.largest(volume) };
+        let alone = footprint.layers.iter().filter(|it| self.sharing.users(copy.disk, it.0) <= 1);
+        footprint.own_bytes + alone.map(|it| it.1).sum::<u64>()
+    }
+
+    fn largest(&self, volume: &Volume) -> u64 {
+        let sizes = volume.set.all().filter_map(|copy| self.held_bytes.get(&copy.replica));
+        sizes.max().copied().unwrap_or(0)
+    }
+
+    /// The layers of `volume` that a disk has neither for a clone nor as another volume's snapshot.
+    fn missing_layers(
+        &self,
+        catalogue: &Catalogue,
+        volume: &Volume,
+        disk: DiskId,
+    ) -> impl Iterator<Item = (SnapshotId, u64)> {
+        let layers = self.sharing.of_volume(volume).into_iter().flat_map(|it| &it.layers);
+        layers.copied().filter(move |(layer, _)| {
+            let mut holders = owner(catalogue, *layer).into_iter().flat_map(|it| &it.set.members);
+            self.sharing.users(disk, *layer) == 0 && !holders.any(|copy| copy.disk == disk)
+        })
+    }
+}
+
+/// The volume that has a layer as a snapshot, unless that snapshot is deleted.
+fn owner(catalogue: &Catalogue, layer: SnapshotId) -> Option<&Volume> {
+    catalogue.volume(catalogue.snapshot(layer)?.volume)
+}
+
+/// The layers that rebuilds are copying, each with the volume that is being rebuilt.
+pub(super) type LayersInTransit = BTreeMap<SnapshotId, VolumeId>;
+
+impl VolumePlanner<'_> {
+    /// Records the layers that a new replica is copying, unless its rebuild cannot proceed.
+    pub(super) fn note_transit(&self, learner: &ReplicaMember, transit: &mut LayersInTransit) {
+        let Self { catalogue, observed, volume, .. } = *self;
+        if observed.served.contains_key(&volume.id)
+            && !observed.is_missing(learner)
+            && !self.is_leaving(learner)
+            && catalogue.disk(learner.disk).is_some_and(|it| observed.is_open(catalogue, it, true))
+        {
+            let layers = observed.missing_layers(catalogue, volume, learner.disk);
+            transit.extend(layers.map(|(layer, _)| (layer, volume.id)));
+        }
+    }
+
+    /// Whether a move to a disk waits for a relative, so that their common data is copied once. A
+    /// volume that lacks redundancy never waits.
+    pub(super) fn awaits_relative(&self, to: DiskId, transit: &LayersInTransit) -> bool {
+        // An origin's older snapshots can share data only with clones that arrive after them.
+        let goes_first = |origin: &Volume| {
+            let planner = VolumePlanner { volume: origin, ..*self };
+            let mut leaving = origin.set.members.iter().filter(|copy| self.is_leaving(copy));
+            origin.id != self.volume.id
+                && origin.set.learners.is_empty()
+                && leaving.any(|copy| matches!(planner.destination(copy), Ok(Some(_))))
+        };
+        self.present().count() >= self.wanted()
+            && self.observed.missing_layers(self.catalogue, self.volume, to).any(|(layer, _)| {
+                transit.get(&layer).is_some_and(|by| *by != self.volume.id)
+                    || owner(self.catalogue, layer).is_some_and(goes_first)
+            })
+    }
+}
+
+/// The number of existing volumes that a clone descends from. Sorting by it puts origins first.
+pub(super) fn clone_depth(catalogue: &Catalogue, volume: &Volume) -> usize {
+    /// Bounds the cost for a long chain of clones.
+    const DEPTH_MAX: usize = 16;
+    let origin = |it: &&Volume| catalogue.volume(it.origin.as_ref()?.volume);
+    std::iter::successors(origin(&volume), origin).take(DEPTH_MAX).count()
+}
