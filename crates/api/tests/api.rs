@@ -165,6 +165,7 @@ async fn only_operators_delete_revert_and_clone_and_a_user_snapshots_only_its_vo
         ("GET", "/v1/snapshots", "--voa"),
         ("GET", "/v1/snapshots/mine@a", "--voa"),
         ("GET", "/v1/snapshots/mine@a/diff", "--voa"),
+        ("GET", "/v1/snapshot-deletions/preview", "--voa"),
         ("DELETE", "/v1/snapshots/mine@a", "---oa"),
         ("POST", "/v1/snapshots/mine@a/revert", "---oa"),
         ("POST", "/v1/snapshots/mine@a/attach", "---oa"),

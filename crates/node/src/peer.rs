@@ -13,6 +13,7 @@ mod pool;
 mod query;
 mod records;
 mod snapshot_query;
+mod space_query;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ pub(crate) use query::{
 };
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
+pub(crate) use space_query::{SpaceQuery, SpaceResponse};
 
 use holdfast_link::gate::PeerGate;
 use holdfast_meta::{FeatureLevel, MetaGroup};

@@ -34,6 +34,15 @@ impl Snapshot {
         })
         .await?;
         self.expected.check(&what, &found)?;
+        // In mid-upgrade, no replica may be able to measure the snapshot.
+        let query = format!("snapshots={name}");
+        if let Ok(preview) = site.call("preview_snapshot_deletion", &[&query], NONE).await {
+            require!(
+                preview["snapshots"] == json!([name]),
+                Truth,
+                "{what} has the preview {preview}"
+            );
+        }
         let diff = site.get("diff_snapshot", &[name]).await?;
         let mut unlisted = found.to_vec();
         for range in items(&diff["ranges"]) {

@@ -63,7 +63,10 @@ fn the_life_of_a_volume() {
     tools::succeed(command!("qemu-io").args(write).arg(&uri)).unwrap();
     let shown = ok(&fixture, &["volume", "show", "db-1"]);
     assert!(shown.contains("db-1") && shown.contains("serving"), "{shown}");
-    assert!(shown.contains("\nused       about ") && !shown.contains("LSN"), "{shown}");
+    assert!(
+        shown.contains(" per replica, including snapshots") && !shown.contains("LSN"),
+        "{shown}"
+    );
     let wide = ok(&fixture, &["volume", "show", "db-1", "--wide"]);
     assert!(wide.contains("epoch ") && wide.contains("APPLIED LSN"), "{wide}");
     assert!(table.contains("USED") && !table.contains("EPOCH"), "{table}");

@@ -10,3 +10,4 @@ mod healing;
 mod images;
 mod rig;
 mod space;
+mod usage;

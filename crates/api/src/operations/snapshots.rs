@@ -7,7 +7,8 @@ use crate::{
     client::{Client, ClientError},
     operation::{Json, List, Null, PageKey, Pages, Route, operations},
     types::{
-        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DiffQuery, Expect,
+        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DeletionPreview, DeletionQuery,
+        DiffQuery, Expect,
         Role::{Operator, User, Viewer},
         ScheduleStatus, SetSchedule, SnapshotDetail, SnapshotDiff, SnapshotFilter,
         SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
@@ -42,6 +43,10 @@ operations! {
     /// Clones keep their data. Refused while the snapshot is attached.
     fn delete_snapshot(path snapshot) -> Null
         = Route::delete("/v1/snapshots/{snapshot}").roles(&[Operator]);
+
+    /// Measures what deleting a set of snapshots would free, and deletes nothing.
+    fn preview_snapshot_deletion(query deletion: DeletionQuery) -> Json<DeletionPreview>
+        = Route::get("/v1/snapshot-deletions/preview").roles(&[Viewer, Operator]).long_running();
 
     /// Reverts a volume to one of its snapshots, and keeps all snapshots and the volume's size.
     /// Refused while the volume is attached.

@@ -26,6 +26,13 @@ pub struct DiskStatus {
     /// or device.
     #[serde(default)]
     pub available_bytes: Option<u64>,
+    /// The space of data and block maps, including what is reserved for logged writes.
+    #[serde(default)]
+    pub used_bytes: Option<u64>,
+    /// The part of the capacity that is neither used nor available: other files on the file system,
+    /// and the reserves for metadata.
+    #[serde(default)]
+    pub other_bytes: Option<u64>,
     /// Payload bytes that the write-ahead log can currently accept.
     pub wal_free_bytes: Option<u64>,
     /// The failure that took it out of service.
@@ -35,7 +42,7 @@ pub struct DiskStatus {
     /// Its own tags. It also inherits those of its node.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// Used space as a percentage of its data capacity.
+    /// `used_bytes` as a percentage of `used_bytes` plus `available_bytes`.
     #[serde(default)]
     pub used_percent: Option<u8>,
     /// Which usage threshold it has reached.
@@ -47,7 +54,7 @@ pub struct DiskStatus {
     /// It gets no new replicas, and its replicas move to other disks.
     #[serde(default)]
     pub draining: bool,
-    /// An estimate of the space that only snapshots hold.
+    /// The part of `used_bytes` that only snapshots hold. Where there are clones, it is an estimate.
     #[serde(default)]
     pub snapshot_bytes: Option<u64>,
     /// Why the disk is full or nearly full, and the remedy, if snapshots are the cause.

@@ -113,6 +113,9 @@ pub struct MovePlan {
     pub moves: Vec<PlannedMove>,
     /// Replicas that should move and cannot.
     pub stuck: Vec<StuckReplica>,
+    /// Set if the moves need more space than they free, because they separate clones.
+    #[serde(default)]
+    pub warning: Option<String>,
 }
 
 /// The planned move of one replica.
@@ -128,8 +131,11 @@ pub struct PlannedMove {
     pub to: String,
     /// The id of the target disk.
     pub to_disk: String,
-    /// The approximate number of bytes to copy.
+    /// The approximate number of bytes to copy, which the target disk needs.
     pub bytes: u64,
+    /// The approximate space that the source disk gains.
+    #[serde(default)]
+    pub freed_bytes: Option<u64>,
     /// The reason for the move.
     pub why: String,
 }

@@ -55,9 +55,13 @@ pub struct SnapshotStatus {
     pub clones: Vec<String>,
     /// The node that exports it read-only.
     pub attached: Option<String>,
-    /// The space on each replica that no other snapshot, clone or volume shares with it. It is
+    /// The space on each replica that deleting only this snapshot would free. It is
     /// reported only with `usage=true`, and only if a replica answers.
     pub exclusive_bytes: Option<u64>,
+    /// The data on each replica that is new since the previous snapshot. It is reported like
+    /// `exclusive_bytes`.
+    #[serde(default)]
+    pub written_bytes: Option<u64>,
 }
 
 impl SnapshotStatus {

@@ -183,8 +183,8 @@ pub struct ReplicaStatus {
     /// The node that it is scheduled to move to.
     #[serde(default)]
     pub moves_to: Option<String>,
-    /// An estimate of the disk space that the replica uses, without data that is only in the
-    /// write-ahead log. Absent while its node or disk is unavailable.
+    /// The data of the replica and its snapshots, without what is only in the write-ahead log. Shared
+    /// data counts once on each disk. Absent while its node or disk is unavailable.
     #[serde(default)]
     pub used_bytes: Option<u64>,
 }

@@ -6,6 +6,7 @@ use super::{
     typed,
 };
 use clap::{ArgAction, Args, Subcommand};
+use holdfast_api::types::SnapshotRange;
 use holdfast_meta::VolumeName;
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
@@ -24,7 +25,8 @@ pub(crate) enum SnapshotCommand {
         /// Only snapshots with this label. Can be repeated.
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
         labels: Vec<(String, String)>,
-        /// Also show the space that each snapshot holds alone, which takes longer.
+        /// Also show what each snapshot added (WRITTEN), what deleting only that snapshot would free
+        /// (EXCLUSIVE), and what deleting all listed ones would free. This takes longer.
         #[arg(long)]
         usage: bool,
         #[command(flatten)]
@@ -49,9 +51,14 @@ pub(crate) enum SnapshotCommand {
     ///
     /// Their space is reclaimed in the background. Clones keep their data.
     Delete {
-        /// The snapshots.
-        #[arg(value_name = "VOLUME@SNAPSHOT", required_unless_present = "group")]
-        snapshots: Vec<SnapshotRef>,
+        /// The snapshots. VOLUME@FIRST%LAST is an inclusive range, and either name can be omitted.
+        #[arg(value_name = "VOLUME@SNAPSHOT", required_unless_present = "group", value_parser = snapshot_or_range)]
+        snapshots: Vec<String>,
+        /// Show the space that the deletion would free, and delete nothing.
+        #[arg(short = 'n', long, visible_alias = "preview")]
+        dry_run: bool,
+        #[command(flatten)]
+        output: OutputArg,
         /// Delete all snapshots of this group instead.
         #[arg(long, value_name = "NAME", conflicts_with = "snapshots", value_parser = name)]
         group: Option<String>,
@@ -196,6 +203,15 @@ impl FromStr for SnapshotRef {
         volume.parse::<VolumeName>().map_err(|error| error.to_string())?;
         name(snapshot).map(|_| Self(text.to_owned()))
     }
+}
+
+fn snapshot_or_range(text: &str) -> Result<String, String> {
+    let Some(range) = SnapshotRange::parse(text) else {
+        return text.parse::<SnapshotRef>().map(|it| it.0);
+    };
+    range.volume.parse::<VolumeName>().map_err(|error| error.to_string())?;
+    range.ends.iter().filter(|end| !end.is_empty()).try_for_each(|end| name(end).map(drop))?;
+    Ok(text.to_owned())
 }
 
 /// A volume or a snapshot.

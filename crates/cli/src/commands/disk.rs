@@ -3,7 +3,7 @@
 use super::{
     drain::{self, DrainTarget},
     node::{name_missing_tags, words},
-    placement::moves,
+    placement::{moves, warn_of_cost},
     show, unless_gone,
 };
 use crate::{
@@ -28,6 +28,10 @@ use std::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
     /// List the disks of all nodes.
+    ///
+    /// CAPACITY is the sum of USED, FREE and OTHER, which is other files on the file system and the
+    /// reserves for metadata. USE is USED as a share of USED plus FREE. SNAPSHOTS is the part of USED
+    /// that only snapshots hold.
     List {
         #[command(flatten)]
         output: OutputArg,
@@ -163,6 +167,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
         }
         DiskCommand::Drain { disk, no_wait, api, .. } => {
             let client = api.client().await?;
+            warn_of_cost(client.preview_disk_drain(disk).await.ok());
             let disk = client.drain_disk(disk).await?;
             if !no_wait {
                 drain::wait(&client, DrainTarget::Disk(&disk.id)).await?;
@@ -191,9 +196,22 @@ fn gone(disk: &str) -> &'static [Reason] {
 
 /// A row for each disk.
 pub(super) fn disks(disks: &[DiskStatus]) -> String {
-    let headings =
-        ["NODE", "PATH", "STATE", "FREE", "CAPACITY", "USED", "REPLICAS", "TAGS", "DISK I/O", "ID"];
-    let mut table = Table::new(&headings, &[3, 4, 5, 6]);
+    let headings = [
+        "NODE",
+        "PATH",
+        "STATE",
+        "CAPACITY",
+        "USED",
+        "FREE",
+        "OTHER",
+        "USE",
+        "SNAPSHOTS",
+        "REPLICAS",
+        "TAGS",
+        "DISK I/O",
+        "ID",
+    ];
+    let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9]);
     for disk in disks {
         let state = match (&disk.failure, &disk.backend, disk.fullness) {
             (Some(_), _, _) => "FAILED",
@@ -207,15 +225,19 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
             disk.node.clone(),
             disk.path.clone(),
             state.to_owned(),
-            disk.available_bytes.or(disk.free_bytes).map(size::show).unwrap_or_default(),
             size::show(disk.capacity_bytes),
+            disk.used_bytes.map(size::show).unwrap_or_default(),
+            disk.available_bytes.or(disk.free_bytes).map(size::show).unwrap_or_default(),
+            disk.other_bytes.map(size::show).unwrap_or_default(),
             disk.used_percent.map(|percent| format!("{percent} %")).unwrap_or_default(),
+            disk.snapshot_bytes.map(size::show).unwrap_or_default(),
             disk.replicas.to_string(),
             disk.tags.join(","),
             disk.backend.clone().unwrap_or_default(),
             disk.id.clone(),
         ]);
     }
+    table.drop_if_empty("SNAPSHOTS");
     let mut text = table.to_string();
     for disk in disks {
         for note in

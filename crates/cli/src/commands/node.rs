@@ -3,7 +3,7 @@
 use super::{
     drain::{self, DrainTarget},
     nothing_to_do,
-    placement::moves,
+    placement::{moves, warn_of_cost},
     show, unless_gone,
 };
 use crate::{
@@ -145,6 +145,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
         }
         NodeCommand::Drain { node, no_wait, api, .. } => {
             let client = api.client().await?;
+            warn_of_cost(client.preview_drain(node).await.ok());
             let drains =
                 client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Draining }).await?;
             if !no_wait {

@@ -1,6 +1,6 @@
 //! Moves of replicas, as a table.
 
-use crate::{size, table::Table};
+use crate::{print::remark, size, table::Table};
 use holdfast_api::types::MovePlan;
 
 /// What moves, or would, and what cannot.
@@ -9,13 +9,14 @@ pub(super) fn moves(plan: &MovePlan) -> String {
     if plan.moves.is_empty() {
         text += "nothing moves\n";
     } else {
-        let mut table = Table::new(&["VOLUME", "FROM", "TO", "COPIES", "REASON"], &[3]);
+        let mut table = Table::new(&["VOLUME", "FROM", "TO", "COPIES", "FREES", "REASON"], &[3, 4]);
         for step in &plan.moves {
             table.row([
                 step.volume.clone(),
                 step.from.clone(),
                 step.to.clone(),
                 size::show(step.bytes),
+                step.freed_bytes.map(size::show).unwrap_or_default(),
                 step.why.clone(),
             ]);
         }
@@ -27,8 +28,16 @@ pub(super) fn moves(plan: &MovePlan) -> String {
         };
         text += &format!("{count}, {}\n", size::show(bytes));
     }
+    text.extend(plan.warning.iter().map(|warning| format!("warning: {warning}\n")));
     for stuck in &plan.stuck {
         text += &format!("{} cannot move: {}\n", stuck.volume, stuck.reason);
     }
     text
+}
+
+/// Warns if the moves that are about to start need more space than they free.
+pub(super) fn warn_of_cost(plan: Option<MovePlan>) {
+    if let Some(warning) = plan.and_then(|plan| plan.warning) {
+        remark(&format!("warning: {warning}"));
+    }
 }

@@ -1,13 +1,14 @@
 //! `holdfast snapshot …`
 
 mod create;
+mod delete;
 mod hook;
 mod tables;
 
 use super::{device, schedule, show, unless_gone, volume::changed};
 use crate::{
     args::{
-        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, SnapshotAttachArgs,
+        DataSource, DeviceAttachArgs, FsArg, IoTimeout, KindArg, Output, SnapshotAttachArgs,
         SnapshotCommand, SnapshotRef,
     },
     failure::Failure,
@@ -45,7 +46,11 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
             if *usage {
                 add_usage(&client, &mut found).await?;
             }
-            show(&found, output.output, |found| tables::snapshots(found, *usage))?;
+            let totals = match output.output {
+                Output::Table if *usage => delete::totals(&client, &found, labels.is_empty()).await,
+                _ => String::new(),
+            };
+            show(&found, output.output, |found| tables::snapshots(found, *usage) + &totals)?;
         }
         SnapshotCommand::Show { snapshot, group, output, api } => {
             let client = api.client().await?;
@@ -59,10 +64,19 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 show(&found, output.output, |found| tables::snapshots(&found.snapshots, true))?;
             }
         }
-        SnapshotCommand::Delete { snapshots, group, api } => {
+        SnapshotCommand::Delete { snapshots, group, dry_run: true, output, api } => {
+            let (client, mut names) = (api.client().await?, snapshots.clone());
+            if let Some(group) = group {
+                names.extend(
+                    client.snapshot_group(group).await?.snapshots.into_iter().map(|it| it.id),
+                );
+            }
+            show(&delete::preview(&client, &names).await?, output.output, delete::describe)?;
+        }
+        SnapshotCommand::Delete { snapshots, group, api, .. } => {
             let client = api.client().await?;
-            for snapshot in snapshots {
-                unless_gone(client.delete_snapshot(snapshot.as_str()).await, GONE)?;
+            for snapshot in delete::expand(&client, snapshots).await? {
+                unless_gone(client.delete_snapshot(&snapshot).await, GONE)?;
             }
             if let Some(group) = group {
                 unless_gone(client.delete_snapshot_group(group).await, GONE)?;
@@ -102,7 +116,7 @@ async fn add_usage(client: &Client, snapshots: &mut [SnapshotStatus]) -> Result<
         match client.snapshot(&snapshot.id, WITH_USAGE).await {
             // A schedule may delete snapshots while they are listed.
             Err(ClientError::Refused(error)) if error.reason == Reason::NoSnapshot => {}
-            found => snapshot.exclusive_bytes = found?.exclusive_bytes,
+            found => *snapshot = found?,
         }
     }
     Ok(())

@@ -96,8 +96,8 @@ pub(crate) enum VolumeCommand {
     Labels(super::labels::LabelCommand),
     /// List all volumes.
     ///
-    /// USED estimates the disk space of one replica. It leaves out data that is only in the
-    /// write-ahead log.
+    /// USED is the data of one replica and its snapshots, without what is only in the write-ahead
+    /// log. Data that a clone shares counts for its origin.
     List {
         /// Also show epochs and log sequence numbers (LSNs).
         #[arg(long)]

@@ -63,7 +63,7 @@ pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bo
     table.to_string()
 }
 
-/// The estimated disk space of the largest replica, if any node reports one.
+/// The disk space of the largest replica, if any node reports one.
 fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
     volume.replicas.iter().filter_map(|replica| replica.used_bytes).max()
 }
@@ -161,7 +161,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
     let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
     if let Some(bytes) = used_bytes(volume) {
-        let _ = writeln!(out, "used       about {} per replica", size::show(bytes));
+        let _ = writeln!(out, "used       {} per replica, including snapshots", size::show(bytes));
     }
     let _ = writeln!(out, "state      {}", state(volume));
     if let Some(origin) = &volume.origin {

@@ -92,6 +92,8 @@ mod tests {
             replicas: 0,
             draining: false,
             snapshot_bytes: None,
+            used_bytes: None,
+            other_bytes: None,
             space_warning: None,
             backend: None,
             free_bytes: Some(1),

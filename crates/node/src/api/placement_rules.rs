@@ -4,7 +4,7 @@ use super::{errors, volumes};
 use crate::{
     cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
-    controllers::repair::RepairController,
+    controllers::repair::{RepairController, sharing::cost_warning},
 };
 use holdfast_api::types::{
     ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
@@ -139,7 +139,7 @@ pub(super) async fn rebalance(
     if !wanted.preview && !moves.is_empty() {
         propose(member, Command::Rebalance { volume, wanted: true }).await?;
     }
-    Ok(MovePlan { moves: to_api(member, &catalogue, &moves), stuck: Vec::new() })
+    Ok(to_api(member, &catalogue, &moves))
 }
 
 /// What draining a node would move.
@@ -179,10 +179,10 @@ async fn drain_plan(member: &NodeContext, target: TagOwner) -> MovePlan {
     };
     let stuck = drain.stuck.into_iter();
     let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });
-    MovePlan { moves: to_api(member, &catalogue, &drain.moves), stuck: stuck.collect() }
+    MovePlan { stuck: stuck.collect(), ..to_api(member, &catalogue, &drain.moves) }
 }
 
-fn to_api(member: &NodeContext, catalogue: &Catalogue, moves: &[ProposedMove]) -> Vec<PlannedMove> {
+fn to_api(member: &NodeContext, catalogue: &Catalogue, moves: &[ProposedMove]) -> MovePlan {
     let node = |disk| {
         let disk = catalogue.disk(disk);
         disk.map_or_else(String::new, |disk| name_of(member, disk.node))
@@ -194,9 +194,12 @@ fn to_api(member: &NodeContext, catalogue: &Catalogue, moves: &[ProposedMove]) -
         to: node(step.to),
         to_disk: step.to.to_string(),
         bytes: step.bytes,
+        freed_bytes: Some(step.freed_bytes),
         why: why(step.why).to_owned(),
     };
-    moves.iter().map(shown).collect()
+    let needed = moves.iter().map(|step| step.bytes).sum();
+    let warning = cost_warning(needed, moves.iter().map(|step| step.freed_bytes).sum());
+    MovePlan { moves: moves.iter().map(shown).collect(), stuck: Vec::new(), warning }
 }
 
 fn why(why: MoveReason) -> &'static str {

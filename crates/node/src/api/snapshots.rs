@@ -6,6 +6,7 @@ pub(super) mod exports;
 pub(super) mod groups;
 mod lifecycle;
 mod listing;
+mod preview;
 pub(super) mod status;
 
 use super::{ApiService, errors, schedules};
@@ -16,9 +17,10 @@ use crate::{
 use holdfast_api::{
     ServiceFuture, SnapshotApi, VolumeApi as _,
     types::{
-        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DiffQuery, ErrorBody,
-        ErrorCode, Expect, Reason, ScheduleStatus, SetSchedule, SnapshotDetail, SnapshotDiff,
-        SnapshotFilter, SnapshotGroupStatus, SnapshotPage, SnapshotStatus,
+        AttachVolume, Changed, CreateSnapshot, CreateSnapshotGroup, DeletionPreview, DeletionQuery,
+        DiffQuery, ErrorBody, ErrorCode, Expect, Reason, ScheduleStatus, SetSchedule,
+        SnapshotDetail, SnapshotDiff, SnapshotFilter, SnapshotGroupStatus, SnapshotPage,
+        SnapshotStatus,
     },
 };
 use holdfast_meta::{
@@ -60,6 +62,13 @@ impl SnapshotApi for ApiService {
 
     fn delete_snapshot(&self, snapshot: String) -> ServiceFuture<'_, ()> {
         Box::pin(async move { lifecycle::delete(&self.member, &snapshot).await })
+    }
+
+    fn preview_snapshot_deletion(
+        &self,
+        query: DeletionQuery,
+    ) -> ServiceFuture<'_, DeletionPreview> {
+        Box::pin(async move { preview::preview(&self.member, &query.snapshots).await })
     }
 
     fn revert_snapshot(&self, snapshot: String) -> ServiceFuture<'_, Changed> {

@@ -163,6 +163,8 @@ impl ClusterView {
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
             available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
+            used_bytes: self.spaces.get(&disk.id).map(|space| space.used_bytes),
+            other_bytes: self.spaces.get(&disk.id).map(|it| it.other_bytes(disk.capacity_bytes)),
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),

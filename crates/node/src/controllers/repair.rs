@@ -4,6 +4,8 @@
 //! For how long a replica has been away is known to the one who looks: when another node leads, it begins
 //! to count anew.
 
+pub(crate) mod sharing;
+
 use super::changes::{ChangeTracker, Pass};
 use crate::{
     Config,
@@ -131,27 +133,28 @@ impl RepairController {
         if let Pass::Changed(changed) = self.changes.next(&catalogue, now)
             && let Some(commands) = self.plan_changed(&catalogue, changed).await
         {
-            return self.propose_all(&catalogue, commands, &[]).await;
+            return self.propose_all(&catalogue, commands, &ObservedState::default()).await;
         }
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
         self.cluster.work.add(Work::Resync, volumes.len());
         let (reports, spaces, disk_moves) =
             self.ask(&Scope::everything(self.cluster.node_ids())).await;
         self.answered = Some(reports.keys().copied().collect());
-        let sight = ObservedState {
+        let mut sight = ObservedState {
             disk_moves,
             ..self.observed_state(&catalogue, &volumes, &reports, &spaces)
         };
+        sharing::observe(&self.cluster, &spaces, &mut sight).await;
         self.working_disks = sight.disks.keys().copied().collect();
         self.note_unsettled(&catalogue, &sight, &volumes);
         self.in_progress = in_progress(&catalogue, &sight, &volumes);
-        let commands = self.plan(&catalogue, sight).await;
+        let commands = self.plan(&catalogue, &mut sight).await;
         if commands.is_empty() {
             self.changes.resynced(volumes.len(), now);
             return false;
         }
         self.changes.invalidate();
-        self.propose_all(&catalogue, commands, &spaces).await
+        self.propose_all(&catalogue, commands, &sight).await
     }
 
     /// Returns whether any command took effect.
@@ -159,12 +162,13 @@ impl RepairController {
         &mut self,
         catalogue: &Catalogue,
         commands: Vec<Command>,
-        spaces: &[SpaceReport],
+        sight: &ObservedState,
     ) -> bool {
         let mut changed = false;
         for command in commands {
             let mut what = self.describe(catalogue, &command);
-            if let Some(cause) = self.cause_of_fullness(catalogue, &command, spaces).await {
+            let cause = self.cause_of_fullness(catalogue, &command, sight).await;
+            if let Some(cause) = cause.or_else(|| sharing::extra_cost(catalogue, sight, &command)) {
                 what = format!("{what}; {cause}");
             }
             match self.cluster.propose(command).await {
@@ -197,14 +201,14 @@ impl RepairController {
         &self,
         catalogue: &Catalogue,
         command: &Command,
-        spaces: &[SpaceReport],
+        sight: &ObservedState,
     ) -> Option<String> {
         let Command::NoteFullness { disk, fullness: Fullness::Nearly | Fullness::Full } = *command
         else {
             return None;
         };
         let held = self.cluster.snapshot_space(vec![catalogue.disk(disk)?.node]).await;
-        blame_snapshots(spaces.iter().find(|it| it.disk == disk)?.used_bytes, *held.get(&disk)?)
+        blame_snapshots(sight.spaces.get(&disk)?.used_bytes, *held.get(&disk)?)
     }
 
     /// Returns the commands for the changed and unsettled volumes, if a full pass can be skipped: the
@@ -248,10 +252,10 @@ impl RepairController {
     }
 
     /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
-    async fn plan(&mut self, catalogue: &Catalogue, mut sight: ObservedState) -> Vec<Command> {
+    async fn plan(&mut self, catalogue: &Catalogue, sight: &mut ObservedState) -> Vec<Command> {
         let mut asked = BTreeSet::new();
         loop {
-            let commands = plan(catalogue, &sight, self.rules, ReplicaId::random);
+            let commands = plan(catalogue, sight, self.rules, ReplicaId::random);
             let homes = commands.iter().filter_map(|command| match command {
                 Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
                     Some((*volume, *to))
@@ -287,10 +291,9 @@ impl RepairController {
         let (reports, spaces, disk_moves) =
             repair_controller.ask(&Scope::everything(cluster.node_ids())).await;
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
-        ObservedState {
-            disk_moves,
-            ..repair_controller.observed_state(catalogue, &volumes, &reports, &spaces)
-        }
+        let mut sight = repair_controller.observed_state(catalogue, &volumes, &reports, &spaces);
+        sharing::observe(cluster, &spaces, &mut sight).await;
+        ObservedState { disk_moves, ..sight }
     }
 
     /// What the reports say of the replicas of `volumes`.

@@ -87,7 +87,7 @@ impl Survey {
             ),
             (
                 "holdfast_volume_used_bytes",
-                "Estimated disk space of a volume's largest replica.",
+                "Disk space of a volume's largest replica, including snapshots.",
                 &|volume| volume.used_bytes,
             ),
             (

@@ -87,6 +87,8 @@ pub(crate) enum PeerQuery {
         overwrite: Option<String>,
         take_over: bool,
     },
+    /// Measures the space that snapshots and clones share.
+    SharedSpace(super::SpaceQuery),
 }
 
 impl PeerQuery {
@@ -119,7 +121,7 @@ impl PeerQuery {
                 FeatureLevel::V6
             }
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
-            Self::AddDisk { .. } => FeatureLevel::V6,
+            Self::AddDisk { .. } | Self::SharedSpace(_) => FeatureLevel::V6,
         }
     }
 }
@@ -173,6 +175,8 @@ pub(crate) enum PeerResponse {
     Diagnostics(DiagnosticsResponse),
     /// To [`PeerQuery::AddDisk`].
     DiskAdded(DiskId),
+    /// To [`PeerQuery::SharedSpace`].
+    SharedSpace(super::SpaceResponse),
 }
 
 /// A replica of a volume that the catalogue does not know.

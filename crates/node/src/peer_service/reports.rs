@@ -89,8 +89,11 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
         }
         PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
         PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard, None).await?)),
-        PeerQuery::SnapshotSpace => {
-            Ok(PeerResponse::SnapshotSpace(space::of_snapshots(&member.shard).await?))
+        PeerQuery::SnapshotSpace => Ok(PeerResponse::SnapshotSpace(
+            member.shard.read_disks(|it| it.snapshot_bytes()).await?,
+        )),
+        PeerQuery::SharedSpace(query) => {
+            super::snapshots::space(member, query).await.map(PeerResponse::SharedSpace)
         }
         PeerQuery::SpaceOf { volumes } => {
             Ok(PeerResponse::Space(space::of_disks(&member.shard, Some(volumes)).await?))

@@ -3,7 +3,7 @@
 use super::reports::{AnswerError, disk_of, slot_checksums};
 use crate::{
     context::NodeContext,
-    peer::{SnapshotQuery, SnapshotResponse},
+    peer::{SnapshotQuery, SnapshotResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_replica::ReadError;
@@ -43,4 +43,21 @@ pub(super) async fn answer(
         Err(ReadError::Corrupt { block }) => Ok(SnapshotResponse::Corrupt(block)),
         read => Ok(read?),
     }
+}
+
+pub(super) async fn space(
+    member: &NodeContext,
+    query: SpaceQuery,
+) -> Result<SpaceResponse, AnswerError> {
+    let shard = &member.shard;
+    Ok(match query {
+        SpaceQuery::Layers => SpaceResponse::Layers(shard.read_disks(|it| it.layers()).await?),
+        SpaceQuery::Freed(disk, deletion) => {
+            SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))
+        }
+        SpaceQuery::Written(disk, snapshot) => {
+            let disks = shard.read_disks(move |it| it.written_bytes(snapshot)).await?;
+            SpaceResponse::Bytes(disks.into_iter().find(|it| it.0 == disk).and_then(|it| it.1))
+        }
+    })
 }

@@ -18,11 +18,16 @@ pub(crate) struct SpaceReport {
     pub(crate) used_bytes: u64,
     /// What data can still take, also by what is free on the file system below.
     pub(crate) free_bytes: u64,
-    /// What each replica takes, about.
+    /// The data of each replica. Release 0.5 reports an estimate.
     pub(crate) replicas: Vec<(ReplicaId, u64)>,
 }
 
 impl SpaceReport {
+    /// The part of the disk's capacity that is neither used nor free.
+    pub(crate) fn other_bytes(&self, capacity_bytes: u64) -> u64 {
+        capacity_bytes.saturating_sub(self.used_bytes).saturating_sub(self.free_bytes)
+    }
+
     /// How much of the disk is taken.
     pub(crate) fn space(&self) -> DiskUtilization {
         DiskUtilization { used_bytes: self.used_bytes, free_bytes: self.free_bytes }
@@ -65,15 +70,9 @@ pub(crate) fn blame_snapshots(used_bytes: u64, snapshot_bytes: u64) -> Option<St
     (snapshot_bytes > 0 && snapshot_bytes >= used_bytes / 10).then(|| {
         format!(
             "snapshots hold {} MiB of the {} MiB in use; delete some to free space (holdfast \
-             snapshot list)",
+             snapshot list --usage)",
             snapshot_bytes.div_ceil(1 << 20),
             used_bytes.div_ceil(1 << 20)
         )
     })
-}
-
-/// The space that only snapshots hold, for each working disk.
-pub(crate) async fn of_snapshots(shard: &ShardHandle) -> Result<Vec<(DiskId, u64)>, ShardGone> {
-    let disks = shard.gather(|shard| shard.space(Some(&[]))).await?;
-    Ok(disks.into_iter().map(|(disk, _, space)| (disk, space.snapshot_bytes)).collect())
 }

@@ -6,8 +6,9 @@ use holdfast_types::text::printable;
 
 /// A row for each snapshot; `usage` adds the space that it holds alone.
 pub(super) fn snapshots(snapshots: &[SnapshotStatus], usage: bool) -> String {
-    let headings = ["SNAPSHOT", "CREATED", "SIZE", "STATE", "GROUP", "LABELS", "EXCLUSIVE"];
-    let mut table = Table::new(&headings, &[2, 6]);
+    let headings =
+        ["SNAPSHOT", "CREATED", "SIZE", "STATE", "GROUP", "LABELS", "WRITTEN", "EXCLUSIVE"];
+    let mut table = Table::new(&headings, &[2, 6, 7]);
     for snapshot in snapshots {
         table.row([
             snapshot.full_name(),
@@ -16,10 +17,11 @@ pub(super) fn snapshots(snapshots: &[SnapshotStatus], usage: bool) -> String {
             state(snapshot),
             snapshot.group.clone().unwrap_or_default(),
             labels(snapshot).collect::<Vec<_>>().join(","),
+            snapshot.written_bytes.map(size::show).unwrap_or_default(),
             snapshot.exclusive_bytes.map(size::show).unwrap_or_default(),
         ]);
     }
-    table.drop_last_columns(usize::from(!usage));
+    table.drop_last_columns(2 * usize::from(!usage));
     table.to_string()
 }
 
@@ -48,6 +50,11 @@ pub(super) fn snapshot(snapshot: &SnapshotStatus) -> String {
         ("size", format!("{} ({} bytes)", size::show(snapshot.size_bytes), snapshot.size_bytes)),
         ("exclusive", exclusive),
     ];
+    lines.extend(
+        snapshot
+            .written_bytes
+            .map(|it| ("written", format!("{} since the previous snapshot", size::show(it)))),
+    );
     lines.extend(snapshot.encrypted.then(|| ("encrypted", "with its volume's key".to_owned())));
     lines.extend(snapshot.group.clone().map(|group| ("group", group)));
     lines.extend(snapshot.schedule.clone().map(|schedule| ("schedule", schedule)));

@@ -1,12 +1,11 @@
 //! Lists snapshots, and shows one with the space that it holds.
 
-use super::{find, latest, status};
+use super::{find, latest, preview, status};
 use crate::{api::errors, context::NodeContext};
 use holdfast_api::types::{
     ErrorBody, ErrorCode, SnapshotDetail, SnapshotFilter, SnapshotPage, SnapshotStatus,
 };
 use holdfast_meta::{Catalogue, Snapshot};
-use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -87,12 +86,9 @@ pub(super) async fn show(
     let catalogue = latest(member).await;
     let (snapshot, volume) = find(&catalogue, text)?;
     let mut shown = status::snapshot(&catalogue, &snapshot);
-    let request = SnapshotRequest::Usage { snapshot: snapshot.id };
-    if detail.usage
-        && let Ok(Ok(SnapshotReply::Usage(bytes))) =
-            timeout(USAGE_MAX, member.snapshot_request_any(&volume, &request)).await
-    {
-        shown.exclusive_bytes = Some(bytes);
+    if detail.usage {
+        let usage = timeout(USAGE_MAX, preview::usage(member, &catalogue, &snapshot, &volume));
+        (shown.exclusive_bytes, shown.written_bytes) = usage.await.unwrap_or_default();
     }
     Ok(shown)
 }

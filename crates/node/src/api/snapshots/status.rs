@@ -34,6 +34,7 @@ pub(super) fn snapshot(catalogue: &Catalogue, snapshot: &Snapshot) -> SnapshotSt
         clones,
         attached: attached.and_then(|at| Some(catalogue.node(at.node)?.name.clone())),
         exclusive_bytes: None,
+        written_bytes: None,
         name,
     }
 }

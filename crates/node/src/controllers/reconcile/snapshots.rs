@@ -42,10 +42,18 @@ impl Reconciler {
         });
     }
 
-    /// Lets the disks merge the origins of clones whose snapshots have been deleted.
+    /// Lets the disks merge the origins whose snapshots are deleted and that no other clone needs.
     pub(super) async fn release_origins(&self, catalogue: &Catalogue) -> Result<(), ShardGone> {
-        for (disk, origin) in self.cluster.shard.origins().await? {
-            if catalogue.snapshot(origin).is_none() {
+        for (disk, mut origins) in self.cluster.shard.read_disks(|it| it.origins()).await? {
+            origins.retain(|it| {
+                catalogue.snapshot(*it).is_none() && !catalogue.has_several_clones(*it)
+            });
+            if origins.is_empty()
+                || catalogue.disk(disk).is_some_and(|it| catalogue.has_clones_in_transit(it))
+            {
+                continue;
+            }
+            for origin in origins {
                 self.cluster.shard.release_origin(disk, origin).await?;
             }
         }

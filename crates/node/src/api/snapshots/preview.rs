@@ -1,0 +1,189 @@
+//! Asks the disks what deleting a set of snapshots would free (ADR 0073).
+
+use super::{find, latest, status};
+use crate::{
+    cluster::{Cluster, name_of},
+    context::NodeContext,
+    peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
+};
+use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};
+use holdfast_meta::{Catalogue, Snapshot, SnapshotStage, Volume};
+use holdfast_replica::Deletion;
+use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::timeout};
+
+/// The most snapshots in a preview. That covers any one volume, and fits a peer query.
+const SNAPSHOTS_MAX: usize = 1024;
+/// The wait for a disk, which reads about 3 GB of map pages for each TiB that it would free.
+const MEASURE_MAX: Duration = Duration::from_secs(300);
+/// The pause between checks that the disk's node is still there.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn preview(
+    member: &NodeContext,
+    names: &str,
+) -> Result<DeletionPreview, ErrorBody> {
+    let catalogue = latest(member).await;
+    let selected = select(&catalogue, names)?;
+    let mut found = DeletionPreview::default();
+    let mut families: BTreeMap<VolumeId, Vec<&Snapshot>> = BTreeMap::new();
+    for snapshot in &selected {
+        found.snapshots.push(status::full_name(snapshot));
+        found.clones.extend(catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()));
+        found.blocked.extend(catalogue.check_deletable(snapshot).err().map(|it| it.to_string()));
+        families.entry(family(&catalogue, snapshot.volume)).or_default().push(snapshot);
+    }
+    let mut disks = BTreeMap::new();
+    for snapshots in families.values() {
+        let answers = measure(member, &catalogue, snapshots).await;
+        found.freed_bytes += answers.iter().filter_map(|it| it.1).max().ok_or_else(|| {
+            let message = format!("no replica of {} could measure its snapshots", snapshots[0].volume_name);
+            let remedy = "a node with a replica must be online and run release 0.6 or later; see `holdfast status`";
+            ErrorBody::new(ErrorCode::Unavailable, message, remedy)
+        })?;
+        for (disk, bytes) in answers {
+            let sum = disks.entry(disk).or_insert(Some(0));
+            *sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
+        }
+    }
+    found.total_freed_bytes = disks.values().flatten().sum();
+    found.disks.extend(disks.into_iter().filter_map(|(id, freed_bytes)| {
+        let disk = catalogue.disk(id)?;
+        let (node, path) = (name_of(member, disk.node), disk.path.clone());
+        Some(FreedOnDisk { node, disk: id.to_string(), path, freed_bytes })
+    }));
+    found.disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
+    found.clones.sort();
+    Ok(found)
+}
+
+/// Returns the exclusive and the written bytes of a snapshot, from the first replica that answers.
+pub(super) async fn usage(
+    member: &NodeContext,
+    catalogue: &Catalogue,
+    snapshot: &Snapshot,
+    volume: &Volume,
+) -> (Option<u64>, Option<u64>) {
+    let mut members = volume.set.members.clone();
+    members.sort_by_key(|it| it.node != member.me.id);
+    for copy in members {
+        let query = SpaceQuery::Freed(copy.disk, deletion(catalogue, &[snapshot], copy.disk));
+        if let freed @ Some(_) = ask(member, copy.node, query).await {
+            return (
+                freed,
+                ask(member, copy.node, SpaceQuery::Written(copy.disk, snapshot.id)).await,
+            );
+        }
+    }
+    // Release 0.5 understands only this request.
+    match member
+        .snapshot_request_any(volume, &SnapshotRequest::Usage { snapshot: snapshot.id })
+        .await
+    {
+        Ok(SnapshotReply::Usage(bytes)) => (Some(bytes), None),
+        _ => (None, None),
+    }
+}
+
+/// Resolves names, ids and ranges, and drops repetitions.
+fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody> {
+    let invalid =
+        |text: String| ErrorBody::new(ErrorCode::Invalid, text, "see `holdfast snapshot list`");
+    let mut all = Vec::new();
+    for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        match SnapshotRange::parse(name) {
+            None => all.push(name.to_owned()),
+            Some(range) => {
+                let prefix = format!("{}@", range.volume);
+                let listed = catalogue
+                    .snapshots_after(&prefix, "")
+                    .map(|it| status::snapshot(catalogue, it));
+                all.extend(
+                    range.select(listed.collect()).map_err(invalid)?.into_iter().map(|it| it.id),
+                );
+            }
+        }
+        if all.len() > SNAPSHOTS_MAX {
+            return Err(invalid(format!("a preview covers at most {SNAPSHOTS_MAX} snapshots")));
+        }
+    }
+    let found = all.iter().map(|name| Ok(find(catalogue, name)?.0));
+    let (mut found, mut seen) = (found.collect::<Result<Vec<_>, ErrorBody>>()?, BTreeSet::new());
+    found.retain(|it| seen.insert(it.id));
+    Ok(found)
+}
+
+/// The oldest known volume that a clone descends from. Relatives must be measured together.
+fn family(catalogue: &Catalogue, volume: VolumeId) -> VolumeId {
+    let origin = |id: &VolumeId| Some(catalogue.volume(*id)?.origin.as_ref()?.volume);
+    std::iter::successors(Some(volume), origin).take(SNAPSHOTS_MAX).last().unwrap_or(volume)
+}
+
+/// Asks each disk with a replica of the snapshots or of their clones.
+async fn measure(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    snapshots: &[&Snapshot],
+) -> Vec<(DiskId, Option<u64>)> {
+    let mut disks = BTreeSet::new();
+    for snapshot in snapshots {
+        for volume in catalogue.clones_of(snapshot.id).chain(catalogue.volume(snapshot.volume)) {
+            disks.extend(volume.set.all().map(|copy| (copy.node, copy.disk)));
+        }
+    }
+    let mut asked = JoinSet::new();
+    for (node, disk) in disks {
+        let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, disk));
+        asked.spawn(
+            async move { (disk, ask(&cluster, node, SpaceQuery::Freed(disk, deletion)).await) },
+        );
+    }
+    asked.join_all().await
+}
+
+/// Describes everything that the deletion of `snapshots` causes on a disk.
+fn deletion(catalogue: &Catalogue, snapshots: &[&Snapshot], disk: DiskId) -> Deletion {
+    let ids: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
+    let volumes: BTreeSet<_> = snapshots.iter().map(|it| it.volume).collect();
+    let mut deletion = Deletion::default();
+    for volume in volumes.into_iter().filter_map(|id| catalogue.volume(id)) {
+        let all = || catalogue.snapshots_of(volume.id);
+        // A deleted volume is reverted to its newest snapshot, and removed with its last one.
+        deletion.heads.extend(volume.is_retained().then_some(volume.id));
+        let stays = volume.set.all().any(|copy| copy.disk == disk)
+            && (!volume.is_retained() || all().any(|it| it.is_listed() && !ids.contains(&it.id)));
+        for &Snapshot { id, stage, .. } in all() {
+            if ids.contains(&id) {
+                deletion.snapshots.push((volume.id, id));
+                deletion.heads.extend(catalogue.export_of(id).map(|export| export.id));
+                deletion.origins.extend((!stays && catalogue.has_several_clones(id)).then_some(id));
+            } else if stage == SnapshotStage::Deleting {
+                deletion.earlier.push(id);
+            }
+        }
+    }
+    deletion
+}
+
+async fn ask(cluster: &Cluster, node: NodeId, query: SpaceQuery) -> Option<u64> {
+    let answer =
+        timeout(MEASURE_MAX, cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
+    let unreachable = async {
+        tokio::time::sleep(LIVENESS_INTERVAL).await;
+        while cluster.summary(node).await.is_ok() {
+            tokio::time::sleep(LIVENESS_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        answer = answer => match answer {
+            Ok(Ok(PeerResponse::SharedSpace(SpaceResponse::Bytes(bytes)))) => bytes,
+            _ => None,
+        },
+        () = unreachable => None,
+    }
+}

@@ -1,0 +1,33 @@
+//! The queries about shared space, which need feature level 6. Their encoding is positional, so a
+//! released variant never changes.
+
+use holdfast_replica::{Deletion, ReplicaLayers};
+use holdfast_types::{DiskId, SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A query to a node's disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SpaceQuery {
+    /// Lists the replicas that can share data.
+    Layers,
+    /// Measures what a deletion would free.
+    Freed(DiskId, #[serde(with = "EncodedDeletion")] Deletion),
+    /// Reports the data that is new in a snapshot.
+    Written(DiskId, SnapshotId),
+}
+
+/// The response to a [`SpaceQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum SpaceResponse {
+    Layers(Vec<(DiskId, Vec<ReplicaLayers>)>),
+    Bytes(Option<u64>),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Deletion")]
+struct EncodedDeletion {
+    snapshots: Vec<(VolumeId, SnapshotId)>,
+    origins: Vec<SnapshotId>,
+    heads: Vec<VolumeId>,
+    earlier: Vec<SnapshotId>,
+}
