@@ -1,6 +1,6 @@
 //! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
 
-use crate::Command;
+use crate::{Command, SnapshotChange};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -102,6 +102,7 @@ impl Command {
             | Self::CreateDegraded { .. }
             | Self::DrainDisk { .. }
             | Self::MoveWithinNode { .. } => FeatureLevel::V3,
+            Self::Snapshot(SnapshotChange::RestartClone { .. }) => FeatureLevel::V6,
             Self::Snapshot(_) => FeatureLevel::V4,
             Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
             Self::Backup(change) => change.minimum_level(),

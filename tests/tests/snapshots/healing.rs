@@ -71,6 +71,41 @@ fn a_rebuild_and_a_drain_carry_snapshots_and_clones_and_keep_their_sharing() {
 }
 
 #[test]
+fn a_clone_starts_although_half_of_its_first_members_are_never_created() {
+    let rig = Rig::start(nodes(3));
+    rig.run("node cordon node3");
+    rig.run(&format!("volume create pair --size {BYTES} --replicas 2 --min-replicas 2"));
+    rig.run("volume attach pair");
+    let mut data = vec![0; BYTES];
+    rig.change(0, "pair", &mut data, 1);
+    rig.run("snapshot create pair origin");
+    let has_applied = |it: &Value| it["lag"] == 0 && it["applied_lsn"] == it["last_lsn"];
+    rig.until("volume show pair", |it| it["replicas"].as_array().unwrap().iter().all(has_applied));
+    rig.run("volume detach pair");
+    rig.run("volume detach demo");
+
+    // The second node reports that it has the snapshot, and dies before it has stored the clone.
+    rig.stop(1).unwrap();
+    rig.start_as(1, |node| {
+        node.env("HOLDFAST_DISK_FAULTS", "slow-write=1/1,slow-sync=1/1,hold=1000")
+    })
+    .unwrap();
+    rig.until("volume show pair", |it| is_on(it, &["node1", "node2"]));
+    let mut cloning = rig.command("volume clone pair@origin copy").spawn().unwrap();
+    rig.until("volume list", |all| all.as_array().unwrap().len() == 3);
+    rig.kill(1).unwrap();
+    rig.until("volume show copy", |it| it["replicas"][1]["voter"] == false);
+    cloning.wait().unwrap();
+    rig.run("volume attach copy");
+    rig.check(0, "copy", &data);
+
+    rig.start_with(1, &[]).unwrap();
+    rig.until("volume show copy", |it| is_on(it, &["node1", "node2"]));
+    rig.run("volume attach copy --node node2");
+    rig.check(1, "copy", &data);
+}
+
+#[test]
 fn a_scrub_repairs_a_block_that_only_a_snapshot_holds() {
     let rig = Rig::start(nodes(3));
     let old = pattern(1, 64 * KIB);

@@ -14,6 +14,7 @@
 //! replaced on another disk of its own node (ADR 0040).
 
 mod engines;
+mod first_members;
 mod moves;
 pub mod preview;
 mod sharing;
@@ -50,6 +51,9 @@ pub struct ObservedState {
     /// Replicas that were not seen for so many milliseconds: their node does not answer, or does not
     /// have their disk, or the disk does not have them although they were made.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
+    /// Clones that have [awaited their first members](Volume::awaits_first_members) for so many
+    /// milliseconds.
+    pub unstarted_ms: BTreeMap<VolumeId, u64>,
     /// Replicas whose disk has failed.
     pub lost: BTreeSet<ReplicaId>,
     /// Nodes that have not answered for so many milliseconds.
@@ -304,6 +308,9 @@ impl VolumePlanner<'_> {
         transit: &LayersInTransit,
         new_id: &mut dyn FnMut() -> ReplicaId,
     ) -> Option<Command> {
+        if self.volume.awaits_first_members() {
+            return self.start_clone(new_id);
+        }
         if let Some(departure) = self.plan_engine_move() {
             return Some(departure);
         }

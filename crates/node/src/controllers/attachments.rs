@@ -344,6 +344,15 @@ impl AttachmentTask {
 
     /// A new epoch; `None` when the volume is not (yet, or any more) attached here.
     async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
+        // The repair controller can replace a clone's members only until it has had an epoch.
+        let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
+        let may_start =
+            |it: &Arc<Catalogue>| it.volume(id).is_none_or(|it| !it.awaits_first_members());
+        tokio::select! {
+            biased;
+            _ = catalogues.wait_for(may_start) => {}
+            _ = self.desired.changed() => return Ok(None),
+        }
         let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
         let mut expected: Epoch = volume.epoch;
         loop {

@@ -15,7 +15,7 @@ use crate::{
     storage::space::{SpaceReport, blame_snapshots},
 };
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Fullness, ProposeError, Volume,
+    Catalogue, Command, FeatureLevel, Fullness, ProposeError, SnapshotChange, Volume,
     repair_controller::{ObservedState, RepairPolicy, is_settled, plan, plan_maintenance},
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
@@ -64,6 +64,7 @@ pub(crate) struct RepairController {
     rules: RepairPolicy,
     missing: BTreeMap<ReplicaId, Instant>,
     silent: BTreeMap<NodeId, Instant>,
+    unstarted: BTreeMap<VolumeId, Instant>,
     /// Nodes that answered last time.
     answered: Option<BTreeSet<NodeId>>,
     /// Whether the log says already that repairs are waiting for a higher feature level.
@@ -87,6 +88,7 @@ impl RepairController {
             rules,
             missing,
             silent,
+            unstarted: BTreeMap::new(),
             answered: None,
             warned_level: false,
             changes: ChangeTracker::default(),
@@ -171,6 +173,7 @@ impl RepairController {
             if let Some(cause) = cause.or_else(|| sharing::extra_cost(catalogue, sight, &command)) {
                 what = format!("{what}; {cause}");
             }
+            let restarts_clone = matches!(command, Command::Snapshot(_));
             match self.cluster.propose(command).await {
                 Ok(_) => {
                     (changed, self.warned_level) = (true, false);
@@ -185,7 +188,10 @@ impl RepairController {
                     if !std::mem::replace(&mut self.warned_level, true) {
                         tracing::warn!("repairs are waiting: {blocked}");
                     }
-                    break;
+                    // Only this step needs a higher level than the other repairs.
+                    if !restarts_clone {
+                        break;
+                    }
                 }
                 Err(error) => {
                     tracing::debug!(%error, "repair step failed: {what}");
@@ -316,7 +322,7 @@ impl RepairController {
         }
         let held: BTreeSet<ReplicaId> =
             reports.values().flat_map(|report| &report.replicas).map(|held| held.replica).collect();
-        // It has all, and is as good as away: others wait for it whenever it counts.
+        // A replica that cannot keep up with the writes is replaced like an absent one.
         let slow: BTreeSet<ReplicaId> = reports
             .values()
             .flat_map(|report| &report.engines)
@@ -333,6 +339,11 @@ impl RepairController {
             let since = *self.silent.entry(node.id).or_insert(now);
             sight.silent_ms.insert(node.id, (now - since).as_millis() as u64);
         }
+        for volume in volumes.iter().filter(|volume| volume.awaits_first_members()) {
+            let since = *self.unstarted.entry(volume.id).or_insert(now);
+            sight.unstarted_ms.insert(volume.id, (now - since).as_millis() as u64);
+        }
+        self.unstarted.retain(|volume, _| sight.unstarted_ms.contains_key(volume));
         let mut still = BTreeMap::new();
         let copies = volumes
             .iter()
@@ -405,6 +416,12 @@ impl RepairController {
                     "volume {}: removing the replica on {at}, which is no longer needed",
                     name(*volume)
                 )
+            }
+            Command::ChangeSet { volume, .. } => {
+                format!("volume {}: a replica could not be cloned, and is rebuilt", name(*volume))
+            }
+            Command::Snapshot(SnapshotChange::RestartClone { volume, member, .. }) => {
+                format!("volume {}: cloning it again on {}", name(*volume), node(member.node))
             }
             Command::MoveEngine { volume, to } => {
                 format!("volume {}: requested a move of its engine to {}", name(*volume), node(*to))

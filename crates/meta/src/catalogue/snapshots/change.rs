@@ -1,9 +1,10 @@
 //! The commands that concern snapshots, and their rejections. Variants are only ever appended.
 
 use crate::{
-    Lineage, PlacementRules, Schedule, SnapshotLabel, SnapshotName, VolumeName, VolumeSummary,
+    Lineage, PlacementRules, ReplicaMember, Schedule, SnapshotLabel, SnapshotName, VolumeName,
+    VolumeSummary,
 };
-use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Generation, Lsn, NodeId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A change of snapshots, clones or schedules. A command that names several snapshots is atomic.
@@ -76,6 +77,16 @@ pub enum SnapshotChange {
         name: VolumeName,
         /// The lineage in the label.
         lineage: Box<Lineage>,
+    },
+    /// Replaces all replicas of a clone that [cannot start](crate::Volume::awaits_first_members).
+    /// This needs feature level 6.
+    RestartClone {
+        /// The clone.
+        volume: VolumeId,
+        /// The generation of its replica set.
+        generation: Generation,
+        /// Its only member from now on, on a disk that has the origin.
+        member: ReplicaMember,
     },
 }
 

@@ -3,9 +3,9 @@
 use super::{NewClone, SnapshotRejection};
 use crate::{
     Catalogue, CloneOrigin, Lineage, Rejected, ReplicaMember, Volume, VolumeName, VolumeSummary,
-    catalogue::IndexKey,
+    catalogue::{IndexKey, repair_state::check_generation},
 };
-use holdfast_types::{Epoch, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Generation, SnapshotId, VolumeId};
 
 /// The epoch in which the log of a clone starts. No engine is granted it.
 pub const CLONE_EPOCH: Epoch = Epoch::new(1);
@@ -22,6 +22,14 @@ impl Volume {
     #[must_use]
     pub fn pinned_origin(&self) -> Option<&CloneOrigin> {
         self.origin.as_ref().filter(|_| self.set.members.iter().any(|member| !member.ready))
+    }
+
+    /// Whether this is a clone that has never had an engine, and too few members exist for one.
+    /// Nodes take no epoch in this state, which proves that every replica equals the origin.
+    #[must_use]
+    pub fn awaits_first_members(&self) -> bool {
+        let ready = self.set.members.iter().filter(|member| member.ready).count();
+        self.origin.is_some() && self.epoch == CLONE_EPOCH && 2 * ready <= self.set.members.len()
     }
 
     /// The origin, if this is the export of a snapshot.
@@ -68,6 +76,30 @@ impl Catalogue {
     #[must_use]
     pub fn is_pinned(&self, snapshot: SnapshotId) -> bool {
         self.volumes.find(IndexKey::Pins(snapshot)).next().is_some()
+    }
+
+    pub(super) fn restart_clone(
+        &mut self,
+        volume: VolumeId,
+        generation: Generation,
+        member: ReplicaMember,
+    ) -> Result<(), Rejected> {
+        self.check_location(&member)?;
+        self.require_confirmed(volume)?;
+        let mut held = self.active(volume)?;
+        check_generation(&held.set, generation)?;
+        let is_new = !self.is_listed(member.replica) && self.dropped.get(member.replica).is_none();
+        if !held.awaits_first_members() || !is_new {
+            return Err(Rejected::Members(
+                "only a clone that has not started can be given a new first member".to_owned(),
+            ));
+        }
+        self.mark_dropped(volume, held.set.members.drain(..).chain(held.set.learners.drain(..)));
+        held.set.members.push(ReplicaMember { ready: false, ..member });
+        held.set.generation = generation.next();
+        held.replica_moves.clear();
+        self.store(held);
+        Ok(())
     }
 
     pub(in crate::catalogue) fn create_clone(&mut self, new: &NewClone) -> Result<(), Rejected> {

@@ -148,6 +148,9 @@ impl Catalogue {
                 self.end_revert(*volume, *epoch, *snapshot, *succeeded)
             }
             SnapshotChange::Clone(new) => self.create_clone(new),
+            SnapshotChange::RestartClone { volume, generation, member } => {
+                self.restart_clone(*volume, *generation, *member)
+            }
             SnapshotChange::SetSchedule { volume, name, schedule } => {
                 self.set_schedule(*volume, name, *schedule)
             }

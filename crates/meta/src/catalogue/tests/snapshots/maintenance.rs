@@ -81,3 +81,54 @@ fn a_clone_gets_an_engine_that_demotes_a_member_whose_disk_has_lost_the_origin()
     assert!(!catalogue.is_pinned(id(1)));
     assert_eq!(step(&mut catalogue, CLONE), None);
 }
+
+#[test]
+fn a_clone_without_a_quorum_of_first_members_starts_from_what_is_left() {
+    let clone_on = |nodes: u128| {
+        let mut catalogue = sample();
+        take(&mut catalogue, 1, named("a"));
+        let mut new = clones::new_clone(1, "copy", 1);
+        let first = |n| ReplicaMember { replica: replica(10 + n), ready: false, ..member(n) };
+        new.volume.set = ReplicaSet::first((1..=nodes).map(first).collect());
+        apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
+        catalogue
+    };
+    // The first node is down.
+    let next = |catalogue: &Catalogue, waited_ms| {
+        let sight = ObservedState {
+            disks: [2, 3].map(|n| (disk_id(n), 1 << 40)).into(),
+            missing_ms: [1, 11].map(|n| (replica(n), waited_ms)).into(),
+            unstarted_ms: [(CLONE, waited_ms)].into(),
+            ..ObservedState::default()
+        };
+        let mut commands =
+            crate::repair_controller::plan(catalogue, &sight, RULES, || replica(20)).into_iter();
+        commands.find(|it| matches!(it, Command::ChangeSet { .. } | Command::Snapshot(_)))
+    };
+    let ready = |n| Command::ReplicaReady { volume: CLONE, replica: replica(n) };
+    for (nodes, survivor) in [(1, 20), (2, 12), (3, 12)] {
+        let mut catalogue = clone_on(nodes);
+        if nodes > 1 {
+            assert_eq!(next(&catalogue, 5000), None, "the second member may still be created");
+            catalogue.apply(&ready(12)).unwrap();
+        }
+        assert_eq!(next(&catalogue, 1000), None);
+
+        // A node of an earlier release takes an epoch at once, and its engine may commit writes.
+        let (mut started, node) = (catalogue.clone(), node_id(2));
+        started.apply(&Command::Attach { volume: CLONE, node, read_only: false }).unwrap();
+        started.apply(&Command::GrantEpoch { volume: CLONE, node, expected: CLONE_EPOCH }).unwrap();
+        reject(&mut started, &next(&catalogue, 5000).unwrap());
+
+        while let Some(command) = next(&catalogue, 5000) {
+            catalogue.apply(&command).unwrap();
+        }
+        catalogue.apply(&ready(survivor)).unwrap();
+        let clone = catalogue.volume(CLONE).unwrap();
+        assert_eq!(
+            clone.set.members,
+            [ReplicaMember { replica: replica(survivor), ready: true, ..member(2) }]
+        );
+        assert!(!clone.awaits_first_members() && !catalogue.is_pinned(id(1)));
+    }
+}

@@ -1,0 +1,43 @@
+//! Starts a clone of which half or more of the first members cannot be created.
+//!
+//! Normally only an engine changes the voters, and it needs a quorum. A clone that has never had an
+//! epoch holds no writes, so any replica that exists is complete. The catalogue rejects both
+//! commands once an epoch has been granted.
+
+use super::VolumePlanner;
+use crate::{CLONE_EPOCH, Command, ReplicaMember, SnapshotChange};
+use holdfast_types::ReplicaId;
+
+impl VolumePlanner<'_> {
+    /// Demotes a member that is overdue, which is then built like any learner. If no member can be
+    /// created, the clone starts again on another disk that has the origin.
+    pub(super) fn start_clone(&self, new_id: &mut dyn FnMut() -> ReplicaId) -> Option<Command> {
+        let (volume, set) = (self.volume.id, &self.volume.set);
+        let generation = set.generation;
+        if *self.observed.unstarted_ms.get(&volume)? < self.rules.take_over_after_ms {
+            return None;
+        }
+        if self.present().any(|copy| copy.ready) {
+            let overdue = set.members.iter().find(|copy| !copy.ready)?;
+            let members = set
+                .members
+                .iter()
+                .filter(|copy| *copy != overdue)
+                .map(|copy| copy.replica)
+                .collect();
+            return Some(Command::ChangeSet { volume, epoch: CLONE_EPOCH, generation, members });
+        }
+        let source = self.catalogue.volume(self.volume.origin.as_ref()?.volume)?;
+        let is_usable = |copy: &&ReplicaMember| {
+            self.observed.disks.contains_key(&copy.disk) && !self.observed.is_missing(copy)
+        };
+        let mut holders = source.set.members.iter().filter(is_usable);
+        if holders.clone().any(|holder| self.present().any(|copy| copy.disk == holder.disk)) {
+            return None;
+        }
+        // A replica that is dropped would occupy its disk until the new member exists.
+        let holder = holders.find(|holder| set.all().all(|copy| copy.disk != holder.disk))?;
+        let member = ReplicaMember { replica: new_id(), ready: false, ..*holder };
+        Some(Command::Snapshot(SnapshotChange::RestartClone { volume, generation, member }))
+    }
+}
