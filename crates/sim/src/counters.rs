@@ -242,6 +242,8 @@ counts! {
     pulls_by_slots,
     /// Slots fetched.
     slots_fetched,
+    /// Fetched slots of which only the changed blocks were sent.
+    slots_patched,
     /// Appends refused because the record before them is another one.
     mismatches,
     /// Writes acknowledged.

@@ -115,6 +115,12 @@ pub enum Mutant {
     DeltaBaseTooHigh,
     /// A catch-up takes slots also from a source that has applied less than the first. Breaks I7.
     OtherSourceBehind,
+    /// A catch-up source omits the blocks that changed before its latest catch-up began.
+    ChangedBlocksForgotten,
+    /// A catch-up writes changed blocks into a slot that a snapshot shares.
+    SharedSlotPatched,
+    /// A catch-up overwrites blocks before the replica is durably marked as incomplete.
+    PatchedBeforeMarked,
     /// A node that relays answers writes itself when it loses the engine's node. Breaks I6.
     RelayAnswersForEngine,
     /// A client's new generation leaves its previous connection open. Breaks I6.
@@ -223,6 +229,9 @@ impl Mutant {
         Self::CountedBeforeWhole,
         Self::DeltaBaseTooHigh,
         Self::OtherSourceBehind,
+        Self::ChangedBlocksForgotten,
+        Self::SharedSlotPatched,
+        Self::PatchedBeforeMarked,
         Self::RelayAnswersForEngine,
         Self::OlderGenerationServed,
         Self::IdentityOutlivesEngine,

@@ -75,6 +75,7 @@ pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
                 counter(settle.get());
             }
             CatchUpRequest::Slots { from, above }
+            | CatchUpRequest::WholeSlots { from, above, .. }
             | CatchUpRequest::MapSlots { from, above, .. } => {
                 if from.get() >= BLOCKS_MAX / SLOT_BLOCKS as u64 {
                     return Err(format!("slot {from}"));

@@ -11,6 +11,9 @@ use holdfast_types::{BlockMask, Epoch, EpochSpan, Lsn, NodeId, ReplicaId, SlotNo
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// The first protocol version in which a sink accepts [`SlotCopy::kept`].
+pub const PARTIAL_SLOTS_SINCE: u16 = 6;
+
 /// Engine to replica: become level with what is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUp {
@@ -79,6 +82,16 @@ pub enum CatchUpRequest {
         /// The sink has all of this map's slots up to this LSN.
         above: Lsn,
     },
+    /// Like `Slots` or `MapSlots`, but the source must not omit unchanged blocks. It is sent only
+    /// to a source that has omitted some, and so knows this request.
+    WholeSlots {
+        /// The map to read, if the source has listed any.
+        map: Option<SourceMap>,
+        /// The first slot to examine.
+        from: SlotNo,
+        /// The sink has all of this map's blocks up to this LSN.
+        above: Lsn,
+    },
 }
 
 /// Source to replica.
@@ -137,10 +150,13 @@ pub struct SlotCopy {
     pub slot: SlotNo,
     /// LSN of the record that changed it last.
     pub lsn: Lsn,
-    /// Blocks present; none for a slot that was discarded.
+    /// The blocks that are sent.
     pub mask: BlockMask,
-    /// `block_crc` (not bound) of each present block, in address order.
+    /// The other present blocks. They have not changed since the LSN that the sink asked from, so
+    /// it keeps its own. This is zero before protocol [`PARTIAL_SLOTS_SINCE`].
+    pub kept: BlockMask,
+    /// `block_crc` (not bound) of each block in `mask`, in address order.
     pub crcs: BlockCrcs,
-    /// The present blocks, in address order, in runs.
+    /// The blocks in `mask`, in address order, in runs.
     pub data: smallvec::SmallVec<[Buf; 2]>,
 }

@@ -16,6 +16,7 @@
 //!            tag │ 2 u8 │ blocks u16 │ per run: blocks u16 (bit 15: holes) │ stamp of each block │ pieces, as above
 //! Slots      applied │ more u8 │ next slot │ count u32 │ per slot: number │ LSN │ mask u16 │ CRC-32 of each block
 //!            with bit 1 of "more" set, each slot ends with the stamp of each block
+//!            with bit 2 set, each mask is followed by the mask of the kept blocks, u16
 //! Records    LSN before the first │ its epoch │ commit │ records
 //! ```
 //!
@@ -42,6 +43,8 @@ use smallvec::SmallVec;
 const HOLE: u16 = 1 << 15;
 /// Added to a yes or no: stamps are in the body.
 const HAS_AUTH: u8 = 2;
+/// Added to the flags of a list of slots if each has a mask of kept blocks.
+const HAS_KEPT: u8 = 4;
 /// The shortest slot.
 const SLOT_BYTES_MIN: usize = 18;
 /// What a serde value may take in memory: a list of extents takes eight times its bytes.
@@ -66,13 +69,18 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
             into.number(applied.get());
             let stamped = slots.iter().any(|copy| !copy.crcs.auth().is_empty());
-            into.push(u8::from(next.is_some()) | if stamped { HAS_AUTH } else { 0 });
+            let partial = slots.iter().any(|copy| copy.kept != 0);
+            let flags = u8::from(next.is_some()) | if stamped { HAS_AUTH } else { 0 };
+            into.push(flags | if partial { HAS_KEPT } else { 0 });
             into.number(next.map_or(0, SlotNo::get));
             into.bytes(&(slots.len() as u32).to_le_bytes());
             for copy in slots {
                 into.number(copy.slot.get());
                 into.number(copy.lsn.get());
                 into.bytes(&copy.mask.to_le_bytes());
+                if partial {
+                    into.bytes(&copy.kept.to_le_bytes());
+                }
                 assert_eq!(copy.crcs.len() as u32, copy.mask.count_ones(), "a slot's shape");
                 copy.crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
                 assert!(copy.crcs.suit(stamped), "a slot's stamps");
@@ -303,7 +311,7 @@ pub(crate) fn take(
         })),
         Kind::ReadDone => {
             let tag = StreamTag(read.u64()?);
-            match flag_with_auth(read)? {
+            match flag_with_auth(read.u8()?)? {
                 (false, stamped) => {
                     let stamps =
                         if stamped { BlockAuths::take_runs(read)? } else { BlockAuths::NONE };
@@ -331,9 +339,10 @@ pub(crate) fn take(
         }),
         Kind::Slots => {
             let applied = read.lsn()?;
-            let (more, stamped) = flag_with_auth(read)?;
+            let flags = read.u8()?;
+            let (more, stamped) = flag_with_auth(flags & !HAS_KEPT)?;
             let next = SlotNo::new(read.u64()?);
-            let slots = take_slots(read, stamped, payload)?;
+            let slots = take_slots(read, stamped, flags & HAS_KEPT != 0, payload)?;
             Frame::Answer(CatchUpResponse::Slots { slots, next: more.then_some(next), applied })
         }
         Kind::Records => {
@@ -357,9 +366,9 @@ fn flag(reader: &mut BodyReader<'_>) -> Result<bool, BodyError> {
 }
 
 /// A yes or no, and whether stamps are in the body.
-fn flag_with_auth(reader: &mut BodyReader<'_>) -> Result<(bool, bool), BodyError> {
-    match reader.u8()? {
-        flags @ 0..=3 => Ok((flags & 1 != 0, flags & HAS_AUTH != 0)),
+fn flag_with_auth(flags: u8) -> Result<(bool, bool), BodyError> {
+    match flags {
+        0..=3 => Ok((flags & 1 != 0, flags & HAS_AUTH != 0)),
         other => Err(format!("invalid boolean value {other}")),
     }
 }
@@ -391,6 +400,7 @@ fn take_segments(
 fn take_slots(
     reader: &mut BodyReader<'_>,
     stamped: bool,
+    partial: bool,
     payload: &mut PayloadReceiver,
 ) -> Result<Vec<SlotCopy>, BodyError> {
     let count = reader.count(SLOT_BYTES_MIN)?;
@@ -401,6 +411,7 @@ fn take_slots(
             return Err(format!("slot {slot}"));
         }
         let (lsn, mask) = (reader.lsn()?, reader.u16()?);
+        let kept = if partial { reader.u16()? } else { 0 };
         let mut crcs = BlockCrcs::new();
         for _ in 0..mask.count_ones() {
             crcs.push(reader.u32()?);
@@ -412,7 +423,7 @@ fn take_slots(
         if mask != 0 {
             data.push(payload.expect(&crcs));
         }
-        slots.push(SlotCopy { slot, lsn, mask, crcs, data });
+        slots.push(SlotCopy { slot, lsn, mask, kept, crcs, data });
     }
     Ok(slots)
 }

@@ -183,6 +183,7 @@ fn samples() -> Vec<Frame> {
         slot: SlotNo::new(slot),
         lsn: at,
         mask,
+        kept: 0,
         crcs: data.iter().flat_map(|piece| crcs(piece).to_vec()).collect(),
         data: data.iter().cloned().collect(),
     };

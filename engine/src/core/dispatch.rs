@@ -143,6 +143,15 @@ impl EngineCore {
         }
         self.refence(self.members.due_again(self.time.now));
         self.members.update_slow_flags(now, self.set.shrink_after());
+        let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
+        let limit = self.members.converge(
+            &self.log,
+            voters,
+            throttle.written(),
+            now,
+            self.set.shrink_after(),
+        );
+        throttle.limit_writes(limit);
         if self.state.is_overdue(now) {
             return Err(StopReason::Detached);
         }

@@ -37,6 +37,11 @@ impl LagTracker {
         self.awaited = None;
     }
 
+    /// Forgives the lateness so far, because the member is working off a backlog.
+    pub(super) fn gained(&mut self) {
+        (self.awaited, self.late_for) = (None, Duration::ZERO);
+    }
+
     /// Starts a measurement if the member's `matched` LSN is behind the new `commit` LSN.
     fn committed(&mut self, matched: Lsn, commit: Lsn, now: Instant) {
         if self.awaited.is_none() && matched < commit {

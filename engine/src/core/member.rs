@@ -1,7 +1,7 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{MemberId, lag::LagTracker};
+use super::{MemberId, convergence::Convergence, lag::LagTracker};
 use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -100,6 +100,7 @@ pub(super) struct MemberProgress {
     pub(super) lease_until_ms: u64,
     /// How it keeps up with the others.
     pub(super) lag_tracker: LagTracker,
+    pub(super) convergence: Convergence,
     /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
     /// The target LSN of a catch-up in progress. The window retains the records after it.
@@ -133,6 +134,7 @@ impl MemberProgress {
             polled: 0,
             lease_until_ms: 0,
             lag_tracker: LagTracker::default(),
+            convergence: Convergence::default(),
             absent_since: Some(now),
             fetches: None,
             retry_at: None,
@@ -162,6 +164,20 @@ impl MemberProgress {
     /// Returns whether the member holds every record up to `lsn` and knows that its log matches.
     pub(super) fn is_complete(&self, lsn: Lsn) -> bool {
         self.is(LinkState::Streaming) && self.introduced && self.matched >= lsn
+    }
+
+    /// Returns whether the member cannot keep up with the writes.
+    pub(super) fn is_slow(&self) -> bool {
+        self.is(LinkState::Streaming) && self.lag_tracker.is_slow()
+            || self.convergence.is_too_slow()
+    }
+
+    /// Returns the last record that a member which streams or catches up is known to hold.
+    pub(super) fn position(&self) -> Lsn {
+        match self.link {
+            LinkState::Behind => self.next.prev().unwrap_or(Lsn::ZERO),
+            _ => self.matched,
+        }
     }
 
     /// Returns the last LSN that the member was sent or already had, or the maximum LSN if it is

@@ -23,7 +23,8 @@
 //! block, `mend` repairs it.
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
-//! resynchronizes members that fell behind. `sets` removes members from the replica set and adds
+//! resynchronizes members that fell behind, and `convergence` slows writes down for those that do
+//! not gain. `sets` removes members from the replica set and adds
 //! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `snapshots`
 //! sequences snapshot records, `tap` copies committed records for continuous protection, and
 //! `encrypted` holds the logic specific to encrypted volumes.
@@ -37,6 +38,7 @@ mod admission;
 mod catchup;
 mod compare;
 mod conflict;
+mod convergence;
 mod credits;
 mod dispatch;
 mod edge;

@@ -57,6 +57,10 @@ pub(super) struct Throttle {
     requests: TokenBucket,
     bytes: TokenBucket,
     background_bytes: TokenBucket,
+    /// The limit on writes that lets a member catch up (`convergence`).
+    writes: TokenBucket,
+    /// The cost of all client writes, in small writes.
+    written: u64,
     /// Each member's latest share, and when it arrived.
     shares: [Option<(DiskShare, Instant)>; MEMBERS_MAX as usize],
     /// The lowest depth among those shares.
@@ -81,6 +85,16 @@ impl Throttle {
         self.config = Some(config);
     }
 
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
+    pub(super) fn limit_writes(&mut self, rate: Option<u64>) {
+        if rate.is_some() || self.writes.is_limited() {
+            self.writes.configure(rate.unwrap_or(0), Duration::ZERO);
+        }
+    }
+
     pub(super) fn lift(&mut self, until: Instant) {
         self.lifted_until = Some(until);
     }
@@ -102,7 +116,8 @@ impl Throttle {
     /// Returns whether a request may start now. If not, it notes the cause and the time to retry.
     #[inline]
     pub(super) fn allows(&mut self, session: SessionId, request: &Request) -> bool {
-        let is_limited = self.requests.is_limited() || self.bytes.is_limited();
+        let is_limited =
+            self.requests.is_limited() || self.bytes.is_limited() || self.writes.is_limited();
         if !is_limited && self.depth_max.is_none() && !is_background(session) {
             return true;
         }
@@ -110,7 +125,9 @@ impl Throttle {
     }
 
     fn judge(&mut self, session: SessionId, request: &Request) -> bool {
-        let (Some(now), Some((_, depth))) = (self.meter.now(), cost(request)) else { return true };
+        let (Some(now), Some((direction, depth))) = (self.meter.now(), cost(request)) else {
+            return true;
+        };
         if self.lifted_until > Some(now) || now >= request.context.arrived + THROTTLE_WAIT_MAX {
             return true;
         }
@@ -122,9 +139,13 @@ impl Throttle {
         if is_background(session) {
             return in_debt_until.is_none();
         }
+        let yields_until =
+            self.writes.in_debt_until(now).filter(|_| matches!(direction, Direction::Write));
+        self.retry_at = self.retry_at.into_iter().chain(yields_until).min();
         let in_flight = self.meter.depth();
         let cause = match self.depth_max {
             _ if in_debt_until.is_some() => ThrottleCause::Limit,
+            _ if yields_until.is_some() => ThrottleCause::Share,
             Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::Share,
             _ => return true,
         };
@@ -146,6 +167,11 @@ impl Throttle {
         }
         self.requests.take(1, now);
         self.bytes.take(bytes, now);
+        if let (Direction::Write, depth) = cost {
+            let writes = u64::from(depth / REQUEST_DEPTH);
+            self.written += writes;
+            self.writes.take(writes, now);
+        }
         LoadCharge(Some(cost))
     }
 

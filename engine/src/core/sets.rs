@@ -31,9 +31,9 @@ use holdfast_wire::Refusal;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// The maximum lag, in records, at which a learner is added. Writes may wait for it from then on,
-/// for as long as it takes to acknowledge that many.
-const GROW_LAG_RECORDS: u64 = 1024;
+/// The maximum lag, in committed records, at which a learner is added. Writes may wait for it from
+/// then on, for as long as it takes to acknowledge that many.
+pub(super) const GROW_LAG_RECORDS: u64 = 1024;
 
 /// The timeout for the new set to catch up before the change is proposed. If it expires, the change
 /// is abandoned, so that writes do not depend on a member that is too slow.
@@ -344,12 +344,12 @@ impl SetChanger<'_> {
             return None;
         }
         let unwanted = current.union(aim.leaving).union(self.set.dropped);
-        let last = self.log.last().get();
+        let commit = self.log.commit().get();
         let level = |member: &&MemberProgress| {
             !unwanted.contains(member.id)
                 && member.is(LinkState::Streaming)
-                && !member.lag_tracker.is_slow()
-                && last.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
+                && !member.is_slow()
+                && commit.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
         };
         self.members.iter().filter(level).find_map(|learner| {
             let replaced = self.set.colocated(learner.id).and(current);

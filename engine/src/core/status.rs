@@ -16,14 +16,14 @@ pub struct MemberView {
     pub voter: bool,
     /// Its replication state.
     pub link: LinkState,
-    /// The highest LSN that it holds durably, or zero while it is not streaming.
+    /// The highest LSN that it holds durably, or zero unless it streams or catches up.
     pub matched: Lsn,
     /// Records that it has not confirmed; `None` while it does not stream.
     pub lag: Option<u64>,
     /// The boot clock time in milliseconds at which its node's lease expires, or `u64::MAX` for
     /// never.
     pub lease_until_ms: u64,
-    /// It is persistently slow, and so is demoted to a learner where possible.
+    /// It cannot keep up with the writes, and so is demoted to a learner where possible.
     pub slow: bool,
     /// The refusal that keeps it from streaming, or the reason why it is lost.
     pub refused: Option<Refusal>,
@@ -40,10 +40,10 @@ impl EngineCore {
                 member: member.id,
                 voter: self.set.quorums().voters().contains(member.id),
                 link: member.link(),
-                matched: member.matched,
+                matched: member.position(),
                 lag: streams.then(|| last.saturating_sub(member.matched.get())),
                 lease_until_ms: member.lease_until_ms,
-                slow: streams && member.lag_tracker.is_slow(),
+                slow: member.is_slow(),
                 refused: member.lost.or(suspect).or(member.refused),
             }
         })

@@ -82,10 +82,10 @@ impl ShardState {
             }
             HelloPurpose::Pair => return self.grant(stream, from).await,
             HelloPurpose::Stream { volume, replica } => {
-                self.open(stream, from, volume, replica, KindSet::TO_REPLICA)
+                self.open(stream, &hello, volume, replica, KindSet::TO_REPLICA)
             }
             HelloPurpose::CatchUp { volume, replica } => {
-                self.open(stream, from, volume, replica, KindSet::QUESTION)
+                self.open(stream, &hello, volume, replica, KindSet::QUESTION)
             }
         };
         if let Err((mut stream, reason)) = refused {
@@ -98,7 +98,7 @@ impl ShardState {
     fn open(
         self: &Rc<Self>,
         stream: Stream,
-        from: NodeId,
+        &Hello { from, version, .. }: &Hello,
         volume: VolumeId,
         replica: ReplicaId,
         kinds: KindSet,
@@ -112,7 +112,7 @@ impl ShardState {
         let mut core = self.core.borrow_mut();
         let opened = match is_stream {
             true => core.open_stream(conn, volume, replica, from),
-            false => core.open_source(conn, volume, replica, from),
+            false => core.open_source(conn, volume, replica, from, version),
         };
         if let Err(refusal) = opened {
             return Err((stream, refusal.to_string()));

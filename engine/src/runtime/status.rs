@@ -205,7 +205,7 @@ pub enum MemberState {
     CatchingUp,
     /// Has all records, or they are on the way to it.
     Streaming,
-    /// It is streaming but persistently slow, and is demoted to a learner where possible.
+    /// It cannot keep up with the writes, and is demoted to a learner where possible.
     Slow,
     /// It has failed permanently.
     Lost,
@@ -215,11 +215,11 @@ impl From<&MemberView> for MemberState {
     fn from(view: &MemberView) -> Self {
         match view.link {
             LinkState::Down => Self::Down,
+            LinkState::Lost => Self::Lost,
+            _ if view.slow => Self::Slow,
             LinkState::Fencing | LinkState::Promised | LinkState::Truncating => Self::Joining,
-            LinkState::Streaming if view.slow => Self::Slow,
             LinkState::Streaming => Self::Streaming,
             LinkState::Behind => Self::CatchingUp,
-            LinkState::Lost => Self::Lost,
         }
     }
 }

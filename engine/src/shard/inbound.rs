@@ -78,10 +78,11 @@ impl ShardCore {
         volume: VolumeId,
         replica: ReplicaId,
         from: NodeId,
+        protocol: u16,
     ) -> Result<(), Refusal> {
         let place = self.disks.holding(volume, replica).and_then(|place| self.disks.get(place));
         let disk_store = place.ok_or(Refusal::Unknown)?;
-        let opened = self.server.open_source(conn, volume, replica, from, disk_store);
+        let opened = self.server.open_source(conn, volume, replica, from, protocol, disk_store);
         if opened.is_ok() {
             self.inbound.conns.insert(conn, disk_store.disk_id());
         }

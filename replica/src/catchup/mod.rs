@@ -14,8 +14,9 @@
 //! As long as the source's log reaches back to this replica's last record, its records are
 //! taken as an engine's would be (*Recording*). Else this replica applies all it has
 //! (*Settling*), every slot that changed since is fetched (*Filling*), from several sources if these are many,
-//! and its log goes on where the first source's store ended when it was opened (*Jumping*). It ends when the source
-//! has no more and the disk store has all of it on stable storage.
+//! and its log goes on where the first source's store ended when it was opened (*Jumping*). It ends when the
+//! engine's window can take over or the source has no more, and the disk store has all of it on
+//! stable storage. If the window has moved on, the engine orders another catch-up (ADR 0071).
 //!
 //! A source with snapshots lists its maps. The replica then repeats *Planning*, *Filling* and
 //! *Jumping* for each frozen map that it lacks, and last for the head (ADR 0052).
@@ -45,6 +46,7 @@ use holdfast_wire::{
     },
     snapshot::SourceMap,
 };
+use progress::ProgressMeter;
 use slot_scan::SlotScan;
 use slot_transfer::PendingSlots;
 use std::collections::VecDeque;
@@ -63,8 +65,7 @@ pub(crate) const SETTLE_MS: u64 = 30_000;
 pub(crate) const SOURCE_PASSES_MAX: u32 = 3;
 /// Between two such rounds: long enough for a node to restart within all of them.
 pub(crate) const PAUSE_MS: u64 = 500;
-/// Passes over the slots in one catch-up. Each is as large as what was written during the one before,
-/// so a handful is many; a source that is written to faster than it can be copied ends here.
+/// Passes over the slots in one catch-up. One is enough unless a source fails.
 pub(crate) const PASSES_MAX: u32 = 32;
 /// Answers in a row without records of a source that says that it has some: between question
 /// and answer it may have applied them, and then shows slots; not again and again.
@@ -155,6 +156,8 @@ pub(crate) struct Puller {
     recruited: bool,
     /// Sources whose slots made no sense: they are not among the others again.
     barred: Vec<usize>,
+    /// Sources whose partial slots could not be completed here.
+    whole_from: Vec<usize>,
     /// Answers that wait for the disk store, one of each source at most.
     held: VecDeque<PendingSlots>,
     /// Whose slots the disk store was given last.
@@ -166,14 +169,15 @@ pub(crate) struct Puller {
     commit: Lsn,
     /// Space was asked for, and is there, for the first of `records`.
     reserved: bool,
-    progress: CatchUpProgress,
+    progress: ProgressMeter,
     /// Why the last source failed.
     cause: String,
     out: Vec<PullerAction>,
 }
 
 impl Puller {
-    pub(crate) fn new(job: CatchUpJob) -> Self {
+    /// `earlier` is the progress of the catch-ups that this one continues.
+    pub(crate) fn new(job: CatchUpJob, earlier: CatchUpProgress) -> Self {
         Self {
             job,
             state: CatchUpState::Waiting,
@@ -196,13 +200,14 @@ impl Puller {
             others: Vec::new(),
             recruited: false,
             barred: Vec::new(),
+            whole_from: Vec::new(),
             held: VecDeque::new(),
             filling_from: 0,
             records: VecDeque::new(),
             prev_epoch: Epoch::ZERO,
             commit: Lsn::ZERO,
             reserved: false,
-            progress: CatchUpProgress::default(),
+            progress: ProgressMeter::after(earlier),
             cause: String::new(),
             out: Vec::new(),
         }
@@ -230,7 +235,7 @@ impl Puller {
     }
 
     pub(crate) fn progress(&self) -> CatchUpProgress {
-        self.progress
+        self.progress.total
     }
 
     /// Whether appends are under way whose acknowledgement is waited for.
@@ -251,7 +256,7 @@ impl Puller {
 
     /// It is this pull's turn.
     pub(crate) fn start(&mut self, now_ms: u64) {
-        self.progress.began_ms = Some(now_ms);
+        self.progress.total.began_ms.get_or_insert(now_ms);
         if self.job.catch_up.sources.is_empty() {
             return self.end(Err(CatchUpError::NoSource("no replica is complete".to_owned())));
         }
@@ -362,9 +367,7 @@ impl Puller {
             return self.ask_records(now_ms);
         }
         if self.passes == PASSES_MAX {
-            let cause = format!(
-                "catch-up did not converge after {PASSES_MAX} passes because the volume is still being written"
-            );
+            let cause = format!("catch-up did not converge after {PASSES_MAX} passes");
             return self.end(Err(CatchUpError::NoSource(cause)));
         }
         self.passes += 1;
@@ -377,7 +380,7 @@ impl Puller {
             (self.prev_epoch, self.commit) = (epoch, self.last);
             self.append(Vec::new());
         }
-        self.progress.pass_begins(&opened);
+        self.progress.pass_begins(self.last);
         self.opened = Some(opened);
         self.step(CatchUpState::Settling);
         self.deadline_ms = Some(now_ms + SETTLE_MS);
@@ -419,7 +422,7 @@ impl Puller {
         }
     }
 
-    /// The source has no more.
+    /// Nothing more is needed from the source.
     fn finish(&mut self) {
         if self.state != CatchUpState::Finishing {
             self.step(CatchUpState::Finishing);

@@ -1,48 +1,99 @@
-//! How far a catch-up is, for those who wait for its end.
+//! Estimates how much of a catch-up is left, including the writes that arrive in the meantime.
 
-use holdfast_types::{BLOCK_BYTES, SLOT_BLOCKS};
-use holdfast_wire::catchup::{SlotCopy, SourceState};
+use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS};
+use holdfast_wire::{
+    catchup::{SlotCopy, SourceState},
+    snapshot::SourceMap,
+};
 
-/// What a catch-up has done so far.
+/// The largest ratio of a pass to the one before. Beyond it, the engine slows the writes down or
+/// reports that the replica cannot keep up.
+const PASS_RATIO_MAX: f64 = 2.0 / 3.0;
+
+/// What a replica has fetched since it fell behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CatchUpProgress {
-    /// When it began, on the clock that the server is told of; it may have waited for others before.
+    /// When it began, on the server's clock. It may have waited for other catch-ups before.
     pub began_ms: Option<u64>,
-    /// Slots that came.
+    /// The number of slots fetched, whole or in part.
     pub slots: u64,
-    /// Bytes of the blocks in them.
+    /// The bytes of the blocks in them.
     pub bytes: u64,
-    /// Records that came.
+    /// The number of records fetched.
     pub records: u64,
-    /// So many of the volume's slots were gone through: all, once that was done, for what follows is short.
-    pub passed: u64,
-    /// So many has the volume; none while records are all that is needed.
-    pub of: u64,
+    /// The estimated final value of `bytes`, which it always exceeds. It is zero while only
+    /// records are needed.
+    pub expected_bytes: u64,
 }
 
-impl CatchUpProgress {
-    /// The volume is gone through from its beginning, as far as it was not yet.
-    pub(super) fn pass_begins(&mut self, opened: &SourceState) {
-        if !self.went_through() {
-            (self.passed, self.of) = (0, opened.blocks.div_ceil(SLOT_BLOCKS as u64));
-        }
+/// Extrapolates from the part of the current pass that is done.
+///
+/// A pass scans one map after another. The *weight* of a map, which stands for its unknown amount of
+/// data, is the number of its records or of the volume's slots, whichever is lower.
+#[derive(Debug, Default)]
+pub(super) struct ProgressMeter {
+    pub(super) total: CatchUpProgress,
+    /// The bytes of earlier passes.
+    bytes_before: u64,
+    /// The pass moves the log from the first of these LSNs to the second.
+    span: (Lsn, Lsn),
+    /// The newest LSN that a source has reported.
+    newest: Lsn,
+    slots: u64,
+    /// The weights of the maps before the current one, of that one, and of those after it.
+    weights: [f64; 3],
+}
+
+impl ProgressMeter {
+    pub(super) fn after(total: CatchUpProgress) -> Self {
+        Self { total, ..Self::default() }
     }
 
-    /// These came; so many slots have been gone through.
-    pub(super) fn slots_came(&mut self, slots: &[SlotCopy], passed: u64) {
-        self.slots += slots.len() as u64;
+    pub(super) fn pass_begins(&mut self, last: Lsn) {
+        (self.bytes_before, self.span.0, self.weights) = (self.total.bytes, last, [0.0; 3]);
+        self.total.expected_bytes = self.total.expected_bytes.max(1);
+    }
+
+    pub(super) fn map_begins(
+        &mut self,
+        opened: &SourceState,
+        map: Option<SourceMap>,
+        mut above: Lsn,
+    ) {
+        (self.span.1, self.slots) =
+            (opened.applied, opened.blocks.div_ceil(SLOT_BLOCKS as u64).max(1));
+        let frozen =
+            opened.maps.frozen.iter().skip_while(|it| map != Some(SourceMap::Frozen(it.id)));
+        let mut weights = frozen.map(|it| it.lsn).chain([opened.applied]).map(|lsn| {
+            records(std::mem::replace(&mut above, lsn), lsn).clamp(1.0, self.slots as f64)
+        });
+        self.weights =
+            [self.weights[0] + self.weights[1], weights.next().unwrap_or(1.0), weights.sum()];
+    }
+
+    /// Counts a reply from a source at `applied`, after which `scanned` slots of the map are done.
+    pub(super) fn slots_came(&mut self, slots: &[SlotCopy], scanned: u64, applied: Lsn) {
         let blocks: u64 = slots.iter().map(|slot| u64::from(slot.mask.count_ones())).sum();
-        self.bytes += blocks * BLOCK_BYTES as u64;
-        // Not the last one yet: it is the disk store's to write what came.
-        self.passed = self.passed.max(passed.min(self.of.saturating_sub(1)));
-    }
+        self.total.slots += slots.len() as u64;
+        self.total.bytes += blocks * BLOCK_BYTES as u64;
+        self.newest = self.newest.max(applied);
 
-    /// The replica has all that the source had when the pass began.
-    pub(super) fn pass_ends(&mut self) {
-        self.passed = self.of;
+        let [before, current, after] = self.weights;
+        let done = (before + current * scanned.max(1) as f64 / self.slots as f64)
+            / (before + current + after);
+        let fetched = (self.total.bytes - self.bytes_before) as f64;
+        // The next pass brings the records that were written during this one. A first pass says
+        // nothing about their size, so they count as one block each.
+        let covered = match self.bytes_before {
+            0 => fetched / BLOCK_BYTES as f64,
+            _ => records(self.span.0, self.span.1) * done,
+        };
+        let ratio = (records(self.span.1, self.newest) / covered.max(1.0)).min(PASS_RATIO_MAX);
+        let expected = self.bytes_before.saturating_add((fetched / done / (1.0 - ratio)) as u64);
+        self.total.expected_bytes = expected.max(self.total.bytes + 1);
     }
+}
 
-    fn went_through(&self) -> bool {
-        self.of > 0 && self.passed == self.of
-    }
+fn records(above: Lsn, last: Lsn) -> f64 {
+    last.get().saturating_sub(above.get()) as f64
 }

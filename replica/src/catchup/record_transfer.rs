@@ -12,6 +12,11 @@ impl Puller {
         if self.state != CatchUpState::Recording {
             self.step(CatchUpState::Recording);
         }
+        // The engine retains its own epoch's records after `settle`. A source that is being
+        // written to always has more, and may apply them before they are fetched.
+        if self.last >= self.job.catch_up.settle && self.prev_epoch == self.job.catch_up.epoch {
+            return self.finish();
+        }
         self.ask(CatchUpRequest::Records { from: self.last.next() }, now_ms);
     }
 
@@ -48,7 +53,7 @@ impl Puller {
         if !in_order || !ascending {
             return self.fail_source("its records are out of order", now_ms);
         }
-        self.progress.records += records.len() as u64;
+        self.progress.total.records += records.len() as u64;
         self.records = records.into();
         (self.prev_epoch, self.commit) = (prev_epoch, commit);
     }

@@ -118,7 +118,7 @@ mod tests {
 
     fn copy(slot: u64) -> SlotCopy {
         let (mask, crcs, data) = (0, BlockCrcs::new(), smallvec::SmallVec::new());
-        SlotCopy { slot: SlotNo::new(slot), lsn: Lsn::new(1), mask, crcs, data }
+        SlotCopy { slot: SlotNo::new(slot), lsn: Lsn::new(1), mask, kept: 0, crcs, data }
     }
 
     /// Sources come, answer at different speeds and go, and every slot is shown once.

@@ -68,6 +68,9 @@ impl Puller {
         (self.map, self.above) = (map, above);
         let blocks = self.opened.as_ref().map_or(0, |opened| opened.blocks);
         self.walk = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
+        if let Some(opened) = &self.opened {
+            self.progress.map_begins(opened, map, above);
+        }
         self.recruited = false;
         self.step(CatchUpState::Filling);
         self.employ(now_ms);
@@ -84,6 +87,9 @@ impl Puller {
         }
         let from = self.walk.next(lane)?;
         Some(match self.map {
+            map if lane == self.lane && self.whole_from.contains(&self.source) => {
+                CatchUpRequest::WholeSlots { map, from, above }
+            }
             Some(map) => CatchUpRequest::MapSlots { map, from, above },
             None => CatchUpRequest::Slots { from, above },
         })
@@ -115,7 +121,9 @@ impl Puller {
 
     pub(super) fn take_slots(&mut self, mut came: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
         self.walk.came(came.by, &mut came.slots, next);
-        self.progress.slots_came(&came.slots, self.walk.passed());
+        self.progress.slots_came(&came.slots, self.walk.passed(), came.applied);
+        // Other sources may not have tracked the changes, and would send whole slots.
+        self.recruited |= came.slots.iter().any(|slot| slot.kept != 0);
         self.held.push_back(came);
         self.recruit(now_ms);
         self.fill(now_ms);
@@ -159,8 +167,7 @@ impl Puller {
             self.source_passes = 0;
         }
         if let (Ok(()), Some(opened), false) = (&result, &self.opened, was_frozen) {
-            self.progress.pass_ends();
-            self.last = opened.applied;
+            (self.last, self.prev_epoch) = (opened.applied, opened.applied_epoch);
             self.durable = self.durable.max(Some(opened.applied));
         }
         if !self.returned(now_ms) {
@@ -176,11 +183,17 @@ impl Puller {
     fn fill_failed(&mut self, error: FillError, now_ms: u64) {
         // What was not taken has been gone through, so nobody goes on with this pass.
         self.disband();
-        if matches!(error, FillError::Malformed(_)) && self.filling_from != self.source {
+        if matches!(error, FillError::Malformed(_) | FillError::NoBase)
+            && self.filling_from != self.source
+        {
             self.barred.push(self.filling_from);
         }
         match error {
             FillError::Full => self.end(Err(CatchUpError::Full)),
+            FillError::NoBase => {
+                self.whole_from.push(self.filling_from);
+                self.fail_source(&error.to_string(), now_ms);
+            }
             FillError::Malformed(cause) => self.fail_source(cause, now_ms),
             FillError::Refused(refusal @ (Refusal::Full | Refusal::Mismatch { .. })) => {
                 self.fail_source(&refusal.to_string(), now_ms);

@@ -19,7 +19,8 @@ fn puller(sources: u128) -> Puller {
     };
     let volume = VolumeId::from_u128(1);
     let (history, generation) = (HistoryId::from_u128(2), Generation::new(4));
-    let mut puller = Puller::new(CatchUpJob { volume, history, generation, catch_up });
+    let mut puller =
+        Puller::new(CatchUpJob { volume, history, generation, catch_up }, Default::default());
     puller.start(0);
     puller
 }
@@ -37,6 +38,9 @@ fn wants(puller: &mut Puller) -> Vec<String> {
         }
         PullerAction::Ask(_, CatchUpRequest::MapSlots { map, from, above }) => {
             format!("slots of {map:?} {from} {above}")
+        }
+        PullerAction::Ask(_, CatchUpRequest::WholeSlots { from, above, .. }) => {
+            format!("whole slots {from} {above}")
         }
         PullerAction::DiskStore(DiskStoreCall::BeginPass(_)) => "plan".to_owned(),
         PullerAction::Ask(_, CatchUpRequest::Records { from }) => format!("records {from}"),
@@ -81,6 +85,7 @@ fn slots(numbers: &[u64], next: Option<u64>) -> CatchUpResponse {
         slot: SlotNo::new(*number),
         lsn: Lsn::new(15),
         mask: 0,
+        kept: 0,
         crcs: BlockCrcs::new(),
         data: smallvec::SmallVec::new(),
     };
@@ -587,4 +592,18 @@ fn whose_slots_the_disk_store_does_not_take_is_not_asked_for_a_part_again() {
     puller.filled(Err(FillError::Malformed("no")), 9);
     assert_eq!(wants(&mut puller), ["hang up", "hang up", "hang up", "connect 2"]);
     assert_eq!(puller.barred, [1]);
+}
+
+#[test]
+fn a_sink_that_cannot_complete_partial_slots_asks_for_whole_ones() {
+    let mut puller = puller(1);
+    for request in ["slots 0 10", "whole slots 0 10"] {
+        puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 0);
+        puller.answer(puller.lane, opened(18), 0);
+        puller.settled_all(Ok(Lsn::new(10)), 0);
+        assert_eq!(wants(&mut puller).last().unwrap(), request);
+        puller.answer(puller.lane, slots(&[1], None), 0);
+        puller.filled(Err(FillError::NoBase), 0);
+        puller.tick(PAUSE_MS);
+    }
 }

@@ -30,7 +30,7 @@ impl DiskStore {
             journal: &mut self.journal,
             storage: &mut self.storage,
             clock: &mut self.clock,
-            jumps: &self.peers.jumps,
+            peers: &self.peers,
             health: &self.health,
         }
     }
@@ -187,7 +187,7 @@ impl DiskStore {
             store: &self.storage.store,
             clock: &mut self.clock,
             out: &mut self.out,
-            replicas: &self.replicas,
+            replicas: &mut self.replicas,
             health: &self.health,
         }
     }

@@ -18,6 +18,7 @@
 //! Changes go through [`VolumeLog::step`], which asserts this order.
 
 use super::{
+    rebuild::changes::ChangeTracker,
     record::{LogOp, LogRecord},
     recovery::history::is_of,
     write::admit::is_well_formed,
@@ -26,7 +27,7 @@ use holdfast_types::{
     Epoch, EpochSpan, HistoryId, Lsn,
     mutant::{self, Mutant},
 };
-use holdfast_wire::{Append, Refusal, StreamSession};
+use holdfast_wire::{Append, Refusal, StreamSession, snapshot::SnapshotOp};
 use std::collections::VecDeque;
 
 /// The replication stream on which appends arrive.
@@ -102,6 +103,8 @@ pub(super) struct VolumeLog {
     /// Size at the last record.
     blocks: u64,
     applied_blocks: u64,
+    /// The blocks that records up to the floor have changed, while the replica is a source.
+    pub(super) changes: ChangeTracker,
 }
 
 /// The result of validating an [`Append`].
@@ -138,6 +141,7 @@ impl VolumeLog {
             records: VecDeque::new(),
             blocks,
             applied_blocks: blocks,
+            changes: ChangeTracker::default(),
         }
     }
 
@@ -384,7 +388,10 @@ impl VolumeLog {
             LogTransition::Start => self.known = self.known_above_cut.max(self.applied),
             LogTransition::Floor(lsn) => {
                 assert!(lsn >= self.floor && lsn <= self.appliable(), "only settled is applied");
-                self.floor = lsn;
+                let before = std::mem::replace(&mut self.floor, lsn);
+                if self.changes.is_active() {
+                    self.add_changes(before);
+                }
             }
             LogTransition::Applied(lsn) => {
                 assert!(lsn == self.applied && lsn == self.floor, "a round is applied whole");
@@ -412,6 +419,7 @@ impl VolumeLog {
             LogTransition::Begin(epoch) => {
                 assert!(epoch >= self.promised, "promises never go back");
                 (self.promised, self.stream) = (epoch, None);
+                self.changes.clear();
                 // What was committed above, and never came here, is not what comes now.
                 self.commit = self.commit.min(self.last());
             }
@@ -423,6 +431,7 @@ impl VolumeLog {
                 assert!(self.records.is_empty() && applied >= self.applied, "only forward");
                 // What a hold has kept readable is gone.
                 self.held = None;
+                self.changes.clear();
                 (self.applied, self.applied_epoch) = (applied, applied_epoch);
                 (self.floor, self.durable, self.settled) = (applied, applied, applied);
                 (self.known, self.known_above_cut) = (applied, applied);
@@ -442,6 +451,24 @@ impl VolumeLog {
         self.commit = self.commit.max(self.settled);
         self.known = self.settled;
         self.check();
+    }
+
+    /// Tracks the blocks that change after the applied LSN.
+    pub(super) fn track_changes(&mut self) {
+        self.changes.begin(self.applied);
+        self.add_changes(self.applied);
+    }
+
+    /// Adds the records between `above` and the floor to the tracker.
+    fn add_changes(&mut self, above: Lsn) {
+        let [from, to] = [above, self.floor].map(|lsn| (lsn.get() - self.applied.get()) as usize);
+        for LogRecord { op, .. } in self.records.range(from..to) {
+            match op {
+                // A revert may change any block.
+                LogOp::Snapshot(SnapshotOp::Revert { .. }) => self.changes.clear(),
+                op => op.range().into_iter().for_each(|range| self.changes.add(range)),
+            }
+        }
     }
 
     fn settle(&mut self) {

@@ -50,6 +50,8 @@ pub(super) struct Replica {
     pub(super) deleted: Option<EntryId>,
     /// Slots fetched from a source may be as new as this LSN.
     pub(super) fetched: Lsn,
+    /// A lower bound on the value of `fetched` in the last durable checkpoint.
+    pub(super) fetched_stored: Lsn,
     /// The replica's label ([`super::DiskStore::set_replica_label`]).
     pub(super) replica_label: Arc<[u8]>,
     /// The charge of its unapplied records.
@@ -87,6 +89,7 @@ impl Replica {
             closing: false,
             deleted: None,
             fetched: Lsn::ZERO,
+            fetched_stored: Lsn::ZERO,
             replica_label: Arc::default(),
             share: VolumeTotals::default(),
             held_until_ms: None,

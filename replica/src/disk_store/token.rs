@@ -30,6 +30,8 @@ pub(super) enum IoPurpose {
     Readback = 10,
     /// A write of data from such a read, identified by slot.
     ReadbackWrite = 11,
+    /// A read of the blocks that a fetched slot keeps, identified by task and slot.
+    FillRead = 12,
 }
 
 const NUMBER_BITS: u32 = 24;
@@ -54,6 +56,7 @@ pub(super) fn parts_of(token: Token) -> (IoPurpose, usize, u32) {
         9 => IoPurpose::Snapshot,
         10 => IoPurpose::Readback,
         11 => IoPurpose::ReadbackWrite,
+        12 => IoPurpose::FillRead,
         kind => unreachable!("a token of kind {kind}"),
     };
     let mask = (1 << NUMBER_BITS) - 1;

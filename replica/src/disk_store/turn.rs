@@ -84,6 +84,7 @@ impl DiskStore {
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);
         self.replicas.end_old_holds(now_ms);
+        self.peers.awaited.end_old_tracking(&mut self.replicas, now_ms);
         for id in self.creditor().holds_in_the_way() {
             self.replicas.end_hold(id);
             self.storage.space.short_share_grew();
@@ -99,6 +100,7 @@ impl DiskStore {
             IoPurpose::Snapshot => return self.snapshot_io_done(number, result),
             IoPurpose::Fresh => return self.fresh_written(number, result),
             IoPurpose::Fill => return self.fill_written(number, result),
+            IoPurpose::FillRead => return self.filler().kept_read(number, part, result),
             IoPurpose::ApplyRead => self.applier().apply_read(number, part, result),
             IoPurpose::ApplyWrite => {
                 self.applier().apply_written(number, result).map_err(ApplyFailure::Disk)
@@ -142,7 +144,7 @@ impl DiskStore {
         if let Err(error) = self.out.written(result) {
             self.fail(error);
         }
-        self.filler().fill_written(number);
+        self.filler().fill_io_done(number);
     }
 
     fn store_completion(&mut self, completion: Completion) {
@@ -323,7 +325,10 @@ impl DiskStore {
     /// Begins the checkpoint once all entries up to `entry` are durable.
     fn pass_barrier(&mut self, entry: EntryId) {
         let wal = &self.journal.wal;
-        if wal.durable() < entry || self.log_migration.is_leaving() && !wal.is_idle() {
+        if wal.durable() < entry
+            || self.log_migration.is_leaving() && !wal.is_idle()
+            || self.peers.fills.is_overwriting()
+        {
             return;
         }
         let now_ms = self.clock.now_ms();

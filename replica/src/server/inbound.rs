@@ -42,13 +42,14 @@ impl ReplicaServer {
         volume: VolumeId,
         replica: ReplicaId,
         from: NodeId,
+        protocol: u16,
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
         self.may_open(volume, replica, disk_store)?;
         let disk = disk_store.disk_id();
         self.replace_source(volume, from);
         self.may_be_source(disk)?;
-        self.add(conn, AcceptedConn::Source(SourceConn::new(volume, disk, from)));
+        self.add(conn, AcceptedConn::Source(SourceConn::new(volume, disk, from, protocol)));
         Ok(())
     }
 

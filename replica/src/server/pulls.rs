@@ -1,7 +1,9 @@
 //! Schedules a shard's catch-ups (*pulls*): at most one per replica, and a few per disk at a time.
 
 use super::{ConnId, PendingCall, PullId, PullReport, ReplicaKey, ReplicaServer, ServerOutput};
-use crate::catchup::{CatchUpJob, DiskStoreCall, Puller, PullerAction, SourceConnId};
+use crate::catchup::{
+    CatchUpJob, CatchUpProgress, DiskStoreCall, Puller, PullerAction, SourceConnId,
+};
 use crate::disk_store::{DiskStore, Event};
 use holdfast_types::{BlockRange, DiskId, Generation, Lsn, VolumeId};
 use holdfast_wire::{
@@ -13,6 +15,11 @@ use std::collections::BTreeMap;
 /// Maximum number of concurrent catch-ups per disk. The others wait in order. Each holds up to four
 /// 4 MiB replies in memory, and a few are enough to saturate a disk.
 pub(super) const PULLS_PER_DISK: usize = 4;
+/// The limit for a catch-up that continues an earlier one. It overtakes the others, because its
+/// backlog would grow back while it waited.
+const CONTINUED_PER_DISK: usize = 2 * PULLS_PER_DISK;
+/// A catch-up that is ordered within this time after another has succeeded continues that one.
+const CONTINUES_MS: u64 = 10_000;
 /// Maximum number of sources for one catch-up. No replica set has more members.
 const SOURCES_MAX: usize = 16;
 
@@ -21,6 +28,8 @@ const SOURCES_MAX: usize = 16;
 pub(super) struct Pulls {
     /// An ordered map, which keeps simulation runs deterministic.
     pulls: BTreeMap<ReplicaKey, Pull>,
+    /// The catch-ups that may be continued, and until when.
+    ended: BTreeMap<ReplicaKey, (CatchUpProgress, u64)>,
     last_number: u64,
     last_link: u64,
 }
@@ -82,7 +91,8 @@ impl ReplicaServer {
         catch_up.sources.truncate(SOURCES_MAX);
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
-        let (puller, number) = (Puller::new(job), self.pulls.last_number);
+        let (earlier, _) = self.pulls.ended.remove(&place).unwrap_or_default();
+        let (puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
         let pull = Pull { puller, number, by, links: BTreeMap::new(), runs: false };
         self.pulls.pulls.insert(place, pull);
         self.start_waiting(place.0, now_ms);
@@ -93,9 +103,11 @@ impl ReplicaServer {
         loop {
             let of_disk = self.pulls.pulls.iter().filter(|((on, _), _)| *on == disk);
             let (running, waiting): (Vec<_>, Vec<_>) = of_disk.partition(|(_, pull)| pull.runs);
-            let next = waiting.into_iter().min_by_key(|(_, pull)| pull.number);
-            let Some(place) = next.map(|(place, _)| *place) else { return };
-            if running.len() >= PULLS_PER_DISK {
+            let waiting = waiting.into_iter().map(|(place, pull)| {
+                (pull.puller.progress().began_ms.is_none(), pull.number, *place)
+            });
+            let Some((is_new, _, place)) = waiting.min() else { return };
+            if running.len() >= if is_new { PULLS_PER_DISK } else { CONTINUED_PER_DISK } {
                 return;
             }
             if let Some(pull) = self.pulls.pulls.get_mut(&place) {
@@ -133,6 +145,9 @@ impl ReplicaServer {
     fn end_pull(&mut self, place: ReplicaKey, result: Result<Lsn, CatchUpError>, now_ms: u64) {
         let Some(pull) = self.pulls.pulls.remove(&place) else { return };
         self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
+        if result.is_ok() {
+            self.pulls.ended.insert(place, (pull.puller.progress(), now_ms + CONTINUES_MS));
+        }
         self.tell(pull.by, place, pull.puller.job().catch_up.session, result);
         self.start_waiting(place.0, now_ms);
     }
@@ -151,6 +166,7 @@ impl ReplicaServer {
     }
 
     pub(super) fn tick_pulls(&mut self, now_ms: u64) {
+        self.pulls.ended.retain(|_, (_, until_ms)| now_ms < *until_ms);
         let places: Vec<ReplicaKey> = self.pulls.pulls.keys().copied().collect();
         for place in places {
             if let Some(pull) = self.pulls.pulls.get_mut(&place) {

@@ -3,10 +3,10 @@
 
 use super::{AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput};
 use crate::disk_store::{DiskStore, Event, FillPass};
-use holdfast_types::{DiskId, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Refusal,
-    catchup::{CatchUpRequest, CatchUpResponse},
+    catchup::{CatchUpRequest, CatchUpResponse, PARTIAL_SLOTS_SINCE},
 };
 
 /// Maximum number of remote replicas that one disk serves at a time. Each reply holds up to 4 MiB.
@@ -20,13 +20,24 @@ pub(super) struct SourceConn {
     pub(super) volume: VolumeId,
     pub(super) disk: DiskId,
     from: NodeId,
+    /// Whether the sink runs a release that needs whole slots and fetches until no record is left.
+    is_legacy: bool,
+    /// The LSN that the sink was told to reach.
+    settle: Lsn,
     /// Whether a request is outstanding.
     asked: bool,
 }
 
 impl SourceConn {
-    pub(super) fn new(volume: VolumeId, disk: DiskId, from: NodeId) -> Self {
-        Self { volume, disk, from, asked: false }
+    pub(super) fn new(volume: VolumeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
+        Self {
+            volume,
+            disk,
+            from,
+            is_legacy: protocol < PARTIAL_SLOTS_SINCE,
+            settle: LSN_MAX,
+            asked: false,
+        }
     }
 }
 
@@ -59,7 +70,10 @@ impl ReplicaServer {
         now_ms: u64,
     ) {
         let Some(AcceptedConn::Source(source)) = self.conns.get_mut(&conn) else { return };
-        let volume = source.volume;
+        if let CatchUpRequest::Open { settle, .. } = question {
+            source.settle = settle;
+        }
+        let SourceConn { volume, is_legacy, settle, .. } = *source;
         assert_eq!(source.disk, disk_store.disk_id(), "the connection is of another disk");
         if std::mem::replace(&mut source.asked, true) {
             return self.violation(
@@ -69,10 +83,12 @@ impl ReplicaServer {
                 now_ms,
             );
         }
-        let blocks = disk_store.volume_report(volume).map_or(0, |report| report.blocks);
+        let report = disk_store.volume_report(volume);
+        let blocks = report.as_ref().map_or(0, |report| report.blocks);
         let makes_sense = match question {
             CatchUpRequest::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
             CatchUpRequest::Slots { from, above }
+            | CatchUpRequest::WholeSlots { from, above, .. }
             | CatchUpRequest::MapSlots { from, above, .. } => {
                 above <= LSN_MAX && from.get() <= blocks.div_ceil(SLOT_BLOCKS as u64)
             }
@@ -86,15 +102,38 @@ impl ReplicaServer {
                 now_ms,
             );
         }
+        // Under constant writes, a legacy sink would never return to its engine, which has the
+        // records after `settle` once its epoch has begun.
+        if is_legacy
+            && matches!(question, CatchUpRequest::Records { from } if from > settle)
+            && let Some(report) = report
+            && report
+                .epochs
+                .last()
+                .is_some_and(|it| it.epoch == report.promised && it.first <= settle)
+        {
+            source.asked = false;
+            let (records, prev_epoch, commit) = (Vec::new(), Epoch::ZERO, Lsn::ZERO);
+            let none = CatchUpResponse::Records { records, prev_epoch, commit };
+            return self.out.push(ServerOutput::Answer(conn, none));
+        }
         let tag = self.calls.add(PendingCall::Question { conn });
         match question {
             CatchUpRequest::Open { above, settle } => {
                 disk_store.source_open(tag, volume, above, settle)
             }
-            CatchUpRequest::Slots { from, above } => {
+            CatchUpRequest::Slots { from, above } if !is_legacy => {
+                disk_store.source_changes(tag, volume, None, from, above)
+            }
+            CatchUpRequest::MapSlots { map, from, above } if !is_legacy => {
+                disk_store.source_changes(tag, volume, Some(map), from, above)
+            }
+            CatchUpRequest::Slots { from, above }
+            | CatchUpRequest::WholeSlots { map: None, from, above } => {
                 disk_store.source_slots(tag, volume, from, above)
             }
-            CatchUpRequest::MapSlots { map, from, above } => {
+            CatchUpRequest::MapSlots { map, from, above }
+            | CatchUpRequest::WholeSlots { map: Some(map), from, above } => {
                 disk_store.source_map_slots(tag, volume, FillPass { map, above }, from)
             }
             CatchUpRequest::Records { from } => disk_store.source_records(tag, volume, from),

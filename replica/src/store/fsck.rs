@@ -247,7 +247,13 @@ impl StoreChecker<'_> {
                 summary.mapped_slots += 1;
                 summary.mapped_blocks += u64::from(record.mask.count_ones());
                 let is_inherited = record.birth <= self.image.volumes.inherited_upto(index, leaf).0;
-                if self.name(id, phys, is_inherited) && self.options.deep && !is_inherited {
+                // An interrupted catch-up may have overwritten blocks that it will write again.
+                let is_exact = summary.fetched <= summary.applied.max(lsn);
+                if self.name(id, phys, is_inherited)
+                    && self.options.deep
+                    && !is_inherited
+                    && is_exact
+                {
                     self.blocks(disk, (id, family), slot, &record, phys)?;
                 }
             }

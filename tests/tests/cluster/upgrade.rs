@@ -104,10 +104,7 @@ fn run(setup: Setup, steps: &[Step]) {
     cluster.create_volume(&["--size", &BYTES.to_string()]).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        // The previous release is a debug build. Under TLS, its replicas cannot catch up with a
-        // client that never pauses.
-        let rest = Duration::from_millis(100);
-        let client = Client::new(Load { moves: true, rest, ..Load::default() });
+        let client = Client::new(Load { moves: true, ..Load::default() });
         for &(what, step) in steps {
             println!("{what}");
             client.serve(cluster.target(0));
@@ -157,7 +154,8 @@ const THERE_AND_BACK: &[Step] = &[
         assert_eq!(level(cluster, 0), 2);
     }),
     ("downgrade every node", |cluster| {
-        (0..3).for_each(|node| replace(cluster, node, Release::Previous));
+        // The engine's node goes last, as docs/upgrading.md says. It is the source of the others.
+        (0..3).rev().for_each(|node| replace(cluster, node, Release::Previous));
         (0..3).for_each(|node| wait_follows(cluster, node, "upgraded"));
     }),
     ("upgrade node1 and node2 again", |cluster| {

@@ -32,13 +32,13 @@ pub struct ScrubStatus {
 /// The progress of a replica's rebuild.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FillStatus {
-    /// The percentage of the volume that has been processed.
+    /// The estimated percentage that is done, counting the writes that arrive in the meantime.
     pub percent: u8,
     /// Bytes copied so far.
     pub copied_bytes: u64,
     /// The average rate since the rebuild started.
     pub bytes_per_s: u64,
-    /// The estimated seconds remaining; absent while there is no estimate.
+    /// The estimated seconds remaining; absent without an estimate, or if the replica is `slow`.
     pub left_s: Option<u64>,
 }
 

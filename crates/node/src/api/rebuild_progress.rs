@@ -17,24 +17,29 @@ pub(super) async fn add(member: &NodeContext, volume: &Volume, replicas: &mut [R
             continue;
         }
         replica.fill = member.rebuild_progress(copy.node, volume.id).await.and_then(to_api);
+        if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == "slow") {
+            // It does not gain on the writes.
+            fill.left_s = None;
+        }
     }
 }
 
 /// Without an engine that serves clients, nobody but its node knows.
 fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
-    matches!(replica.state.as_str(), "catching-up" | "idle")
+    matches!(replica.state.as_str(), "catching-up" | "slow" | "idle")
 }
 
 /// None while records are all that is needed: that takes a moment.
 pub(super) fn to_api(fill: RebuildReport) -> Option<FillStatus> {
-    let RebuildReport { slots_done: passed, slots_total: of, bytes, elapsed_ms: for_ms } = fill;
-    let percent = passed.min(of).saturating_mul(100).checked_div(of)?;
-    let left_ms = for_ms.saturating_mul(of.saturating_sub(passed)).checked_div(passed);
+    let RebuildReport { work_done: passed, work_total: of, bytes, elapsed_ms: for_ms } = fill;
+    let percent = passed.saturating_mul(100).checked_div(of)?.min(99);
+    // Releases before 0.6 report all work as done after their first pass.
+    let left = (0 < passed && passed < of).then(|| (of - passed) as f64 / passed as f64);
     Some(FillStatus {
         percent: percent as u8,
         copied_bytes: bytes,
         bytes_per_s: bytes.saturating_mul(1000) / for_ms.max(1),
-        left_s: left_ms.map(|ms| ms.div_ceil(1000)),
+        left_s: left.map(|part| (for_ms as f64 * part / 1000.0).ceil() as u64),
     })
 }
 
@@ -45,14 +50,14 @@ mod tests {
     #[test]
     fn what_is_left_is_as_fast_as_what_was_done() {
         let fill =
-            RebuildReport { slots_done: 250, slots_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
+            RebuildReport { work_done: 250, work_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
         let (copied_bytes, bytes_per_s) = (64 << 20, 32 << 20);
         let expected = FillStatus { percent: 25, copied_bytes, bytes_per_s, left_s: Some(6) };
         assert_eq!(to_api(fill), Some(expected));
-        let begun = RebuildReport { slots_done: 0, slots_total: 1000, bytes: 0, elapsed_ms: 0 };
+        let begun = RebuildReport { work_done: 0, work_total: 1000, bytes: 0, elapsed_ms: 0 };
         assert_eq!(to_api(begun), Some(FillStatus::default()));
-        assert_eq!(to_api(RebuildReport { slots_total: 0, ..begun }), None);
-        let done = to_api(RebuildReport { slots_done: 1000, ..fill }).unwrap();
-        assert_eq!((done.percent, done.left_s), (100, Some(0)));
+        assert_eq!(to_api(RebuildReport { work_total: 0, ..begun }), None);
+        let done = to_api(RebuildReport { work_done: 1000, ..fill }).unwrap();
+        assert_eq!((done.percent, done.left_s), (99, None));
     }
 }

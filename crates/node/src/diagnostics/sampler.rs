@@ -129,7 +129,11 @@ impl Diagnostics {
             shards: end.shards.iter().enumerate().map(shard).collect(),
             volumes: volumes.into_iter().map(volume).collect(),
             disks: end.status.disks.iter().map(disk).collect(),
-            rebuilds: catch_ups.iter().filter(|it| it.progress.of > 0).map(rebuild).collect(),
+            rebuilds: catch_ups
+                .iter()
+                .filter(|it| it.progress.expected_bytes > 0)
+                .map(rebuild)
+                .collect(),
         };
         *last = Some((end, sample.clone()));
         Ok(sample)
@@ -141,11 +145,6 @@ async fn read(cluster: &Cluster) -> Result<(Reading, Vec<VolumeLoad>), ShardGone
 }
 
 fn rebuild(catch_up: &CatchUpStatus) -> RebuildSample {
-    let progress = RebuildReport {
-        slots_done: catch_up.progress.passed,
-        slots_total: catch_up.progress.of,
-        bytes: catch_up.progress.bytes,
-        elapsed_ms: catch_up.for_ms,
-    };
+    let progress = RebuildReport::from(catch_up);
     RebuildSample { volume: catch_up.volume, source: catch_up.source, progress }
 }

@@ -174,7 +174,7 @@ impl MetricSources {
             "Rebuild progress of the replica on this node, from 0 to 1.",
         );
         for fill in &self.shard.catch_ups {
-            let done = filled(fill.progress.passed, fill.progress.of);
+            let done = filled(fill.progress.bytes, fill.progress.expected_bytes);
             family.add(&[("volume", &self.volume(fill.volume))], done);
         }
         let mut family = page.family(

@@ -196,8 +196,8 @@ fn responses() -> Vec<PeerResponse> {
         }),
         PeerResponse::Events(vec![LocalEvent { number: 1, at_ms: 2, what: "a".into() }]),
         PeerResponse::RebuildProgress(Some(RebuildReport {
-            slots_done: 1,
-            slots_total: 2,
+            work_done: 1,
+            work_total: 2,
             bytes: 3,
             elapsed_ms: 4,
         })),
@@ -257,7 +257,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 6] {
         write_us: 6,
         errors: 7,
     };
-    let progress = RebuildReport { slots_done: 1, slots_total: 2, bytes: 3, elapsed_ms: 4 };
+    let progress = RebuildReport { work_done: 1, work_total: 2, bytes: 3, elapsed_ms: 4 };
     let load = LoadSample {
         interval_us: 9,
         shards: vec![ShardSample { cpu: Some(cpu), engines: 3, disks: 4 }],

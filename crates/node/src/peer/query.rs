@@ -10,6 +10,7 @@ use super::{
 };
 use crate::storage::space::SpaceReport;
 use bytes::{Buf, Bytes};
+use holdfast_engine::runtime::CatchUpStatus;
 use holdfast_meta::{FeatureLevel, LabelReport};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{
@@ -316,14 +317,21 @@ pub(crate) struct ReplicaReport {
 /// How far a replica on that node is that is being filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RebuildReport {
-    /// Slots of the volume that were gone through.
-    pub(crate) slots_done: u64,
-    /// So many has the volume; none while records are all that is needed.
-    pub(crate) slots_total: u64,
+    /// The work that is done, in bytes. Releases before 0.6 count slots.
+    pub(crate) work_done: u64,
+    /// The estimate of all work in the same unit, or zero while only records are needed.
+    pub(crate) work_total: u64,
     /// What was copied.
     pub(crate) bytes: u64,
     /// For how long.
     pub(crate) elapsed_ms: u64,
+}
+
+impl From<&CatchUpStatus> for RebuildReport {
+    fn from(CatchUpStatus { progress, for_ms, .. }: &CatchUpStatus) -> Self {
+        let (bytes, work_total) = (progress.bytes, progress.expected_bytes);
+        Self { work_done: bytes, work_total, bytes, elapsed_ms: *for_ms }
+    }
 }
 
 /// What there is of a volume in one replica on that node.

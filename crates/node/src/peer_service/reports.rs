@@ -17,7 +17,7 @@ use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus,
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
 use holdfast_reconcile::label_report;
-use holdfast_replica::{CatchUpProgress, ReadError, SlotDigest, VolumeReport};
+use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
 use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
 use std::{collections::BTreeMap, sync::PoisonError};
 
@@ -168,10 +168,7 @@ async fn rebuild_progress(
 ) -> Result<Option<RebuildReport>, AnswerError> {
     let shard = member.shard.status_of(vec![volume]).await?;
     let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == volume);
-    Ok(found.map(|catch_up| {
-        let CatchUpProgress { passed, of, bytes, .. } = catch_up.progress;
-        RebuildReport { slots_done: passed, slots_total: of, bytes, elapsed_ms: catch_up.for_ms }
-    }))
+    Ok(found.map(RebuildReport::from))
 }
 
 async fn surviving_state(

@@ -370,6 +370,27 @@ pub const HUNTS: &[MutantCase] = &[
         breaks: I7AppliedIsCommitted,
     },
     MutantCase {
+        mutant: Mutant::ChangedBlocksForgotten,
+        what: "a catch-up source omits the blocks that changed before its latest catch-up began",
+        places: &["replica/src/disk_store/rebuild/changes.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I7AppliedIsCommitted,
+    },
+    MutantCase {
+        mutant: Mutant::SharedSlotPatched,
+        what: "a catch-up writes changed blocks into a slot that a snapshot shares",
+        places: &["replica/src/disk_store/rebuild/patch.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I9NoSilentCorruption,
+    },
+    MutantCase {
+        mutant: Mutant::PatchedBeforeMarked,
+        what: "a catch-up overwrites blocks before the replica is durably marked as incomplete",
+        places: &["replica/src/disk_store/rebuild/patch.rs"],
+        scenario: Scenario::Cluster,
+        breaks: I7AppliedIsCommitted,
+    },
+    MutantCase {
         mutant: Mutant::RelayAnswersForEngine,
         what: "a relay acknowledges writes itself when it loses the connection to the engine's node",
         places: &["frontend/src/relay/core.rs"],

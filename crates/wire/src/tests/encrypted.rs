@@ -20,6 +20,7 @@ pub(super) fn samples(fence: Fence) -> Vec<Frame> {
     let op = RecordOp::Write { range: two, data: data.clone(), crcs: crcs.clone() };
     let slot = |mask, crcs, data: Vec<Buf>| SlotCopy {
         slot: SlotNo::new(u64::from(mask)),
+        kept: 0,
         lsn: at,
         mask,
         crcs,

@@ -3,6 +3,7 @@
 
 mod attach;
 mod catchup;
+mod convergence;
 mod history;
 mod lease;
 mod max_wait;

@@ -242,6 +242,7 @@ impl ApplyPacer<'_> {
     /// Whether any caller is waiting for a pass to complete.
     fn is_apply_pass_awaited(&self) -> bool {
         self.peers.jumps.is_due()
+            || self.peers.fills.await_checkpoint()
             || self.peers.passes.await_checkpoint()
             || self.snapshots.await_apply_pass(self.replicas)
             || !self.controls.resets.is_empty()

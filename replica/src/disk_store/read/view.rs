@@ -20,7 +20,9 @@ pub(crate) struct SlotItem {
     pub(crate) slot: SlotNo,
     pub(crate) lsn: Lsn,
     pub(crate) mask: BlockMask,
-    /// The authentication metadata of the present blocks.
+    /// The present blocks that are not handed out.
+    pub(crate) kept: BlockMask,
+    /// The authentication metadata of the blocks in `mask`.
     pub(crate) auth: BlockAuths,
 }
 
@@ -28,6 +30,7 @@ pub(crate) struct SlotItem {
 pub(crate) struct SlotView {
     pub(crate) lsn: Lsn,
     mask: BlockMask,
+    kept: BlockMask,
     /// Place and checksum of each present block.
     at: [(FileId, u64, u32); SLOT_BLOCKS],
     auth: BlockAuths,
@@ -38,9 +41,17 @@ impl SlotView {
         Self {
             lsn: Lsn::ZERO,
             mask: 0,
+            kept: 0,
             at: [(FileId(0), 0, 0); SLOT_BLOCKS],
             auth: BlockAuths::NONE,
         }
+    }
+
+    /// Leaves out the blocks that are not `wanted`.
+    pub(crate) fn narrow(&mut self, wanted: BlockMask) {
+        let stamps = bits(self.mask).zip(self.auth.iter());
+        self.auth = stamps.filter(|(i, _)| wanted & 1 << i != 0).map(|(_, stamp)| *stamp).collect();
+        (self.mask, self.kept) = (self.mask & wanted, self.mask & !wanted);
     }
 
     /// Converts the view to a reply item, and adds its blocks to the read list.
@@ -50,7 +61,7 @@ impl SlotView {
             let block = slot.first_block().get() + i as u64;
             add_block(runs, number, block, (file, offset), crc);
         }
-        SlotItem { slot, lsn: self.lsn, mask: self.mask, auth: self.auth.clone() }
+        SlotItem { slot, lsn: self.lsn, mask: self.mask, kept: self.kept, auth: self.auth.clone() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

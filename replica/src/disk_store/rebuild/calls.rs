@@ -44,6 +44,9 @@ pub enum FillError {
     /// The source's reply is invalid.
     #[error("invalid reply from the catch-up source: {0}")]
     Malformed(&'static str),
+    /// The source omitted blocks that are missing or unreadable here.
+    #[error("the replica needs whole slots")]
+    NoBase,
     /// A page of the replica's own map cannot be read.
     #[error("the replica's map cannot be read: {0}")]
     Map(#[from] ReadError),
@@ -70,12 +73,28 @@ impl DiskStore {
     /// `above`, including discarded ones. Answered by
     /// [`Event::SourceSlots`](crate::disk_store::Event::SourceSlots).
     pub fn source_slots(&mut self, tag: Tag, volume: VolumeId, from: SlotNo, above: Lsn) {
-        self.copier().take_source_slots(tag, volume, None, from, above);
+        self.copier().take_source_slots(tag, volume, None, from, above, false);
     }
 
     /// Like [`Self::source_slots`], for a pass from [`Self::begin_pass`].
     pub fn source_map_slots(&mut self, tag: Tag, volume: VolumeId, pass: FillPass, from: SlotNo) {
-        self.copier().take_source_slots(tag, volume, Some(pass.map), from, pass.above);
+        self.copier().take_source_slots(tag, volume, Some(pass.map), from, pass.above, false);
+    }
+
+    /// Like [`Self::source_slots`] or, with a `map`, [`Self::source_map_slots`], but omits the
+    /// blocks that are known not to have changed since `above`.
+    pub fn source_changes(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        map: Option<SourceMap>,
+        from: SlotNo,
+        above: Lsn,
+    ) {
+        if let Some(at) = self.replicas.number(volume) {
+            self.peers.awaited.keep_tracking(at, self.clock.now_ms());
+        }
+        self.copier().take_source_slots(tag, volume, map, from, above, true);
     }
 
     /// On the sink, prepares for the next map that it lacks, if `opened` lists any maps. Call this

@@ -1,6 +1,6 @@
 //! The sink side of a catch-up, which stores the slots fetched from a source.
 //!
-//! Fetched slots bypass the WAL, so nothing is overwritten in place. Each slot's data is written to
+//! Fetched slots bypass the WAL. Except for a partial one (`patch`), each slot's data is written to
 //! a *fresh* physical slot, and the map record is then switched to it. The next checkpoint makes
 //! the new slot durable and frees the old one. That checkpoint also stores the source's applied LSN
 //! (*fetched*), so after a crash the store knows how far ahead of its own log some slots may be.
@@ -18,25 +18,24 @@ use crate::disk_store::{
     clock::TickClock,
     health::DiskStoreHealth,
     output::OutputQueues,
-    read::block_auth::SlotAuth,
-    read::find::bits,
     read::waiters::Waiter,
     rebuild::calls::FillError,
-    rebuild::jump::{Jumps, LSN_MAX},
+    rebuild::jump::Jumps,
     rebuild::pass::{FillTarget, Passes},
+    rebuild::patch::base_of,
+    rebuild::slot_copy::{auth_of, fault_of, record_of},
     replica::VolIx,
     replicas::ReplicaTable,
     sharing::background::{BackgroundPacer, Grant},
     storage::{RESERVE_CHECKPOINTS, Storage},
-    token::{IoPurpose, token},
 };
-use crate::store::{MAP_SLOTS_MAX, MapId, MapLookup, MapRecord, PhysSlot};
-use holdfast_io::{Buf, DiskError, Op};
+use crate::store::{MapId, MapLookup, PhysSlot};
+use holdfast_io::DiskError;
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId, bound_crc,
+    BLOCK_BYTES, Lsn, SLOT_BYTES, SlotNo, VolumeId,
     mutant::{self, Mutant},
 };
-use holdfast_wire::{BlockAuth, Refusal, catchup::SlotCopy};
+use holdfast_wire::{Refusal, catchup::SlotCopy};
 use slab::Slab;
 
 /// Maximum number of calls in progress. Each holds one reply from a source, up to 4 MiB.
@@ -44,21 +43,25 @@ const FILLS_MAX: usize = 16;
 /// Maximum number of slots in one call. A source examines at most 4096 per reply.
 const FILL_SLOTS_MAX: usize = 8192;
 
+/// A call starts no further slot with this many operations in flight, whose reads take up to 16 MiB.
+const IN_FLIGHT_MAX: u32 = 256;
+
 /// A call of [`DiskStore::fill`](crate::disk_store::DiskStore::fill).
 #[derive(Debug)]
-struct FillTask {
+pub(super) struct FillTask {
     tag: Tag,
-    volume: VolIx,
+    pub(super) volume: VolIx,
     target: FillTarget,
     /// The source's applied LSN.
-    applied: Lsn,
-    slots: Vec<SlotCopy>,
+    pub(super) applied: Lsn,
+    pub(super) slots: Vec<SlotCopy>,
+    has_patches: bool,
     /// The plans made so far, for a prefix of `slots`.
-    plans: Vec<SlotFillPlan>,
+    pub(super) plans: Vec<SlotFillPlan>,
     /// Number of plans that have been applied to the map.
     turned: usize,
-    /// Number of writes in flight. Planning and map updates pause until they complete.
-    writes: u32,
+    /// Number of disk operations in flight. Planning and map updates pause until they complete.
+    pub(super) in_flight: u32,
     /// When the next writes may start, and how many bytes they may have.
     grant: Grant,
     /// Waits for a map leaf.
@@ -67,24 +70,28 @@ struct FillTask {
     is_short: bool,
     /// Number of checkpoints since the task last made progress.
     checkpoints: u8,
-    failed: Option<FillError>,
+    pub(super) failed: Option<FillError>,
 }
 
 /// What to do with one fetched slot.
 #[derive(Clone, Copy, Debug)]
-enum SlotFillPlan {
+pub(super) enum SlotFillPlan {
     /// The local slot is already as new.
     Keep,
     Tombstone,
     Move(PhysSlot),
+    /// The mapped slot is overwritten in place.
+    Patch(PhysSlot),
 }
 
 /// The calls in progress that store fetched slots.
 #[derive(Debug, Default)]
 pub(crate) struct Fills {
-    tasks: Slab<FillTask>,
+    pub(super) tasks: Slab<FillTask>,
     /// A map has changed since the last checkpoint began.
     unsaved: bool,
+    /// A patch waits for the next checkpoint.
+    awaits_checkpoint: bool,
 }
 
 impl Fills {
@@ -102,6 +109,28 @@ impl Fills {
         self.tasks.iter().any(|(_, task)| task.volume == at)
     }
 
+    /// Whether a call of this volume has patches.
+    pub(crate) fn is_patching(&self, at: VolIx) -> bool {
+        !self.is_empty() && self.tasks.iter().any(|(_, task)| task.volume == at && task.has_patches)
+    }
+
+    /// Whether a mapped slot is being overwritten. No checkpoint may begin then, because it could
+    /// release the slot of a deleted replica for reuse.
+    pub(crate) fn is_overwriting(&self) -> bool {
+        let is_patch = |plan: &SlotFillPlan| matches!(plan, SlotFillPlan::Patch(_));
+        self.tasks
+            .iter()
+            .any(|(_, it)| it.in_flight > 0 && it.plans[it.turned..].iter().any(is_patch))
+    }
+
+    pub(super) fn request_checkpoint(&mut self) {
+        self.awaits_checkpoint = true;
+    }
+
+    pub(crate) fn await_checkpoint(&self) -> bool {
+        self.awaits_checkpoint
+    }
+
     /// Whether a checkpoint would save what was fetched.
     pub(crate) fn are_unsaved(&self) -> bool {
         self.unsaved
@@ -113,7 +142,7 @@ impl Fills {
 
     /// Records that the checkpoint now starting includes all fetched slots.
     pub(crate) fn saved(&mut self) {
-        self.unsaved = false;
+        (self.unsaved, self.awaits_checkpoint) = (false, false);
     }
 }
 
@@ -133,7 +162,9 @@ pub(crate) struct FillHandler<'a> {
 
 impl FillHandler<'_> {
     pub(crate) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
+        let has_patches = slots.iter().any(|copy| copy.kept != 0);
         let taken = self.may_fill(id).and_then(|at| {
+            self.check_exclusive(at, has_patches)?;
             match slots
                 .iter()
                 .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(at)))
@@ -159,8 +190,9 @@ impl FillHandler<'_> {
             applied,
             plans: Vec::with_capacity(slots.len()),
             slots,
+            has_patches,
             turned: 0,
-            writes: 0,
+            in_flight: 0,
             grant: Grant::default(),
             on_leaf: false,
             is_short: false,
@@ -194,6 +226,13 @@ impl FillHandler<'_> {
         for number in 0..self.fills.tasks.capacity() {
             let Some(task) = self.fills.tasks.get_mut(number) else { continue };
             task.checkpoints = task.checkpoints.saturating_add(u8::from(checkpointed));
+            // The fetched LSN is never raised during a checkpoint, and only by this call since.
+            if checkpointed
+                && task.has_patches
+                && let Some(volume) = self.replicas.get_mut(task.volume)
+            {
+                volume.fetched_stored = volume.fetched;
+            }
             if !task.on_leaf {
                 self.advance_fill(number);
             }
@@ -221,12 +260,12 @@ impl FillHandler<'_> {
         }
     }
 
-    /// Records that a write has completed. The caller has already handled any error.
-    pub(crate) fn fill_written(&mut self, number: usize) {
+    /// Records that an operation has completed. The caller has already handled any error.
+    pub(crate) fn fill_io_done(&mut self, number: usize) {
         let Some(task) = self.fills.tasks.get_mut(number) else {
-            unreachable!("a write without a task ended")
+            unreachable!("an operation without a task ended")
         };
-        task.writes -= 1;
+        task.in_flight -= 1;
         self.advance_fill(number);
     }
 
@@ -243,7 +282,7 @@ impl FillHandler<'_> {
             }
         }
         let mut missing = None;
-        while task.failed.is_none() && task.writes == 0 && missing.is_none() {
+        while task.failed.is_none() && task.in_flight == 0 && missing.is_none() {
             let before = (task.plans.len(), task.turned);
             missing = match task.turned == task.plans.len() {
                 true => self.allocate_slots(number, &mut task),
@@ -255,7 +294,7 @@ impl FillHandler<'_> {
             task.checkpoints = 0;
         }
         let done = task.failed.is_some() || task.turned == task.slots.len();
-        if done && task.writes == 0 {
+        if done && task.in_flight == 0 {
             return self.end_fill(task);
         }
         let map = task.target.map;
@@ -293,20 +332,34 @@ impl FillHandler<'_> {
         }
         while let Some(copy) = task.slots.get(task.plans.len())
             && task.grant.bytes > 0
+            && task.in_flight < IN_FLIGHT_MAX
             && self.pacer.is_due(task.grant)
         {
             let here = match self.storage.store.lookup(task.target.map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
                 MapLookup::Absent => None,
-                MapLookup::Record(map) => Some(map.lsn),
+                MapLookup::Record(map) => Some(map),
             };
-            if here.max(Some(self.storage.store.parent_lsn(task.target.map))) >= Some(copy.lsn) {
+            if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(task.target.map)))
+                >= Some(copy.lsn)
+            {
                 task.plans.push(SlotFillPlan::Keep);
+                continue;
+            }
+            let base = base_of(copy, here).map_err(|error| task.failed = Some(error)).ok()?;
+            if let Some((base, here)) = base.zip(here)
+                && self.fits_in_place(task.target.map, copy, here)
+            {
+                if !self.prepare_overwrite(task, copy.lsn) {
+                    return None;
+                }
+                task.in_flight += self.write_blocks(number, base, copy.mask, &copy.data);
+                task.plans.push(SlotFillPlan::Patch(base));
                 continue;
             }
             // A tombstone too may need a map page of its own.
             let has_space = self.storage.available() > 0 || here.is_some();
-            let plan = match copy.mask {
+            let plan = match copy.mask | copy.kept {
                 0 => has_space.then_some(SlotFillPlan::Tombstone),
                 _ if self.storage.available() > 0 => {
                     self.storage.store.alloc_run(1).map(|run| SlotFillPlan::Move(run.start))
@@ -326,7 +379,13 @@ impl FillHandler<'_> {
                 return None;
             };
             if let SlotFillPlan::Move(place) = plan {
-                task.writes += self.write_copy(number, place, copy);
+                task.in_flight += match base {
+                    Some(base) => {
+                        self.read_kept(number, task.plans.len(), base, copy.kept);
+                        1
+                    }
+                    None => self.write_blocks(number, place, copy.mask, &copy.data),
+                };
                 task.grant.bytes = task.grant.bytes.saturating_sub(copy.crcs.len() * BLOCK_BYTES);
             }
             task.plans.push(plan);
@@ -343,30 +402,6 @@ impl FillHandler<'_> {
             true => self.pacer.grant(bytes),
             false => Grant { start_ms: 0, bytes },
         }
-    }
-
-    /// Starts writing a slot's blocks, and returns the number of writes.
-    fn write_copy(&mut self, number: usize, place: PhysSlot, copy: &SlotCopy) -> u32 {
-        let (file, base) = self.storage.store.location(place);
-        let mut left = BufCursor { bufs: &copy.data, at: 0 };
-        let mut writes = 0;
-        let mut i = 0;
-        while i < SLOT_BLOCKS {
-            let blocks = (i..SLOT_BLOCKS).take_while(|i| copy.mask & (1 << i) != 0).count();
-            if blocks == 0 {
-                i += 1;
-                continue;
-            }
-            let bufs = left.take(blocks * BLOCK_BYTES);
-            let offset = base + (i * BLOCK_BYTES) as u64;
-            self.out.ops.push(
-                token(IoPurpose::Fill, number, 0),
-                Op::Write { file, offset, bufs, durable: false },
-            );
-            writes += 1;
-            i += blocks;
-        }
-        writes
     }
 
     /// Switches map records to the written slots, for as long as the map may be changed.
@@ -391,27 +426,30 @@ impl FillHandler<'_> {
                     continue;
                 }
                 SlotFillPlan::Tombstone => None,
-                SlotFillPlan::Move(place) => Some(place),
+                SlotFillPlan::Move(place) | SlotFillPlan::Patch(place) => Some(place),
             };
             let here = match self.storage.store.lookup(map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
                 MapLookup::Absent => None,
                 MapLookup::Record(map) => Some(map),
             };
+            // The replica may have lost its map in the meantime.
+            base_of(copy, here).map_err(|error| task.failed = Some(error)).ok()?;
             task.turned += 1;
             if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(map)))
                 >= Some(copy.lsn)
             {
                 // What was applied meanwhile is as new.
-                if let Some(place) = place {
+                if let SlotFillPlan::Move(place) = plan {
                     self.storage.store.free_unused(place);
                 }
                 continue;
             }
-            let record = record_of(self.storage.store.family(map), copy, place);
+            let record = record_of(self.storage.store.family(map), copy, here, place);
             self.storage.store.update(map, copy.slot, Some(record));
             if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
-                self.storage.store.set_auth(map, copy.slot, &auth_of(copy));
+                let auth = auth_of(copy, self.storage.store.auth(map, copy.slot));
+                self.storage.store.set_auth(map, copy.slot, &auth);
             }
             self.fills.unsaved = true;
             if volume.pass.note_staged(task.applied) {
@@ -423,67 +461,5 @@ impl FillHandler<'_> {
             self.storage.space.settle(self.replicas, at, slot, place.is_some());
         }
         None
-    }
-}
-
-fn record_of(volume: VolumeId, copy: &SlotCopy, phys: Option<PhysSlot>) -> MapRecord {
-    let mut crcs = [0; SLOT_BLOCKS];
-    let present = (0..SLOT_BLOCKS).filter(|i| copy.mask & (1 << i) != 0);
-    for (i, crc) in present.zip(&copy.crcs) {
-        let block = BlockNo::new(copy.slot.first_block().get() + i as u64);
-        crcs[i] = bound_crc(*crc, volume, block);
-    }
-    MapRecord { phys, lsn: copy.lsn, birth: copy.lsn, mask: copy.mask, crcs }
-}
-
-fn auth_of(copy: &SlotCopy) -> SlotAuth {
-    let mut stamps = [BlockAuth::HOLE; SLOT_BLOCKS];
-    for (i, stamp) in bits(copy.mask).zip(copy.crcs.auth().iter()) {
-        stamps[i] = *stamp;
-    }
-    stamps
-}
-
-/// Validates a slot from a source, and describes the problem if there is one.
-fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option<&'static str> {
-    let blocks = copy.mask.count_ones() as usize;
-    let bytes: usize = copy.data.iter().map(|data| data.len()).sum();
-    let whole = copy.data.iter().all(|data| data.len().is_multiple_of(BLOCK_BYTES));
-    let SlotCopy { slot, lsn, crcs, .. } = copy;
-    let faults = [
-        (slot.get() >= MAP_SLOTS_MAX, "a slot number beyond the maximum volume size"),
-        (applied > LSN_MAX, "an applied LSN beyond the maximum"),
-        (*lsn == Lsn::ZERO || *lsn > applied, "a slot that is newer than its source"),
-        (crcs.len() != blocks, "the number of checksums differs from the number of blocks"),
-        (!crcs.suit(encrypted), "block authentication metadata that does not match the volume"),
-        (
-            bytes != blocks * BLOCK_BYTES || !whole,
-            "the data does not match the blocks marked present",
-        ),
-    ];
-    faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
-}
-
-/// Takes data off the front of a list of buffers.
-struct BufCursor<'a> {
-    bufs: &'a [Buf],
-    /// Bytes of the first that are taken.
-    at: usize,
-}
-
-impl BufCursor<'_> {
-    fn take(&mut self, mut bytes: usize) -> Vec<Buf> {
-        let mut taken = Vec::new();
-        while bytes > 0
-            && let Some((first, rest)) = self.bufs.split_first()
-        {
-            let count = bytes.min(first.len() - self.at);
-            taken.push(first.slice(self.at..self.at + count));
-            (bytes, self.at) = (bytes - count, self.at + count);
-            if self.at == first.len() {
-                (self.bufs, self.at) = (rest, 0);
-            }
-        }
-        taken
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct SlotsTask {
     /// The highest LSN of the states that were read. No slot is newer.
     pub(crate) newest: Lsn,
     above: Lsn,
+    /// Whether the sink accepts partial slots, and the changes since `above` were tracked.
+    is_partial: bool,
     from: SlotNo,
     /// The slot to resume from, or `None` at the end.
     next: Option<SlotNo>,
@@ -49,7 +51,8 @@ impl SlotsTask {
     /// Whether the request may be paced. A pass over what clients have written meanwhile may not,
     /// because it must be faster than they are.
     pub(crate) fn is_bulk(&self) -> bool {
-        self.above == Lsn::ZERO || matches!(self.wanted, Some(SourceMap::Frozen(_)))
+        self.above == Lsn::ZERO
+            || !self.is_partial && matches!(self.wanted, Some(SourceMap::Frozen(_)))
     }
 
     pub(crate) fn rewind(&mut self) {
@@ -61,11 +64,12 @@ impl SlotsTask {
     pub(crate) fn take_answer(&mut self, runs: Vec<CopyRun>) -> (Vec<SlotCopy>, Option<SlotNo>) {
         let mut runs = runs.into_iter().peekable();
         let copies = self.items.drain(..).zip(0..).map(|(item, number)| {
-            let SlotItem { slot, lsn, mask, auth: stamps } = item;
+            let SlotItem { slot, lsn, mask, kept, auth: stamps } = item;
             let mut copy = SlotCopy {
                 slot,
                 lsn,
                 mask,
+                kept,
                 crcs: BlockCrcs::new().with_auth(stamps),
                 data: smallvec::SmallVec::new(),
             };
@@ -171,6 +175,7 @@ impl Copier<'_> {
         wanted: Option<SourceMap>,
         from: SlotNo,
         above: Lsn,
+        accepts_partial: bool,
     ) {
         match self.replicas.may_show(self.health, id) {
             Err(refusal) => {
@@ -178,11 +183,13 @@ impl Copier<'_> {
             }
             Ok(at) => {
                 let (next, items) = (Some(from), Vec::new());
+                let changes = self.replicas.get(at).and_then(|it| it.log.changes.since(above));
                 let task = SlotsTask {
                     wanted,
                     map: id.into(),
                     newest: Lsn::ZERO,
                     above,
+                    is_partial: accepts_partial && changes.is_some(),
                     from,
                     next,
                     looked: 0,
@@ -232,8 +239,13 @@ impl Copier<'_> {
         let (map, lsn) = self.map_to_serve(at, slots)?;
         (slots.map, slots.newest) = (map, slots.newest.max(lsn));
         let known = self.storage.store.generation_at(map, slots.above);
+        let volume = self.replicas.get(at).filter(|it| slots.is_partial && lsn <= it.log.floor());
+        let changes = volume.and_then(|it| it.log.changes.since(slots.above));
         while let Some(from) = slots.next {
-            slots.next = self.storage.store.next_leaf_after(map, from, known);
+            slots.next = match changes {
+                Some(changes) => changes.next_slot(from),
+                None => self.storage.store.next_leaf_after(map, from, known),
+            };
             let Some(slot) = slots.next else { break };
             if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > bytes_max {
                 break;
@@ -245,7 +257,10 @@ impl Copier<'_> {
             match view {
                 Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
                 Err(ViewError::Miss) => return Ok(Some(slot)),
-                Ok(Some(view)) if view.lsn > slots.above => {
+                Ok(Some(mut view)) if view.lsn > slots.above => {
+                    if let Some(changes) = changes {
+                        view.narrow(changes.blocks(slot));
+                    }
                     let item = view.item(slot, slots.items.len() as u32, runs);
                     bytes += item.mask.count_ones() as usize * BLOCK_BYTES;
                     slots.items.push(item);

@@ -2,7 +2,7 @@
 
 use crate::disk_store::{
     rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps, rebuild::pass::Passes,
-    rebuild::waiters::ApplyWaiters,
+    rebuild::waiters::ApplyWaiters, replica::VolIx,
 };
 
 /// All catch-up and comparison work in progress on one disk.
@@ -26,6 +26,12 @@ impl PeerTasks {
             passes: Passes::default(),
             awaited: ApplyWaiters::default(),
         }
+    }
+
+    /// Whether a replica must refuse records, because its log is about to continue elsewhere or
+    /// applying them would race with a patch.
+    pub(crate) fn excludes_records(&self, at: VolIx) -> bool {
+        self.jumps.is_jumping(at) || self.fills.is_patching(at)
     }
 
     /// Whether a local replica is storing fetched slots.

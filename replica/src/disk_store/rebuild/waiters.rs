@@ -8,10 +8,15 @@ use crate::disk_store::{
 use crate::store::SlotStore;
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Refusal, catchup::SourceState};
+use std::collections::BTreeMap;
 
 /// Maximum number of waiting source calls. The oldest is rejected first, since its requester may be
 /// gone.
 const OPENS_MAX: usize = 16;
+
+/// A source tracks changed blocks for this long after a sink's last request. The sink may wait for
+/// its disk between passes, or stream for a while and fall behind again.
+const TRACKING_MS: u64 = 300_000;
 
 /// A source that applies before it answers.
 #[derive(Debug)]
@@ -28,9 +33,26 @@ pub(crate) struct ApplyWaiters {
     opens: Vec<PendingSourceOpen>,
     /// Calls that wait until all that a log holds is applied.
     settling: Vec<(Tag, VolIx)>,
+    /// The sources that track changed blocks, and until when.
+    tracking: BTreeMap<VolIx, u64>,
 }
 
 impl ApplyWaiters {
+    pub(crate) fn keep_tracking(&mut self, at: VolIx, now_ms: u64) {
+        self.tracking.insert(at, now_ms + TRACKING_MS);
+    }
+
+    pub(crate) fn end_old_tracking(&mut self, replicas: &mut ReplicaTable, now_ms: u64) {
+        self.tracking.retain(|at, until_ms| {
+            if *until_ms <= now_ms
+                && let Some(volume) = replicas.get_mut(*at)
+            {
+                volume.log.changes.clear();
+            }
+            *until_ms > now_ms
+        });
+    }
+
     pub(crate) fn has_sources(&self) -> bool {
         !self.opens.is_empty()
     }
@@ -73,7 +95,7 @@ pub(crate) struct ApplyWaitHandler<'a> {
     pub(crate) awaited: &'a mut ApplyWaiters,
     pub(crate) clock: &'a mut TickClock,
     pub(crate) out: &'a mut OutputQueues,
-    pub(crate) replicas: &'a ReplicaTable,
+    pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) store: &'a SlotStore,
     pub(crate) health: &'a DiskStoreHealth,
 }
@@ -116,7 +138,12 @@ impl ApplyWaitHandler<'_> {
         Ok(())
     }
 
-    fn opened(&self, tag: Tag, at: VolIx) -> Event {
+    /// Reports the source's state. The sink's next pass starts from there, so changes are tracked.
+    fn opened(&mut self, tag: Tag, at: VolIx) -> Event {
+        if let Some(volume) = self.replicas.get_mut(at) {
+            volume.log.track_changes();
+            self.awaited.keep_tracking(at, self.clock.now_ms());
+        }
         let result = match self.replicas.get(at).filter(|volume| !volume.closing) {
             None => Err(Refusal::Unknown.into()),
             Some(volume) => Ok(SourceState {

@@ -122,6 +122,28 @@ fn a_cut_at_any_moment_costs_only_time() {
     }
 }
 
+#[test]
+fn a_cut_while_blocks_are_overwritten_leaves_a_replica_that_is_intact_or_marked() {
+    let mut pair = Pair::new(300, SMALL);
+    pair.write_small(200);
+    pair.source.drain();
+    pair.pull(&mut None, |_| {}).unwrap();
+    let mut marked = 0;
+    for turns in 0..120 {
+        pair.write_small(10);
+        pair.source.drain();
+        let _ = pair.pull(&mut Some(turns), |_| {});
+        let (applied, last, fetched) = pair.sink.marks();
+        marked += u32::from(fetched > last);
+        if fetched <= applied {
+            pair.sink.whole_digest(applied, SMALL);
+        }
+        pair.pull(&mut None, |_| {}).unwrap();
+    }
+    assert!(marked > 0, "no cut interrupted a patch");
+    pair.compare();
+}
+
 /// What a replica without data in a slot has to know of its discard: it may be the
 /// next one's source.
 #[test]

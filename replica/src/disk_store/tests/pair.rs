@@ -49,7 +49,7 @@ impl Rig {
 
     pub(super) fn slots(&mut self, from: SlotNo, above: Lsn) -> Result<Slots, ReadError> {
         let tag = self.tag();
-        self.disk_store.source_slots(tag, VOLUME, from, above);
+        self.disk_store.source_changes(tag, VOLUME, None, from, above);
         self.wait(|event| match event {
             Event::SourceSlots { tag: t, result } if *t == tag => Some(result.clone()),
             _ => None,

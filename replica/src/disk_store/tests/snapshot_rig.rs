@@ -168,8 +168,10 @@ impl Subject {
             while let Some(from) = next {
                 between(self, source, sink).then_some(())?;
                 let ask = |store: &mut super::super::DiskStore, tag| match pass {
-                    Some(pass) => store.source_map_slots(tag, volume, pass, from),
-                    None => store.source_slots(tag, volume, from, above),
+                    Some(pass) => {
+                        store.source_changes(tag, volume, Some(pass.map), from, pass.above)
+                    }
+                    None => store.source_changes(tag, volume, None, from, above),
                 };
                 // A revert or a deletion at the source ends the pass.
                 let (slots, rest, applied) = source.call(ask, |event| match event {

@@ -42,8 +42,7 @@ impl Appender<'_> {
         if !new.iter().all(|record| suits(record, volume.encrypted)) {
             return Err(Refusal::Encryption);
         }
-        // The store is about to say that the log goes on elsewhere.
-        if self.jumps.is_jumping(at) {
+        if self.peers.excludes_records(at) {
             return Err(volume.log.mismatch());
         }
         // What begins an epoch settles all before it, so it must pass; and it comes

@@ -8,7 +8,7 @@ use crate::disk_store::{
     clock::TickClock,
     health::DiskStoreHealth,
     log::LogTransition,
-    rebuild::jump::Jumps,
+    rebuild::tasks::PeerTasks,
     record::{LogOp, LogRecord},
     replica::VolIx,
     replicas::ReplicaTable,
@@ -25,7 +25,7 @@ pub(crate) struct Appender<'a> {
     pub(crate) journal: &'a mut Journal,
     pub(crate) storage: &'a mut Storage,
     pub(crate) clock: &'a mut TickClock,
-    pub(crate) jumps: &'a Jumps,
+    pub(crate) peers: &'a PeerTasks,
     pub(crate) health: &'a DiskStoreHealth,
 }
 

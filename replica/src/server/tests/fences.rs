@@ -5,6 +5,7 @@ use crate::disk_store::Event;
 use crate::server::{ConnId, ServerOutput};
 use holdfast_testkit::disk::Fail;
 use holdfast_types::{Epoch, HistoryId, Lsn, VolumeId};
+use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
     Fence, FromReplica, Refusal, StreamSession, ToReplica,
     peer::{LeaseGrant, LeaseRenewal},
@@ -243,7 +244,8 @@ fn only_a_replica_that_is_here_is_connected_to() {
     assert_eq!(open, Err(Refusal::Unknown));
     let open = server.open_stream(ConnId(1), other, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
-    let open = server.open_source(ConnId(1), VOLUME, replica(other), A, &rig.disk_store);
+    let open =
+        server.open_source(ConnId(1), VOLUME, replica(other), A, PROTOCOL_VERSION, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));
     let mut engine = rig.attach(1, 5, A);
     rig.disk.fail = Some(Fail::AllButReads);

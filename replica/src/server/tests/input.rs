@@ -4,6 +4,7 @@ use super::rig::{A, B, BLOCKS, Engine, HERE, HISTORY, Rig, VOLUME, fence, range,
 use crate::server::{ConnId, ServerOutput};
 use holdfast_io::BufPool;
 use holdfast_types::{BlockNo, BlockRange, Epoch, Generation, Lsn, VolumeId};
+use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
     Append, BlockCrcs, Fence, FromReplica, Record, RecordOp, Refusal, StreamSession, StreamTag,
     ToReplica, Truncate,
@@ -210,13 +211,17 @@ fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
     let _ = rig.attach(1, 5, A);
     for (number, question) in (10..).zip(questions) {
         let conn = ConnId(number);
-        rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+        rig.server
+            .open_source(conn, VOLUME, replica(VOLUME), B, PROTOCOL_VERSION, &rig.disk_store)
+            .unwrap();
         rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
         let out = rig.says();
         assert!(is_closed(&out, number), "{out:?}");
     }
     let conn = ConnId(50);
-    rig.server.open_source(conn, VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+    rig.server
+        .open_source(conn, VOLUME, replica(VOLUME), B, PROTOCOL_VERSION, &rig.disk_store)
+        .unwrap();
     for _ in 0..2 {
         let question = CatchUpRequest::Records { from: Lsn::new(1) };
         rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
@@ -229,7 +234,9 @@ fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
         &mut rig.disk_store,
         0,
     );
-    rig.server.open_source(ConnId(51), VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+    rig.server
+        .open_source(ConnId(51), VOLUME, replica(VOLUME), B, PROTOCOL_VERSION, &rig.disk_store)
+        .unwrap();
     rig.send(51, ToReplica::Commit(Lsn::ZERO));
     assert!(rig.says().is_empty());
 }

@@ -1,5 +1,7 @@
 //! Catch-up from end to end: one real disk store pulls from another, through both servers.
 
+mod passes;
+
 use super::rig::{A, B, BLOCKS, Engine, HERE, HISTORY, Rig, VOLUME, fence, range, replica, write};
 use crate::catchup::{CONNECT_MS, PAUSE_MS, SOURCE_PASSES_MAX};
 use crate::disk_store::NewVolume;
@@ -7,6 +9,7 @@ use crate::server::pulls::PULLS_PER_DISK;
 use crate::server::{ConnId, PullId, ServerOutput};
 use holdfast_testkit::disk::Fail;
 use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
+use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
     Fence, FromReplica, RecordOp, Refusal, StreamSession, ToReplica,
     catchup::{CatchUp, CatchUpError, CatchUpSource},
@@ -19,6 +22,8 @@ struct Pair {
     ahead: Engine,
     /// Connects to nodes that are not these fail.
     tried: Vec<NodeId>,
+    /// The protocol version that the sink announces.
+    protocol: u16,
 }
 
 const COMPLETE: NodeId = NodeId::from_u128(200);
@@ -33,7 +38,7 @@ impl Pair {
         let ahead = source.attach(1, 5, A);
         let _ = sink.attach(1, 5, A);
         let _ = (source.outputs(), sink.outputs());
-        Self { source, sink, ahead, tried: Vec::new() }
+        Self { source, sink, ahead, tried: Vec::new(), protocol: PROTOCOL_VERSION }
     }
 
     fn write(&mut self, ops: Vec<RecordOp>) {
@@ -90,8 +95,14 @@ impl Pair {
                     assert_eq!(disk, sink.disk_store.disk_id());
                     self.tried.push(node);
                     let conn = ConnId(1000 + pull.0);
-                    let open =
-                        source.server.open_source(conn, volume, replica, HERE, &source.disk_store);
+                    let open = source.server.open_source(
+                        conn,
+                        volume,
+                        replica,
+                        HERE,
+                        self.protocol,
+                        &source.disk_store,
+                    );
                     if node == COMPLETE && open.is_ok() {
                         sink.server.source_up(pull, &mut sink.disk_store, sink.now_ms);
                     } else {
@@ -195,56 +206,6 @@ fn slots_are_fetched_where_the_log_does_not_reach_back() {
     let mut sink = pair.sink.restart();
     assert_eq!(sink.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(53));
     assert_eq!(sink.contents(range(140, 2)), [3, 3]);
-}
-
-#[test]
-fn a_pull_says_how_far_it_is() {
-    let mut pair = Pair::new();
-    pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
-    pair.apply();
-    pair.catch_up(&[COMPLETE]);
-    pair.sink.now_ms += 700;
-    let (mut seen, mut left) = (Vec::new(), 4);
-    // What is written meanwhile takes another pass.
-    let mut writes = |source: &mut Rig, ahead: &mut Engine| {
-        if left > 0 {
-            left -= 1;
-            ahead.commit(source, vec![write(u64::from(left) * 16, 3, 100 + left)]);
-            source.disk_store.drain();
-            source.settle();
-        }
-    };
-    for _ in 0..1000 {
-        seen.extend(pair.sink.server.pulls().first().map(|pull| pull.progress));
-        let out = pair.sink.says();
-        let _ = pair.carry(out, &mut writes);
-    }
-    let last = seen.last().unwrap();
-    let slots = BLOCKS.div_ceil(SLOT_BLOCKS as u64);
-    assert_eq!((last.passed, last.of), (slots, slots), "{last:?}");
-    assert!(last.bytes >= 50 * 8 * BLOCK_BYTES as u64, "{last:?}");
-    assert_eq!(last.began_ms, Some(pair.sink.now_ms - 700));
-    assert!(seen.iter().any(|at| at.of > 0 && at.passed < at.of), "{seen:?}");
-    assert!(seen.is_sorted_by_key(|at| (at.passed, at.bytes)), "{seen:?}");
-}
-
-#[test]
-fn a_source_that_moves_on_is_followed_pass_by_pass() {
-    let mut pair = Pair::new();
-    pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
-    pair.apply();
-    pair.catch_up(&[COMPLETE]);
-    let mut left = 12;
-    let said = pair.run(|source, ahead| {
-        if left > 0 {
-            left -= 1;
-            ahead.commit(source, vec![write(u64::from(left) * 16, 3, 100 + left)]);
-            source.disk_store.drain();
-            source.settle();
-        }
-    });
-    assert_eq!(caught_up(&said), 62);
-    pair.is_level();
 }
 
 #[test]
@@ -356,7 +317,10 @@ fn what_the_disk_store_answers_to_an_earlier_pull_is_not_the_later_ones() {
     let Some(ServerOutput::Ask(_, question)) = sink.outputs_now().pop() else { panic!("it asks") };
     let conn = ConnId(1);
     source.close(1);
-    source.server.open_source(conn, VOLUME, replica(VOLUME), HERE, &source.disk_store).unwrap();
+    source
+        .server
+        .open_source(conn, VOLUME, replica(VOLUME), HERE, PROTOCOL_VERSION, &source.disk_store)
+        .unwrap();
     source.server.question(conn, question, &mut source.disk_store, now_ms);
     let Some(ServerOutput::Answer(_, answer)) = source.outputs().pop() else {
         panic!("it answers")

@@ -4,6 +4,7 @@ use super::rig::{A, B, Rig, VOLUME, replica, write};
 use crate::server::source::SOURCES_MAX;
 use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{Lsn, NodeId, SlotNo};
+use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
     Refusal,
     catchup::{CatchUpRequest, CatchUpResponse},
@@ -24,7 +25,9 @@ fn a_source_answers_from_its_log_and_from_its_slots() {
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 1), write(40, 2, 2)]);
     let _ = rig.says();
-    rig.server.open_source(ConnId(9), VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+    rig.server
+        .open_source(ConnId(9), VOLUME, replica(VOLUME), B, PROTOCOL_VERSION, &rig.disk_store)
+        .unwrap();
     let (above, settle) = (Lsn::ZERO, Lsn::new(2));
     let CatchUpResponse::Opened(opened) = ask(&mut rig, CatchUpRequest::Open { above, settle })
     else {
@@ -56,7 +59,14 @@ fn so_many_at_a_time_and_one_of_a_node() {
     let mut rig = Rig::new();
     let open = |rig: &mut Rig, conn: u64, node: u128| {
         let node = NodeId::from_u128(node);
-        rig.server.open_source(ConnId(conn), VOLUME, replica(VOLUME), node, &rig.disk_store)
+        rig.server.open_source(
+            ConnId(conn),
+            VOLUME,
+            replica(VOLUME),
+            node,
+            PROTOCOL_VERSION,
+            &rig.disk_store,
+        )
     };
     for conn in 0..SOURCES_MAX as u64 {
         open(&mut rig, conn, u128::from(conn)).unwrap();
@@ -75,7 +85,9 @@ fn nobody_hears_an_answer_after_the_connection_is_gone() {
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
     let _ = rig.says();
-    rig.server.open_source(ConnId(9), VOLUME, replica(VOLUME), B, &rig.disk_store).unwrap();
+    rig.server
+        .open_source(ConnId(9), VOLUME, replica(VOLUME), B, PROTOCOL_VERSION, &rig.disk_store)
+        .unwrap();
     let question = CatchUpRequest::Records { from: Lsn::new(1) };
     rig.server.question(ConnId(9), question, &mut rig.disk_store, rig.now_ms);
     rig.close(9);

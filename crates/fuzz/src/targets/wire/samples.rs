@@ -272,6 +272,7 @@ fn catch_up() -> Vec<Frame> {
         slot: SlotNo::new(slot),
         lsn: at,
         mask,
+        kept: 0,
         crcs: fills.iter().map(|fill| fill_crc(*fill)).collect(),
         data: (!fills.is_empty()).then(|| blocks(fills)).into_iter().collect(),
     };

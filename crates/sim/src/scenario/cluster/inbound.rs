@@ -84,7 +84,7 @@ impl World {
             HelloPurpose::CatchUp { volume, replica } => process
                 .core
                 .accept(id, volume, replica)
-                .open_source(id, volume, replica, from)
+                .open_source(id, volume, replica, from, hello.version)
                 .map(|()| InboundConn::Source)
                 .map_err(|refusal| refusal.to_string()),
             HelloPurpose::Volume { volume } => {

@@ -82,7 +82,7 @@ impl World {
                 self.take_grant(node, process, peer, &grant)?;
             }
             (ConnectionPurpose::Pull(pull), Packet::Answer(answer)) => {
-                self.count_answer(&answer);
+                self.count_answer(node, &answer);
                 process.core.arrived(ToShard::Answer(pull, answer));
             }
             (ConnectionPurpose::Relay(volume), Packet::Bytes(bytes)) => {

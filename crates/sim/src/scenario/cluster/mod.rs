@@ -41,6 +41,7 @@ mod node_faults;
 mod outbound;
 mod packet;
 mod params;
+mod patch_checks;
 mod placement;
 mod plan;
 mod proposals;
@@ -120,6 +121,8 @@ enum SimEvent {
     Look,
     /// The scrubs of a volume take a step.
     Scrub(usize),
+    /// Checks what a crash would leave on this node's disks.
+    CheckPatches(usize),
     /// The operator continues a snapshot operation.
     Snapshot(snapshots::FollowUp),
     /// A node whose disk has failed is restarted.

@@ -206,10 +206,11 @@ impl World {
         process.outward.iter().find(|(_, outward)| of(outward)).map(|(conn, _)| *conn)
     }
 
-    pub(super) fn count_answer(&mut self, answer: &CatchUpResponse) {
+    pub(super) fn count_answer(&mut self, node: usize, answer: &CatchUpResponse) {
         match answer {
             CatchUpResponse::Slots { slots, .. } => {
                 self.counters.slots_fetched += slots.len() as u64;
+                self.watch_patches(node, slots);
                 self.counters.pulls_by_slots += u64::from(!slots.is_empty());
             }
             CatchUpResponse::Records { records, .. } => {

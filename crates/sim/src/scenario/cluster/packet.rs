@@ -158,7 +158,9 @@ impl Packet {
             Self::Question(question) => match question {
                 CatchUpRequest::Open { above, .. } => 50 | above.get() << 8,
                 CatchUpRequest::Slots { from, .. } => 51 | from.get() << 8,
-                CatchUpRequest::MapSlots { from, .. } => 53 | from.get() << 8,
+                CatchUpRequest::MapSlots { from, .. } | CatchUpRequest::WholeSlots { from, .. } => {
+                    53 | from.get() << 8
+                }
                 CatchUpRequest::Records { from } => 52 | from.get() << 8,
             },
             Self::Answer(answer) => match answer {

@@ -139,6 +139,7 @@ impl World {
             SimEvent::Desert(desert) => self.desert(desert),
             SimEvent::Forget(desert) => self.forget(desert),
             SimEvent::Damage { lagging, seed } => self.damage_now(lagging, seed),
+            SimEvent::CheckPatches(node) => self.check_patches(node)?,
             SimEvent::Scrub(index) => self.scrub(index)?,
             SimEvent::Snapshot(follow_up) => self.follow_up(follow_up),
             SimEvent::Look => self.run_repair_controllers(),

@@ -325,6 +325,7 @@ impl World {
         let map = match request {
             _ if self.shape.snapshots.is_none() => return,
             CatchUpRequest::MapSlots { map, .. } => Some(*map),
+            CatchUpRequest::WholeSlots { map, .. } => *map,
             CatchUpRequest::Slots { .. } => None,
             CatchUpRequest::Open { .. } | CatchUpRequest::Records { .. } => return,
         };

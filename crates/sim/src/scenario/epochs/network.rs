@@ -217,7 +217,14 @@ impl World {
                     let id = ConnId(conn);
                     there
                         .server
-                        .open_source(id, VOLUME, source.replica, node, &there.disk_store)
+                        .open_source(
+                            id,
+                            VOLUME,
+                            source.replica,
+                            node,
+                            holdfast_wire::peer::PROTOCOL_VERSION,
+                            &there.disk_store,
+                        )
                         .is_ok()
                 });
                 let replica = &mut self.replicas[at];

@@ -1,0 +1,156 @@
+//! Makes a catch-up converge, or gives up on it (ADR 0071).
+//!
+//! A member that is exactly as fast as the others never gains on a client that saturates them. The
+//! engine therefore compares the member's progress with the log's in *rounds*, and limits the
+//! clients' writes if it gains too little. A member that does not gain even at the lowest limit is
+//! *too slow*. It goes on copying, but clients are no longer limited for it.
+
+use super::{LinkState, Log, MemberSet, Members, WINDOW_BYTES_MAX, sets::GROW_LAG_RECORDS};
+use holdfast_types::Lsn;
+use std::time::{Duration, Instant};
+
+/// A member that advances this many times as fast as the log needs no help.
+const SPEED_ENOUGH: f64 = 1.5;
+/// A limit aims at this speed, at which each pass is half as long as the one before.
+const SPEED_WANTED: f64 = 2.0;
+/// Below this speed, a member does not count as gaining.
+const SPEED_MIN: f64 = 1.1;
+/// Clients keep at least this part of their write rate.
+const RATE_PART_MIN: f64 = 0.25;
+/// No limit is lower, in small writes per second, so that a client that was idle can still work.
+const RATE_MIN: f64 = 100.0;
+/// A round lasts at least `shrink_after` divided by this, to even out apply passes.
+const ROUND_PART: u32 = 3;
+/// A member is too slow after two or more failed rounds in a row that last this multiple of
+/// `shrink_after`.
+const FAILING_TIMES: u32 = 2;
+/// A member that needed a limit is too slow if it falls behind again within this multiple of
+/// `shrink_after`.
+const RELAPSE_TIMES: u32 = 12;
+/// A member with a larger backlog has not caught up, however few records that is.
+const BACKLOG_BYTES_MAX: u64 = WINDOW_BYTES_MAX as u64 / 4;
+
+/// The state at the start or the end of a round.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Instant,
+    is_streaming: bool,
+    /// The member's last record.
+    position: Lsn,
+    commit: Lsn,
+    /// The cost of the clients' writes so far, in small writes.
+    written: u64,
+}
+
+/// One member's effort to catch up.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Convergence {
+    round: Option<Sample>,
+    /// The first pass copies whole slots and is paced, so it says nothing about the member's speed.
+    is_first_pass: bool,
+    /// The clients' highest write rate in any round.
+    free_rate: f64,
+    /// The limit on that rate, and when it lapses unless the member reports progress.
+    limit: Option<(f64, Instant)>,
+    failing_since: Option<Instant>,
+    is_too_slow: bool,
+    probation_until: Option<Instant>,
+}
+
+impl Convergence {
+    pub(super) fn is_too_slow(&self) -> bool {
+        self.is_too_slow
+    }
+
+    fn limit(&self, now: Instant) -> Option<u64> {
+        self.limit
+            .filter(|(_, until)| now < *until && !self.is_too_slow)
+            .map(|(rate, _)| rate as u64)
+    }
+
+    fn caught_up(&mut self, now: Instant, shrink_after: Duration) {
+        let needed_help = self.limit.is_some() || self.is_too_slow;
+        let until = needed_help.then(|| now + shrink_after * RELAPSE_TIMES);
+        *self = Self { probation_until: until.or(self.probation_until), ..Self::default() };
+    }
+
+    /// Observes a member that lags. Returns whether a round has ended in which it gained.
+    fn lags(&mut self, now: Sample, shrink_after: Duration) -> bool {
+        self.is_too_slow |= !now.is_streaming && Some(now.at) < self.probation_until;
+        let Some(start) = self.round else {
+            (self.round, self.is_first_pass) = (Some(now), !now.is_streaming);
+            return false;
+        };
+        let elapsed = now.at.saturating_duration_since(start.at);
+        // A member that fetches from a peer reports only the end of each pass.
+        let is_in_pass = !now.is_streaming && now.position <= start.position;
+        if is_in_pass || !self.is_first_pass && elapsed < shrink_after / ROUND_PART {
+            return false;
+        }
+        self.round = Some(now);
+        let logged = now.commit.get() - start.commit.get();
+        if std::mem::take(&mut self.is_first_pass) || logged == 0 {
+            return false;
+        }
+        let speed = now.position.get().saturating_sub(start.position.get()) as f64 / logged as f64;
+        let rate = (now.written - start.written) as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
+        self.free_rate = self.free_rate.max(rate);
+        let lowest = (self.free_rate * RATE_PART_MIN).max(RATE_MIN);
+        if speed >= SPEED_MIN {
+            self.failing_since = None;
+        } else if self.limit.is_some() {
+            let since = *self.failing_since.get_or_insert(start.at);
+            self.is_too_slow |= since < start.at && now.at >= since + shrink_after * FAILING_TIMES;
+        }
+        if speed < SPEED_ENOUGH || self.limit.is_some() {
+            // The next pass is about `1 / speed` times as long as this one.
+            let until =
+                now.at + elapsed.div_f64(speed.clamp(RATE_PART_MIN, 1.0)) * 2 + shrink_after;
+            self.limit = Some(((rate * speed / SPEED_WANTED).max(lowest), until));
+        }
+        speed >= SPEED_MIN
+    }
+}
+
+impl Members {
+    /// Observes the members that are catching up, and returns the limit on the clients' writes that
+    /// they need. `written` and the limit per second are in small writes.
+    pub(super) fn converge(
+        &mut self,
+        log: &Log,
+        voters: MemberSet,
+        written: u64,
+        at: Instant,
+        shrink_after: Duration,
+    ) -> Option<u64> {
+        let (commit, window, mut limit) = (log.commit(), log.window(), None);
+        for member in self.iter_mut() {
+            let (link, position) = (member.link(), member.position());
+            let (is_streaming, state) = (link == LinkState::Streaming, &mut member.convergence);
+            if is_streaming && state.round.is_none() && voters.contains(member.id) {
+                continue;
+            }
+            let is_near = commit.get().saturating_sub(position.get()) <= GROW_LAG_RECORDS
+                && window.spent_at(commit).less(window.spent_at(position)).wal_bytes
+                    <= BACKLOG_BYTES_MAX;
+            match link {
+                LinkState::Streaming if is_near => state.caught_up(at, shrink_after),
+                LinkState::Streaming | LinkState::Behind
+                    if member.refused.is_none() && !member.suspect =>
+                {
+                    let sample = Sample { at, is_streaming, position, commit, written };
+                    if state.lags(sample, shrink_after) {
+                        member.lag_tracker.gained();
+                    }
+                }
+                // It has fallen out of the window, and is fenced again.
+                LinkState::Fencing | LinkState::Promised | LinkState::Truncating => {}
+                _ => *state = Convergence::default(),
+            }
+            if !(is_streaming && member.lag_tracker.is_slow()) {
+                limit = limit.into_iter().chain(state.limit(at)).min();
+            }
+        }
+        limit
+    }
+}
