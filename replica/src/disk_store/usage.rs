@@ -48,13 +48,12 @@ impl DiskStore {
     #[must_use]
     pub fn disk_space_of(&self, volumes: &[VolumeId]) -> DiskSpace {
         let store = &self.storage.store;
-        let used =
-            |id: &VolumeId| Some((store.volume(*id)?.replica, bytes(store.used_slots(*id)?)));
+        let used = store.used_slots(volumes).into_iter();
         DiskSpace {
             used_bytes: bytes(store.taken_slots() + self.storage.space.reserved()),
             free_bytes: bytes(self.creditor().credits_now().slots),
             growth_bytes: bytes(SlotStore::promised(store.growth_slots())),
-            replicas: volumes.iter().filter_map(used).collect(),
+            replicas: used.map(|(replica, slots)| (replica, bytes(slots))).collect(),
         }
     }
 

@@ -7,7 +7,8 @@ use super::{
     forest::{MapId, Retention, Volumes},
     snapshot::ALL_LSNS,
 };
-use holdfast_types::{SnapshotId, VolumeId};
+use holdfast_types::{IdMap, ReplicaId, SnapshotId, VolumeId};
+use std::cell::LazyCell;
 
 /// The most layers that are reported for a replica. Newer ones count as its own data.
 const LAYERS_MAX: usize = 64;
@@ -24,6 +25,14 @@ impl Volumes {
     /// Sums the slots that a volume's frozen maps own.
     fn frozen_slots(&self, volume: VolumeId) -> Option<i64> {
         self.frozen_of(volume, ALL_LSNS).map(|it| Some(self.counts(it)?.owned)).sum()
+    }
+
+    /// Iterates over a clone's ancestors up to the first one whose volume is on this disk.
+    fn absent_origins(&self, volume: VolumeId) -> impl Iterator<Item = u32> {
+        let ancestors = self.index(volume).into_iter().flat_map(move |head| self.ancestors(head));
+        ancestors
+            .filter(move |it| self.volume_of(*it) != Some(volume))
+            .take_while(move |it| self.volume_of(*it).is_some_and(|id| self.index(id).is_none()))
     }
 
     /// Whether a frozen map is a *fork point*, at which a clone or a reverted volume branches off.
@@ -54,21 +63,25 @@ impl Volumes {
 }
 
 impl SlotStore {
-    /// Returns the slots of a replica and its snapshots. Clones divide the slots of an origin whose
-    /// volume is not on this disk, so that the replicas add up to the disk's data.
-    pub(crate) fn used_slots(&self, volume: VolumeId) -> Option<u64> {
+    /// Lists the slots of each volume's replica and snapshots. Clones take equal shares of an origin
+    /// whose volume is not on this disk, so that the replicas add up to the disk's data.
+    pub(crate) fn used_slots(&self, volumes: &[VolumeId]) -> Vec<(ReplicaId, u64)> {
         let maps = &self.volumes;
-        let head = maps.index(volume)?;
-        let (mut slots, mut sharers) =
-            (maps.counts(head)?.owned + maps.frozen_slots(volume)?, 1_i64);
-        for index in maps.ancestors(head).filter(|it| maps.volume_of(*it) != Some(volume)) {
-            if maps.index(maps.volume_of(index)?).is_some() {
-                break;
+        let sharers = LazyCell::new(|| {
+            let mut sharers: IdMap<u32, i64> = IdMap::default();
+            let origins = self.volumes().flat_map(|it| maps.absent_origins(it.volume));
+            origins.for_each(|index| *sharers.entry(index).or_default() += 1);
+            sharers
+        });
+        let used = |volume: &VolumeId| {
+            let mut slots =
+                maps.counts(maps.index(*volume)?)?.owned + maps.frozen_slots(*volume)?;
+            for index in maps.absent_origins(*volume) {
+                slots += maps.counts(index)?.owned / *sharers.get(&index)?;
             }
-            sharers = sharers.saturating_mul(maps.children(index).len().max(1) as i64);
-            slots += maps.counts(index)?.owned / sharers;
-        }
-        Some(unsigned(slots))
+            Some((self.volume(*volume)?.replica, unsigned(slots)))
+        };
+        volumes.iter().filter_map(used).collect()
     }
 
     /// Returns the slots that are new in a snapshot since its parent.

@@ -89,7 +89,8 @@ fn clones_of_a_deleted_volume_keep_their_sharing_in_a_drain_and_a_split_is_annou
     let preview = rig.run(&format!("disk drain {old} --preview"));
     assert!(preview.contains("4 replicas, 8MiB") && !preview.contains("warning"), "{preview}");
     rig.run(&format!("disk drain {old}"));
-    rig.until("disk list", |disks| sum(disks, "used_bytes") / MIB == 8);
+    await_used(&rig, 8);
+    assert_eq!(rig.show("volume show d")["replicas"][0]["used_bytes"], 2 * MIB);
     rig.run("volume attach d");
     rig.check(0, "d", &vec![1; BYTES]);
 

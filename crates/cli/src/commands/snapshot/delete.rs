@@ -32,7 +32,9 @@ pub(super) fn describe(preview: &DeletionPreview) -> String {
     let mut lines: Vec<_> =
         preview.snapshots.iter().map(|it| format!("would delete {it}")).collect();
     let [each, total] = [preview.freed_bytes, preview.total_freed_bytes].map(size::show);
-    lines.push(format!("would free {each} per replica, {total} in total"));
+    let is_complete = preview.disks.iter().all(|it| it.freed_bytes.is_some());
+    let scope = if is_complete { "in total" } else { "on the disks that answered" };
+    lines.push(format!("would free {each} per replica, {total} {scope}"));
     if !preview.clones.is_empty() {
         lines.push(format!("clones keep the data that they share: {}", preview.clones.join(", ")));
     }
