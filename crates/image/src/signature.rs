@@ -20,7 +20,7 @@ pub(crate) enum Kind {
     Text,
 }
 
-/// File systems and LUKS are absent, because they are what a raw disk contains.
+/// File systems are absent, because they are what a raw disk contains.
 const SIGNATURES: &[(usize, &[u8], Kind)] = &[
     (0, b"QFI\xfb\0\0\0\x01", Image(Format::Qcow)),
     (0, b"QFI\xfb", Image(Format::Qcow2)),
@@ -73,6 +73,7 @@ const SIGNATURES: &[(usize, &[u8], Kind)] = &[
     (0, b"rbd image v", Foreign("an RBD export in format 2")),
     (0, b"btrfs-stream\0", Foreign("a btrfs send stream")),
     (8, b"\xac\xcb\xba\xf5\x02\0\0\0", Foreign("a ZFS send stream")),
+    (0, b"LUKS\xba\xbe", Foreign("an encrypted LUKS image")),
     (0, b"age-encryption.org/", Foreign("a file encrypted with age")),
     (0, b"Salted__", Foreign("a file encrypted with OpenSSL")),
     (0, b"-----BEGIN ", Foreign("a PEM or OpenPGP file")),
@@ -90,7 +91,7 @@ impl Kind {
             // pzstd begins with a skippable frame (RFC 8878, §3.1.2).
             None if head.little(0, 4) >> 4 == 0x0184_d2a5 => Compressed(Compression::Zstd),
             None if is_lzma(head) => Packed("lzma"),
-            None if is_zlib(head) => Packed("zlib"),
+            None if is_zlib(head) => Foreign("a truncated DMG image or a zlib stream"),
             None if is_old_tar(head) => Archive("tar"),
             None if is_old_cpio(head) => Archive("cpio"),
             None if is_text(head) => Text,
@@ -106,7 +107,7 @@ impl Kind {
             Compressed(it) => format!("it is compressed with {it}; pass --compression {it}"),
             Packed(it) => format!("it is compressed with {it}; decompress it {pipe}"),
             Archive(it) => format!("it is an archive ({it}); extract the disk image {pipe}"),
-            Foreign(it) => format!("it is {it}; convert it to a raw image"),
+            Foreign(it) => format!("it is {it}; provide a raw or qcow2 image instead"),
             Text => "it contains text, such as a saved error page; check the download".to_owned(),
         }
     }

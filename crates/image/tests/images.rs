@@ -166,6 +166,7 @@ fn nothing_else_is_taken_for_a_disk() {
         ("tar", "tar cf $f disk", "archive"),
         ("v7", "tar czf $f --format v7 disk", "archive"),
         ("lzma", "xz -0 -F lzma < disk > $f", "lzma"),
+        ("luks", r"printf 'LUKS\272\276' | cat - disk > $f", "LUKS"),
         ("a.br", "cp disk $f", "not supported"),
         ("page.qcow2", "echo ' <!DOCTYPE html>' > $f", "error page"),
         ("page.img.xz", "echo '404: Not Found' > $f", "error page"),
