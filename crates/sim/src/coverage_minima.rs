@@ -157,6 +157,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("sent_from_window", 700),
     ("pulls_by_records", 1_800),
     ("pulls_by_slots", 1_300),
+    ("slots_patched", 1_200),
     // What the clients and the end see.
     // Last resorts.
     ("disks_taken_over", 75),

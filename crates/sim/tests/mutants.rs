@@ -25,6 +25,8 @@ const HINTS: &[(Mutant, u64)] = &[
     (Mutant::MendedBlind, 321),
     (Mutant::CountedBeforeWhole, 17),
     (Mutant::OtherSourceBehind, 10),
+    (Mutant::ChangedBlocksForgotten, 30),
+    (Mutant::SharedSlotPatched, 22),
     (Mutant::RelayAnswersForEngine, 88),
     (Mutant::IdentityOutlivesEngine, 56),
     (Mutant::OldHistoryLetIn, 37),

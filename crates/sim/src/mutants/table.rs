@@ -381,7 +381,7 @@ pub const HUNTS: &[MutantCase] = &[
         what: "a catch-up writes changed blocks into a slot that a snapshot shares",
         places: &["replica/src/disk_store/rebuild/patch.rs"],
         scenario: Scenario::Cluster,
-        breaks: I9NoSilentCorruption,
+        breaks: I14SnapshotsAreExact,
     },
     MutantCase {
         mutant: Mutant::PatchedBeforeMarked,

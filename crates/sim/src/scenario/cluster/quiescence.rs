@@ -324,7 +324,9 @@ impl World {
             let Some(process) = &self.machines[*node].process else {
                 return Some(format!("node {node} is down"));
             };
-            let (_, report) = process.replica(volume.id, *replica)?;
+            let Some((_, report)) = process.replica(volume.id, *replica) else {
+                return Some(format!("node {node} has not created its replica"));
+            };
             if report.last_lsn != committed || report.commit_lsn != committed {
                 return Some(format!(
                     "node {node} holds LSN {}, knows of {}, committed is {committed}",
