@@ -19,6 +19,8 @@ const SPEED_MIN: f64 = 1.1;
 const RATE_PART_MIN: f64 = 0.25;
 /// No limit is lower, in small writes per second, so that a client that was idle can still work.
 const RATE_MIN: f64 = 100.0;
+/// A round raises the limit by at most this factor, so that one lucky pass does not end it.
+const RAISE_MAX: f64 = 1.25;
 /// A round lasts at least `shrink_after` divided by this, to even out apply passes.
 const ROUND_PART: u32 = 3;
 /// A member is too slow after two or more failed rounds in a row that last this multiple of
@@ -52,7 +54,12 @@ pub(super) struct Convergence {
     free_rate: f64,
     /// The limit on that rate, and when it lapses unless the member reports progress.
     limit: Option<(f64, Instant)>,
+    /// The smallest backlog under a limit. A round fails unless it lowers this, because passes
+    /// over a small volume alternate between gains and losses.
+    backlog_min: u64,
     failing_since: Option<Instant>,
+    /// When the member was last connected. An overloaded node often reconnects.
+    seen: Option<Instant>,
     is_too_slow: bool,
     probation_until: Option<Instant>,
 }
@@ -77,6 +84,7 @@ impl Convergence {
     /// Observes a member that lags. Returns whether a round has ended in which it gained.
     fn lags(&mut self, now: Sample, shrink_after: Duration) -> bool {
         self.is_too_slow |= !now.is_streaming && Some(now.at) < self.probation_until;
+        self.seen = Some(now.at);
         let Some(start) = self.round else {
             (self.round, self.is_first_pass) = (Some(now), !now.is_streaming);
             return false;
@@ -96,9 +104,10 @@ impl Convergence {
         let rate = (now.written - start.written) as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
         self.free_rate = self.free_rate.max(rate);
         let lowest = (self.free_rate * RATE_PART_MIN).max(RATE_MIN);
-        if speed >= SPEED_MIN {
-            self.failing_since = None;
-        } else if self.limit.is_some() {
+        let backlog = now.commit.get().saturating_sub(now.position.get());
+        if self.limit.is_none() || speed >= SPEED_MIN && backlog < self.backlog_min {
+            (self.failing_since, self.backlog_min) = (None, backlog);
+        } else {
             let since = *self.failing_since.get_or_insert(start.at);
             self.is_too_slow |= since < start.at && now.at >= since + shrink_after * FAILING_TIMES;
         }
@@ -106,7 +115,8 @@ impl Convergence {
             // The next pass is about `1 / speed` times as long as this one.
             let until =
                 now.at + elapsed.div_f64(speed.clamp(RATE_PART_MIN, 1.0)) * 2 + shrink_after;
-            self.limit = Some(((rate * speed / SPEED_WANTED).max(lowest), until));
+            let highest = self.limit.map_or(f64::MAX, |(limit, _)| limit * RAISE_MAX);
+            self.limit = Some(((rate * speed / SPEED_WANTED).min(highest).max(lowest), until));
         }
         speed >= SPEED_MIN
     }
@@ -145,6 +155,9 @@ impl Members {
                 }
                 // It has fallen out of the window, and is fenced again.
                 LinkState::Fencing | LinkState::Promised | LinkState::Truncating => {}
+                LinkState::Down if state.seen.is_some_and(|seen| at < seen + shrink_after) => {
+                    continue;
+                }
                 _ => *state = Convergence::default(),
             }
             if !(is_streaming && member.lag_tracker.is_slow()) {

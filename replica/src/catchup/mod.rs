@@ -363,6 +363,7 @@ impl Puller {
     }
 
     fn source_opened(&mut self, opened: SourceState, now_ms: u64) {
+        self.progress.lacks(self.last, opened.commit);
         if opened.applied <= self.last {
             return self.ask_records(now_ms);
         }

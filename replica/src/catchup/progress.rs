@@ -15,8 +15,8 @@ const PASS_RATIO_MAX: f64 = 2.0 / 3.0;
 pub struct CatchUpProgress {
     /// When it began, on the server's clock. It may have waited for other catch-ups before.
     pub began_ms: Option<u64>,
-    /// The number of slots fetched, whole or in part.
-    pub slots: u64,
+    /// The number of replies to requests for slots. It also grows while a scan finds no changes.
+    pub replies: u64,
     /// The bytes of the blocks in them.
     pub bytes: u64,
     /// The number of records fetched.
@@ -54,6 +54,14 @@ impl ProgressMeter {
         self.total.expected_bytes = self.total.expected_bytes.max(1);
     }
 
+    /// Makes an estimate from an earlier pass cover the records between `last` and `commit`.
+    pub(super) fn lacks(&mut self, last: Lsn, commit: Lsn) {
+        if self.total.expected_bytes > 0 {
+            let left = records(last, commit).max(1.0) * BLOCK_BYTES as f64 / (1.0 - PASS_RATIO_MAX);
+            self.total.expected_bytes = self.total.bytes.saturating_add(left as u64);
+        }
+    }
+
     pub(super) fn map_begins(
         &mut self,
         opened: &SourceState,
@@ -74,7 +82,7 @@ impl ProgressMeter {
     /// Counts a reply from a source at `applied`, after which `scanned` slots of the map are done.
     pub(super) fn slots_came(&mut self, slots: &[SlotCopy], scanned: u64, applied: Lsn) {
         let blocks: u64 = slots.iter().map(|slot| u64::from(slot.mask.count_ones())).sum();
-        self.total.slots += slots.len() as u64;
+        self.total.replies += 1;
         self.total.bytes += blocks * BLOCK_BYTES as u64;
         self.newest = self.newest.max(applied);
 

@@ -54,6 +54,7 @@ impl Puller {
             return self.fail_source("its records are out of order", now_ms);
         }
         self.progress.total.records += records.len() as u64;
+        self.progress.lacks(self.last, commit);
         self.records = records.into();
         (self.prev_epoch, self.commit) = (prev_epoch, commit);
     }

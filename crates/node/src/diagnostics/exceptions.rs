@@ -26,7 +26,7 @@ impl Diagnostics {
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let marks = catch_ups
             .iter()
-            .flat_map(|it| [it.progress.slots, it.progress.bytes, it.progress.records]);
+            .flat_map(|it| [it.progress.replies, it.progress.bytes, it.progress.records]);
         let busy = status.disks.iter().filter(|disk| disk.in_flight > 0 && disk.failure.is_none());
         let mut vitals = Vitals {
             seeds: self.seeds.iter().cloned().collect(),

@@ -66,7 +66,11 @@ impl Returned {
         rig.core.take_commands(&mut commands);
         for command in commands {
             match command {
-                EngineCommand::Fence { .. } => rig.promise(2, &[(4, 1), (5, 11)], self.last),
+                EngineCommand::Fence { .. } => {
+                    // The rig notes the new session.
+                    rig.show(command);
+                    rig.promise(2, &[(4, 1), (5, 11)], self.last);
+                }
                 EngineCommand::CatchUp { catch_up, .. } => {
                     self.pass = Some((catch_up.settle.get(), catch_up.settle.get() - self.last));
                 }
@@ -116,4 +120,20 @@ fn a_member_that_cannot_keep_up_is_reported_and_left_behind() {
         assert!(member.view().slow && !member.view().voter, "{speed}");
         assert_eq!(member.until(400, |view| view.voter && !view.slow), 100);
     }
+}
+
+#[test]
+fn reconnecting_does_not_hide_that_a_member_is_too_slow() {
+    let mut member = Returned::new();
+    let is_reported = (0..20).any(|round| {
+        // Its passes alternate between a gain and a loss, and it reconnects after each.
+        (0..[10, 40][round % 2]).for_each(|_| _ = member.second(0));
+        member.last += [30_000, 10_000][round % 2];
+        member.rig.member_down(2);
+        member.step(0);
+        member.rig.up(2);
+        member.second(0);
+        member.view().slow
+    });
+    assert!(is_reported);
 }

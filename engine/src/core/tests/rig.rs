@@ -299,7 +299,7 @@ impl Rig {
         commands.into_iter().map(|command| self.show(command)).collect()
     }
 
-    fn show(&mut self, command: EngineCommand) -> String {
+    pub(super) fn show(&mut self, command: EngineCommand) -> String {
         match command {
             EngineCommand::Fence { member, fence, session } => {
                 self.sessions.resize(16, 0);

@@ -23,6 +23,12 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
             format!("Volume {name} is throttled by its limits."),
             format!("To allow more, raise the limits with `holdfast volume qos {name}`."),
         )
+    } else if volume.replicas.iter().any(|replica| replica.is_rebuilding()) {
+        (
+            format!("Volume {name} is throttled while one of its replicas catches up."),
+            "Wait for the replica. Any limit on writes ends when it is in sync, or proves too slow."
+                .to_owned(),
+        )
     } else {
         (
             format!("Volume {name} is held to its fair share of a disk that other volumes use."),
