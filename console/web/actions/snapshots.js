@@ -47,11 +47,11 @@ export const revertSnapshot = (snapshot, volume) => ({
   }),
 });
 
-const PREVIEW = 'POST /v1/snapshot-deletions/preview';
+const PREVIEW = 'GET /v1/snapshot-deletions/preview';
 
 /** What the deletion of a set of snapshots would free. @param {{ snapshots: Api.SnapshotStatus[] }} props */
 export function DeletionPreview({ snapshots }) {
-  const preview = usePoll(PREVIEW, 60_000, { body: { snapshots: snapshots.map((it) => it.id) } });
+  const preview = usePoll(PREVIEW, 60_000, { query: { snapshots: snapshots.map((it) => it.id).join() }, isSlow: true });
   // The deletion does not depend on its preview.
   if (preview.error) return html`<p>The space that this frees is unknown. ${sentence(preview.error.message)}</p>`;
   return may(PREVIEW) && loaded(preview, ({ freed_bytes, total_freed_bytes, clones, blocked }) => html`

@@ -14,8 +14,8 @@ export const TONES = { info: 'info', warning: 'warn', critical: 'bad' };
 /** The conditions that make the cluster unhealthy. @param {Api.HealthSummary} [health] */
 export const problemsOf = (health) => (health?.conditions ?? []).filter((it) => it.severity !== 'info');
 
-/** The causes that concern a volume's backups and not its replicas. @type {Api.Cause[]} */
-const BACKUP_CAUSES = ['backup-transfer', 'backup-damage', 'drill'];
+/** The causes that concern a volume's protection and not its replicas. @type {Api.Cause[]} */
+const BACKUP_CAUSES = ['backup-transfer', 'backup-damage', 'drill', 'schedule'];
 
 /** The part of the console that a condition belongs to. @param {Api.Condition} condition */
 export const areaOf = ({ cause, subject }) => (BACKUP_CAUSES.includes(cause) ? 'target' : (subject?.kind ?? 'cluster'));
@@ -44,7 +44,7 @@ function notice({ subject, severity, summary, since_ms, progress, evidence, reme
       ${progress && progress.total > 0 && html`
         <div class="gauge">
           <${Meter} value=${(100 * progress.done) / progress.total} tone=${TONES[severity]} label="Progress" />
-          <small class="muted">${count(progress.done)} of ${count(progress.total)} done</small>
+          <small class="muted">${count(progress.done)} of ${count(progress.total)} replicas moved</small>
         </div>`}
       ${measurements(evidence)}
       <p><${Prose} text=${sentence(remedy)} /></p>
