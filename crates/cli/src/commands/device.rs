@@ -203,8 +203,8 @@ async fn own(
         // Where it was given to; its engine may have moved from there.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
-        // The engine's sessions would include relays that have no client.
-        let is_used = !volume.clients.is_empty() || attached.shared;
+        // The engine's sessions include idle relays, and only a single volume's status lists clients.
+        let is_used = attached.shared || !client.volume(name).await?.clients.is_empty();
         if args.read_only && !is_here {
             return Ok(client.expecting(same()).attach_volume(name, &attach).await?.volume);
         }
