@@ -122,10 +122,13 @@ test('a volume is backed up, and restored from a backup and to a time', async ()
   const source = async (/** @type {string} */ name) => (await volume(name)).backups?.restored_from ?? '';
   await act('Restore the backup db@first', {}, async () => (await source('db-restored')).endsWith('@first'));
 
+  // The restorable time of an idle volume advances only once a minute.
+  const fio = await cluster.fio('db', '--rw=randwrite --bs=4k --rate_iops=5 --time_based --runtime=120');
   const { until_ms } = await until(async () => {
     const [span] = (await cluster.api('v1/volumes/db/protection')).restorable;
     return span.until_ms - span.from_ms > 1000 && span;
   });
+  fio.kill('SIGKILL');
   await go(page, '#/volumes/db');
   await page.reload();
   await page.locator('.lane.restorable .span').waitFor();
