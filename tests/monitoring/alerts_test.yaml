@@ -89,3 +89,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastBackupFailing", volume="a"}', value: 1}
           - {labels: '{alertname="HoldfastProtectionLagging", volume="b"}', value: 1}
+
+  - name: lasting conditions without an alert of their own are reported
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_conditions{job="h", cause="drain", severity="info"}', values: 1x90}
+      - {series: 'holdfast_conditions{job="h", cause="node-down", severity="warning"}', values: 1x90}
+      - {series: 'holdfast_conditions{job="h", cause="drain-stuck", severity="warning"}', values: _x40 1x50}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 60m}
+      - expr: *firing
+        eval_time: 75m
+        exp_samples: [{labels: '{alertname="HoldfastNeedsAttention"}', value: 1}]

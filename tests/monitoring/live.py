@@ -261,6 +261,7 @@ def faults(since):
     fires("DrillFailed", volume="archive", seconds=180)
     fires("DrillOverdue", volume="archive", seconds=180)
     fires("ProtectionLagging", use_db, volume="db", seconds=180)
+    fires("NeedsAttention", cause="backup-transfer")
     slow_writes()
     lost_nodes()
     check_dashboard(since, skipped=())

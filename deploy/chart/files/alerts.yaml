@@ -185,3 +185,13 @@ groups:
         annotations:
           summary: The continuous backup of volume {{ $labels.volume }} to {{ $labels.target }} is {{ $value | humanizeDuration }} behind.
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastprotectionlagging
+      - alert: HoldfastNeedsAttention
+        # The causes that are excluded have alerts of their own.
+        expr: |-
+          sum by (job, namespace, cause) (max by (job, namespace, cause, severity, kind) (holdfast_conditions{severity!="info",
+          cause!~"node-down|disk-.*|metadata-quorum|key-unavailable|not-serving|no-space|replica.*|rebuild|placement|drill|backup-damage"})) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has a lasting condition with the cause {{ $labels.cause }}.
+          runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastneedsattention

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -41,7 +42,7 @@ func TestANodeThatWasCutOffGetsNothingThrough(t *testing.T) {
 		rig.Must(t, put(next.Target(v, "pod")+file, "new"))
 	}
 	health, err := next.Controller.ControllerGetVolumeHealth(ctx, &csi.ControllerGetVolumeHealthRequest{VolumeId: alone.ID})
-	if len(health.GetVolumeHealth().GetHealthStatuses()) != 1 {
+	if found := health.GetVolumeHealth().GetHealthStatuses(); len(found) != 1 || !strings.Contains(found[0].Message, "lacks a replica") {
 		t.Fatal("it lacks a replica:", health, err)
 	}
 	old.Plug(true)

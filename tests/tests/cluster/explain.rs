@@ -1,9 +1,13 @@
 //! `holdfast explain` against real faults. Each case injects one fault, and asks exactly once.
+//! It then requires every other report of health to agree.
 
 mod cases;
 mod scene;
+mod surfaces;
+mod work;
 
 use cases::{CASES, Case};
+use holdfast_tests::cluster::COME_UP_MAX;
 use scene::Scene;
 use serde_json::Value;
 
@@ -33,7 +37,11 @@ fn judge(case: &Case, explanation: &Value) -> Verdict {
     });
     let invented: Vec<String> = invented.map(|finding| finding["summary"].to_string()).collect();
     let is_right = match case.cause {
-        Some(_) => findings.first().is_some_and(is_cause),
+        Some(_) => {
+            // A loaded machine adds a note about its CPU, which precedes other notes.
+            let is_load = |it: &&Value| it["cause"] == "cpu" && it["severity"] == "info";
+            findings.iter().find(|it| !is_load(it)).is_some_and(is_cause)
+        }
         None => invented.is_empty(),
     };
     Verdict { is_right, invented }
@@ -41,12 +49,18 @@ fn judge(case: &Case, explanation: &Value) -> Verdict {
 
 /// Asserts that the case's volume and the cluster are both explained correctly.
 fn check(fault: &str) -> Scene {
-    let case = CASES.iter().find(|case| case.fault == fault).unwrap();
+    let case = CASES.iter().chain(work::CASES).find(|case| case.fault == fault).unwrap();
     let scene = (case.inject)();
-    for explanation in [scene.explain(&["demo"]), scene.explain(&[])] {
+    let explanations = std::thread::scope(|threads| {
+        let (cluster, asked) = (&scene.cluster, scene.asked);
+        let whole = threads.spawn(move || cluster.json(asked, &["explain"]).unwrap());
+        [scene.explain(case.volume), whole.join().unwrap()]
+    });
+    for explanation in explanations {
         let Verdict { is_right, invented } = judge(case, &explanation);
         assert!(is_right && invented.is_empty(), "{invented:?} in {explanation:#}");
     }
+    surfaces::assert_agreement(&scene, case);
     scene
 }
 
@@ -61,11 +75,48 @@ fn a_killed_node_is_named_and_status_points_to_the_explanation() {
     );
     let unknown = scene.cluster.try_cli(0, &["explain", "other"]).unwrap();
     assert_eq!(unknown.code, 1, "{unknown:?}");
+    scene.wait_for_event("Node node3 is down");
+    scene.cluster.start(2).unwrap();
+    scene.wait_for_event("resolved: Node node3 is down");
 }
 
 #[test]
 fn a_slow_disk_is_named() {
     check("node2's disk takes up to 400 ms per write");
+}
+
+#[test]
+fn a_failed_disk_is_an_event_and_nothing_catches_up_on_it() {
+    let scene = check("node2's disk fails writes with EIO");
+    scene.wait_for_event("on node2 has failed");
+    let health = &scene.cluster.json(0, &["volume", "show", "demo"]).unwrap()["health"];
+    let reason = health["reason"].as_str().unwrap();
+    assert!(health["state"] == "degraded" && reason.contains("failed or missing disk"), "{health}");
+}
+
+#[test]
+fn a_stuck_drain_is_reported_until_it_is_cancelled() {
+    let scene = check("node2 is drained, and its replica has nowhere to go");
+    let drain = scene.wait_for_condition("drains that cannot finish");
+    assert_eq!(drain["progress"], serde_json::json!({"done": 0, "total": 1}));
+    // Another node learns the start time from the leader.
+    let agrees = |it: &Value| {
+        it["conditions"][0]["since_ms"]
+            == scene.wait_for_condition("drains that cannot finish")["since_ms"]
+    };
+    scene.cluster.wait(2, &["status"], COME_UP_MAX, "the same start time", agrees).unwrap();
+    scene.run("node uncordon node2");
+    assert!(!scene.run("status").contains("drains that"));
+}
+
+#[test]
+fn a_seed_that_never_started_is_reported() {
+    check("the third seed never starts");
+}
+
+#[test]
+fn a_lost_store_is_reported_for_its_target_and_its_volume() {
+    check("the store of a protected volume goes away");
 }
 
 /// `EXPLAIN_CASES` selects the cases whose description contains its text.
@@ -75,9 +126,13 @@ fn fault_table() {
     let only = std::env::var("EXPLAIN_CASES").unwrap_or_default();
     let (mut wrong, mut invented) = (0, 0);
     println!("| Injected fault | Answer | Result |\n|---|---|---|");
-    for case in CASES.iter().filter(|case| only.split('|').any(|text| case.fault.contains(text))) {
+    for case in CASES
+        .iter()
+        .chain(work::CASES)
+        .filter(|case| only.split('|').any(|text| case.fault.contains(text)))
+    {
         let scene = (case.inject)();
-        let explanation = scene.explain(&["demo"]);
+        let explanation = scene.explain(case.volume);
         let verdict = judge(case, &explanation);
         let answer = explanation["summary"].as_str().unwrap();
         let answer = answer.replace(scene.cluster.root().to_str().unwrap(), "…");
@@ -87,6 +142,7 @@ fn fault_table() {
         if result != "right" {
             eprintln!("{explanation}");
         }
+        surfaces::assert_agreement(&scene, case);
         wrong += usize::from(!verdict.is_right);
         invented += verdict.invented.len();
     }

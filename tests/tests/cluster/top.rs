@@ -78,7 +78,8 @@ pub(crate) fn api(data_dir: &Path, method: &str, path: &str, body: &str) -> Valu
         return api(data_dir, method, path, body);
     }
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let body = response.split_once("\r\n\r\n").unwrap().1;
+    serde_json::from_str(body).unwrap_or_else(|_| body.into())
 }
 
 #[test]

@@ -13,23 +13,33 @@ pub(super) struct Case {
     pub(super) cause: Option<(&'static str, Option<&'static str>)>,
     /// The other problems that the fault really causes, as `CAUSE NODE`.
     pub(super) consequences: &'static [&'static str],
+    /// The volume that is explained, or nothing for the cluster.
+    pub(super) volume: &'static [&'static str],
     pub(super) inject: fn() -> Scene,
 }
 
 impl Case {
     const fn healthy(fault: &'static str, inject: fn() -> Scene) -> Self {
-        Self { fault, cause: None, consequences: &[], inject }
+        Self { fault, cause: None, consequences: &[], volume: &[VOLUME], inject }
     }
 
-    const fn new(fault: &'static str, cause: &'static str, inject: fn() -> Scene) -> Self {
-        Self { fault, cause: Some((cause, None)), consequences: &[], inject }
+    pub(super) const fn new(
+        fault: &'static str,
+        cause: &'static str,
+        inject: fn() -> Scene,
+    ) -> Self {
+        Self { fault, cause: Some((cause, None)), consequences: &[], volume: &[VOLUME], inject }
     }
 
-    const fn on(self, node: &'static str) -> Self {
+    pub(super) const fn on(self, node: &'static str) -> Self {
         Self { cause: Some((self.cause.unwrap().0, Some(node))), ..self }
     }
 
-    const fn causing(self, consequences: &'static [&'static str]) -> Self {
+    pub(super) const fn about(self, volume: &'static [&'static str]) -> Self {
+        Self { volume, ..self }
+    }
+
+    pub(super) const fn causing(self, consequences: &'static [&'static str]) -> Self {
         Self { consequences, ..self }
     }
 }
@@ -84,7 +94,17 @@ pub(super) static CASES: &[Case] = &[
     Case::new("node2's disk takes up to 400 ms per write", "slow-disk", || {
         with_disk_fault("slow-write=1/1,hold=400").after(1)
     })
-    .on("node2"),
+    .on("node2")
+    .causing(&["replica-behind node2"]),
+    Case::new("node2's disk stays too slow for its replica to vote", "slow-disk", || {
+        let mut scene = Scene::new(Scene::setup().with(["--shrink-after-ms", "2000"]));
+        scene.restart(1, &["--fault", "slow-write=1/1,hold=1000"]);
+        scene.load(VOLUME, LIGHT);
+        scene.wait(VOLUME, "a slow replica", |it| it["conditions"][0]["cause"] == "replica-behind");
+        scene
+    })
+    .on("node2")
+    .causing(&["replica-behind node2"]),
     Case::new("node2's disk takes up to 60 ms per write", "slow-disk", || {
         with_disk_fault("slow-write=1/1,hold=60").after(1)
     })
@@ -102,8 +122,10 @@ pub(super) static CASES: &[Case] = &[
     Case::new("the client fills the disks", "disk-full", || {
         let scene = Scene::new(Scene::setup().with(["--capacity", "96MiB"]));
         scene.fill();
-        scene.after(1)
-    }),
+        scene.wait_for_health("in-danger");
+        scene
+    })
+    .causing(&["no-space -"]),
     Case::new("a CPU hog with a higher priority shares node3's core", "cpu", cpu_hog).on("node3"),
     Case::new("logs are limited to 1 MiB under full load", "log-full", || {
         let mut scene = Scene::new(Scene::setup().with(["--unapplied-mib", "1"]));

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::any::Any;
 use std::ffi::OsString;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// fio's arguments for a light, steady load.
 pub(super) const LIGHT: &[&str] = &["--rw=randwrite", "--bs=4k", "--iodepth=4", "--rate_iops=200"];
@@ -35,9 +35,14 @@ impl Drop for Background {
 impl Scene {
     /// A cluster without a volume.
     pub(super) fn empty(setup: Setup) -> Self {
+        let scene = Self::unstarted(setup);
+        scene.cluster.bootstrap(|index| scene.cluster.start(index)).unwrap();
+        scene
+    }
+
+    pub(super) fn unstarted(setup: Setup) -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-explain-").tempdir().unwrap();
         let cluster = Cluster::prepare(dir.path(), setup).unwrap();
-        cluster.bootstrap(|index| cluster.start(index)).unwrap();
         Self { props: Vec::new(), cluster, asked: 0, _dir: dir }
     }
 
@@ -124,6 +129,30 @@ impl Scene {
 
     pub(super) fn wait_for_health(&self, state: &str) {
         self.wait(VOLUME, state, |volume| volume["health"]["state"] == state);
+    }
+
+    /// Runs a command whose arguments contain no spaces.
+    pub(super) fn run(&self, line: &str) -> String {
+        self.cluster.cli(self.asked, &line.split(' ').collect::<Vec<_>>()).unwrap()
+    }
+
+    /// Waits until `status` has a condition of this category, and returns it.
+    pub(super) fn wait_for_condition(&self, category: &str) -> Value {
+        let find = |status: &Value| {
+            status["conditions"].as_array()?.iter().find(|it| it["category"] == category).cloned()
+        };
+        let status = self
+            .cluster
+            .wait(self.asked, &["status"], COME_UP_MAX, category, |it| find(it).is_some());
+        find(&status.unwrap()).unwrap()
+    }
+
+    pub(super) fn wait_for_event(&self, text: &str) {
+        let deadline = Instant::now() + COME_UP_MAX;
+        while !self.run("events").contains(text) {
+            assert!(Instant::now() < deadline, "no {text:?} in {}", self.run("events"));
+            std::thread::sleep(Duration::from_millis(200));
+        }
     }
 
     /// Waits for the election that the failure of a leader causes.
