@@ -67,9 +67,12 @@ async fn connection(mut client: Stream, to: Address, gate: Arc<Gate>) {
     }
     let (from_client, to_client) = split(client);
     let (from_server, to_server) = split(server);
-    let there = pump(from_client, to_server, &gate, purpose);
+    // As in TCP, a client that has finished sending can still read until the server closes.
+    let there = async {
+        pump(from_client, to_server, &gate, purpose).await;
+        std::future::pending::<()>().await;
+    };
     let back = pump(from_server, to_client, &gate, purpose);
-    // Either end of it is the end of both.
     tokio::select! { () = there => {}, () = back => {} }
 }
 
@@ -82,10 +85,11 @@ async fn pump(
     let mut buffer = vec![0; 64 << 10];
     loop {
         gate.pass(purpose).await;
-        let Ok(got @ 1..) = from.read(&mut buffer).await else { return };
+        let Ok(got @ 1..) = from.read(&mut buffer).await else { break };
         gate.pass(purpose).await;
         if to.write_all(&buffer[..got]).await.is_err() {
-            return;
+            break;
         }
     }
+    let _ = to.shutdown().await;
 }
