@@ -100,6 +100,8 @@ function Dialog({ action }) {
   const [error, setError] = useState(/** @type {ApiError | null} */ (null));
   const succeeded = useRef(/** @type {Set<string>} */ (new Set())).current;
   useLayoutEffect(() => dialog.current?.showModal(), []);
+  // On a small screen, a failure appears below the visible part of the dialog.
+  useLayoutEffect(() => void (error && dialog.current?.scrollTo(0, dialog.current.scrollHeight)), [error]);
 
   const plan = action.plan(values);
   const isConfirmed = confirm === undefined || values.confirmation === confirm;

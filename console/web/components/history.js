@@ -117,7 +117,7 @@ function SnapshotSpace({ snapshot }) {
 const entryTable = (entries) => table(entries, (it) => it.key, [
   ['Name', (it) => html`<label class="name">${it.checkbox}${it.name}</label><small class="muted">${it.about}</small>`],
   ['Kind', (it) => html`<span class="kind ${it.kind}">${it.kind}</span>`],
-  ['Space', (it) => it.space, 'number'],
+  ['Space', (it) => it.space, 'number sizes'],
   ['Taken', (it) => html`<${Ago} ms=${it.atMs} /><small class="muted">${dateTime(it.atMs)}</small>`, 'wide nowrap'],
   ['', (it) => rowActions(it.actions), 'actions'],
 ], 'This volume has no snapshots or backups yet.');
