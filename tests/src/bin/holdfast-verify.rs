@@ -106,6 +106,9 @@ struct Args {
     /// With --operate or --chaos: do not create, clone, delete and verify snapshots.
     #[arg(long, requires = "campaigns")]
     no_snapshots: bool,
+    /// With --operate: the events of the phases, instead of what the seed says.
+    #[arg(long, requires = "operate", value_delimiter = ',')]
+    events: Vec<operate::Event>,
     /// Send no discards.
     #[arg(long)]
     no_discard: bool,
@@ -280,6 +283,10 @@ impl Args {
         scenario.campaign.snapshots = !self.no_snapshots;
         scenario.previous = self.previous.clone().filter(|_| number % 2 == 1);
         scenario.tenants = self.tenant.map_or(scenario.tenants, |only| vec![only]);
+if !self.events.is_empty() {
+scenario.campaign.phases = self.events.len() as u64;
+scenario.events.clone_from(&self.events);
+}
         scenario.keep_going = self.keep_going;
         scenario
     }

@@ -97,18 +97,7 @@ impl Tenant<'_> {
 
     async fn audit_volumes(&mut self) -> Checked {
         for volume in self.copy.iter().chain([&self.primary]) {
-            volume.check().await?;
-            eventually(async || {
-                let report = volume.site.call("verify_volume", &[&volume.name], NONE).await?;
-                require!(report["verdict"] != "different", Bytes, "replicas differ: {report}");
-                require!(
-                    report["verdict"] == "identical",
-                    Progress,
-                    "replicas are missing: {report}"
-                );
-                Ok(())
-            })
-            .await?;
+volume.audit().await?;
         }
         if let Some(former) = self.secondary.as_ref().filter(|_| self.standby.is_none()) {
             former.check().await?;

@@ -1,5 +1,6 @@
 //! The work on a whole cluster that follows the faults of a phase.
 
+use super::availability::check_sharing;
 use super::failure::{Checked, eventually, require};
 use super::recovery::vacating;
 use super::scenario::Event;
@@ -21,6 +22,10 @@ impl World<'_> {
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
             Event::BorrowDisk => self.operate_during(tenants, 0, self.borrow_disk()).await,
             Event::LoseQuorum => self.lose_quorum().await,
+Event::FullDisks => self.fill_disks(tenants).await,
+Event::SlowReplica => self.operate_during(tenants, 0, self.slow_replica()).await,
+Event::StuckDrain => self.stuck_drain().await,
+Event::Images => self.operate_during(tenants, 0, self.import_images()).await,
             Event::Upgrade => self.operate_during(tenants, 0, self.upgrade()).await,
         }
     }
@@ -53,6 +58,7 @@ impl World<'_> {
             None,
             &format!("# {} moves its replicas to a new disk and back", site.path(site.node())),
         );
+        let clones = self.orphaned_clones(site).await?;
         let new =
             site.must("add_disk", &[], json!({"path": path, "capacity_bytes": 1 << 30})).await?;
         let disks = site.get("list_disks", &[]).await?;
@@ -64,7 +70,8 @@ impl World<'_> {
             site.must("cancel_disk_drain", &[text(&old["id"])], NONE).await?;
         }
         site.must("drain_disk", &[text(&new["id"])], NONE).await?;
-        site.remove("remove_disk", &[text(&new["id"])]).await
+        site.remove("remove_disk", &[text(&new["id"])]).await?;
+        check_sharing(&clones).await
     }
 
     /// The clients are idle and the replicas are in sync, so the recovery must lose nothing.

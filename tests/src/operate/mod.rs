@@ -5,6 +5,9 @@
 //! follows, and then an audit that compares everything with the model.
 
 mod audit;
+mod availability;
+mod images;
+mod reports;
 mod backups;
 mod chores;
 mod coverage;

@@ -13,11 +13,12 @@ const TENANTS: u64 = 4;
 const STEPS_MIN: u64 = 14;
 
 /// Work on a whole cluster, which follows the faults of a phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Event {
     /// The audit follows at once.
     Nothing,
     /// Cluster 0 or 1 loses its metadata, and is recovered from an export made during the phase.
+    #[value(skip)]
     Recover(usize),
     /// A node is replaced, gets an empty disk, or is drained and restarted.
     Upkeep,
@@ -25,7 +26,16 @@ pub enum Event {
     BorrowDisk,
     /// Two disks are lost at once, and volumes are recovered from their last replica.
     LoseQuorum,
+    /// All nodes lose power during a write, and another volume fills the disks before it is recovered.
+    FullDisks,
+    /// A node leaves a busy volume's replica set, and returns with a slow disk.
+    SlowReplica,
+    /// A node is drained although one of its replicas has nowhere to go.
+    StuckDrain,
+    /// A volume is exported, and the image is imported whole and truncated.
+    Images,
     /// One node after the other restarts with the program under test.
+    #[value(skip)]
     Upgrade,
 }
 
@@ -74,7 +84,7 @@ impl Scenario {
             (2, Event::Upkeep),
             (1, Event::BorrowDisk),
             (1, Event::LoseQuorum),
-            (2, Event::Nothing),
+            (2, Event::FullDisks),(1, Event::SlowReplica),(1, Event::StuckDrain),(1, Event::Images),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
         Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }

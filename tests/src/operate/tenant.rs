@@ -186,14 +186,8 @@ impl<'a> Tenant<'a> {
     }
 
     async fn create(&mut self) -> Checked {
-        let site = &self.primary.site;
-        let campaign = &site.field.campaign;
-        let create = json!({
-            "name": self.name, "size_bytes": MIB, "replicas": site.replicas(),
-            "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
-        });
-        self.primary = Volume::new(site, &site.must("create_volume", &[], create).await?);
-        self.primary.changed(vec![0; MIB / BLOCK_BYTES].into(), 0);
+let site = &self.primary.site;
+self.primary = Volume::create(site, &self.name, MIB, site.replicas()).await?;
         self.stored_ids.insert(self.primary.id.clone());
         self.write().await?;
         if self.random.one_in(3) { self.back_up().await } else { self.protect().await }

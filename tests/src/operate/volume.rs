@@ -38,6 +38,18 @@ impl Volume {
         Volume { site: site.clone(), name, id, history: RefCell::default(), node: Cell::new(None) }
     }
 
+    /// Creates a volume that holds zeroes.
+    pub(super) async fn create(site: &Site, name: &str, size_bytes: usize, replicas: usize) -> Checked<Volume> {
+        let campaign = &site.field.campaign;
+        let create = json!({
+            "name": name, "size_bytes": size_bytes, "replicas": replicas,
+            "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
+        });
+        let volume = Volume::new(site, &site.must("create_volume", &[], create).await?);
+        volume.changed(vec![0; size_bytes / BLOCK_BYTES].into(), 0);
+        Ok(volume)
+    }
+
     pub(super) fn image(&self) -> Image {
         self.history.borrow().newest()
     }
@@ -69,7 +81,7 @@ impl Volume {
     }
 
     /// Repeats `io` on new connections until it succeeds, and attaches the volume if necessary.
-    async fn connected<T>(&self, io: impl AsyncFn(&Connection) -> Checked<T>) -> Checked<T> {
+    pub(super) async fn connected<T>(&self, io: impl AsyncFn(&Connection) -> Checked<T>) -> Checked<T> {
         let Volume { site, name, .. } = self;
         eventually(async || {
             let attached = self.node.take();
@@ -91,7 +103,7 @@ impl Volume {
     pub(super) async fn write(&self, random: &Random) -> Checked {
         let mut commands = String::new();
         for _ in 0..random.within(1..5) {
-            let mut image = self.image().to_vec();
+            let image = self.image();
             let first = random.index(image.len());
             let blocks = first..image.len().min(first + 1 + random.index(WRITE_BLOCKS_MAX));
             let command = random.weighted(&[
@@ -99,6 +111,19 @@ impl Volume {
                 (1, wire::CMD_WRITE_ZEROES),
                 (1, wire::CMD_TRIM),
             ]);
+commands += &self.change(command, blocks).await?;
+        }
+        self.site.record(&format!(
+            "io {} {}{commands}",
+            self.site.path(self.node.get().unwrap_or(0)),
+            self.name
+        ));
+        Ok(())
+    }
+
+    /// Sends one command until it succeeds, and returns the same as an option of `qemu-io`.
+    pub(super) async fn change(&self, command: u16, blocks: std::ops::Range<usize>) -> Checked<String> {
+let mut image = self.image().to_vec();
             let write = if command == wire::CMD_WRITE { serial() } else { 0 };
             let (verb, data) = match command {
                 wire::CMD_WRITE => {
@@ -107,7 +132,7 @@ impl Volume {
                 wire::CMD_TRIM => ("discard".to_owned(), Vec::new()),
                 _ => ("write -zu".to_owned(), Vec::new()),
             };
-            let (offset, len) = ((first * BLOCK_BYTES) as u64, (blocks.len() * BLOCK_BYTES) as u32);
+            let (offset, len) = ((blocks.start * BLOCK_BYTES) as u64, (blocks.len() * BLOCK_BYTES) as u32);
             let sent_ms = Cell::new(u64::MAX);
             self.connected(async |connection| {
                 // This fences an earlier attempt, which could otherwise overtake a later write.
@@ -120,15 +145,8 @@ impl Volume {
             image[blocks].fill(write);
             self.changed(image.into(), sent_ms.get());
             self.site.journal.trace(Some(&self.site.user), &line);
-            commands += &format!(" -c '{verb} {}k {}k'", offset >> 10, len >> 10);
-        }
-        self.site.record(&format!(
-            "io {} {}{commands}",
-            self.site.path(self.node.get().unwrap_or(0)),
-            self.name
-        ));
-        Ok(())
-    }
+Ok(format!(" -c '{verb} {}k {}k'", offset >> 10, len >> 10))
+}
 
     /// Reads the volume, which must be in one of the `expected` states.
     pub(super) async fn read(&self, what: &str, expected: &History) -> Checked<Image> {
@@ -150,6 +168,22 @@ impl Volume {
         );
         Ok(())
     }
+
+    /// Compares the volume with the model, and its replicas with each other.
+pub(super) async fn audit(&self) -> Checked {
+            self.check().await?;
+            eventually(async || {
+                let report = self.site.call("verify_volume", &[&self.name], NONE).await?;
+                require!(report["verdict"] != "different", Bytes, "replicas differ: {report}");
+                require!(
+                    report["verdict"] == "identical",
+                    Progress,
+                    "replicas are missing: {report}"
+                );
+                Ok(())
+            })
+            .await
+}
 
     /// Waits for the end of its restore. Returns false if that `may_fail` and reports an error.
     pub(super) async fn wait_restored(&self, may_fail: bool) -> Checked<bool> {

@@ -203,6 +203,7 @@ impl<'a> World<'a> {
             async |tenant| if tenant.has_volume() { tenant.audit().await } else { Ok(()) },
         )
         .await?;
+        try_join_all(self.sites.iter().map(|it| it.audit_reports("no-space", false))).await?;
         Ok(blocking(&self.sites[1].field, quiescence::no_others).await?)
     }
 

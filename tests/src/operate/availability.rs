@@ -1,0 +1,144 @@
+//! The events in which a volume could wait for ever or lose its sharing: full disks, a slow replica,
+//! and a drain of clones.
+
+use super::failure::{Checked, eventually, require};
+use super::model::{self, BLOCK_BYTES};
+use super::site::{Site, items, number};
+use super::tenant::Tenant;
+use super::volume::{MIB, Volume};
+use super::world::World;
+use crate::chaos::FaultKind;
+use crate::chaos::injector::{FaultEdge, blocking};
+use crate::nbd::{Request, wire};
+use serde_json::json;
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const MIB_BLOCKS: usize = MIB / BLOCK_BYTES;
+/// This is more than a disk has left once its file system is full.
+const FILLER_BYTES: usize = 256 * MIB;
+/// The time for which a write without a quorum is in flight before the power fails.
+const IN_FLIGHT: Duration = Duration::from_millis(500);
+const WRITER_PAUSE: Duration = Duration::from_millis(30);
+const SLOW_DISK: &str = "slow-write=1/2,slow-sync=1/2";
+const CLONES: usize = 3;
+
+async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
+    site.journal.fault(None, &format!("east: {fault}: {edge:?}"));
+    Ok(blocking(&site.field, move |field| field.part(&fault, edge)).await?)
+}
+
+fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
+    Request { command: wire::CMD_WRITE, flags: 0, offset: offset as u64, len: data.len() as u32, data }
+}
+
+impl World<'_> {
+    /// Recovery, reads, discards and deletions must work without free space.
+    pub(super) async fn fill_disks(&self, tenants: &mut [Tenant<'_>]) -> Checked {
+        let site = &self.sites[0];
+        let filler = Volume::create(site, "filler", FILLER_BYTES, site.nodes()).await?;
+        let victim = Volume::create(site, "victim", 4 * MIB, site.nodes()).await?;
+        victim.change(wire::CMD_WRITE, 0..2 * MIB_BLOCKS).await?;
+        victim.must("create_snapshot", json!({"name": "one"})).await?;
+        victim.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
+        let (engine, in_doubt) = (victim.node.get().unwrap_or(0), 2 * MIB_BLOCKS..4 * MIB_BLOCKS);
+        let data = model::encode(u32::MAX, in_doubt.clone());
+        victim.connected(async |connection| {
+            inject(site, FaultKind::Isolate(engine), FaultEdge::Begins).await?;
+            let _ = timeout(IN_FLIGHT, connection.call(write_at(2 * MIB, &data))).await;
+            inject(site, FaultKind::KillAll, FaultEdge::Begins).await
+        }).await?;
+        inject(site, FaultKind::Isolate(engine), FaultEdge::Ends).await?;
+        for node in 0..site.nodes() {
+            inject(site, FaultKind::Full(node), FaultEdge::Begins).await?;
+            if node != engine {
+                inject(site, FaultKind::Kill(node), FaultEdge::Ends).await?;
+            }
+        }
+        filler.connected(async |connection| {
+            for offset in (0..FILLER_BYTES).step_by(MIB) {
+                if connection.call(write_at(offset, &data[..MIB])).await.is_err() {
+                    self.journal.count("clusters filled");
+                    break;
+                }
+            }
+            Ok(())
+        }).await?;
+        inject(site, FaultKind::Kill(engine), FaultEdge::Ends).await?;
+
+        self.each(tenants, async |it| if it.has_volume() { it.primary.check().await } else { Ok(()) }).await?;
+        victim.change(wire::CMD_TRIM, in_doubt).await?;
+        victim.check().await?;
+        site.remove("delete_snapshot", &["victim@one"]).await?;
+        filler.delete().await?;
+        victim.check().await?;
+        victim.delete().await?;
+        Ok(blocking(&site.field, |field| field.heal()).await?)
+    }
+
+    /// The replica must vote again while its disk is slow and the client keeps writing.
+    pub(super) async fn slow_replica(&self) -> Checked {
+        let site = &self.sites[0];
+        let busy = Volume::create(site, "busy", 4 * MIB, site.nodes()).await?;
+        busy.change(wire::CMD_WRITE, 0..2 * MIB_BLOCKS).await?;
+        let node = (busy.node.get().unwrap_or(0) + 1) % site.nodes();
+        let (slow, has_ended) = (FaultKind::Slow(node, SLOW_DISK.to_owned()), Cell::new(false));
+        let votes = async |wanted: bool| {
+            let status = busy.show().await?;
+            let mut own = items(&status["replicas"]).iter().filter(|it| it["node"] == site.node_name(node));
+            require!(own.any(|it| it["voter"] == true) == wanted, Progress, "a replica keeps its role: {status}");
+            Ok(())
+        };
+        let faults = async {
+            inject(site, FaultKind::Kill(node), FaultEdge::Begins).await?;
+            eventually(async || votes(false).await).await?;
+            inject(site, slow.clone(), FaultEdge::Begins).await?;
+            eventually(async || votes(true).await).await.map(|()| has_ended.set(true))
+        };
+        let writes = async {
+            while !has_ended.get() {
+                busy.write(&self.random).await?;
+                sleep(WRITER_PAUSE).await;
+            }
+            Ok(())
+        };
+        tokio::try_join!(faults, writes)?;
+        inject(site, slow, FaultEdge::Ends).await?;
+        busy.audit().await?;
+        self.journal.count("slow replicas caught up");
+        busy.delete().await
+    }
+
+    /// Creates clones that share 1 MiB, and deletes their origin.
+    pub(super) async fn orphaned_clones(&self, site: &Site) -> Checked<Vec<Volume>> {
+        let (origin, mut clones) = (Volume::create(site, "origin", MIB, site.nodes()).await?, Vec::new());
+        origin.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
+        origin.must("create_snapshot", json!({"name": "base"})).await?;
+        for number in 0..CLONES {
+            let create = json!({"name": format!("clone{number}"), "size_bytes": MIB, "source": {"snapshot": "origin@base"}});
+            let clone = Volume::new(site, &site.must("create_volume", &[], create).await?);
+            clone.changed(origin.image(), 0);
+            clones.push(clone);
+        }
+        origin.delete().await.map(|()| clones)
+    }
+}
+
+/// Checks that the clones still share their data on every node, and deletes them.
+pub(super) async fn check_sharing(clones: &[Volume]) -> Checked {
+    eventually(async || {
+        let mut used_bytes = 0;
+        for clone in clones {
+            used_bytes += items(&clone.show().await?["replicas"]).iter().map(|it| number(&it["used_bytes"])).sum::<u64>();
+        }
+        let copies = used_bytes as usize / MIB;
+        require!(copies <= clones[0].site.nodes(), Progress, "the clones keep {copies} copies of their shared data");
+        Ok(())
+    }).await?;
+    for clone in clones {
+        clone.audit().await?;
+        clone.delete().await?;
+    }
+    Ok(())
+}

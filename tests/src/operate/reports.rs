@@ -1,0 +1,48 @@
+//! Checks that all reports of health show the same conditions.
+
+use super::failure::{Checked, eventually, require};
+use super::site::{NONE, Site, items, text};
+use super::volume::{MIB, Volume};
+use super::world::World;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The causes of the conditions that make a cluster unhealthy.
+fn causes(conditions: &Value) -> BTreeSet<String> {
+    let problems = items(conditions).iter().filter(|it| it["severity"] != "info");
+    problems.map(|it| text(&it["cause"]).to_owned()).collect()
+}
+
+impl Site {
+    /// Waits until `status`, the console's summary and `explain` agree, and whether they report
+    /// `cause` is as expected. Release 0.5 has no conditions, so it reports none.
+    pub(super) async fn audit_reports(&self, cause: &str, is_expected: bool) -> Checked {
+        eventually(async || {
+            let status = self.call("status", &[], NONE).await?["conditions"].take();
+            let reported = causes(&status);
+            require!(reported.contains(cause) == is_expected, Progress, "the status stays wrong about {cause}: {status}");
+            let summary = causes(&self.call("health_summary", &[], NONE).await?["conditions"]);
+            let explained = causes(&self.call("explain_cluster", &[], NONE).await?["findings"]);
+            require!(
+                reported == summary && reported.is_subset(&explained),
+                Progress,
+                "the reports disagree: {reported:?}, {summary:?} and {explained:?}"
+            );
+            Ok(())
+        }).await
+    }
+}
+
+impl World<'_> {
+    pub(super) async fn stuck_drain(&self) -> Checked {
+        let site = &self.sites[0];
+        let everywhere = Volume::create(site, "everywhere", MIB, site.nodes()).await?;
+        let node = site.node_name(self.random.index(site.nodes()));
+        for (duty, is_stuck) in [("draining", true), ("full", false)] {
+            site.must("set_duty", &[node], json!({"duty": duty})).await?;
+            site.audit_reports("drain-stuck", is_stuck).await?;
+        }
+        self.journal.count("stuck drains reported");
+        everywhere.delete().await
+    }
+}
