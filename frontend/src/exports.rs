@@ -1,4 +1,4 @@
-//! What the handshake may offer, and who may have it.
+//! The exports that a handshake can offer, and the access checks for them.
 
 use holdfast_block::Geometry;
 use std::pin::Pin;
@@ -6,15 +6,15 @@ use std::pin::Pin;
 /// One volume as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export {
-    /// Its canonical name: UTF-8, no NUL, at most 4096 bytes.
+    /// The canonical name: UTF-8 without NUL, at most 4096 bytes.
     pub name: String,
-    /// For people; may be empty. At most 4096 bytes.
+    /// A human-readable description of at most 4096 bytes, which may be empty.
     pub description: String,
     /// Size and constraints.
     pub geometry: Geometry,
 }
 
-/// The directory of exports, asked during handshakes. Answers come from memory, except for
+/// The directory of exports that handshakes query. All methods answer from memory, except
 /// [`Self::refresh`] and [`Self::decide`].
 pub trait Exports: Send + Sync {
     /// All exports that may be listed, in the order to list them.
@@ -30,15 +30,15 @@ pub trait Exports: Send + Sync {
         all.into_iter().find(|export| export.name == name)
     }
 
-    /// Whether this client of NBD may ask about the export that it calls `name`, or the reason why
-    /// not, for people. Asked before all else, so a refusal does not tell whether there is one.
+    /// Checks whether this NBD client may query the export `name`. The error is a human-readable
+    /// reason. This check comes first, so a refusal does not reveal whether the export exists.
     fn permit(&self, name: &str) -> Result<(), String> {
         let _ = name;
         Ok(())
     }
 
-    /// Whether there may be an export of this name that this server has not heard of yet:
-    /// [`Self::refresh`] has to find that out first.
+    /// Returns whether the export might exist although this server does not know it yet. If so, the
+    /// caller must await [`Self::refresh`] first.
     fn may_be_stale(&self, name: &str) -> bool {
         let _ = name;
         false
@@ -50,15 +50,16 @@ pub trait Exports: Send + Sync {
         Box::pin(std::future::ready(()))
     }
 
-    /// Why there is no export of this name, for people.
+    /// Returns a human-readable explanation of why the export was not found.
     fn not_found_reason(&self, name: &str) -> String {
         let _ = name;
         "no export of this name is served here".to_owned()
     }
 
-    /// Whether a client may begin with an export: the export as it is now, or the reason why not,
-    /// for people. `None`: [`Self::decide`] has to find that out first. If it is called read-only
-    /// here, it is so for this client of NBD, whatever others may do.
+    /// Decides whether a client may open an export. Returns the export's current state, or a
+    /// human-readable reason for the refusal. `None` means that the caller must await
+    /// [`Self::decide`] first. If the returned export is read-only, this NBD client cannot write,
+    /// even if others can.
     fn admit(&self, export: &Export) -> Option<Result<Export, String>> {
         Some(Ok(export.clone()))
     }

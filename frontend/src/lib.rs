@@ -1,6 +1,5 @@
-//! Frontends: what turns a client protocol into requests to a
-//! [`BlockDevice`](holdfast_block::BlockDevice). They know that trait and
-//! nothing of the engine behind it.
+//! The frontends, which translate client protocols into requests to a
+//! [`BlockDevice`](holdfast_block::BlockDevice). They depend only on that trait, not on the engine.
 
 mod clients;
 mod exports;

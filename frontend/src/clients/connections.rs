@@ -49,7 +49,7 @@ struct RegistryState {
     memory: MemoryPool,
     /// The memory that these connections have borrowed in total.
     share: Rc<DeviceShare>,
-    members: RefCell<Vec<Rc<ConnectionEntry>>>,
+    entries: RefCell<Vec<Rc<ConnectionEntry>>>,
     writers: Writers,
     directive: RefCell<Directive>,
     /// Tasks that wait for connections to close or to quiesce.
@@ -70,7 +70,6 @@ pub(crate) enum Directive {
     Stop,
 }
 
-/// A connection's entry.
 struct ConnectionEntry {
     peer: Rc<dyn PeerProbe>,
     session: Rc<Session>,
@@ -87,7 +86,7 @@ struct ConnectionEntry {
 /// A connection's registration. Dropping it removes the connection from the registry.
 pub(crate) struct ConnectionRegistration {
     shared: Rc<RegistryState>,
-    member: Rc<ConnectionEntry>,
+    entry: Rc<ConnectionEntry>,
     writer: Writer,
 }
 
@@ -106,13 +105,13 @@ impl Connections {
         }
     }
 
-    /// How many connections there are.
+    /// Returns the number of registered connections.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.shared.members.borrow().len()
+        self.shared.entries.borrow().len()
     }
 
-    /// Whether there are none.
+    /// Returns whether no connection is registered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -139,23 +138,23 @@ impl Connections {
     /// is still being admitted closes when it joins.
     pub fn close(&self) {
         *self.shared.directive.borrow_mut() = Directive::Stop;
-        for member in self.shared.members.borrow().iter() {
-            member.session.close();
+        for entry in self.shared.entries.borrow().iter() {
+            entry.session.close();
             // A quiesced connection checks its session only if it is woken here.
-            if let Some(waker) = member.waker.borrow_mut().take() {
+            if let Some(waker) = entry.waker.borrow_mut().take() {
                 waker.wake();
             }
         }
     }
 
-    fn set_directive(&self, course: Directive) {
+    fn set_directive(&self, directive: Directive) {
         if matches!(*self.shared.directive.borrow(), Directive::Stop) {
             return;
         }
-        *self.shared.directive.borrow_mut() = course;
-        for member in self.shared.members.borrow().iter() {
-            member.is_quiesced.set(false);
-            if let Some(waker) = member.waker.borrow_mut().take() {
+        *self.shared.directive.borrow_mut() = directive;
+        for entry in self.shared.entries.borrow().iter() {
+            entry.is_quiesced.set(false);
+            if let Some(waker) = entry.waker.borrow_mut().take() {
                 waker.wake();
             }
         }
@@ -169,7 +168,7 @@ impl Connections {
 
     /// Waits, after [`Self::pause`], until no connection has a request in flight on the device.
     pub async fn quiesced(&self) {
-        self.wait_until(|all| all.shared.members.borrow().iter().all(|one| one.is_quiesced.get()))
+        self.wait_until(|all| all.shared.entries.borrow().iter().all(|one| one.is_quiesced.get()))
             .await;
     }
 
@@ -191,16 +190,16 @@ impl Connections {
     /// consecutive calls, and stalled connections that hold memory which others need ([`MemoryPool`]).
     /// Call it about once a second. It makes one system call per connection.
     pub fn close_lost(&self, now: Instant) {
-        for member in self.shared.members.borrow().iter() {
-            let silent = member.peer.silence().is_some_and(|silence| silence > SILENCE_MAX);
-            let vanished = member.silent.replace(silent) && silent;
-            let end = match (vanished, member.borrows.is_stalled(now)) {
+        for entry in self.shared.entries.borrow().iter() {
+            let silent = entry.peer.silence().is_some_and(|silence| silence > SILENCE_MAX);
+            let vanished = entry.silent.replace(silent) && silent;
+            let end = match (vanished, entry.borrows.is_stalled(now)) {
                 (true, _) => CloseReason::Vanished,
                 (_, true) => CloseReason::Stalled,
                 _ => continue,
             };
-            member.closed.set(Some(end));
-            member.session.close();
+            entry.closed.set(Some(end));
+            entry.session.close();
         }
     }
 
@@ -217,7 +216,7 @@ impl Connections {
         memory_budget: &MemoryBudget,
     ) -> ConnectionRegistration {
         let writer = self.shared.writers.join(arrival, peer.clone(), session.clone());
-        let member = Rc::new(ConnectionEntry {
+        let entry = Rc::new(ConnectionEntry {
             peer,
             session,
             waker: RefCell::new(None),
@@ -226,8 +225,8 @@ impl Connections {
             silent: Cell::new(false),
             is_quiesced: Cell::new(false),
         });
-        self.shared.members.borrow_mut().push(member.clone());
-        ConnectionRegistration { shared: self.shared.clone(), member, writer }
+        self.shared.entries.borrow_mut().push(entry.clone());
+        ConnectionRegistration { shared: self.shared.clone(), entry, writer }
     }
 }
 
@@ -239,22 +238,22 @@ impl ConnectionRegistration {
 
     /// Why the session is closed.
     pub(crate) fn close_reason(&self) -> CloseReason {
-        self.member.closed.get().unwrap_or(CloseReason::ByVolume)
+        self.entry.closed.get().unwrap_or(CloseReason::ByVolume)
     }
 
     /// Registers the same connection again with another session.
     pub(crate) fn renew(&self, session: Rc<Session>, memory_budget: &MemoryBudget) -> Self {
         let connections = Connections { shared: self.shared.clone() };
-        let peer = self.member.peer.clone();
+        let peer = self.entry.peer.clone();
         let renewed = connections.join(self.writer.arrival(), peer, session, memory_budget);
         // The same task serves the connection, so its waker carries over.
-        *renewed.member.waker.borrow_mut() = self.member.waker.take();
+        *renewed.entry.waker.borrow_mut() = self.entry.waker.take();
         renewed
     }
 
     /// Returns the current directive, and registers `cx` to be woken when it changes.
     pub(crate) fn poll_directive(&self, cx: &mut Context<'_>) -> Directive {
-        let mut waker = self.member.waker.borrow_mut();
+        let mut waker = self.entry.waker.borrow_mut();
         match &mut *waker {
             Some(held) => held.clone_from(cx.waker()),
             None => *waker = Some(cx.waker().clone()),
@@ -262,30 +261,30 @@ impl ConnectionRegistration {
         self.shared.directive.borrow().clone()
     }
 
-    /// Returns whether `set_rests` has been called since the directive last changed.
+    /// Returns whether `set_quiesced` has been called since the directive last changed.
     pub(crate) fn is_quiesced(&self) -> bool {
-        self.member.is_quiesced.get()
+        self.entry.is_quiesced.get()
     }
 
     /// Marks the connection as quiesced: it has no requests in flight and submits none until it is
     /// resumed.
     pub(crate) fn set_quiesced(&self) {
-        if !self.member.is_quiesced.replace(true) {
-            self.shared.tell();
+        if !self.entry.is_quiesced.replace(true) {
+            self.shared.wake_watchers();
         }
     }
 }
 
 impl RegistryState {
-    fn tell(&self) {
+    fn wake_watchers(&self) {
         self.watchers.borrow_mut().drain(..).for_each(Waker::wake);
     }
 }
 
 impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
-        let mut members = self.shared.members.borrow_mut();
-        members.retain(|member| !Rc::ptr_eq(member, &self.member));
-        self.shared.tell();
+        let mut entries = self.shared.entries.borrow_mut();
+        entries.retain(|entry| !Rc::ptr_eq(entry, &self.entry));
+        self.shared.wake_watchers();
     }
 }

@@ -95,13 +95,12 @@ fn between(payload: &mut Payload, from: usize, to: usize) -> impl Iterator<Item 
 /// The destination buffers of one vectored read, in order.
 pub type ReadBuffers<'a> = SmallVec<[IoSliceMut<'a>; PARTS_MAX + 1]>;
 
-/// The receive buffer.
 #[derive(Debug)]
 pub(crate) struct ReceiveBuffer {
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
-    /// How many of the bytes that `room` last returned lie in payload buffers.
+    /// The total length of the payload buffers that `read_buffers` last returned.
     direct: usize,
 }
 
@@ -144,28 +143,28 @@ impl ReceiveBuffer {
     ) -> ReadBuffers<'a> {
         self.compact();
         self.direct = 0;
-        let mut room = ReadBuffers::new();
+        let mut buffers = ReadBuffers::new();
         let Some(filling) = filling else {
             let free = &mut self.buffer[self.end..];
             assert!(!free.is_empty(), "reading without room");
-            room.push(IoSliceMut::new(free));
-            return room;
+            buffers.push(IoSliceMut::new(free));
+            return buffers;
         };
         debug_assert!(self.start == self.end, "a payload's bytes come first");
         let missing = filling.missing();
-        room.extend(filling.rest().take(PARTS_MAX).map(IoSliceMut::new));
-        self.direct = room.iter().map(|part| part.len()).sum();
+        buffers.extend(filling.rest().take(PARTS_MAX).map(IoSliceMut::new));
+        self.direct = buffers.iter().map(|part| part.len()).sum();
         if self.direct == missing {
             let behind = if missing < LARGE_BYTES { RECEIVE_BYTES } else { BEHIND_LARGE_BYTES };
             let free = &mut self.buffer[self.end..];
             let behind = behind.min(free.len());
-            room.push(IoSliceMut::new(&mut free[..behind]));
+            buffers.push(IoSliceMut::new(&mut free[..behind]));
         }
-        room
+        buffers
     }
 
-    /// Records that `bytes` bytes were read into the buffers that `room` last returned. `filling`
-    /// must be the same as in that call.
+    /// Records that `bytes` bytes were read into the buffers that `read_buffers` last returned.
+    /// `filling` must be the same as in that call.
     pub(crate) fn received(&mut self, bytes: usize, filling: Option<&mut PartialPayload>) {
         let placed = bytes.min(self.direct);
         if let Some(filling) = filling {

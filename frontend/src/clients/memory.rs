@@ -94,7 +94,7 @@ struct PoolState {
     keeps: Cell<bool>,
 }
 
-/// What the connections of one device have borrowed together.
+/// The memory that all connections of one device have borrowed.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceShare {
     borrowed: Cell<usize>,
@@ -214,19 +214,19 @@ impl PoolState {
         if queue.is_empty() {
             return;
         }
-        let round = self.passes.get() + 1;
-        self.passes.set(round);
+        let pass = self.passes.get() + 1;
+        self.passes.set(pass);
         let mut is_reserved = false;
         queue.retain(|account| {
             let bytes = account.wanted.get();
             if bytes == 0 {
                 return false;
             }
-            if is_reserved || account.share.waits.get() == round {
+            if is_reserved || account.share.waits.get() == pass {
                 return true;
             }
             if !self.fits(account, bytes) {
-                account.share.waits.set(round);
+                account.share.waits.set(pass);
                 // Reserve nothing for a device that has loans: it waits for its own requests to
                 // end.
                 is_reserved = self.keeps.get() && account.share.borrowed.get() == 0;
@@ -252,15 +252,15 @@ impl MemoryBudget {
             account.own.set(account.own.get() + bytes);
             return Some(MemorySource::Own);
         }
-        let pot = &account.pool;
+        let pool = &account.pool;
         if account.wanted.get() == 0 {
-            if pot.queue.borrow().is_empty() && pot.fits(account, bytes) {
-                pot.lend(account, bytes);
+            if pool.queue.borrow().is_empty() && pool.fits(account, bytes) {
+                pool.lend(account, bytes);
                 return Some(MemorySource::Pool);
             }
             account.wanted.set(bytes);
-            pot.queue.borrow_mut().push_back(account.clone());
-            pot.serve_queue();
+            pool.queue.borrow_mut().push_back(account.clone());
+            pool.serve_queue();
         }
         debug_assert_eq!(account.wanted.get(), bytes, "a connection waits with one request");
         account.granted.replace(false).then(|| {

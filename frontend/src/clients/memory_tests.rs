@@ -2,7 +2,7 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-/// So many bytes beside those that connections take.
+/// Creates a pool that has `bytes` free after the fixed cost of `connections` is deducted.
 fn memory(bytes: usize, connections: usize) -> MemoryPool {
     MemoryPool::new(bytes + connections * CONNECTION_BYTES)
 }
@@ -16,7 +16,7 @@ fn is_granted(memory_budget: &MemoryBudget) -> bool {
 }
 
 #[test]
-fn small_requests_go_on_whatever_others_have() {
+fn small_requests_proceed_while_the_pool_is_exhausted() {
     let memory = memory(32 * MIB, 3);
     let all = memory_budgets(&memory, 3);
     assert_eq!(all[0].take(32 * MIB), Some(MemorySource::Pool));
@@ -67,14 +67,14 @@ fn small_requests_do_not_wait_for_ever_behind_large_ones() {
 }
 
 #[test]
-fn a_stuck_device_leaves_as_much_as_it_takes() {
+fn a_stuck_device_takes_at_most_half_of_the_pool() {
     let memory = memory(256 * MIB, 17);
     let stuck: Rc<DeviceShare> = Rc::default();
     let clients: Vec<_> = (0..16).map(|_| memory.open(stuck.clone())).collect();
     let taken = clients.iter().filter(|client| client.take(32 * MIB).is_some()).count();
     assert_eq!(taken, 4);
     assert_eq!(memory.waiting(), 12);
-    // Those who wait for their own device are in nobody's way.
+    // Connections that wait for their own device's loans do not block other devices.
     let other = memory.open(Rc::default());
     assert_eq!(other.take(32 * MIB), Some(MemorySource::Pool));
     assert_eq!(other.take(32 * MIB), Some(MemorySource::Pool));
@@ -85,7 +85,7 @@ fn a_stuck_device_leaves_as_much_as_it_takes() {
 }
 
 #[test]
-fn who_leaves_while_it_waits_blocks_nobody() {
+fn closing_a_waiting_connection_unblocks_the_queue() {
     let memory = memory(32 * MIB, 3);
     let mut all = memory_budgets(&memory, 3);
     assert!(all[0].take(32 * MIB).is_some());
@@ -99,7 +99,7 @@ fn who_leaves_while_it_waits_blocks_nobody() {
 }
 
 #[test]
-fn only_who_keeps_others_waiting_and_does_nothing_is_stalled() {
+fn a_client_is_stalled_only_if_it_is_idle_while_others_wait() {
     let memory = memory(32 * MIB, 2);
     let all = memory_budgets(&memory, 2);
     let watcher = all[0].watcher();

@@ -1,4 +1,5 @@
-//! Who the initiator is, by a secret that it shows without saying it (RFC 7143, §12.1; RFC 1994).
+//! CHAP authentication, in which the initiator proves that it knows a secret without sending it
+//! (RFC 7143, §12.1; RFC 1994).
 //!
 //! ```text
 //! initiator                        target
@@ -15,17 +16,18 @@ use super::{
 use md5::{Digest, Md5};
 use sha2::Sha256;
 
-/// Bytes of our challenge.
+/// The length of the target's challenge.
 pub const CHALLENGE_BYTES: usize = 16;
 /// Longest challenge that is answered (§12.1.4).
 const CHALLENGE_BYTES_MAX: usize = 1024;
 
-/// Algorithms by their numbers (§12.1.3, RFC 7143 and IANA's registry), the best first.
+/// The supported algorithms and their numbers (RFC 7143, §12.1.3, and the IANA registry), in order
+/// of preference.
 const ALGORITHMS: [(u32, Algorithm); 2] = [(7, Algorithm::Sha256), (5, Algorithm::Md5)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Algorithm {
-    /// Which every initiator has.
+    /// Every initiator supports MD5.
     Md5,
     Sha256,
 }
@@ -44,12 +46,12 @@ impl Algorithm {
     }
 }
 
-/// The initiator is not let in.
+/// The reason why authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct ChapRefused(pub &'static str);
 
-/// An initiator that is to show who it is.
+/// The state of a CHAP exchange with one initiator.
 #[derive(Debug)]
 pub(super) struct Chap {
     credentials: Credentials,
@@ -67,23 +69,23 @@ enum ChapStep {
 }
 
 impl Chap {
-    /// Asks with this id and challenge, which must be random.
+    /// Starts an exchange. `id` and `challenge` must be random.
     #[must_use]
     pub(super) fn new(credentials: Credentials, id: u8, challenge: [u8; CHALLENGE_BYTES]) -> Self {
         Self { credentials, id, challenge, step: ChapStep::Method }
     }
 
-    /// Whether the initiator has shown it.
+    /// Returns whether the initiator has authenticated.
     #[must_use]
     pub(super) fn is_done(&self) -> bool {
         self.step == ChapStep::Done
     }
 
-    /// Takes what the initiator said in one request, and adds what it is told. Who the initiator is, once
-    /// it has shown it.
+    /// Handles the keys of one request and appends the response keys to `said`. Returns the
+    /// initiator's CHAP name from the step that authenticates it.
     ///
     /// # Errors
-    /// It is not let in.
+    /// Authentication failed.
     pub(super) fn advance<'a>(
         &mut self,
         find: impl Fn(&str) -> Option<&'a str>,
@@ -129,7 +131,7 @@ impl Chap {
 
     fn judge(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), ChapRefused> {
         let known = self.credentials.initiator(name);
-        // An unknown name takes as long as a wrong secret.
+        // The dummy secret makes an unknown name take as long to reject as a wrong secret.
         let secret = known.map_or(&b"unknown name"[..], ChapSecret::bytes);
         let expected = algorithm.response(self.id, secret, &self.challenge);
         let given = binary(response).unwrap_or_default();
@@ -140,7 +142,7 @@ impl Chap {
         Ok(())
     }
 
-    /// Shows the initiator that the target knows a secret, too.
+    /// Answers the initiator's challenge (mutual CHAP).
     fn answer(
         &self,
         algorithm: Algorithm,
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_show_what_they_know() {
+    fn mutual_chap_authenticates_both_sides() {
         let mut chap = until_challenge("5");
         let response = hex(&Algorithm::Md5.response(3, b"secretsecret1", &CHALLENGE));
         let asked =
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_the_secret_is_refused() {
+    fn an_initiator_without_the_secret_is_refused() {
         let right = hex(&Algorithm::Sha256.response(3, b"secretsecret1", &CHALLENGE));
         let wrong = hex(&Algorithm::Sha256.response(3, b"secretsecret2", &CHALLENGE));
         let own = hex(&CHALLENGE);
@@ -228,9 +230,9 @@ mod tests {
         assert!(say(&mut self::chap(), &[("AuthMethod", "None")]).is_err());
     }
 
-    /// The example of RFC 1994 in other words: identifier, secret and challenge, one behind the other.
+    /// RFC 1994 hashes the concatenation of identifier, secret and challenge, here "abc".
     #[test]
-    fn the_response_is_the_digest_of_all_three() {
+    fn the_response_hashes_id_secret_and_challenge() {
         let md5 = Algorithm::Md5.response(b'a', b"b", b"c");
         assert_eq!(hex(&md5), "0x900150983cd24fb0d6963f7d28e17f72");
     }

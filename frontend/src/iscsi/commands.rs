@@ -1,4 +1,5 @@
-//! The way of a command: begun in its turn, given memory, brought its data, run.
+//! The life cycle of a SCSI command: it begins in `CmdSN` order, is allocated memory, receives its
+//! write data, and runs.
 
 use super::{
     data_out::DataOutState,
@@ -14,11 +15,11 @@ use crate::{
 use holdfast_block::Payload;
 use std::time::Instant;
 
-/// The name of aborts that no initiator asked for.
+/// The function id of aborts that the target issues itself.
 const OWN_FUNCTION: FunctionId = FunctionId(0);
 
 impl IscsiSession {
-    /// Begins a command; there is room for it.
+    /// Creates the task for a command. The task table must not be full.
     pub(super) fn begin(&mut self, header: &PduHeader) -> Tag {
         let expected = expected(header);
         let attribute = match header.flags() & 0x07 {
@@ -34,9 +35,9 @@ impl IscsiSession {
         self.tasks.insert(*header, begun)
     }
 
-    /// Finds memory for a command and makes buffers for what it wants from the initiator.
+    /// Allocates a command's memory and write buffers. Returns false if the command must wait.
     fn prepare(&mut self, tag: Tag, header: &PduHeader) -> bool {
-        // One that is to be carried out at once does not wait behind another.
+        // An immediate command does not queue for memory behind another command.
         let must = header.is_immediate() && self.short.is_some();
         if !self.tasks.allocate_memory(tag, must) {
             return false;
@@ -45,13 +46,13 @@ impl IscsiSession {
         if let Some(wants) = task.begun.wants {
             task.filling = Some(PartialPayload::new(wants.alloc(&self.pool)));
             let expected = expected(header).out_bytes();
-            let intake = DataOutState::new(header, wants.len, expected, &self.parameters);
-            self.tasks.owe(tag, Some(intake));
+            let transfer = DataOutState::new(header, wants.len, expected, &self.parameters);
+            self.tasks.owe(tag, Some(transfer));
         }
         true
     }
 
-    /// Where the data goes that comes with a command that was just begun.
+    /// Returns the destination for the immediate data of a command that has just begun.
     pub(super) fn immediate_destination(
         &mut self,
         tag: Tag,
@@ -68,7 +69,7 @@ impl IscsiSession {
         DataDestination::Aside(Vec::with_capacity(header.data_bytes()))
     }
 
-    /// It has come.
+    /// Continues a command whose immediate data was received into its write buffers.
     pub(super) fn take_immediate(
         &mut self,
         tag: Tag,
@@ -78,14 +79,15 @@ impl IscsiSession {
     ) {
         if let Some(task) = self.tasks.get(tag) {
             task.filling = Some(filling);
-            if let Some(intake) = &mut task.data_out {
-                intake.immediate(header.data_bytes());
+            if let Some(transfer) = &mut task.data_out {
+                transfer.immediate(header.data_bytes());
             }
             self.proceed(tag, now);
         }
     }
 
-    /// A command was begun, and this came with it. It waits if there is no memory for it.
+    /// Continues a command whose immediate data, if any, is in `data`. The command waits if no
+    /// memory is available.
     pub(super) fn bring(&mut self, tag: Tag, data: Vec<u8>, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
         let header = task.header;
@@ -98,67 +100,67 @@ impl IscsiSession {
         {
             filling.expect(data.len().min(wants.len as usize));
             filling.put(&data);
-            if let Some(intake) = &mut task.data_out {
-                intake.immediate(data.len());
+            if let Some(transfer) = &mut task.data_out {
+                transfer.immediate(data.len());
             }
         }
         self.proceed(tag, now);
     }
 
-    /// Looks whether there is memory now for the command that waits for some.
+    /// Retries the command that waits for memory, and returns whether it proceeded.
     pub(super) fn retry_memory_wait(&mut self, now: Instant) -> bool {
         let Some(MemoryWaiter { tag, data }) = self.short.take() else { return false };
         self.bring(tag, data, now);
         self.short.is_none()
     }
 
-    /// Where the data goes that a write gets behind its command.
+    /// Returns the destination for the data of a Data-Out PDU.
     pub(super) fn data_destination(&mut self, header: &PduHeader) -> DataDestination {
-        // What is for a task that has ended is of no use any more.
+        // Data for a task that has ended is discarded.
         let Some(tag) = self.tasks.receiver(header) else { return DataDestination::Nowhere };
         let Some(task) = self.tasks.get(tag) else { return DataDestination::Nowhere };
-        let (Some(intake), Some(mut filling)) = (&mut task.data_out, task.filling.take()) else {
+        let (Some(transfer), Some(mut filling)) = (&mut task.data_out, task.filling.take()) else {
             return DataDestination::Nowhere;
         };
-        filling.expect(intake.expect(header));
+        filling.expect(transfer.expect(header));
         DataDestination::Task(tag, filling)
     }
 
-    /// It has come.
+    /// Handles a completely received Data-Out PDU.
     pub(super) fn take_data(
         &mut self,
         header: &PduHeader,
-        place: DataDestination,
+        destination: DataDestination,
         is_intact: bool,
         now: Instant,
     ) {
         if !is_intact {
             self.reject(header, super::control::DATA_DIGEST);
         }
-        let DataDestination::Task(tag, filling) = place else { return };
+        let DataDestination::Task(tag, filling) = destination else { return };
         let Some(task) = self.tasks.get(tag) else { return };
         task.filling = Some(filling);
-        if let Some(intake) = &mut task.data_out {
+        if let Some(transfer) = &mut task.data_out {
             if !is_intact {
-                intake.fail(super::data_out::DataOutFault::Damaged);
+                transfer.fail(super::data_out::DataOutFault::Damaged);
             }
-            intake.received(header);
+            transfer.received(header);
         }
         self.proceed(tag, now);
     }
 
-    /// Asks for more data, or runs the command if all is there.
+    /// Sends R2Ts for missing data, or runs the command once all data has arrived.
     fn proceed(&mut self, tag: Tag, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
-        let Some(intake) = &mut task.data_out else { return self.run(tag, None, now) };
+        let Some(transfer) = &mut task.data_out else { return self.run(tag, None, now) };
         let command = task.header;
         let names = &mut self.names;
         let name = || {
             *names = names.wrapping_add(1) % 0xffff;
             *names << 16 | u32::from(tag.0)
         };
-        let asked = intake.ask(&self.parameters, name);
-        match intake.end() {
+        let asked = transfer.ask(&self.parameters, name);
+        match transfer.end() {
             Some(Ok(())) => {
                 let payload = task.filling.take().map(PartialPayload::into_payload);
                 self.tasks.owe(tag, None);
@@ -179,13 +181,13 @@ impl IscsiSession {
                     .with_u32(at::BUFFER_OFFSET, asked.offset)
                     .with_u32(at::DESIRED_BYTES, asked.len);
                 self.encoder.queue_task_pdu(header, StatSnMode::Next, &[], &self.window);
-                // As many as may be open.
+                // Send further R2Ts, up to `MaxOutstandingR2T`.
                 self.proceed(tag, now);
             }
         }
     }
 
-    /// Hands a command to the device server, with what it wants.
+    /// Passes a command and its write data to the device server, or queues it while paused.
     pub(super) fn run(&mut self, tag: Tag, payload: Option<Payload>, now: Instant) {
         if self.paused {
             return self.ready.push_back((tag, payload));
@@ -198,7 +200,7 @@ impl IscsiSession {
     }
 }
 
-/// The data that the initiator is prepared for.
+/// Returns the direction and length of the transfer that the initiator expects.
 fn expected(header: &PduHeader) -> ExpectedTransfer {
     let bytes = header.u32(at::SECOND_TAG);
     match (header.has(flag::WRITE), header.has(flag::READ)) {

@@ -1,5 +1,5 @@
-//! Requests beside commands: pings, text, task management, logout; and what this side has to say
-//! without being asked.
+//! Requests other than SCSI commands (NOP, text, task management and logout), and the target's
+//! asynchronous messages.
 
 use super::{
     encoder::StatSnMode,
@@ -11,11 +11,11 @@ use super::{
 use crate::scsi::{Function, FunctionId, FunctionResponse, Lun};
 use std::time::{Duration, Instant};
 
-/// Task management requests of a session that may wait for their end.
+/// The maximum number of outstanding task management requests per session.
 const MANAGING_MAX: usize = 32;
 /// Time that an initiator has to log out when the server stops.
 pub const LOGOUT_WAIT: Duration = Duration::from_secs(3);
-/// What a session that is closed here says about coming back.
+/// The reconnect delay that the target announces when it drops a session.
 const COME_BACK_AFTER: Duration = Duration::from_secs(1);
 
 /// Reasons for a rejection (§11.17.1).
@@ -36,7 +36,7 @@ mod function {
     pub(super) const REASSIGN: u8 = 8;
 }
 
-/// Responses to them (§11.6.1).
+/// Task management response codes (§11.6.1).
 mod outcome {
     pub(super) const COMPLETE: u8 = 0;
     pub(super) const NO_TASK: u8 = 1;
@@ -45,14 +45,14 @@ mod outcome {
     pub(super) const UNSUPPORTED: u8 = 5;
 }
 
-/// Events that a target tells of (§11.9.1).
+/// Asynchronous event codes (§11.9.1).
 mod event {
     pub(super) const LOG_OUT: u8 = 1;
     pub(super) const SESSION_DROPPED: u8 = 3;
 }
 
 impl IscsiSession {
-    /// Carries a request out whose turn it is.
+    /// Executes a request that is immediate or next in `CmdSN` order.
     pub(super) fn execute(
         &mut self,
         header: &PduHeader,
@@ -61,7 +61,7 @@ impl IscsiSession {
     ) -> Result<(), SessionEnd> {
         if header.opcode() == request::COMMAND {
             if self.tasks.is_full() {
-                // Only one that is to be carried out at once comes here then.
+                // Only an immediate command can get here while the table is full.
                 self.reject(header, TOO_MANY_IMMEDIATE);
                 return Ok(());
             }
@@ -70,7 +70,7 @@ impl IscsiSession {
             return Ok(());
         }
         if !header.is_immediate() && header.opcode() != request::SNACK {
-            // Its answer leaves at once.
+            // Only SCSI commands occupy the window while they run.
             self.window.answered();
         }
         match header.opcode() {
@@ -94,7 +94,7 @@ impl IscsiSession {
 
     fn answer_ping(&mut self, header: &PduHeader, data: &[u8]) {
         if header.task_tag() == NO_TAG {
-            // It answers one of ours.
+            // The NOP-Out answers a ping from the target.
             return;
         }
         let reply = PduHeader::new(response::NOP_IN, flag::FINAL)
@@ -105,7 +105,7 @@ impl IscsiSession {
         self.encoder.queue_pdu(reply, StatSnMode::Own, data, &self.window);
     }
 
-    /// Asks whether the initiator is there.
+    /// Queues a NOP-In to check that the initiator is alive.
     pub(super) fn ping(&mut self) {
         let header = PduHeader::new(response::NOP_IN, flag::FINAL)
             .with_u32(at::TASK_TAG, NO_TAG)
@@ -119,7 +119,7 @@ impl IscsiSession {
             "SendTargets" if value.is_empty() || value == target.name => {
                 send_targets(std::iter::once(target), said);
             }
-            // The list of all is for discovery sessions.
+            // Only a discovery session may list other targets.
             "SendTargets" => said.push(key, "Reject"),
             "MaxRecvDataSegmentLength" => {
                 receives = number(value).filter(|bytes| (512..1 << 24).contains(bytes));
@@ -171,7 +171,7 @@ impl IscsiSession {
         self.nexus.manage(id, function);
     }
 
-    /// Aborts a task that was not begun; what comes of it (§11.5.5, §11.6.1).
+    /// Aborts a task that has not begun, and returns the response code (§11.5.5, §11.6.1).
     fn abort_unseen(&mut self, task: u32, number: SerialNumber) -> u8 {
         if self.window.give_up(number, task).is_some() {
             return outcome::COMPLETE;
@@ -179,14 +179,14 @@ impl IscsiSession {
         if !self.window.admits(number) {
             return outcome::NO_TASK;
         }
-        // It has not come, and counts as if it had.
+        // The command has not arrived. Treat its `CmdSN` as received.
         self.window.hold(number, None);
         outcome::COMPLETE
     }
 
-    /// A task management function has ended.
+    /// Answers a task management request whose function has completed.
     pub(super) fn managed(&mut self, id: FunctionId, response: FunctionResponse) {
-        // One that nobody asked for has no answer.
+        // A function that the target issued itself needs no response.
         let Some(at) = self.managing.iter().position(|(known, _)| *known == id) else { return };
         let (_, header) = self.managing.remove(at);
         let outcome = match response {
@@ -204,9 +204,10 @@ impl IscsiSession {
         self.encoder.queue_pdu(header, StatSnMode::Own, &[], &self.window);
     }
 
-    /// Answers a logout: nothing follows.
+    /// Queues the logout response, which is the last PDU of the session.
     pub(super) fn send_logout_response(&mut self, request: &PduHeader) {
-        // To keep the session and take a connection out would need a second one.
+        // Reason 2 (remove the connection for recovery) would need a second connection, so it gets
+        // response 2 (recovery is not supported).
         let outcome = if request.flags() & 0x7f == 2 { 2 } else { 0 };
         let header = PduHeader::new(response::LOGOUT, flag::FINAL)
             .with(2, [outcome])
@@ -214,7 +215,7 @@ impl IscsiSession {
         self.encoder.queue_pdu(header, StatSnMode::Own, &[], &self.window);
     }
 
-    /// Says that a request is not carried out, and why.
+    /// Queues a Reject PDU for `request`.
     pub(super) fn reject(&mut self, request: &PduHeader, reason: u8) {
         let header = PduHeader::new(response::REJECT, flag::FINAL)
             .with(2, [reason])
@@ -223,14 +224,15 @@ impl IscsiSession {
         self.encoder.queue_pdu(header, StatSnMode::Own, copy, &self.window);
     }
 
-    /// Asks the initiator to log out, once: the server stops. It has [`LOGOUT_WAIT`] to do so.
+    /// Asks the initiator to log out within [`LOGOUT_WAIT`] because the server is stopping. Further
+    /// calls do nothing.
     pub fn request_logout(&mut self) {
         if !std::mem::replace(&mut self.asked_to_leave, true) {
             self.tell(event::LOG_OUT, [0, 0, LOGOUT_WAIT.as_secs() as u16]);
         }
     }
 
-    /// Says that the session is over, and when the initiator may come back.
+    /// Notifies the initiator that the session is dropped, and when it may reconnect.
     pub fn send_session_dropped(&mut self) {
         self.tell(event::SESSION_DROPPED, [0, COME_BACK_AFTER.as_secs() as u16, 0]);
     }

@@ -1,4 +1,4 @@
-//! Who may log in, and how the target shows who it is: names and secrets from a file.
+//! The file of CHAP names and secrets for initiators and, for mutual CHAP, the target.
 //!
 //! ```text
 //! # Initiators: a name and a secret each.
@@ -9,12 +9,12 @@
 
 use std::{collections::BTreeMap, fmt};
 
-/// Shortest secret: 96 bits, if they are random (RFC 7143, §9.2.1).
+/// The minimum length of a secret. RFC 7143, §9.2.1, asks for 96 random bits.
 const SECRET_BYTES_MIN: usize = 12;
-/// Longest name and secret that common initiators take.
+/// The longest name or secret that common initiators accept.
 const BYTES_MAX: usize = 255;
 
-/// What only both sides know. Never shown.
+/// A shared CHAP secret. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChapSecret(Vec<u8>);
 
@@ -37,7 +37,7 @@ pub struct Credentials {
     target: Option<(String, ChapSecret)>,
 }
 
-/// What is wrong with a file of secrets; names none of them.
+/// An error in the credentials file. The message never includes a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]
 pub struct BadCredentials {
@@ -46,10 +46,10 @@ pub struct BadCredentials {
 }
 
 impl Credentials {
-    /// Reads what a file says.
+    /// Parses the contents of a credentials file.
     ///
     /// # Errors
-    /// The first line that says nothing useful.
+    /// A line is invalid, no initiator is listed, or the target shares an initiator's secret.
     pub fn parse(text: &str) -> Result<Self, BadCredentials> {
         let mut all = Self::default();
         let mut lines = 0;
@@ -88,7 +88,7 @@ impl Credentials {
             return Err(BadCredentials { line: lines, what });
         }
         if all.target.as_ref().is_some_and(shared) {
-            // Whoever asks could hand the answer on as its own.
+            // A shared secret would let an attacker replay the target's response as its own.
             let what = "the target's secret must differ from every initiator's secret";
             return Err(BadCredentials { line: lines, what });
         }
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_says_who_may_log_in() {
+    fn a_credentials_file_lists_initiators_and_the_target() {
         let text = "# all\n\ninitiator a secretsecret1\ninitiator b secretsecret2\n target t x2x4x6x8x0x2\n";
         let all = Credentials::parse(text).unwrap();
         assert_eq!(all.initiator("b").unwrap().bytes(), b"secretsecret2");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named_without_what_it_says() {
+    fn errors_name_the_line_without_revealing_its_secret() {
         for (text, line, says) in [
             ("initiator a secretsecret1\ninitiator a secretsecret2", 2, "one line"),
             ("initiator a short", 1, "too short"),

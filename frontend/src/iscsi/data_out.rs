@@ -1,5 +1,5 @@
-//! Data of a write on its way here (RFC 7143, §4.2.5.2, §11.7, §11.8): first what comes unasked, then what is
-//! asked for, in order, a burst at a time.
+//! The transfer of a write's data (RFC 7143, §4.2.5.2, §11.7, §11.8). Unsolicited data comes first,
+//! followed in order by the bursts that the target solicits with R2Ts.
 
 use super::{
     Parameters,
@@ -7,56 +7,57 @@ use super::{
 };
 use smallvec::SmallVec;
 
-/// Why a write's data is of no use. Its command ends with this sense (§11.4.7.2).
+/// The reason why a write's data is unusable, which selects its sense code (§11.4.7.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DataOutFault {
-    /// Data that was neither asked for nor agreed on.
+    /// The data was neither solicited nor allowed by the negotiated parameters.
     Unexpected,
-    /// A part is missing, or changed on its way.
+    /// Some data is missing, out of order or corrupt.
     Damaged,
 }
 
-/// A request for data.
+/// The fields of an R2T PDU, which solicits one burst of write data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReadyToTransfer {
     /// The target transfer tag.
     pub(super) tag: u32,
-    /// Counts those of a command.
+    /// The `R2TSN`, which numbers the R2Ts of one command.
     pub(super) number: u32,
-    /// The first byte of the command's data.
+    /// The offset of the burst within the command's data.
     pub(super) offset: u32,
     /// The length in bytes.
     pub(super) len: u32,
 }
 
-/// Bytes in a row that may come.
+/// A contiguous range of data that the initiator may send.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
-    /// `NO_TAG` for what comes unasked.
+    /// The target transfer tag, or `NO_TAG` for unsolicited data.
     tag: u32,
     end: u32,
-    /// The number of its next unit.
+    /// The `DataSN` of the burst's next PDU.
     next: SerialNumber,
 }
 
-/// The data of one write.
+/// The progress of one write's data transfer.
 #[derive(Debug)]
 pub(super) struct DataOutState {
-    /// What the command wants.
+    /// The number of bytes that the command needs.
     wanted: u32,
-    /// What has come, or was let go.
+    /// The number of bytes received, including discarded ones.
     come: u32,
-    /// Those that may bring data, the next first.
+    /// The outstanding bursts, in order.
     bursts: SmallVec<[Burst; 2]>,
-    /// What was asked for, or may come unasked, ends there.
+    /// The end offset of the data that was solicited or may arrive unsolicited.
     asked: u32,
-    /// Requests for data so far.
+    /// The number of R2Ts issued.
     requests: u32,
     fault: Option<DataOutFault>,
 }
 
 impl DataOutState {
-    /// For a command that wants so many bytes; `expected` is what the initiator has for it.
+    /// Starts the transfer for a command that needs `wanted` bytes. `expected` is the initiator's
+    /// expected data transfer length.
     #[must_use]
     pub(super) fn new(
         command: &PduHeader,
@@ -66,7 +67,7 @@ impl DataOutState {
     ) -> Self {
         let goes_on = !command.has(flag::FINAL) && !parameters.initial_r2t;
         let unasked = parameters.first_burst.min(expected);
-        let mut intake = Self {
+        let mut transfer = Self {
             wanted,
             come: 0,
             bursts: SmallVec::new(),
@@ -74,32 +75,32 @@ impl DataOutState {
             requests: 0,
             fault: None,
         };
-        if intake.asked > 0 && (!parameters.immediate_data || intake.asked > unasked) {
-            intake.fault = Some(DataOutFault::Unexpected);
+        if transfer.asked > 0 && (!parameters.immediate_data || transfer.asked > unasked) {
+            transfer.fault = Some(DataOutFault::Unexpected);
         }
         if goes_on {
-            intake.asked = unasked.max(intake.asked);
-            intake.bursts.push(Burst { tag: NO_TAG, end: intake.asked, next: SerialNumber(0) });
+            transfer.asked = unasked.max(transfer.asked);
+            transfer.bursts.push(Burst { tag: NO_TAG, end: transfer.asked, next: SerialNumber(0) });
         }
-        intake
+        transfer
     }
 
-    /// The command itself brought so many bytes.
+    /// Records the immediate data that arrived with the command.
     pub(super) fn immediate(&mut self, bytes: usize) {
         self.come += bytes as u32;
     }
 
-    /// A unit with data is about to come: how many of its bytes go behind those that are there. The others are of
-    /// no use.
-    pub(super) fn expect(&mut self, unit: &PduHeader) -> usize {
-        let bytes = unit.data_bytes() as u32;
-        let tag = unit.u32(at::SECOND_TAG);
+    /// Validates the header of a Data-Out PDU, and returns how many of its bytes to append to the
+    /// payload. The caller discards the rest.
+    pub(super) fn expect(&mut self, pdu: &PduHeader) -> usize {
+        let bytes = pdu.data_bytes() as u32;
+        let tag = pdu.u32(at::SECOND_TAG);
         let Some(burst) = self.bursts.first_mut().filter(|burst| burst.tag == tag) else {
             self.fail(DataOutFault::Unexpected);
             return 0;
         };
-        let number = SerialNumber(unit.u32(at::DATA_SN));
-        let in_order = number == burst.next && unit.u32(at::BUFFER_OFFSET) == self.come;
+        let number = SerialNumber(pdu.u32(at::DATA_SN));
+        let in_order = number == burst.next && pdu.u32(at::BUFFER_OFFSET) == self.come;
         burst.next = number.plus(1);
         if !in_order {
             self.fail(DataOutFault::Damaged);
@@ -109,36 +110,36 @@ impl DataOutState {
         if self.fault.is_some() {
             return 0;
         }
-        // An initiator may have more for a command than that wants.
+        // The initiator may send more data than the command needs.
         self.wanted.saturating_sub(self.come).min(bytes) as usize
     }
 
-    /// That unit has come.
-    pub(super) fn received(&mut self, unit: &PduHeader) {
-        self.come = self.come.saturating_add(unit.data_bytes() as u32);
-        if !unit.has(flag::FINAL) {
+    /// Records that a Data-Out PDU has been received completely.
+    pub(super) fn received(&mut self, pdu: &PduHeader) {
+        self.come = self.come.saturating_add(pdu.data_bytes() as u32);
+        if !pdu.has(flag::FINAL) {
             return;
         }
-        let tag = unit.u32(at::SECOND_TAG);
+        let tag = pdu.u32(at::SECOND_TAG);
         let Some(at) = self.bursts.iter().position(|burst| burst.tag == tag) else { return };
         let burst = self.bursts.remove(at);
         if self.fault.is_some() {
             return;
         }
         if burst.tag == NO_TAG {
-            // The rest of what might have come unasked has to be asked for.
+            // The unsolicited burst may have ended early, so solicit from where it ended.
             self.asked = self.come;
         } else if self.come != burst.end {
             self.fail(DataOutFault::Damaged);
         }
     }
 
-    /// Its data is of no use. The first reason counts.
+    /// Marks the transfer as failed. Only the first fault is kept.
     pub(super) fn fail(&mut self, fault: DataOutFault) {
         self.fault.get_or_insert(fault);
     }
 
-    /// The next request for data, if one is to go out now; `tag` gives it a name.
+    /// Returns the next R2T, if one may be sent now. `tag` allocates its target transfer tag.
     pub(super) fn ask(
         &mut self,
         parameters: &Parameters,
@@ -162,13 +163,13 @@ impl DataOutState {
         Some(ReadyToTransfer { tag, number, offset, len })
     }
 
-    /// Whether the initiator has still something to send.
+    /// Returns whether a burst is outstanding.
     #[must_use]
     pub(super) fn is_open(&self) -> bool {
         !self.bursts.is_empty()
     }
 
-    /// The end, if it has come: all is there, or why not.
+    /// Returns the result of the transfer, or `None` while it is in progress.
     #[must_use]
     pub(super) fn end(&self) -> Option<Result<(), DataOutFault>> {
         match self.fault {
@@ -178,7 +179,7 @@ impl DataOutState {
         }
     }
 
-    /// Whether nothing was asked for with this tag, or it has come.
+    /// Returns whether an outstanding burst has this target transfer tag.
     #[must_use]
     pub(super) fn knows(&self, tag: u32) -> bool {
         self.bursts.iter().any(|burst| burst.tag == tag)
@@ -207,68 +208,70 @@ mod tests {
         Parameters { max_burst: 4096, first_burst: 2048, max_outstanding_r2t, ..Default::default() }
     }
 
-    fn take(intake: &mut DataOutState, unit: &PduHeader) -> usize {
-        let placed = intake.expect(unit);
-        intake.received(unit);
+    fn take(transfer: &mut DataOutState, pdu: &PduHeader) -> usize {
+        let placed = transfer.expect(pdu);
+        transfer.received(pdu);
         placed
     }
 
     #[test]
-    fn all_may_come_with_the_command() {
-        let mut intake = DataOutState::new(&command(flag::FINAL, 1024), 1024, 1024, &parameters());
-        intake.immediate(1024);
-        assert_eq!(intake.ask(&parameters(), || 1), None);
-        assert_eq!(intake.end(), Some(Ok(())));
+    fn immediate_data_can_complete_a_write() {
+        let mut transfer =
+            DataOutState::new(&command(flag::FINAL, 1024), 1024, 1024, &parameters());
+        transfer.immediate(1024);
+        assert_eq!(transfer.ask(&parameters(), || 1), None);
+        assert_eq!(transfer.end(), Some(Ok(())));
     }
 
     #[test]
-    fn the_rest_is_asked_for_in_bursts_and_some_at_a_time() {
+    fn r2ts_respect_the_burst_length_and_the_outstanding_limit() {
         let parameters = parameters();
-        let mut intake = DataOutState::new(&command(flag::FINAL, 512), 9000, 9000, &parameters);
-        intake.immediate(512);
+        let mut transfer = DataOutState::new(&command(flag::FINAL, 512), 9000, 9000, &parameters);
+        transfer.immediate(512);
         let mut tags = 1..;
         let asked: Vec<_> =
-            std::iter::from_fn(|| intake.ask(&parameters, || tags.next().unwrap())).collect();
+            std::iter::from_fn(|| transfer.ask(&parameters, || tags.next().unwrap())).collect();
         let spans: Vec<_> = asked.iter().map(|one| (one.number, one.offset, one.len)).collect();
         assert_eq!(spans, [(0, 512, 4096), (1, 4608, 4096)]);
-        assert_eq!(take(&mut intake, &data(1, 0, 512, 4000, false)), 4000);
-        assert_eq!(intake.end(), None);
-        assert_eq!(take(&mut intake, &data(1, 1, 4512, 96, true)), 96);
-        let last = intake.ask(&parameters, || 3).unwrap();
+        assert_eq!(take(&mut transfer, &data(1, 0, 512, 4000, false)), 4000);
+        assert_eq!(transfer.end(), None);
+        assert_eq!(take(&mut transfer, &data(1, 1, 4512, 96, true)), 96);
+        let last = transfer.ask(&parameters, || 3).unwrap();
         assert_eq!((last.offset, last.len), (8704, 296));
-        assert_eq!(take(&mut intake, &data(2, 0, 4608, 4096, true)), 4096);
-        assert_eq!(take(&mut intake, &data(3, 0, 8704, 296, true)), 296);
-        assert_eq!(intake.end(), Some(Ok(())));
+        assert_eq!(take(&mut transfer, &data(2, 0, 4608, 4096, true)), 4096);
+        assert_eq!(take(&mut transfer, &data(3, 0, 8704, 296, true)), 296);
+        assert_eq!(transfer.end(), Some(Ok(())));
     }
 
     #[test]
-    fn what_comes_unasked_is_waited_for_before_more_is_asked_for() {
+    fn no_r2t_is_sent_before_the_unsolicited_burst_ends() {
         let parameters = Parameters { initial_r2t: false, ..parameters() };
-        let mut intake = DataOutState::new(&command(0, 512), 4096, 4096, &parameters);
-        intake.immediate(512);
-        assert_eq!(intake.ask(&parameters, || 1), None);
-        assert_eq!(take(&mut intake, &data(NO_TAG, 0, 512, 1000, false)), 1000);
-        assert_eq!(take(&mut intake, &data(NO_TAG, 1, 1512, 24, true)), 24);
-        let asked = intake.ask(&parameters, || 1).unwrap();
+        let mut transfer = DataOutState::new(&command(0, 512), 4096, 4096, &parameters);
+        transfer.immediate(512);
+        assert_eq!(transfer.ask(&parameters, || 1), None);
+        assert_eq!(take(&mut transfer, &data(NO_TAG, 0, 512, 1000, false)), 1000);
+        assert_eq!(take(&mut transfer, &data(NO_TAG, 1, 1512, 24, true)), 24);
+        let asked = transfer.ask(&parameters, || 1).unwrap();
         assert_eq!((asked.offset, asked.len), (1536, 2560), "it sent less than it might have");
     }
 
     #[test]
-    fn data_out_of_order_ends_the_write_when_all_has_come() {
+    fn out_of_order_data_fails_the_write_at_the_end_of_the_burst() {
         for second in
             [data(1, 0, 512, 512, true), data(1, 27, 512, 512, true), data(1, 1, 0, 512, true)]
         {
-            let mut intake = DataOutState::new(&command(flag::FINAL, 0), 1024, 1024, &parameters());
-            intake.ask(&parameters(), || 1).unwrap();
-            assert_eq!(take(&mut intake, &data(1, 0, 0, 512, false)), 512);
-            assert_eq!(intake.end(), None);
-            assert_eq!(take(&mut intake, &second), 0, "{second:?}");
-            assert_eq!(intake.end(), Some(Err(DataOutFault::Damaged)));
+            let mut transfer =
+                DataOutState::new(&command(flag::FINAL, 0), 1024, 1024, &parameters());
+            transfer.ask(&parameters(), || 1).unwrap();
+            assert_eq!(take(&mut transfer, &data(1, 0, 0, 512, false)), 512);
+            assert_eq!(transfer.end(), None);
+            assert_eq!(take(&mut transfer, &second), 0, "{second:?}");
+            assert_eq!(transfer.end(), Some(Err(DataOutFault::Damaged)));
         }
     }
 
     #[test]
-    fn nothing_comes_that_was_not_agreed_on() {
+    fn unexpected_data_fails_the_write() {
         let parameters = Parameters { immediate_data: false, ..parameters() };
         let unexpected = Some(Err(DataOutFault::Unexpected));
         let immediate = DataOutState::new(&command(flag::FINAL, 512), 512, 512, &parameters);
@@ -283,21 +286,21 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_too_much_data_is_no_use_either() {
-        let mut intake = DataOutState::new(&command(flag::FINAL, 0), 512, 512, &parameters());
-        intake.ask(&parameters(), || 1).unwrap();
-        assert_eq!(take(&mut intake, &data(1, 0, 0, 1024, false)), 0);
-        assert_eq!(take(&mut intake, &data(1, 1, 1024, 1, true)), 0);
-        assert_eq!(intake.end(), Some(Err(DataOutFault::Unexpected)));
+    fn data_after_an_overrun_is_discarded() {
+        let mut transfer = DataOutState::new(&command(flag::FINAL, 0), 512, 512, &parameters());
+        transfer.ask(&parameters(), || 1).unwrap();
+        assert_eq!(take(&mut transfer, &data(1, 0, 0, 1024, false)), 0);
+        assert_eq!(take(&mut transfer, &data(1, 1, 1024, 1, true)), 0);
+        assert_eq!(transfer.end(), Some(Err(DataOutFault::Unexpected)));
     }
 
     #[test]
-    fn an_initiator_may_have_more_than_the_command_wants() {
-        let mut intake = DataOutState::new(&command(flag::FINAL, 0), 512, 4096, &parameters());
-        assert_eq!(intake.ask(&parameters(), || 1).unwrap().len, 512);
+    fn the_expected_length_may_exceed_the_length_of_the_command() {
+        let mut transfer = DataOutState::new(&command(flag::FINAL, 0), 512, 4096, &parameters());
+        assert_eq!(transfer.ask(&parameters(), || 1).unwrap().len, 512);
         let parameters = Parameters { initial_r2t: false, ..parameters() };
-        let mut intake = DataOutState::new(&command(0, 0), 512, 4096, &parameters);
-        assert_eq!(take(&mut intake, &data(NO_TAG, 0, 0, 1024, true)), 512);
-        assert_eq!(intake.end(), Some(Ok(())));
+        let mut transfer = DataOutState::new(&command(0, 0), 512, 4096, &parameters);
+        assert_eq!(take(&mut transfer, &data(NO_TAG, 0, 0, 1024, true)), 512);
+        assert_eq!(transfer.end(), Some(Ok(())));
     }
 }

@@ -1,4 +1,5 @@
-//! What goes to the initiator: units with their numbers and digests, and the data of reads by reference.
+//! The encoding of outgoing PDUs, with sequence numbers and digests. Read data is queued by
+//! reference.
 
 use super::{
     Parameters,
@@ -10,27 +11,27 @@ use crate::scsi::{CommandResponse, Residual, SENSE_BYTES, Sense, Status, Tag};
 use holdfast_block::Segments;
 use holdfast_io::net::{Outbox, WriteSlices};
 
-/// Bytes of answers without a task that may wait to be sent, pings above all. With more
-/// nothing is read.
+/// The limit on queued bytes of PDUs that belong to no task, mostly ping replies. Above it, the
+/// session stops reading.
 pub(super) const ASIDE_BYTES_MAX: usize = 64 << 10;
 
-/// What has been sent when everything before it has.
+/// A marker in the outbox, which is reported once all bytes before it have been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SendMarker {
     /// The end of a task.
     Task(Tag),
-    /// As many bytes that belong to none.
+    /// The end of a PDU of this length that belongs to no task.
     Aside(usize),
 }
 
-/// How a unit counts.
+/// How a PDU uses the `StatSN` field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StatSnMode {
-    /// It has a number of its own.
+    /// The PDU carries the next `StatSN` and advances it.
     Own,
-    /// It says the next number.
+    /// The PDU carries the next `StatSN` without advancing it.
     Next,
-    /// It has none.
+    /// The PDU carries no `StatSN`.
     None,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct PduEncoder {
 }
 
 impl PduEncoder {
-    /// Begins with this number. `first` is sent before everything else.
+    /// Creates an encoder whose first `StatSN` is `next`. The bytes of `first` are sent first.
     #[must_use]
     pub(super) fn new(next: SerialNumber, parameters: Parameters, first: &[u8]) -> Self {
         let mut outbox = Outbox::default();
@@ -52,36 +53,35 @@ impl PduEncoder {
         Self { outbox, next, parameters, aside: 0 }
     }
 
-    /// The initiator takes so much data in one unit from now on.
+    /// Updates the initiator's `MaxRecvDataSegmentLength`.
     pub(super) fn set_receives(&mut self, bytes: u32) {
         self.parameters.initiator_receives = bytes;
     }
 
-    /// Bytes of data that it takes in one unit.
+    /// Returns the initiator's `MaxRecvDataSegmentLength`.
     #[must_use]
     pub(super) fn receives(&self) -> usize {
         self.parameters.initiator_receives as usize
     }
 
-    /// Whether nothing waits.
     #[must_use]
     pub(super) fn is_empty(&self) -> bool {
         self.outbox.is_empty()
     }
 
-    /// Whether so much waits that belongs to no task that nothing further is to be asked.
+    /// Returns whether queued PDUs without a task exceed their limit, so that reading must stop.
     #[must_use]
     pub(super) fn is_full(&self) -> bool {
         self.aside > ASIDE_BYTES_MAX
     }
 
-    /// What the next write should send, in order, and how many bytes that is.
+    /// Returns the slices for the next vectored write, and their total length.
     #[must_use]
     pub(super) fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.outbox.gather()
     }
 
-    /// As many bytes have been sent. Says whose last one was.
+    /// Records that `bytes` bytes were sent, and calls `ended` for each fully sent task.
     pub(super) fn sent(&mut self, bytes: usize, mut ended: impl FnMut(Tag)) {
         let aside = &mut self.aside;
         self.outbox.advance(bytes, |mark| match mark {
@@ -90,7 +90,7 @@ impl PduEncoder {
         });
     }
 
-    /// Adds a unit that belongs to no task.
+    /// Queues a PDU that belongs to no task.
     pub(super) fn queue_pdu(
         &mut self,
         header: PduHeader,
@@ -105,7 +105,7 @@ impl PduEncoder {
         self.outbox.push_mark(SendMarker::Aside(bytes));
     }
 
-    /// Adds a unit of a task that goes on.
+    /// Queues a PDU of a task without marking the end of the task.
     pub(super) fn queue_task_pdu(
         &mut self,
         header: PduHeader,
@@ -120,7 +120,7 @@ impl PduEncoder {
         }
     }
 
-    /// Adds the end of a command: its data, its status.
+    /// Queues a command's read data and status, and marks the end of its task.
     pub(super) fn answer(
         &mut self,
         tag: Tag,
@@ -135,7 +135,7 @@ impl PduEncoder {
         };
         let is_good = answer.status == Status::Good && answer.sense.is_none();
         if !answer.data.is_empty() {
-            // The status of a read that went well comes with its last data.
+            // A successful read carries its status in the last Data-In PDU.
             let status = is_good.then_some((residual, bytes));
             self.data_in(command, &answer.data, status, window);
         }
@@ -149,7 +149,8 @@ impl PduEncoder {
         self.outbox.push_mark(SendMarker::Task(tag));
     }
 
-    /// Adds the end of a write whose data was of no use (§11.4.7.2): it may be tried again.
+    /// Queues the response to a write whose data transfer failed (§11.4.7.2). The initiator may
+    /// retry the write.
     pub(super) fn fault(
         &mut self,
         tag: Tag,
@@ -187,7 +188,7 @@ impl PduEncoder {
         self.queue_task_pdu(header, StatSnMode::Own, &data, window);
     }
 
-    /// The data of a read in units that the initiator takes, in sequences as long as agreed on.
+    /// Splits read data into Data-In PDUs and sequences of the negotiated maximum lengths.
     fn data_in(
         &mut self,
         command: &PduHeader,
@@ -257,14 +258,14 @@ impl PduEncoder {
         }
     }
 
-    /// What follows the data of a unit.
+    /// Queues the padding and the digest that follow a data segment.
     fn tail(&mut self, bytes: usize, crc: impl FnOnce() -> u32) {
         let zeroes = &[0; 3][..padding(bytes)];
         if !zeroes.is_empty() {
             self.outbox.push(zeroes);
         }
         if self.parameters.data_digest {
-            // Over what pads it, too (§11.2.3).
+            // The digest covers the padding too (§11.2.3).
             self.outbox.push(&digest(crc32c::crc32c_append(crc(), zeroes)));
         }
     }

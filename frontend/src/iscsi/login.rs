@@ -1,5 +1,5 @@
-//! The login without I/O: one request in, one response and at last a decision out (RFC 7143, §6.3,
-//! §11.12, §11.13).
+//! The login state machine, without I/O. It answers each request, and finally admits or refuses the
+//! initiator (RFC 7143, §6.3, §11.12, §11.13).
 
 use super::{
     Target, Targets,
@@ -11,9 +11,9 @@ use super::{
 };
 use crate::Export;
 
-/// Pairs in one request: common initiators send about twenty in all.
+/// The maximum number of keys per request. Common initiators send about twenty in total.
 const PAIRS_MAX: usize = 64;
-/// Requests that a login may take; common initiators need two, and two more with CHAP.
+/// The maximum number of requests per login. Common initiators need two, or four with CHAP.
 const REQUESTS_MAX: u32 = 32;
 /// Longest iSCSI name (§4.2.7.1).
 const NAME_BYTES_MAX: usize = 223;
@@ -21,23 +21,23 @@ const NAME_BYTES_MAX: usize = 223;
 /// Why a login fails: the class and detail of its status (§11.13.5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginFailure {
-    /// The target is at another address, which is told.
+    /// The target has moved temporarily, and the response gives its address.
     Moved,
-    /// Something that a login cannot have.
+    /// The request is invalid (initiator error).
     Initiator,
-    /// The initiator did not show who it is.
+    /// The initiator failed to authenticate.
     Authentication,
     /// There is no such target here.
     NotFound,
-    /// Another version of the protocol is wanted.
+    /// The initiator requires an unsupported protocol version.
     Version,
-    /// A name is missing.
+    /// The initiator name or the target name is missing.
     Missing,
     /// The session type does not exist.
     SessionType,
     /// The session that a connection is to be added to does not exist.
     NoSession,
-    /// A request that has no place in a login, or not there.
+    /// The request is invalid during login, or in the current stage.
     OutOfPlace,
     /// The target cannot be used at the moment.
     Unavailable,
@@ -60,13 +60,13 @@ impl LoginFailure {
     }
 }
 
-/// Why an initiator is not let in, for it and for people.
+/// The reason for refusing a login.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct LoginRefusal {
-    /// What the initiator is told.
+    /// The status that is sent to the initiator.
     pub failure: LoginFailure,
-    /// What the log says.
+    /// The explanation for the log.
     pub reason: String,
 }
 
@@ -76,36 +76,35 @@ impl LoginRefusal {
     }
 }
 
-/// Who logs in, to what.
+/// The identity of an initiator that logs in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginIdentity {
     /// The initiator's iSCSI name.
     pub initiator: String,
-    /// What tells its sessions apart.
+    /// The initiator session id, which distinguishes the sessions of one initiator.
     pub isid: [u8; 6],
-    /// The name that it authenticated itself with.
+    /// The CHAP name, if the initiator authenticated.
     pub user: Option<String>,
 }
 
-/// A response and what comes behind it.
+/// A Login Response PDU.
 #[derive(Debug)]
 pub(super) struct LoginResponse {
-    /// Header and text of the response.
     pub(super) header: PduHeader,
-    /// Its text.
     pub(super) text: TextPairs,
 }
 
-/// How a login goes on.
+/// The next action after a login request.
 #[derive(Debug)]
 pub(super) enum LoginStep {
-    /// With this response, and another request.
+    /// Send this response and wait for another request.
     Respond(LoginResponse),
-    /// With [`Exports::decide`](crate::Exports::decide) for this, then [`Login::decided`].
+    /// Await [`Exports::decide`](crate::Exports::decide) for this export, then call
+    /// [`Login::decided`].
     Undecided(Export),
-    /// With a session, once this response is sent. `None`: a discovery session.
+    /// Send this response and start the session. A discovery session has no export.
     Done(LoginResponse, Option<Export>),
-    /// Not at all, once this response is sent.
+    /// Send this response and close the connection.
     Refused(LoginResponse, LoginRefusal),
 }
 
@@ -130,7 +129,7 @@ impl LoginStage {
 /// A login in progress.
 #[derive(Debug)]
 pub(super) struct Login {
-    /// What a session gets, should it come to one.
+    /// The handle that the session gets if the login succeeds.
     tsih: u16,
     random: [u8; CHALLENGE_BYTES + 1],
     chap: Option<Chap>,
@@ -142,19 +141,20 @@ pub(super) struct Login {
     parameters: Parameters,
     stat_sn: SerialNumber,
     cmd_sn: SerialNumber,
-    /// Text whose end is still to come.
+    /// Request text that continues in a later PDU.
     partial: Vec<u8>,
-    /// What goes out with the next response.
+    /// The keys for the next response.
     response_text: TextPairs,
     declared: bool,
-    /// Keys that were negotiated: each is once.
+    /// The keys negotiated so far. Each may be negotiated only once.
     seen: Vec<String>,
-    /// The last request, while it is undecided.
+    /// The final request, while its admission is pending.
     held: Option<(PduHeader, Export)>,
 }
 
 impl Login {
-    /// A login whose session will have this handle, not zero. `random` is for what is asked of the initiator.
+    /// Starts a login for the non-zero session handle `tsih`. `random` supplies the CHAP identifier
+    /// and challenge.
     #[must_use]
     pub(super) fn new(tsih: u16, random: [u8; CHALLENGE_BYTES + 1]) -> Self {
         Self {
@@ -177,31 +177,30 @@ impl Login {
         }
     }
 
-    /// Who logs in.
     #[must_use]
     pub(super) fn identity(&self) -> &LoginIdentity {
         &self.identity
     }
 
-    /// The target that is asked for.
+    /// Returns the name of the requested target.
     #[must_use]
     pub(super) fn target(&self) -> Option<&str> {
         self.target.as_deref()
     }
 
-    /// What has been agreed on.
+    /// Returns the parameters negotiated so far.
     #[must_use]
     pub(super) fn parameters(&self) -> &Parameters {
         &self.parameters
     }
 
-    /// The numbers of the first command and of the next response.
+    /// Returns the `CmdSN` of the first command and the `StatSN` of the next response.
     #[must_use]
     pub(super) fn numbers(&self) -> (SerialNumber, SerialNumber) {
         (self.cmd_sn, self.stat_sn)
     }
 
-    /// Takes a request.
+    /// Handles one login request.
     pub(super) fn advance(
         &mut self,
         header: &PduHeader,
@@ -214,7 +213,7 @@ impl Login {
         }
     }
 
-    /// What is said to the last request, now that [`Exports::admit`](crate::Exports::admit) has an answer.
+    /// Answers the pending request once [`Exports::admit`](crate::Exports::admit) has a result.
     pub(super) fn decided(&mut self, targets: &dyn Targets) -> LoginStep {
         let Some((header, export)) = self.held.take() else {
             unreachable!("nothing was undecided")
@@ -273,7 +272,7 @@ impl Login {
         self.admit(header, export, targets)
     }
 
-    /// Whether the request has its place here; in which stage.
+    /// Checks that the request is valid at this point of the login, and returns its stage.
     fn check(
         &mut self,
         header: &PduHeader,
@@ -315,7 +314,7 @@ impl Login {
         Ok(stage)
     }
 
-    /// The first request.
+    /// Initialises the login from its first request.
     fn begin(&mut self, header: &PduHeader, targets: &dyn Targets) -> Result<(), LoginRefusal> {
         self.identity.isid = header.array(at::ISID);
         self.cmd_sn = header.cmd_sn();
@@ -341,7 +340,7 @@ impl Login {
         Ok(())
     }
 
-    /// Takes what the initiator says in one request.
+    /// Handles the keys of one complete request.
     fn listen(
         &mut self,
         text: &[u8],
@@ -392,14 +391,14 @@ impl Login {
         Ok(())
     }
 
-    /// The names that come first.
+    /// Reads the initiator name, session type and target name from the first request.
     fn introduce(&mut self, pairs: &[(&str, &str)]) -> Result<(), LoginRefusal> {
         let find = |key: &str| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         let fits = |name: &&str| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
         let Some(initiator) = find("InitiatorName").filter(fits) else {
             return Err(LoginRefusal::new(LoginFailure::Missing, "InitiatorName is missing"));
         };
-        // Names differ in more than the size of letters (§4.2.7.2).
+        // iSCSI names are case-insensitive (§4.2.7.2).
         self.identity.initiator = initiator.to_lowercase();
         self.discovery = match find("SessionType") {
             None | Some("Normal") => false,
@@ -419,7 +418,7 @@ impl Login {
         match key {
             "InitiatorName" | "InitiatorAlias" | "SessionType" | "TargetName" | "AuthMethod"
             | "CHAP_A" | "CHAP_I" | "CHAP_C" | "CHAP_N" | "CHAP_R" => return Ok(()),
-            // What it says to something that was said to it.
+            // These values answer a key from the target, and need no response.
             _ if matches!(value, "NotUnderstood" | "Irrelevant" | "Reject") => return Ok(()),
             _ => {}
         }
@@ -458,7 +457,7 @@ impl Login {
         }
     }
 
-    /// Why the target is not to be had, and where it is.
+    /// Builds the refusal for a target that this node does not serve: a redirect if another does.
     fn not_here(&mut self, targets: &dyn Targets) -> LoginRefusal {
         let name = self.target.as_deref().unwrap_or_default();
         let all = targets.targets();

@@ -1,20 +1,21 @@
 //! iSCSI: serves volumes to the initiators of Linux, other systems and QEMU (RFC 7143).
 //!
-//! A connection has two lives. The *login* ([`negotiate`]) runs on the control plane's runtime over any byte
-//! stream, and so does all of a discovery session. It ends with [`NegotiatedSession`]. The *session* ([`serve`]) runs on
-//! the shard of the volume, which also sends the login's last response: an initiator may begin when its older
-//! session has ended. A session has one connection, and ends with it (ErrorRecoveryLevel 0).
+//! A connection has two phases. The *login* ([`negotiate`]) runs on the control plane's runtime
+//! over any byte stream, as does an entire discovery session. It yields a [`NegotiatedSession`].
+//! The *session* ([`serve`]) runs on the volume's shard. The shard also sends the final login
+//! response, because an initiator may start only after its previous session has ended. A session
+//! has one connection and ends with it (`ErrorRecoveryLevel` 0).
 //!
 //! ```text
-//! listener ─ Stream ─ negotiate(&mut stream, &targets) ─ Negotiated
+//! listener ─ Stream ─ negotiate(&mut stream, &targets) ─ NegotiatedSession
 //!                                   │ detach, send to the volume's shard, attach
 //!                                   ▼
-//!            serve(stream, negotiated, &door, pool) ─ End
+//!            serve(stream, negotiated, &context, pool) ─ SessionEnd
 //! ```
 //!
-//! What the bytes mean is decided without I/O, so that tests and fuzzers can drive it: the login in
-//! [`LoginNegotiation`], all that follows in [`IscsiSession`]. What commands mean is [`scsi`](crate::scsi)'s business.
-//! Sections named in this module are those of RFC 7143.
+//! The protocol logic performs no I/O, so tests and fuzzers can drive it. [`LoginNegotiation`]
+//! handles the login, [`IscsiSession`] the full feature phase, and [`scsi`](crate::scsi) the
+//! commands. Section numbers in this module refer to RFC 7143.
 
 mod chap;
 mod commands;

@@ -1,4 +1,4 @@
-//! The login with its buffers, discovery sessions to their end, and both over a stream.
+//! Buffering for the login, discovery sessions, and the driver that runs both over a stream.
 
 use super::{
     Parameters, Target, Targets,
@@ -17,20 +17,20 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Time that an initiator has for its login, and for all that it wants to know in a discovery session.
-/// Initiators take milliseconds; the wait for a volume is within.
+/// The time limit for a login or an entire discovery session. Initiators need only milliseconds,
+/// but the limit includes the wait for the volume.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Requests in a discovery session: one for the list, and one for each further part of it.
+/// The maximum number of requests in a discovery session. Each part of the target list takes one.
 const DISCOVERY_REQUESTS_MAX: u32 = 4096;
 /// Bytes read at a time.
 const READ_BYTES: usize = 4096;
-/// What an initiator may say before it has the answer that it waits for.
+/// The maximum input that is buffered while admission is pending.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Why no session came of a connection.
+/// The reason why a connection ended without a normal session.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginEnd {
-    /// The initiator knows what it wanted to know.
+    /// The initiator logged out of a discovery session.
     #[error("a discovery session ended")]
     Discovered,
     /// The initiator closed the connection.
@@ -39,10 +39,10 @@ pub enum LoginEnd {
     /// The login took too long.
     #[error("the login timed out")]
     TimedOut,
-    /// It was told that it may not.
+    /// The target refused the login.
     #[error("initiator {initiator} is refused: {refusal}")]
     Refused {
-        /// Its name, if it said one.
+        /// The initiator's name, or empty if it sent none.
         initiator: String,
         /// The reason for the refusal.
         refusal: LoginRefusal,
@@ -55,35 +55,35 @@ pub enum LoginEnd {
     Io(#[from] io::Error),
 }
 
-/// What initiator and target have agreed on. May be sent to another thread.
+/// The result of a successful login. It can be sent to another thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NegotiatedSession {
     /// Canonical name of the export.
     pub export: String,
-    /// Its geometry as it was.
+    /// The export's geometry at the time of the login.
     pub geometry: Geometry,
-    /// The target, with its portals as they were.
+    /// The target and its portals at the time of the login.
     pub target: Target,
-    /// The tag of the portal group by which the initiator came.
+    /// The tag of the portal group through which the initiator connected.
     pub group: u16,
-    /// Who it is.
+    /// The initiator's name, session id and CHAP name.
     pub identity: LoginIdentity,
-    /// What holds for the session.
+    /// The negotiated operational parameters.
     pub parameters: Parameters,
-    /// The number of its first command.
+    /// The `CmdSN` of the first command.
     pub cmd_sn: SerialNumber,
-    /// The number of the next response.
+    /// The `StatSN` of the next response.
     pub stat_sn: SerialNumber,
-    /// Whether it comes before or after another.
+    /// The connection's position in arrival order, for fencing late writes.
     pub arrival: ArrivalOrder,
-    /// The response that lets the initiator begin: sent when the session has its place.
+    /// The final login response, which is sent once the session is registered on its shard.
     pub welcome: Vec<u8>,
-    /// Bytes that arrived behind the login.
+    /// Bytes that arrived after the last login request.
     pub leftover: Vec<u8>,
 }
 
-/// A login without I/O, with what was received and not yet used and what is to be sent:
-/// first [`Self::step`], then send [`Self::output`], in any case; and so on.
+/// A login with its input and output buffers, without I/O. The driver repeatedly calls
+/// [`Self::step`] and then sends [`Self::output`], whatever the step returned.
 #[derive(Debug)]
 pub struct LoginNegotiation {
     arrival: ArrivalOrder,
@@ -100,21 +100,21 @@ enum NegotiationState {
     Discovery(Discovery),
 }
 
-/// How a negotiation goes on when its output has been sent.
+/// The driver's next action after it has sent the output.
 #[derive(Debug)]
 pub enum LoginProgress {
-    /// With more bytes of the initiator.
+    /// Read more bytes from the initiator.
     NeedMore,
-    /// After [`Exports::decide`](crate::Exports::decide) for this.
+    /// Await [`Exports::decide`](crate::Exports::decide) for this export.
     Undecided(Export),
-    /// With the session.
+    /// Start the session.
     Done(Box<NegotiatedSession>),
-    /// Not at all.
+    /// Close the connection.
     End(LoginEnd),
 }
 
 impl LoginNegotiation {
-    /// A negotiation; `random` is for what is asked of the initiator.
+    /// Starts a negotiation. `random` supplies the CHAP identifier and challenge.
     #[must_use]
     pub fn new(random: [u8; CHALLENGE_BYTES + 1]) -> Self {
         Self {
@@ -126,24 +126,24 @@ impl LoginNegotiation {
         }
     }
 
-    /// The initiator sent these bytes.
+    /// Buffers bytes from the initiator.
     pub fn received(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
 
-    /// What is to be sent.
+    /// Returns the bytes to send to the initiator.
     #[must_use]
     pub fn output(&self) -> &[u8] {
         &self.output
     }
 
-    /// All of it was sent.
+    /// Records that the entire output was sent.
     pub fn sent(&mut self) {
         self.output.clear();
     }
 
-    /// Decides about one request of what was received; `None` if more can be decided when
-    /// the output has been sent.
+    /// Handles one buffered request. `None` means that the driver should send the output and call
+    /// again.
     pub fn step(&mut self, targets: &dyn Targets) -> Option<LoginProgress> {
         if let NegotiationState::Undecided = self.state {
             self.state = NegotiationState::Login;
@@ -191,12 +191,12 @@ impl LoginNegotiation {
                 self.say(&reply);
                 let (cmd_sn, stat_sn) = self.login.numbers();
                 let most = self.login.parameters().initiator_receives as usize;
-                let talk = TextExchange::default();
+                let exchange = TextExchange::default();
                 self.state = NegotiationState::Discovery(Discovery {
                     cmd_sn,
                     stat_sn,
                     most,
-                    text_exchange: talk,
+                    text_exchange: exchange,
                     requests: 0,
                 });
                 None
@@ -216,7 +216,7 @@ impl LoginNegotiation {
                     cmd_sn,
                     stat_sn,
                     arrival: self.arrival,
-                    // It is sent where the session is.
+                    // The session's shard sends the final response.
                     welcome: std::mem::take(&mut self.output),
                     leftover: std::mem::take(&mut self.input),
                 })))
@@ -229,24 +229,26 @@ impl LoginNegotiation {
     }
 }
 
-/// The handles of sessions: not zero, and not that of another one of the same initiator.
+/// Allocates a session handle (TSIH), which must be non-zero and differ from those of the
+/// initiator's other sessions.
 fn next_handle() -> u16 {
     static LAST: AtomicU16 = AtomicU16::new(0);
-    // Nothing but the difference of the numbers matters.
+    // Relaxed ordering suffices, because the handles only have to be distinct.
     match LAST.fetch_add(1, Ordering::Relaxed).wrapping_add(1) {
         0 => LAST.fetch_add(1, Ordering::Relaxed).wrapping_add(1),
         handle => handle,
     }
 }
 
-/// Adds a unit without digests.
+/// Appends a PDU without digests.
 fn emit(output: &mut Vec<u8>, header: &PduHeader, data: &[u8]) {
     output.extend_from_slice(header.bytes());
     output.extend_from_slice(data);
     output.resize(output.len() + padding(data.len()), 0);
 }
 
-/// The first unit of `input`, without digests, if it is there as a whole: its header, and where its data is.
+/// Returns the header and data range of the first PDU in `input`, or `None` if it is incomplete.
+/// The PDU has no digests.
 fn unit(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'static str> {
     let Some(header) = PduHeader::parse(input) else { return Ok(None) };
     if header.data_bytes() > TEXT_BYTES_MAX {
@@ -254,8 +256,8 @@ fn unit(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'s
     }
     let from = BHS_BYTES + header.additional_bytes();
     let to = from + header.data_bytes();
-    let is_whole = input.len() >= to + padding(header.data_bytes());
-    Ok(is_whole.then_some((header, from..to)))
+    let is_complete = input.len() >= to + padding(header.data_bytes());
+    Ok(is_complete.then_some((header, from..to)))
 }
 
 /// A session in which an initiator asks for targets.
@@ -263,7 +265,7 @@ fn unit(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'s
 struct Discovery {
     cmd_sn: SerialNumber,
     stat_sn: SerialNumber,
-    /// Bytes of data that the initiator takes in one unit.
+    /// The initiator's `MaxRecvDataSegmentLength`.
     most: usize,
     text_exchange: TextExchange,
     requests: u32,
@@ -332,11 +334,11 @@ impl Discovery {
     }
 }
 
-/// Carries out the login. On success the initiator still waits for its last response: hand the
-/// stream and the result to [`serve`](super::serve()). On an error drop the stream.
+/// Performs the login. On success, the initiator still waits for the final response, so pass the
+/// stream and the result to [`serve`](super::serve()). On an error, drop the stream.
 ///
 /// # Errors
-/// No session came of it; the initiator was told why, as far as the protocol can say it.
+/// No session was established. The initiator has been told why, as far as the protocol allows.
 pub async fn negotiate<S>(
     stream: &mut S,
     targets: &dyn Targets,
@@ -362,7 +364,7 @@ where
     let mut negotiation = LoginNegotiation::new(random);
     loop {
         let progress = negotiation.step(targets);
-        // What was decided is said before anything else happens, an end included.
+        // Always send the response first, even if the login has failed.
         stream.write_all(negotiation.output()).await?;
         stream.flush().await?;
         negotiation.sent();
@@ -372,7 +374,7 @@ where
             Some(LoginProgress::Undecided(export)) => {
                 let mut decided = targets.decide(&export);
                 loop {
-                    // Who has gone is waited for no longer.
+                    // Keep reading, so that a disconnect ends the wait.
                     let listens = negotiation.input.len() < AHEAD_BYTES_MAX;
                     tokio::select! {
                         biased;

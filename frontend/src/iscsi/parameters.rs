@@ -1,47 +1,46 @@
-//! What initiator and target agree on about a session (RFC 7143, §13), and what this target answers
-//! to each proposal.
+//! The operational parameters of a session (RFC 7143, §13), and the rules for negotiating them.
 
 use super::text::number;
 
-/// Bytes of data that one unit may bring us: large writes come in pieces as long as those in
-/// which they are logged.
+/// The target's `MaxRecvDataSegmentLength`. Large writes thus arrive in pieces of the same size as
+/// their log records.
 pub const RECEIVE_BYTES_MAX: u32 = 256 << 10;
-/// Bytes of a write that may come unasked. Every command that the window lets in may bring so much
-/// before there is memory for it.
+/// The limit on a write's unsolicited data. Every command in the window may send this much before
+/// memory is allocated for it.
 pub const FIRST_BURST_BYTES_MAX: u32 = 64 << 10;
-/// Bytes that one request for data asks for, or one sequence of a read has.
+/// The limit on the data of one R2T or one Data-In sequence.
 pub const BURST_BYTES_MAX: u32 = 4 << 20;
-/// Requests for data of one write that may be open at a time: the next is there when data has
-/// come for the last.
+/// The limit on outstanding R2Ts per write. With several, the initiator already has the next R2T
+/// when it finishes a burst.
 pub(super) const REQUESTS_FOR_DATA_MAX: u32 = 4;
 
-/// Longest data of a unit, and longest burst, that keys can say.
+/// The valid range of the keys for data segment and burst lengths.
 const BYTES_LEAST: u32 = 512;
 const BYTES_MOST: u32 = (1 << 24) - 1;
 
-/// What is in force for a session.
+/// The negotiated parameters of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parameters {
     /// Headers have a digest.
     pub header_digest: bool,
     /// Data has a digest.
     pub data_digest: bool,
-    /// Nothing but immediate data comes unasked.
+    /// All write data except immediate data must be solicited with an R2T.
     pub initial_r2t: bool,
-    /// Commands may bring data.
+    /// A command PDU may carry write data.
     pub immediate_data: bool,
-    /// Bytes of data that one unit may bring the initiator.
+    /// The initiator's `MaxRecvDataSegmentLength`, in bytes.
     pub initiator_receives: u32,
-    /// Bytes of one sequence of data.
+    /// The maximum length of a data sequence, in bytes.
     pub max_burst: u32,
-    /// Bytes that may come unasked.
+    /// The maximum unsolicited data per command, in bytes.
     pub first_burst: u32,
-    /// Requests for data that may be open for one write.
+    /// The maximum number of outstanding R2Ts per write.
     pub max_outstanding_r2t: u32,
 }
 
 impl Default for Parameters {
-    /// What is in force when nothing is said (§13).
+    /// Returns the values that apply to keys that are not negotiated (§13).
     fn default() -> Self {
         Self {
             header_digest: false,
@@ -56,12 +55,12 @@ impl Default for Parameters {
     }
 }
 
-/// What is to be said to a pair of the initiator.
+/// The target's response to a key from the initiator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyResponse {
-    /// Nothing: it was no question.
+    /// The key is declarative and needs no response.
     Nothing,
-    /// This value.
+    /// The target responds with this value.
     Value(String),
 }
 
@@ -71,16 +70,16 @@ impl KeyResponse {
     }
 }
 
-/// A value that its key cannot have: the login fails.
+/// A key has an invalid value, which fails the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a key has an invalid value")]
 pub struct BadValue;
 
 impl Parameters {
-    /// Takes a pair in; `None` if the key is none of this kind.
+    /// Negotiates one key. Returns `None` if it is not a known operational key.
     ///
     /// # Errors
-    /// The value cannot be.
+    /// The value is malformed or out of range.
     pub fn propose(
         &mut self,
         key: &str,
@@ -88,7 +87,7 @@ impl Parameters {
         discovery: bool,
     ) -> Result<Option<KeyResponse>, BadValue> {
         let answer = match key {
-            // Names of targets are all that is at stake.
+            // Discovery transfers only the target list, which needs no digests.
             "HeaderDigest" | "DataDigest" if discovery => {
                 let none = value.split(',').any(|one| one == "None");
                 KeyResponse::fixed(if none { "None" } else { "Reject" })
@@ -100,7 +99,7 @@ impl Parameters {
                 KeyResponse::Nothing
             }
             "DefaultTime2Wait" => said(within(value, 0, 3600)?),
-            // A session ends with its connection; there is nothing to come back to.
+            // A session ends with its connection, so no state is retained.
             "DefaultTime2Retain" => {
                 within(value, 0, 3600)?;
                 said(0)
@@ -109,7 +108,7 @@ impl Parameters {
                 within(value, 0, 2)?;
                 said(0)
             }
-            // Those that concern data have no meaning in a session without any.
+            // A discovery session transfers no SCSI data.
             "MaxConnections"
             | "InitialR2T"
             | "ImmediateData"
@@ -153,7 +152,7 @@ impl Parameters {
                 KeyResponse::fixed(if known { "RFC3720" } else { "Reject" })
             }
             "iSCSIProtocolLevel" => said(within(value, 0, 31)?.min(1)),
-            // Of an earlier edition; "NotUnderstood" is ruled out (§13.25).
+            // These keys are obsolete, but must not be answered with "NotUnderstood" (§13.25).
             "IFMarker" | "OFMarker" => KeyResponse::fixed("No"),
             "IFMarkInt" | "OFMarkInt" => KeyResponse::fixed("Irrelevant"),
             _ => return Ok(None),
@@ -161,9 +160,9 @@ impl Parameters {
         Ok(Some(answer))
     }
 
-    /// To be called at the end, when nothing more is said.
+    /// Makes the parameters consistent. Call it when the negotiation is complete.
     pub fn settle(&mut self) {
-        // Who says nothing of the first burst may have agreed on bursts that are shorter.
+        // The default `FirstBurstLength` may exceed the negotiated `MaxBurstLength`.
         self.first_burst = self.first_burst.min(self.max_burst);
     }
 }
@@ -188,7 +187,7 @@ fn truth(value: &str) -> Result<bool, BadValue> {
     }
 }
 
-/// The first of the listed that is known.
+/// Selects the first supported digest in the initiator's list.
 fn digest(listed: &str, is_on: &mut bool) -> KeyResponse {
     match listed.split(',').find(|one| matches!(*one, "None" | "CRC32C")) {
         Some(chosen) => {
@@ -247,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_what_has_no_meaning_said_so() {
+    fn invalid_irrelevant_and_unknown_keys_are_distinguished() {
         for (key, value) in [
             ("MaxBurstLength", "511"),
             ("MaxBurstLength", "16777216"),
@@ -263,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_unasked_is_no_longer_than_a_burst() {
+    fn the_first_burst_is_capped_at_the_maximum_burst() {
         let (mut parameters, _) = answers(false, &[("MaxBurstLength", "4096")]);
         parameters.settle();
         assert_eq!(parameters.first_burst, 4096);

@@ -1,4 +1,4 @@
-//! Units as they come from the initiator: headers checked, data put where it belongs.
+//! The parser for incoming PDUs. It verifies digests and routes data segments to their buffers.
 
 use super::pdu::{BHS_BYTES, DIGEST_BYTES, PduHeader, digest, padding};
 use crate::{
@@ -6,39 +6,38 @@ use crate::{
     scsi::Tag,
 };
 
-/// Where a unit's data goes.
+/// The destination of a PDU's data segment.
 #[derive(Debug)]
 pub(super) enum DataDestination {
-    /// To the buffers of a command; what is more than that is dropped.
+    /// The write buffers of a command. Excess data is discarded.
     Task(Tag, PartialPayload),
-    /// Into this separate buffer.
+    /// A separate buffer.
     Aside(Vec<u8>),
     /// The data is discarded.
     Nowhere,
 }
 
-/// A unit that has come as a whole.
+/// A completely received PDU.
 #[derive(Debug)]
 pub(super) struct ReceivedPdu {
-    /// Its header.
     pub(super) header: PduHeader,
-    /// Its data.
+    /// The buffer that received the data segment.
     pub(super) destination: DataDestination,
-    /// The data is as it was sent, as far as that can be told.
+    /// False if the data digest was checked and did not match.
     pub(super) is_intact: bool,
 }
 
-/// A unit whose data is on its way.
+/// A PDU whose data segment is still being received.
 #[derive(Debug)]
 struct PartialPdu {
     header: PduHeader,
     destination: DataDestination,
     /// Bytes that go to the buffers of a command.
     placed: usize,
-    /// Bytes of data that are still to come behind those.
+    /// The bytes of the data segment that remain to be received after the `placed` bytes.
     further: usize,
     crc: u32,
-    /// The digest is compared.
+    /// Whether the data digest will be verified.
     is_checked: bool,
 }
 
@@ -50,27 +49,26 @@ pub(super) struct PduParser {
     arriving: Option<PartialPdu>,
 }
 
-/// The header was changed on its way: nothing behind it can be understood.
+/// The header digest did not match, so the rest of the stream cannot be framed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadHeader;
 
 impl PduParser {
-    /// Units have these digests.
     #[must_use]
     pub(super) fn new(header_digest: bool, data_digest: bool) -> Self {
         Self { header_digest, data_digest, arriving: None }
     }
 
-    /// Whether the rest of a unit is to come.
+    /// Returns whether a PDU is partially received.
     #[must_use]
     pub(super) fn is_within(&self) -> bool {
         self.arriving.is_some()
     }
 
-    /// The next header, if it is there; [`Self::begin`] follows.
+    /// Consumes the next header, if it is complete. The caller must then call [`Self::begin`].
     ///
     /// # Errors
-    /// Its digest is wrong.
+    /// The header digest does not match.
     pub(super) fn header(
         &mut self,
         inbox: &mut ReceiveBuffer,
@@ -86,18 +84,21 @@ impl PduParser {
         Ok(Some(header))
     }
 
-    /// The unit's data goes there. A command's buffers are told before how much of it they get
-    /// ([`PartialPayload::expect`]).
-    pub(super) fn begin(&mut self, header: PduHeader, place: DataDestination) {
-        let placed =
-            if let DataDestination::Task(_, filling) = &place { filling.missing() } else { 0 };
+    /// Starts receiving a data segment into `destination`. For a command's buffers, the caller must
+    /// first set the transfer length with [`PartialPayload::expect`].
+    pub(super) fn begin(&mut self, header: PduHeader, destination: DataDestination) {
+        let placed = if let DataDestination::Task(_, filling) = &destination {
+            filling.missing()
+        } else {
+            0
+        };
         let further = header.data_bytes() - placed;
         let is_checked = self.data_digest;
         self.arriving =
-            Some(PartialPdu { header, destination: place, placed, further, crc: 0, is_checked });
+            Some(PartialPdu { header, destination, placed, further, crc: 0, is_checked });
     }
 
-    /// Takes what has come of the unit; the unit, once that is all.
+    /// Consumes buffered bytes of the current PDU, and returns the PDU once it is complete.
     pub(super) fn advance(&mut self, inbox: &mut ReceiveBuffer) -> Option<ReceivedPdu> {
         let arriving = self.arriving.as_mut()?;
         if let DataDestination::Task(_, filling) = &mut arriving.destination
@@ -137,11 +138,11 @@ impl PduParser {
         let is_intact = !(has_digest && arriving.is_checked)
             || digest(crc32c::crc32c_append(arriving.crc, &bytes[..pad])) == bytes[pad..];
         inbox.consume(tail);
-        let PartialPdu { header, destination: place, .. } = self.arriving.take()?;
-        Some(ReceivedPdu { header, destination: place, is_intact })
+        let PartialPdu { header, destination, .. } = self.arriving.take()?;
+        Some(ReceivedPdu { header, destination, is_intact })
     }
 
-    /// Where bytes can be read to without a copy.
+    /// Returns the payload that the socket can be read into directly, if any.
     pub(super) fn filling(&mut self) -> Option<&mut PartialPayload> {
         match &mut self.arriving.as_mut()?.destination {
             DataDestination::Task(_, filling) if filling.missing() > 0 => Some(filling),
@@ -149,14 +150,14 @@ impl PduParser {
         }
     }
 
-    /// The task has ended: what arrives for it is dropped.
+    /// Discards the rest of the current PDU if it belongs to `tag`, a task that has ended.
     pub(super) fn forget(&mut self, tag: Tag) {
         let Some(arriving) = &mut self.arriving else { return };
         if let DataDestination::Task(to, filling) = &arriving.destination
             && *to == tag
         {
             if arriving.placed > 0 {
-                // Of what has come, nothing is left to be checked.
+                // The data received so far is dropped, so the digest cannot be verified.
                 arriving.is_checked = false;
                 arriving.further += filling.missing();
             }

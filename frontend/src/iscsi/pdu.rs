@@ -10,10 +10,10 @@ use std::fmt;
 pub const BHS_BYTES: usize = 48;
 /// Bytes of a digest.
 pub const DIGEST_BYTES: usize = 4;
-/// A tag that names nothing.
+/// The reserved tag value, which means "no tag".
 pub const NO_TAG: u32 = 0xffff_ffff;
 
-/// Operation codes of what initiators send (§11.2.1.2).
+/// Initiator opcodes (§11.2.1.2).
 #[allow(missing_docs)]
 pub mod request {
     pub const NOP_OUT: u8 = 0x00;
@@ -26,7 +26,7 @@ pub mod request {
     pub const SNACK: u8 = 0x10;
 }
 
-/// Operation codes of what targets send.
+/// Target opcodes.
 #[allow(missing_docs)]
 pub mod response {
     pub const NOP_IN: u8 = 0x20;
@@ -43,23 +43,23 @@ pub mod response {
 
 /// Bits of a header's second byte.
 pub mod flag {
-    /// The last of its kind; of a login: go to the next stage.
+    /// The final PDU of a sequence. In a login PDU, this is the transit bit.
     pub const FINAL: u8 = 0x80;
-    /// Text goes on in the next unit.
+    /// The text continues in the next PDU.
     pub const CONTINUE: u8 = 0x40;
     /// A command reads.
     pub const READ: u8 = 0x40;
     /// A command writes.
     pub const WRITE: u8 = 0x20;
-    /// There was more than the initiator expected.
+    /// Residual overflow: the command had more data than the initiator expected.
     pub const OVERFLOW: u8 = 0x04;
-    /// There was less.
+    /// Residual underflow: the command had less data than the initiator expected.
     pub const UNDERFLOW: u8 = 0x02;
-    /// The last data of a read brings the status, too.
+    /// The Data-In PDU also carries the command's status.
     pub const STATUS: u8 = 0x01;
 }
 
-/// Where a header's fields are.
+/// The byte offsets of header fields.
 #[allow(missing_docs)]
 pub mod at {
     pub const LUN: usize = 8;
@@ -70,7 +70,7 @@ pub mod at {
     pub const SECOND_TAG: usize = 20;
     pub const CMD_SN: usize = 24;
     pub const STAT_SN: usize = 24;
-    /// Of what initiators send.
+    /// Present only in PDUs from the initiator.
     pub const EXP_STAT_SN: usize = 28;
     pub const EXP_CMD_SN: usize = 28;
     pub const CDB: usize = 32;
@@ -83,18 +83,18 @@ pub mod at {
     pub const DESIRED_BYTES: usize = 44;
 }
 
-/// A number that counts on beyond its greatest value (RFC 1982).
+/// A sequence number with wrapping serial number arithmetic (RFC 1982).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SerialNumber(pub u32);
 
 impl SerialNumber {
-    /// So many further.
+    /// Adds `count`, wrapping around.
     #[must_use]
     pub fn plus(self, count: u32) -> Self {
         Self(self.0.wrapping_add(count))
     }
 
-    /// How far it is behind `earlier`; `None` if it comes before.
+    /// Returns the distance from `earlier` to `self`, or `None` if `self` precedes `earlier`.
     #[must_use]
     pub fn since(self, earlier: Self) -> Option<u32> {
         let distance = self.0.wrapping_sub(earlier.0);
@@ -107,13 +107,13 @@ impl SerialNumber {
 pub struct PduHeader([u8; BHS_BYTES]);
 
 impl PduHeader {
-    /// The header at the front of `bytes`; `None` if they are too few.
+    /// Returns the header at the start of `bytes`, or `None` if the slice is too short.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         bytes.first_chunk().copied().map(Self)
     }
 
-    /// One with an operation code and the bits of the second byte.
+    /// Creates a header in which all other fields are zero.
     #[must_use]
     pub fn new(opcode: u8, flags: u8) -> Self {
         let mut bytes = [0; BHS_BYTES];
@@ -121,55 +121,55 @@ impl PduHeader {
         Self(bytes)
     }
 
-    /// As sent.
+    /// Returns the wire encoding.
     #[must_use]
     pub fn bytes(&self) -> &[u8; BHS_BYTES] {
         &self.0
     }
 
-    /// What it is; see [`request`] and [`response`].
+    /// Returns the opcode; see [`request`] and [`response`].
     #[must_use]
     pub fn opcode(&self) -> u8 {
         self.0[0] & 0x3f
     }
 
-    /// To be carried out at once, without a number of its own.
+    /// Returns whether the request is for immediate delivery, which consumes no `CmdSN`.
     #[must_use]
     pub fn is_immediate(&self) -> bool {
         self.0[0] & 0x40 != 0
     }
 
-    /// The second byte.
+    /// Returns the flags, which are the header's second byte.
     #[must_use]
     pub fn flags(&self) -> u8 {
         self.0[1]
     }
 
-    /// Whether all of these bits of the second byte are set.
+    /// Returns whether all of `flags` are set.
     #[must_use]
     pub fn has(&self, flags: u8) -> bool {
         self.0[1] & flags == flags
     }
 
-    /// Bytes of the additional headers behind it.
+    /// Returns the total length of the additional header segments.
     #[must_use]
     pub fn additional_bytes(&self) -> usize {
         usize::from(self.0[4]) * 4
     }
 
-    /// Bytes of data, without what pads them.
+    /// Returns the length of the data segment, without padding.
     #[must_use]
     pub fn data_bytes(&self) -> usize {
         (self.u32(4) & 0x00ff_ffff) as usize
     }
 
-    /// The initiator's name for its task.
+    /// Returns the initiator task tag.
     #[must_use]
     pub fn task_tag(&self) -> u32 {
         self.u32(at::TASK_TAG)
     }
 
-    /// The command's number.
+    /// Returns the command sequence number.
     #[must_use]
     pub fn cmd_sn(&self) -> SerialNumber {
         SerialNumber(self.u32(at::CMD_SN))
@@ -207,7 +207,7 @@ impl PduHeader {
         field
     }
 
-    /// The same with a field of any length.
+    /// Sets the bytes at offset `at`.
     #[must_use]
     pub fn with(mut self, at: usize, field: impl AsRef<[u8]>) -> Self {
         let field = field.as_ref();
@@ -215,23 +215,23 @@ impl PduHeader {
         self
     }
 
-    /// The same with a field of four bytes.
+    /// Sets the big-endian 32-bit field at offset `at`.
     #[must_use]
     pub fn with_u32(self, at: usize, value: u32) -> Self {
         self.with(at, value.to_be_bytes())
     }
 
-    /// The same with further bits in the second byte.
+    /// Adds `flags` to the flags that are already set.
     #[must_use]
     pub fn with_flags(mut self, flags: u8) -> Self {
         self.0[1] |= flags;
         self
     }
 
-    /// The same with so many bytes of data behind it.
+    /// Sets the length of the data segment.
     ///
     /// # Panics
-    /// If there are 16 MiB or more.
+    /// Panics if the length is 16 MiB or more.
     #[must_use]
     pub fn with_data_bytes(self, bytes: usize) -> Self {
         assert!(bytes < 1 << 24, "a unit has less than 16 MiB of data");
@@ -245,13 +245,13 @@ impl fmt::Debug for PduHeader {
     }
 }
 
-/// Bytes that follow `bytes` of data so that the next thing begins at a multiple of four.
+/// Returns the padding that aligns a data segment of `bytes` bytes to a multiple of four.
 #[must_use]
 pub fn padding(bytes: usize) -> usize {
     bytes.next_multiple_of(4) - bytes
 }
 
-/// A digest as it is sent (§13.1): CRC32C, its lowest byte first.
+/// Encodes a CRC32C digest for the wire, least significant byte first (§13.1).
 #[must_use]
 pub fn digest(crc: u32) -> [u8; DIGEST_BYTES] {
     crc.to_le_bytes()
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serial_numbers_go_on_beyond_the_last() {
+    fn serial_numbers_wrap_around() {
         let last = SerialNumber(u32::MAX);
         assert_eq!(last.plus(3), SerialNumber(2));
         assert_eq!(last.plus(3).since(last), Some(3));

@@ -1,6 +1,7 @@
-//! A session over a socket: one future for each, on the shard of its volume.
+//! The socket driver of a session: one future per session, on the volume's shard.
 //!
-//! One task handles both directions, in rounds, as for NBD. What is decided, [`IscsiSession`] decides.
+//! As for NBD, one task handles both directions in a loop. [`IscsiSession`] holds the protocol
+//! logic.
 
 use super::{
     NegotiatedSession,
@@ -24,8 +25,7 @@ use std::{
 };
 use tokio::time::{Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 
-/// Rounds of completing, sending and reading before other tasks of the shard get
-/// their turn.
+/// The number of complete-send-read iterations before the task yields to others on the shard.
 const ITERATIONS_MAX: usize = 4;
 
 /// Serves one session until it ends. Runs on a `LocalSet` of the shard that owns the device. An older session
@@ -33,27 +33,31 @@ const ITERATIONS_MAX: usize = 4;
 pub async fn serve(
     stream: Stream,
     negotiated: NegotiatedSession,
-    door: &TargetContext,
+    context: &TargetContext,
     pool: BufPool,
 ) -> SessionEnd {
     let identity = &negotiated.identity;
     let initiator = Initiator { name: identity.initiator.clone(), isid: identity.isid };
-    door.sessions.replace(&initiator).await;
+    context.sessions.replace(&initiator).await;
     let stream = Rc::new(stream);
-    let session = IscsiSession::new(negotiated, door, stream.clone(), pool);
-    let mut looks = interval_at(tokio::time::Instant::now() + PING_EVERY, PING_EVERY);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut connection =
-        IscsiConnection { socket: ClientSocket::new(stream), session, looks, goes: None };
+    let session = IscsiSession::new(negotiated, context, stream.clone(), pool);
+    let mut liveness_timer = interval_at(tokio::time::Instant::now() + PING_EVERY, PING_EVERY);
+    liveness_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut connection = IscsiConnection {
+        socket: ClientSocket::new(stream),
+        session,
+        liveness_timer,
+        logout_deadline: None,
+    };
     std::future::poll_fn(|cx| connection.poll(cx)).await
 }
 
 struct IscsiConnection {
     socket: ClientSocket,
     session: IscsiSession,
-    looks: Interval,
-    /// Until then the initiator may log out.
-    goes: Option<Pin<Box<Sleep>>>,
+    liveness_timer: Interval,
+    /// The deadline for the logout that the target has requested.
+    logout_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl IscsiConnection {
@@ -66,7 +70,7 @@ impl IscsiConnection {
             }
             Err(end) => {
                 if matches!(end, SessionEnd::Closed(_) | SessionEnd::Stopped) {
-                    // Nobody waits for it to be read.
+                    // The notification is best effort, so do not wait for the socket.
                     self.session.send_session_dropped();
                     let _ = self.send();
                 }
@@ -75,16 +79,20 @@ impl IscsiConnection {
         }
     }
 
-    /// Whether everything that could be done has been done and a wake-up will
-    /// come; the error is the end.
+    /// Returns true if no work is left and a waker is registered, or false if the task should yield
+    /// and run again. An error ends the session.
     fn run_io_loop(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
-        let course = self.session.membership().poll_directive(cx);
-        self.follow(&course);
-        while self.looks.poll_tick(cx).is_ready() {
+        let directive = self.session.membership().poll_directive(cx);
+        self.follow(&directive);
+        while self.liveness_timer.poll_tick(cx).is_ready() {
             self.session.check_liveness()?;
         }
-        if self.goes.as_mut().is_some_and(|goes| goes.as_mut().poll(cx).is_ready()) {
-            self.goes = None;
+        if self
+            .logout_deadline
+            .as_mut()
+            .is_some_and(|logout_deadline| logout_deadline.as_mut().poll(cx).is_ready())
+        {
+            self.logout_deadline = None;
             self.session.leave(SessionEnd::Stopped);
         }
         for _ in 0..ITERATIONS_MAX {
@@ -93,15 +101,15 @@ impl IscsiConnection {
             }
             let mut moved = self.session.complete();
             if moved {
-                // The last answer may have been what a change of the device waited for.
-                self.follow(&course);
+                // A device switch may have been waiting for the last completion.
+                self.follow(&directive);
             }
             moved |= self.send()?;
             moved |= self.receive()?;
             if let Some(end) = self.session.ended() {
                 return Err(end);
             }
-            // An answer that needed no device is sent in the next round.
+            // A response that did not involve the device is sent in the next iteration.
             moved |= self.socket.writable && self.session.has_output();
             if !moved && self.wait(cx)? {
                 return Ok(true);
@@ -110,25 +118,29 @@ impl IscsiConnection {
         Ok(false)
     }
 
-    fn follow(&mut self, course: &Directive) {
-        match course {
+    fn follow(&mut self, directive: &Directive) {
+        match directive {
             Directive::Same => {}
             Directive::Pause => self.session.pause(),
             Directive::With(device) => self.session.switch_device(device, Instant::now()),
             Directive::Stop if !self.session.asked_to_leave => {
                 self.session.request_logout();
-                self.goes = Some(Box::pin(sleep(LOGOUT_WAIT)));
+                self.logout_deadline = Some(Box::pin(sleep(LOGOUT_WAIT)));
             }
             Directive::Stop => {}
         }
     }
 
-    /// Arranges to be woken; false if there is something to do at once.
+    /// Registers the wakers. Returns false if there is already more work.
     fn wait(&mut self, cx: &mut Context<'_>) -> Result<bool, SessionEnd> {
         let session = &self.session;
         session.prepare_to_sleep();
         let mut idle = session.poll_ready(cx).is_pending();
-        if self.goes.as_mut().is_some_and(|goes| goes.as_mut().poll(cx).is_ready()) {
+        if self
+            .logout_deadline
+            .as_mut()
+            .is_some_and(|logout_deadline| logout_deadline.as_mut().poll(cx).is_ready())
+        {
             idle = false;
         }
         idle &= !(session.has_output() && self.socket.poll_unblocked(cx).map_err(lost)?);
@@ -147,7 +159,7 @@ impl IscsiConnection {
         }
     }
 
-    /// Sends what is queued; whether anything was sent.
+    /// Sends queued output, and returns whether any was sent.
     fn send(&mut self) -> Result<bool, SessionEnd> {
         let mut moved = false;
         while self.socket.writable && self.session.has_output() {
@@ -161,8 +173,8 @@ impl IscsiConnection {
         Ok(moved)
     }
 
-    /// Reads once, if there is anything to read and room for it, and handles all requests that are there;
-    /// whether there were any.
+    /// Reads once, if the socket is readable and the session can accept more, and handles the
+    /// buffered requests. Returns whether there were any.
     fn receive(&mut self) -> Result<bool, SessionEnd> {
         let moved = self.session.take_requests(Instant::now())?;
         if self.session.is_full() || self.session.leaving().is_some() || !self.socket.readable {

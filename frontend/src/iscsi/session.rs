@@ -1,14 +1,14 @@
-//! A session without I/O: bytes of the initiator in, commands to the device server out; what has
-//! ended in, bytes for the initiator out.
+//! The session state machine, without I/O. It turns the initiator's bytes into commands for the
+//! device server, and completions into bytes for the initiator.
 //!
-//! Whoever has the connection drives it, in rounds:
+//! The owner of the connection drives it in a loop:
 //!
 //! ```text
-//! complete ─ gather, send, sent ─ take_requests ─ room, receive, received ─ take_requests
+//! complete ─ gather, send, sent ─ take_requests ─ read_buffers, receive, received ─ take_requests
 //! ```
 //!
-//! [`serve`](super::serve()) does so with a socket on a shard, a fuzzer with whatever comes to its
-//! mind. Commands begin in the order of their numbers, and run when their data is there.
+//! [`serve`](super::serve()) drives it with a socket on a shard, and the fuzzer with arbitrary
+//! input. Commands begin in `CmdSN` order, and run once their data has arrived.
 
 use super::{
     LoginIdentity, NegotiatedSession, Parameters, Target, TargetContext,
@@ -33,8 +33,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An initiator that says nothing is asked after this time whether it is there, and again that long
-/// later taken for gone. Its machine may answer for it: what no one reads keeps memory.
+/// The target pings an initiator that has been silent for this long, and drops it after the same
+/// time again. TCP alone is not enough: the host of a hung initiator still acknowledges packets,
+/// while unread responses hold memory.
 pub const PING_EVERY: Duration = Duration::from_secs(30);
 
 /// How a session ended.
@@ -43,19 +44,19 @@ pub enum SessionEnd {
     /// The initiator logged out.
     #[error("the initiator logged out")]
     LoggedOut,
-    /// It closed the connection without that; what was not yet sequenced was dropped.
+    /// The connection closed without a logout. Requests that had no LSN yet were dropped.
     #[error("the connection was lost")]
     Lost,
-    /// It logged in anew.
+    /// The initiator logged in again (session reinstatement).
     #[error("the initiator replaced this session with a new one")]
     Replaced,
-    /// It does not answer.
+    /// The initiator did not answer a ping.
     #[error("the initiator has not responded for {} s", PING_EVERY.as_secs())]
     Silent,
     /// The server is stopping.
     #[error("the server is stopping")]
     Stopped,
-    /// It was closed here.
+    /// The server closed the session.
     #[error(transparent)]
     Closed(#[from] CloseReason),
     /// The initiator broke the protocol in a way that ends a session.
@@ -87,50 +88,52 @@ pub struct IscsiSession {
     pub(super) tasks: IscsiTasks,
     pub(super) encoder: PduEncoder,
     pub(super) text_exchange: TextExchange,
-    /// A command that was begun when its header came.
+    /// The command that began when its header arrived, and is still receiving immediate data.
     pub(super) early: Option<Tag>,
     pub(super) short: Option<MemoryWaiter>,
-    /// The device is about to be another one: it gets no more commands.
+    /// No commands are submitted, because the device is about to be switched.
     pub(super) paused: bool,
-    /// Commands that could run if it were not.
+    /// Commands that are ready to run once the pause ends.
     pub(super) ready: VecDeque<(Tag, Option<Payload>)>,
-    /// Task management requests that are not answered.
+    /// The outstanding task management requests.
     pub(super) managing: Vec<(FunctionId, PduHeader)>,
-    /// Counts requests for data, for their names.
+    /// The counter from which target transfer tags are derived.
     pub(super) names: u32,
     /// Counts task management requests.
     pub(super) functions: u32,
     pub(super) leaving: Option<SessionEnd>,
-    /// A logout that is answered when the device has nothing more.
+    /// A logout request that is answered once no command is running.
     pub(super) pending_logout: Option<PduHeader>,
-    /// Something came since there was last a look.
+    /// Bytes have arrived since the last liveness check.
     heard: bool,
     pinged: bool,
     pub(super) asked_to_leave: bool,
 }
 
 impl IscsiSession {
-    /// What follows the login that agreed on `negotiated`, with the initiator that `peer` knows. An older
-    /// session of the same initiator must have ended ([`serve`](super::serve()) sees to it).
+    /// Starts the full feature phase after a login. `peer` probes the initiator's connection. Any
+    /// previous session of the same initiator must have ended, which [`serve`](super::serve())
+    /// ensures.
     #[must_use]
     pub fn new(
         negotiated: NegotiatedSession,
-        door: &TargetContext,
+        context: &TargetContext,
         peer: Rc<dyn PeerProbe>,
         pool: BufPool,
     ) -> Self {
         let parameters = negotiated.parameters;
         let LoginIdentity { initiator, isid, .. } = negotiated.identity;
         let initiator = Initiator { name: initiator, isid };
-        let device = door.device.clone();
-        let mut nexus = door.unit.connect(initiator.clone(), device.clone());
+        let device = context.device.clone();
+        let mut nexus = context.unit.connect(initiator.clone(), device.clone());
         if negotiated.geometry.read_only && !device.geometry().read_only {
             nexus.restrict_to_reads();
         }
-        let (memory_budget, session) = (door.connections.memory_budget(), nexus.session().clone());
+        let (memory_budget, session) =
+            (context.connections.memory_budget(), nexus.session().clone());
         let membership =
-            door.connections.join(negotiated.arrival, peer, session.clone(), &memory_budget);
-        let presence = door.sessions.join(initiator, session.clone());
+            context.connections.join(negotiated.arrival, peer, session.clone(), &memory_budget);
+        let presence = context.sessions.join(initiator, session.clone());
         Self {
             session,
             inbox: ReceiveBuffer::new(&negotiated.leftover),
@@ -161,8 +164,8 @@ impl IscsiSession {
         }
     }
 
-    /// The device's session: closed by the volume, for a newer connection's writes, or for the
-    /// initiator's new session.
+    /// Returns the device session. It may be closed by the volume, by fencing before another
+    /// connection's write, or by session reinstatement.
     #[must_use]
     pub fn session(&self) -> &Rc<DeviceSession> {
         &self.session
@@ -172,9 +175,9 @@ impl IscsiSession {
         &self.membership
     }
 
-    /// Ready when something has ended or the session is closed.
+    /// Returns `Ready` when a command or function has completed, or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        // The device's own session means nothing while it rests.
+        // While quiesced, ignore the old device's session, which the device may close.
         if self.membership.is_quiesced() {
             self.session.poll_ready(cx)
         } else {
@@ -182,40 +185,41 @@ impl IscsiSession {
         }
     }
 
-    /// Nothing is to be received until something else has happened.
+    /// Returns whether the driver must stop reading (backpressure).
     #[must_use]
     pub fn is_full(&self) -> bool {
         if self.parser.is_within() {
             return false;
         }
-        // What a command waits for may be held by others that still want data.
+        // Keep reading while write data is due, because those writes may hold the memory or task
+        // slots that another command waits for.
         let waits = self.short.is_some() || self.tasks.is_full();
         self.encoder.is_full() || (waits && !self.tasks.are_owed_data())
     }
 
-    /// A command waits for memory.
+    /// Returns whether a command is waiting for memory.
     pub(super) fn short_of_memory(&self) -> bool {
         self.short.is_some()
     }
 
-    /// Ready when there is memory for the command that waits for some.
+    /// Returns `Ready` once the waiting command's memory has been granted.
     pub(super) fn poll_memory(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.tasks.memory_budget().poll(cx)
     }
 
-    /// Nothing can be done until something happens: notes whether that is up to the initiator.
+    /// Records, for stall detection, whether the session is about to wait for the initiator.
     pub(super) fn prepare_to_sleep(&self) {
         let sends = self.parser.is_within() || self.tasks.are_owed_data();
         self.tasks.memory_budget().set_clients_turn(sends || self.has_output());
     }
 
-    /// No more requests are taken, and why.
+    /// Returns the reason for ending, if the session has stopped accepting requests.
     #[must_use]
     pub fn leaving(&self) -> Option<SessionEnd> {
         self.leaving
     }
 
-    /// The end, once it has come: the connection is to be closed.
+    /// Returns the reason once the session has ended and the connection should be closed.
     #[must_use]
     pub fn ended(&self) -> Option<SessionEnd> {
         match self.leaving {
@@ -235,18 +239,18 @@ impl IscsiSession {
         self.membership.close_reason().into()
     }
 
-    /// Where the next bytes go that the initiator sent, in order: never empty.
+    /// Returns the buffers for the next vectored read. The list is never empty.
     ///
-    /// Call [`Self::take_requests`] first until it has seen all that is there.
+    /// Call [`Self::take_requests`] first, so that all buffered input is consumed.
     ///
     /// # Panics
-    /// If it is full or leaving.
+    /// Panics if the session is full or leaving.
     pub fn read_buffers(&mut self) -> ReadBuffers<'_> {
         assert!(!self.is_full() && self.leaving.is_none(), "nothing is received now");
         self.inbox.read_buffers(self.parser.filling())
     }
 
-    /// That many bytes were put into the room last given, in order.
+    /// Records that `bytes` bytes were read into the buffers that `read_buffers` last returned.
     pub fn received(&mut self, bytes: usize) {
         self.heard |= bytes > 0;
         self.tasks.memory_budget().moved(bytes);
@@ -259,25 +263,25 @@ impl IscsiSession {
         !self.encoder.is_empty()
     }
 
-    /// What the next write should send, in order, and how many bytes that is.
+    /// Returns the slices for the next vectored write, and their total length.
     #[must_use]
     pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.encoder.gather()
     }
 
-    /// As many bytes of what was gathered have been sent.
+    /// Records that the first `bytes` bytes of the gathered output were sent.
     pub fn sent(&mut self, bytes: usize) {
         self.tasks.memory_budget().moved(bytes);
         let tasks = &mut self.tasks;
         self.encoder.sent(bytes, |tag| tasks.forget(tag));
     }
 
-    /// The initiator has hung up without a logout: newer connections' writes may close this one.
+    /// Records a hang-up without a logout, so that a newer connection's write may close this one.
     pub fn hang_up(&self) {
         self.membership.writer().hang_up();
     }
 
-    /// Takes no further request. Commands that have not all of their data are forgotten.
+    /// Stops accepting requests. Commands whose data is incomplete never run.
     pub fn leave(&mut self, end: SessionEnd) {
         if self.leaving.is_none() {
             self.leaving = Some(end);
@@ -285,12 +289,12 @@ impl IscsiSession {
         }
     }
 
-    /// To be called every [`PING_EVERY`]: asks a silent initiator whether it is there.
+    /// Pings the initiator if it has been silent. Call it every [`PING_EVERY`].
     ///
     /// # Errors
-    /// It was asked, and does not answer.
+    /// The initiator did not answer the previous ping.
     pub fn check_liveness(&mut self) -> Result<(), SessionEnd> {
-        // What it says is not heard while nothing is read.
+        // Silence proves nothing while the session is not reading.
         if std::mem::take(&mut self.heard) || self.is_full() || self.leaving.is_some() {
             self.pinged = false;
             return Ok(());
@@ -303,18 +307,18 @@ impl IscsiSession {
         Ok(())
     }
 
-    /// Hands the device no further command. To be repeated until its last answer has come.
+    /// Stops submitting commands. Call it repeatedly until the last one in flight has completed.
     pub(super) fn pause(&mut self) {
         self.paused = true;
         if self.nexus.is_idle() && !self.membership.is_quiesced() {
-            // The device may end its sessions now.
+            // Use a placeholder, because the old device may now close its sessions.
             self.change_session(Rc::new(DeviceSession::new(SessionId(0))));
             self.membership.set_quiesced();
         }
     }
 
-    /// Goes on with this device, unless that is what it does. One that still has an answer to
-    /// come from another does so later.
+    /// Resumes on `device`, unless the session already runs on it. While commands are in flight on
+    /// the old device, this only pauses, and must be called again.
     pub(super) fn switch_device(&mut self, device: &Rc<dyn BlockDevice>, now: Instant) {
         if !self.paused && Rc::ptr_eq(device, &self.device) {
             return;
@@ -338,7 +342,7 @@ impl IscsiSession {
         self.session = session;
     }
 
-    /// Queues the answers to what has ended; whether there were any.
+    /// Queues the responses for all completions, and returns whether there were any.
     pub fn complete(&mut self) -> bool {
         let mut any = false;
         while let Some(event) = self.nexus.next_event() {
@@ -366,7 +370,7 @@ impl IscsiSession {
             self.tasks.memory_budget().cancel_wait();
         }
         if !command.is_immediate() {
-            // Before the answer says how many may come.
+            // Open the window first, because the response advertises it.
             self.window.answered();
         }
         match (ending, fault) {
@@ -380,11 +384,11 @@ impl IscsiSession {
         }
     }
 
-    /// Handles the requests that have been received, until there is no whole one or
-    /// bounds are met; whether there were any.
+    /// Handles buffered requests until no complete one is left or a limit is reached. Returns
+    /// whether there were any.
     ///
     /// # Errors
-    /// The initiator broke the protocol: nothing it sends can be understood any more.
+    /// The initiator violated the protocol, and the rest of the stream cannot be parsed.
     pub fn take_requests(&mut self, now: Instant) -> Result<bool, SessionEnd> {
         let mut any = false;
         while self.leaving.is_none() {
@@ -415,8 +419,8 @@ impl IscsiSession {
                     "a PDU's data segment exceeds the maximum length",
                 ));
             }
-            let place = self.destination(&header);
-            self.parser.begin(header, place);
+            let destination = self.destination(&header);
+            self.parser.begin(header, destination);
         }
         Ok(any)
     }
@@ -428,7 +432,8 @@ impl IscsiSession {
         self.window.release()
     }
 
-    /// Whether a request that is no unit of data may be carried out now, as the next in order or at once.
+    /// Returns whether a request other than Data-Out can execute now, because it is immediate or
+    /// next in `CmdSN` order.
     fn has_its_turn(&self, header: &PduHeader) -> bool {
         if self.short.is_some() || self.tasks.is_full() {
             return false;
@@ -440,7 +445,7 @@ impl IscsiSession {
         self.window.admits(header.cmd_sn())
     }
 
-    /// Where the data of a unit goes that has begun to come.
+    /// Chooses the destination for the data segment that follows `header`.
     fn destination(&mut self, header: &PduHeader) -> DataDestination {
         match header.opcode() {
             request::DATA_OUT => self.data_destination(header),
@@ -456,17 +461,17 @@ impl IscsiSession {
         }
     }
 
-    /// A unit has come as a whole.
+    /// Handles a completely received PDU.
     fn finish(&mut self, unit: ReceivedPdu, now: Instant) -> Result<(), SessionEnd> {
-        let ReceivedPdu { header, destination: place, is_intact } = unit;
+        let ReceivedPdu { header, destination, is_intact } = unit;
         if header.opcode() == request::DATA_OUT {
-            self.take_data(&header, place, is_intact, now);
+            self.take_data(&header, destination, is_intact, now);
             return Ok(());
         }
         if !is_intact {
             return Err(SessionEnd::Violation("data digest mismatch"));
         }
-        let data = match place {
+        let data = match destination {
             DataDestination::Task(tag, filling) => {
                 self.early = None;
                 self.take_immediate(tag, &header, filling, now);
@@ -476,7 +481,7 @@ impl IscsiSession {
             DataDestination::Nowhere => Vec::new(),
         };
         if let Some(tag) = self.early.take() {
-            // It has ended meanwhile if it was aborted.
+            // The task may have been aborted while its data arrived.
             if self.tasks.get(tag).is_some() {
                 self.bring(tag, data, now);
             }
@@ -486,7 +491,7 @@ impl IscsiSession {
             return self.execute(&header, &data, now);
         }
         if !self.admits(&header) {
-            // Beyond the window, or a second time: it is not there (§4.2.2.1).
+            // Duplicates and requests outside the window are silently ignored (§4.2.2.1).
             return Ok(());
         }
         if !self.has_its_turn(&header) {

@@ -1,5 +1,5 @@
-//! Who has a session with a target, by name: who logs in again takes the place of its old session
-//! (RFC 7143, §6.3.5).
+//! The sessions of a target, by initiator. A new login replaces the initiator's old session
+//! (session reinstatement, RFC 7143, §6.3.5).
 
 use crate::scsi::Initiator;
 use holdfast_block::Session;
@@ -9,7 +9,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The sessions with one target on this node. Cheap to clone; clones are the same.
+/// The sessions of one target on this node. Clones are cheap and share state.
 #[derive(Clone, Default)]
 pub struct Sessions {
     shared: Rc<SessionTable>,
@@ -27,15 +27,15 @@ struct SessionEntry {
     is_replaced: Cell<bool>,
 }
 
-/// One of them, until it is dropped.
+/// A session's registration. Dropping it removes the session from the table.
 pub(super) struct SessionRegistration {
     shared: Rc<SessionTable>,
     entry: Rc<SessionEntry>,
 }
 
 impl Sessions {
-    /// Returns when the initiator has no session: one that it has ends, and nothing of it that has no place among
-    /// the volume's writes will get one.
+    /// Closes any existing session of `initiator` and waits until it has ended. Its unsequenced
+    /// writes will never get an LSN.
     pub(super) async fn replace(&self, initiator: &Initiator) {
         loop {
             let left = self.shared.left.notified();
@@ -54,7 +54,7 @@ impl Sessions {
         }
     }
 
-    /// A session begins.
+    /// Registers a new session.
     pub(super) fn join(&self, initiator: Initiator, session: Rc<Session>) -> SessionRegistration {
         let (session, is_replaced) = (RefCell::new(session), Cell::new(false));
         let entry = Rc::new(SessionEntry { initiator, session, is_replaced });
@@ -64,12 +64,12 @@ impl Sessions {
 }
 
 impl SessionRegistration {
-    /// The same initiator, with another session of the device.
+    /// Replaces the registration's device session.
     pub(super) fn renew(&self, session: Rc<Session>) {
         self.entry.session.replace(session);
     }
 
-    /// Whether the initiator has logged in anew.
+    /// Returns whether a new login has replaced this session.
     pub(super) fn is_replaced(&self) -> bool {
         self.entry.is_replaced.get()
     }

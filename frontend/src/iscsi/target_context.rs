@@ -5,15 +5,15 @@ use crate::{clients::Connections, scsi::Unit};
 use holdfast_block::BlockDevice;
 use std::rc::Rc;
 
-/// What a session is opened with.
+/// The state that all sessions of a target share.
 #[derive(Clone)]
 pub struct TargetContext {
     /// The volume as a logical unit.
     pub unit: Rc<Unit>,
     /// The device that executes the commands.
     pub device: Rc<dyn BlockDevice>,
-    /// Everyone who is connected to it, whatever they speak.
+    /// All connections to the device, of any protocol.
     pub connections: Connections,
-    /// The initiators among them.
+    /// The target's iSCSI sessions.
     pub sessions: Sessions,
 }

@@ -1,4 +1,4 @@
-//! What initiators may ask for before they have a device.
+//! The directory of targets for logins and discovery.
 
 use super::Credentials;
 use crate::{Export, Exports};
@@ -8,34 +8,34 @@ use crate::{Export, Exports};
 pub struct Portal {
     /// The portal's address as `HOST:PORT`.
     pub address: String,
-    /// The portal group's tag: a number of its own for each node.
+    /// The portal group tag, which is unique to each node.
     pub group: u16,
 }
 
-/// A volume as initiators name it.
+/// A volume as an iSCSI target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its iSCSI name, the same on all nodes.
+    /// The iSCSI name, which is the same on all nodes.
     pub name: String,
-    /// Where it is served: on the engine's node first.
+    /// The portals that serve the target, starting with the engine's node.
     pub portals: Vec<Portal>,
 }
 
-/// The directory of targets, asked during logins and by discovery sessions. Answers come from memory,
-/// but for [`Exports::decide`].
+/// The directory of targets that logins and discovery sessions query. All methods answer from
+/// memory, except [`Exports::decide`].
 pub trait Targets: Exports {
     /// The tag of the portal group that the asking initiator is connected to.
     fn portal_group(&self) -> u16;
 
-    /// All targets, also those that only other nodes serve.
+    /// Returns all targets, including those that only other nodes serve.
     fn targets(&self) -> Vec<Target>;
 
     /// The export that the target of this name stands for, if it is served here.
     fn served(&self, target: &str) -> Option<Export>;
 
-    /// Who may log in; `None`: everybody.
+    /// Returns the CHAP credentials, or `None` if logins need no authentication.
     ///
     /// # Errors
-    /// That cannot be said now, and nobody may.
+    /// The credentials are unavailable, so every login must be refused.
     fn credentials(&self) -> Result<Option<Credentials>, String>;
 }

@@ -1,4 +1,4 @@
-//! The commands of a session that are under way, and the memory that they hold.
+//! A session's commands in flight, and the memory that they hold.
 
 use super::{
     data_out::{DataOutFault, DataOutState},
@@ -9,43 +9,42 @@ use crate::{
     scsi::{CommandRequirements, Tag},
 };
 
-/// Commands that were taken and whose answers have not been sent: those that the window lets in, as many
-/// whose answers the initiator has not read yet, and immediate ones.
+/// The limit on accepted commands whose responses have not been sent. It allows for a full window,
+/// another window of unsent responses, and immediate commands.
 const TASKS_MAX: usize = 2 * super::window::COMMANDS_MAX + 64;
 
 const _: () = assert!(TASKS_MAX <= crate::scsi::TASKS_MAX);
 
-/// Bytes of data that those may hold: what they are to write, and what they have read until the
-/// initiator takes it. One may have all of it.
+/// The limit on the write data and unsent read data that a session's tasks hold. A single task may
+/// use all of it.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// A command under way.
+/// A command in flight.
 #[derive(Debug)]
 pub(super) struct IscsiTask {
-    /// As it came.
+    /// The header of the command PDU.
     pub(super) header: PduHeader,
-    /// What it needs.
+    /// The memory and write data that the command needs.
     pub(super) begun: CommandRequirements,
-    /// Where its memory is from, once it has it.
+    /// The source of the task's memory, once it is allocated.
     pub(super) source: Option<MemorySource>,
-    /// Data that is still to come.
+    /// The transfer of write data, while it is in progress.
     pub(super) data_out: Option<DataOutState>,
-    /// Where that goes; away while some arrives.
+    /// The write buffers. The parser holds them while it receives a PDU for this task.
     pub(super) filling: Option<PartialPayload>,
-    /// Why its data is of no use.
+    /// The reason why the data transfer failed.
     pub(super) fault: Option<DataOutFault>,
-    /// Where it stands.
     pub(super) state: TaskState,
 }
 
-/// How far a command is.
+/// The progress of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskState {
-    /// It lacks memory or data.
+    /// The command is waiting for memory or write data.
     Waits,
-    /// It was handed over to be carried out.
+    /// The device server is executing the command.
     Runs,
-    /// Its answer is on its way.
+    /// The response is queued for sending.
     Ended,
 }
 
@@ -62,7 +61,6 @@ pub(super) struct IscsiTasks {
 }
 
 impl IscsiTasks {
-    /// None yet; their memory comes from there.
     #[must_use]
     pub(super) fn new(memory_budget: MemoryBudget) -> Self {
         Self {
@@ -75,45 +73,43 @@ impl IscsiTasks {
         }
     }
 
-    /// The session's part of the memory for all.
     pub(super) fn memory_budget(&self) -> &MemoryBudget {
         &self.memory_budget
     }
 
-    /// Whether there is no room for a further one.
     #[must_use]
     pub(super) fn is_full(&self) -> bool {
         self.free.is_empty() && self.entries.len() == TASKS_MAX
     }
 
-    /// Whether the device has any, or will have without another word of the initiator.
+    /// Returns whether any task is running, and will thus end without input from the initiator.
     #[must_use]
     pub(super) fn run(&self) -> bool {
         self.running > 0
     }
 
-    /// Whether the initiator is to send data.
+    /// Returns whether any task is waiting for write data.
     #[must_use]
     pub(super) fn are_owed_data(&self) -> bool {
         self.owed > 0
     }
 
-    /// A tag for the next one. It is taken by [`Self::insert`].
+    /// Returns the tag that the next [`Self::insert`] will use.
     ///
     /// # Panics
-    /// If there is no room.
+    /// Panics if the table is full.
     #[must_use]
     pub(super) fn next_tag(&self) -> Tag {
         assert!(!self.is_full(), "no room for a task");
         Tag(self.free.last().copied().unwrap_or(self.entries.len() as u16))
     }
 
-    /// A command was begun with [`Self::next_tag`].
+    /// Adds a command that was begun with the tag from [`Self::next_tag`].
     pub(super) fn insert(&mut self, header: PduHeader, begun: CommandRequirements) -> Tag {
         let tag = self.next_tag();
         let state = TaskState::Waits;
-        let (source, intake, filling, fault) = (None, None, None, None);
-        let task = IscsiTask { header, begun, source, data_out: intake, filling, fault, state };
+        let (source, transfer, filling, fault) = (None, None, None, None);
+        let task = IscsiTask { header, begun, source, data_out: transfer, filling, fault, state };
         match self.free.pop() {
             Some(at) => self.entries[usize::from(at)] = Some(task),
             None => self.entries.push(Some(task)),
@@ -126,7 +122,7 @@ impl IscsiTasks {
         self.entries.get_mut(usize::from(tag.0))?.as_mut()
     }
 
-    /// The one that the initiator calls so and that has no answer yet.
+    /// Finds the unanswered task with this initiator task tag.
     #[must_use]
     pub(super) fn find(&self, task_tag: u32) -> Option<Tag> {
         let is_it =
@@ -135,15 +131,15 @@ impl IscsiTasks {
         Some(Tag(at as u16))
     }
 
-    /// The one that a unit with data is for.
+    /// Finds the task that a Data-Out PDU belongs to.
     #[must_use]
-    pub(super) fn receiver(&self, unit: &PduHeader) -> Option<Tag> {
-        let asked = unit.u32(at::SECOND_TAG);
+    pub(super) fn receiver(&self, pdu: &PduHeader) -> Option<Tag> {
+        let asked = pdu.u32(at::SECOND_TAG);
         let takes = |task: &IscsiTask| {
-            task.header.task_tag() == unit.task_tag()
-                && task.data_out.as_ref().is_some_and(|intake| intake.knows(asked))
+            task.header.task_tag() == pdu.task_tag()
+                && task.data_out.as_ref().is_some_and(|transfer| transfer.knows(asked))
         };
-        // What was asked for has the task's tag in its name.
+        // For solicited data, the low 16 bits of the target transfer tag are the task's tag.
         let named = asked as u16;
         let entry = self.entries.get(usize::from(named)).and_then(Option::as_ref);
         if entry.is_some_and(takes) {
@@ -153,8 +149,8 @@ impl IscsiTasks {
         Some(Tag(at as u16))
     }
 
-    /// Finds memory for the task; whether there is some. It is waited for if not, by one task at a time.
-    /// `must`: it gets it in any case.
+    /// Allocates the task's memory, and returns false if the task must wait. Only one task may wait
+    /// at a time. With `must`, the allocation overcommits instead of waiting.
     pub(super) fn allocate_memory(&mut self, tag: Tag, must: bool) -> bool {
         let Some(task) = self.get(tag) else { return false };
         let bytes = task.begun.holds_bytes;
@@ -173,7 +169,7 @@ impl IscsiTasks {
         true
     }
 
-    /// The device gets it.
+    /// Marks the task as running.
     pub(super) fn runs(&mut self, tag: Tag) {
         if let Some(task) = self.get(tag) {
             task.state = TaskState::Runs;
@@ -181,18 +177,18 @@ impl IscsiTasks {
         }
     }
 
-    /// Data for it is to come, or not any more.
-    pub(super) fn owe(&mut self, tag: Tag, intake: Option<DataOutState>) {
+    /// Sets or clears the task's pending transfer of write data.
+    pub(super) fn owe(&mut self, tag: Tag, transfer: Option<DataOutState>) {
         let Some(task) = self.get(tag) else { return };
-        let before = std::mem::replace(&mut task.data_out, intake).is_some();
+        let before = std::mem::replace(&mut task.data_out, transfer).is_some();
         let now = task.data_out.is_some();
         self.owed = self.owed + usize::from(now) - usize::from(before);
     }
 
-    /// Its answer is known: what it was to receive is of no use any more. Its header.
+    /// Marks the task as ended and drops its write buffers. Returns its header and transfer fault.
     ///
     /// # Panics
-    /// If there is none, or it has ended before.
+    /// Panics if the task does not exist or has already ended.
     pub(super) fn end(&mut self, tag: Tag) -> (PduHeader, Option<DataOutFault>) {
         self.owe(tag, None);
         let Some(task) = self.get(tag) else { unreachable!("task {} is not under way", tag.0) };
@@ -204,7 +200,7 @@ impl IscsiTasks {
         ended
     }
 
-    /// Its answer has been sent, or there is none.
+    /// Frees a task and its memory once its response, if any, has been sent.
     pub(super) fn forget(&mut self, tag: Tag) {
         let Some(task) = self.entries[usize::from(tag.0)].take() else {
             unreachable!("task {} is not under way", tag.0)

@@ -1,11 +1,11 @@
 //! `key=value` pairs, as initiator and target exchange them (RFC 7143, §6.1).
 
-/// Bytes that the pairs of one request may have together, over however many units.
+/// The maximum length of a request's text, summed over all its PDUs.
 pub const TEXT_BYTES_MAX: usize = 16 << 10;
 /// Longest name of a key (§6.1).
 const KEY_BYTES_MAX: usize = 63;
 
-/// Text that is not what it should be.
+/// The reason why text could not be parsed as `key=value` pairs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MalformedText(pub &'static str);
@@ -13,7 +13,7 @@ pub struct MalformedText(pub &'static str);
 /// The pairs in `text`, in order.
 ///
 /// # Errors
-/// Something in it is no pair.
+/// The text contains a malformed pair.
 pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, MalformedText> {
     let parts = text.split(|byte| *byte == 0).filter(|part| !part.is_empty());
     parts
@@ -30,49 +30,49 @@ pub fn pairs(text: &[u8]) -> Result<Vec<(&str, &str)>, MalformedText> {
         .collect()
 }
 
-/// Pairs for the other side.
+/// An encoded list of pairs to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TextPairs(Vec<u8>);
 
 impl TextPairs {
-    /// Adds one.
+    /// Appends `key=value` and the terminating NUL.
     pub fn push(&mut self, key: &str, value: &str) {
         for part in [key, "=", value, "\0"] {
             self.0.extend_from_slice(part.as_bytes());
         }
     }
 
-    /// As sent.
+    /// Returns the wire encoding.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Takes the next `most` bytes out, at most.
+    /// Removes and returns up to `most` bytes from the front.
     pub fn take(&mut self, most: usize) -> Vec<u8> {
         let rest = self.0.split_off(most.min(self.0.len()));
         std::mem::replace(&mut self.0, rest)
     }
 
-    /// Whether there is none.
+    /// Returns whether no text is left.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// A number as keys have them: decimal, or hexadecimal behind `0x`.
+/// Parses a numeric value: decimal, or hexadecimal with the prefix `0x`.
 #[must_use]
 pub fn number(value: &str) -> Option<u32> {
     match value.strip_prefix("0x").or_else(|| value.strip_prefix("0X")) {
         Some(digits) => u32::from_str_radix(digits, 16).ok(),
-        // `parse` would take a sign.
+        // `parse` alone would accept a sign.
         None if value.bytes().all(|byte| byte.is_ascii_digit()) => value.parse().ok(),
         None => None,
     }
 }
 
-/// Bytes behind `0x` in hexadecimal or behind `0b` in base 64 (§6.1).
+/// Parses a binary value: hexadecimal with the prefix `0x`, or base64 with `0b` (§6.1).
 #[must_use]
 pub fn binary(value: &str) -> Option<Vec<u8>> {
     let (form, digits) = value.split_at_checked(2)?;
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_are_taken_apart_and_put_together() {
+    fn pairs_round_trip() {
         let mut text = TextPairs::default();
         text.push("TargetName", "iqn.x:y");
         text.push("Empty", "");

@@ -1,4 +1,4 @@
-//! Text requests after the login (RFC 7143, §11.10, §11.11): above all, which targets there are.
+//! Text requests after the login (RFC 7143, §11.10, §11.11), mainly `SendTargets`.
 
 use super::{
     Target,
@@ -6,24 +6,24 @@ use super::{
     text::{MalformedText, TEXT_BYTES_MAX, TextPairs, pairs},
 };
 
-/// Names the rest of an answer that does not fit into one unit.
+/// The target transfer tag for continuing an exchange that spans several PDUs.
 const MORE_TAG: u32 = 1;
 
-/// One side of such a talk.
+/// The target's side of a text exchange.
 #[derive(Debug, Default)]
 pub(super) struct TextExchange {
-    /// Text whose end is still to come.
+    /// Request text that continues in a later PDU.
     heard: Vec<u8>,
-    /// An answer that has not been said to the end.
+    /// The part of the response that has not been sent yet.
     rest: TextPairs,
 }
 
 impl TextExchange {
-    /// Takes a request with its text. `answer` is asked for each pair; what it says goes back in units with
-    /// at most `most` bytes. The response has no numbers yet.
+    /// Handles a text request, calling `answer` for each pair. Returns the next response PDU, with
+    /// at most `most` bytes of text. The caller fills in the sequence numbers.
     ///
     /// # Errors
-    /// What came is no text.
+    /// The text is malformed or too long.
     pub(super) fn handle_request(
         &mut self,
         header: &PduHeader,
@@ -32,7 +32,7 @@ impl TextExchange {
         mut answer: impl FnMut(&str, &str, &mut TextPairs),
     ) -> Result<(PduHeader, Vec<u8>), MalformedText> {
         if header.u32(at::SECOND_TAG) == NO_TAG {
-            // Whatever was begun before is over.
+            // A new request discards the rest of the previous response.
             self.rest = TextPairs::default();
         }
         self.heard.extend_from_slice(data);
@@ -61,7 +61,7 @@ impl TextExchange {
     }
 }
 
-/// Answers `SendTargets` (appendix C): one target with where it is, or all.
+/// Appends the name and portals of each target to a `SendTargets` response (appendix C).
 pub(super) fn send_targets<'a>(targets: impl Iterator<Item = &'a Target>, said: &mut TextPairs) {
     for target in targets {
         said.push("TargetName", &target.name);
@@ -83,7 +83,7 @@ mod tests {
         let all: Vec<Target> = (0..9).map(|i| target(&format!("iqn.x:{i}"))).collect();
         let mut whole = TextPairs::default();
         send_targets(all.iter(), &mut whole);
-        let mut talk = TextExchange::default();
+        let mut exchange = TextExchange::default();
         let mut heard = Vec::new();
         let mut tag = NO_TAG;
         let mut asked = &b"SendTargets=All\0"[..];
@@ -93,7 +93,7 @@ mod tests {
                 assert_eq!(key, "SendTargets");
                 send_targets(all.iter(), said);
             };
-            let (header, part) = talk.handle_request(&header, asked, 100, answer).unwrap();
+            let (header, part) = exchange.handle_request(&header, asked, 100, answer).unwrap();
             assert!(part.len() <= 100 && header.data_bytes() == part.len());
             heard.extend(part);
             tag = header.u32(at::SECOND_TAG);

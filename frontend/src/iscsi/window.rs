@@ -1,76 +1,73 @@
-//! The order of commands (RFC 7143, §4.2.2.1): each has a number, and is taken when all before it have been. So
-//! many may be open at a time; what comes from beyond the window is not there.
+//! Command ordering (RFC 7143, §4.2.2.1). Commands are delivered in `CmdSN` order. The window
+//! limits how many are outstanding, and commands outside it are ignored.
 
 use super::pdu::{PduHeader, SerialNumber};
 use std::collections::VecDeque;
 
-/// Commands of one session that may be open: as many as Linux sends at most.
+/// The limit on outstanding commands per session, which matches the maximum that Linux sends.
 pub const COMMANDS_MAX: usize = 128;
 
-/// A request that waits for its turn, with the data that came with it.
+/// A request that cannot be delivered yet, with its data segment.
 #[derive(Debug)]
 pub(super) struct HeldRequest {
-    /// Its header.
     pub(super) header: PduHeader,
-    /// Its data.
     pub(super) data: Vec<u8>,
 }
 
 /// The command window of a session, which delivers commands in `CmdSN` order.
 #[derive(Debug)]
 pub(super) struct CommandWindow {
-    /// The number of the next request to be taken.
+    /// The `CmdSN` of the next request to deliver.
     next: SerialNumber,
-    /// Taken, and not answered.
+    /// The number of delivered requests that are unanswered.
     open: usize,
-    /// By number. `None`: it will not come any more.
+    /// Waiting requests, sorted by `CmdSN`. `None` stands for an aborted request.
     held: VecDeque<(SerialNumber, Option<HeldRequest>)>,
 }
 
 impl CommandWindow {
-    /// That of a session whose first command has this number.
+    /// Creates a window whose first `CmdSN` is `next`.
     #[must_use]
     pub(super) fn new(next: SerialNumber) -> Self {
         Self { next, open: 0, held: VecDeque::new() }
     }
 
-    /// What initiators are told: the next number that is expected, and the last that may be used.
+    /// Returns the `ExpCmdSN` and `MaxCmdSN` to advertise.
     #[must_use]
     pub(super) fn advertised(&self) -> (SerialNumber, SerialNumber) {
-        // Each that is taken moves both ends, so the last number never goes back.
-        let room = COMMANDS_MAX - self.open;
-        (self.next, SerialNumber(self.next.plus(room as u32).0.wrapping_sub(1)))
+        // A delivery increments both `next` and `open`, so `MaxCmdSN` never decreases.
+        let free = COMMANDS_MAX - self.open;
+        (self.next, SerialNumber(self.next.plus(free as u32).0.wrapping_sub(1)))
     }
 
-    /// Whether a request with this number may come.
+    /// Returns whether `number` is inside the window and not a duplicate.
     #[must_use]
     pub(super) fn admits(&self, number: SerialNumber) -> bool {
-        let room = (COMMANDS_MAX - self.open) as u32;
-        number.since(self.next).is_some_and(|ahead| ahead < room)
+        let free = (COMMANDS_MAX - self.open) as u32;
+        number.since(self.next).is_some_and(|ahead| ahead < free)
             && !self.held.iter().any(|(held, _)| *held == number)
     }
 
-    /// Whether it is the turn of this number.
     #[must_use]
     pub(super) fn is_next(&self, number: SerialNumber) -> bool {
         number == self.next
     }
 
-    /// The next request is taken, and open until [`Self::answered`].
+    /// Records the delivery of the next request, which is outstanding until [`Self::answered`].
     pub(super) fn take(&mut self) {
         self.next = self.next.plus(1);
         self.open += 1;
     }
 
-    /// One of the open ones has its answer.
+    /// Records that an outstanding request was answered, which opens the window by one.
     pub(super) fn answered(&mut self) {
         self.open -= 1;
     }
 
-    /// Keeps a request until it is its turn; `None` in place of one that is not to be carried out.
+    /// Holds a request until it is next in order. `None` fills the position of an aborted request.
     ///
     /// # Panics
-    /// If it is not admitted.
+    /// Panics if the window does not admit `number`.
     pub(super) fn hold(&mut self, number: SerialNumber, held: Option<HeldRequest>) {
         assert!(self.admits(number), "a request beyond the window");
         let ahead = |other: &(SerialNumber, _)| other.0.since(number).is_none();
@@ -78,13 +75,14 @@ impl CommandWindow {
         self.held.insert(at, (number, held));
     }
 
-    /// The request whose turn it is, if it is there. [`Self::take`] it.
+    /// Removes the held request that is next in order, if any. The caller must then call
+    /// [`Self::take`].
     pub(super) fn release(&mut self) -> Option<Option<HeldRequest>> {
         let is_next = self.held.front().is_some_and(|(number, _)| *number == self.next);
         is_next.then(|| self.held.pop_front()).flatten().map(|(_, held)| held)
     }
 
-    /// Gives up the held request with this number and task tag, and hands it out.
+    /// Aborts and returns the held request with this `CmdSN` and task tag.
     pub(super) fn give_up(&mut self, number: SerialNumber, tag: u32) -> Option<HeldRequest> {
         let is_it = |held: &Option<HeldRequest>| {
             held.as_ref().is_some_and(|held| held.header.task_tag() == tag)
@@ -93,7 +91,7 @@ impl CommandWindow {
         found.and_then(|(_, held)| held.take())
     }
 
-    /// Gives up all that are held: what was sent before an order to abort everything.
+    /// Aborts all held requests, for a task management function that aborts every earlier task.
     pub(super) fn give_up_all(&mut self) {
         self.held.iter_mut().for_each(|(_, held)| *held = None);
     }

@@ -1,4 +1,5 @@
-//! A client's handshake, without I/O: says everything at once, then takes the answers as they come.
+//! The client side of the handshake, without I/O. It pipelines all its options and then parses the
+//! replies as they arrive.
 
 use super::{
     handshake::Mode,
@@ -8,21 +9,21 @@ use super::{
 };
 use std::collections::VecDeque;
 
-/// The one metadata context.
+/// The only metadata context that the client selects.
 const CONTEXT: &str = "base:allocation";
-/// Bytes of the server's first words.
+/// The length of the server's greeting.
 const GREETING_BYTES: usize = 18;
 /// Bytes of an option reply's header.
 const HEADER_BYTES: usize = 20;
-/// Data of an option reply: a server has no reason to say more.
+/// The limit on an option reply's data. No legitimate reply is longer.
 const DATA_BYTES_MAX: usize = 16 << 10;
-/// An error's bit in the type of an option reply.
+/// The bit that marks an option reply type as an error.
 const ERROR: u32 = 1 << 31;
 
-/// What both sides say of themselves.
+/// The handshake flags that both sides send.
 const FLAGS: u16 = handshake_flag::FIXED_NEWSTYLE | handshake_flag::NO_ZEROES;
 
-/// A handshake under way.
+/// A client's handshake in progress.
 #[derive(Debug)]
 pub struct ClientHandshake {
     mode: Mode,
@@ -33,7 +34,7 @@ pub struct ClientHandshake {
     server_info: ServerInfo,
 }
 
-/// What the server has said so far.
+/// The export information received so far.
 #[derive(Clone, Copy, Debug, Default)]
 struct ServerInfo {
     size: Option<u64>,
@@ -43,20 +44,20 @@ struct ServerInfo {
     allocation: bool,
 }
 
-/// What was agreed on.
+/// The export as the client negotiated it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgreedExport {
-    /// Bytes of the export.
+    /// The size of the export.
     pub size_bytes: u64,
-    /// Offsets and lengths are multiples of it.
+    /// The required alignment of offsets and lengths.
     pub block_bytes: u32,
     /// Largest payload, in bytes.
     pub payload_bytes_max: u32,
     /// Transmission flags.
     pub flags: u16,
-    /// Block status may be asked for.
+    /// Whether the client may request block status.
     pub allocation: bool,
-    /// What the server sent behind it.
+    /// Bytes that arrived after the handshake.
     pub leftover: Vec<u8>,
 }
 
@@ -65,22 +66,23 @@ pub struct AgreedExport {
 pub struct ExportRefusal {
     /// The type of its reply, such as `NBD_REP_ERR_UNKNOWN`.
     pub kind: u32,
-    /// Why, in its words.
+    /// The server's error message.
     pub reason: String,
 }
 
 impl ClientHandshake {
-    /// What a server says to [`Self::ask_for_tls`] before TLS begins, in bytes.
+    /// The number of plaintext bytes from the server: its greeting and its reply to
+    /// [`Self::ask_for_tls`].
     pub const BEFORE_TLS_BYTES: usize = GREETING_BYTES + HEADER_BYTES;
 
-    /// The first words of a client that wants TLS.
+    /// Returns the client flags followed by `NBD_OPT_STARTTLS`.
     #[must_use]
     pub fn ask_for_tls() -> Vec<u8> {
         let (flags, option) = (u32::from(FLAGS).to_be_bytes(), option::STARTTLS.to_be_bytes());
         [&flags[..], &OPTION_MAGIC.to_be_bytes(), &option, &[0; 4]].concat()
     }
 
-    /// Whether the server's answer to them is that TLS begins.
+    /// Returns whether the server acknowledged `NBD_OPT_STARTTLS`.
     #[must_use]
     pub fn grants_tls(heard: &[u8; Self::BEFORE_TLS_BYTES]) -> bool {
         let reply = &heard[GREETING_BYTES..];
@@ -88,7 +90,7 @@ impl ClientHandshake {
             == (OPTION_REPLY_MAGIC, option::STARTTLS, option_reply::ACK, 0)
     }
 
-    /// Asks for the export `name` and for `mode`; what it says goes to `out`.
+    /// Starts a handshake for the export `name` in `mode`, and appends the bytes to send to `out`.
     #[must_use]
     pub fn new(name: &str, mode: Mode, out: &mut Vec<u8>) -> Self {
         out.extend(u32::from(FLAGS).to_be_bytes());
@@ -120,15 +122,16 @@ impl ClientHandshake {
         Self { mode, input: Vec::new(), greeted: true, asked, server_info: ServerInfo::default() }
     }
 
-    /// The server sent these bytes.
+    /// Buffers bytes from the server.
     pub fn received(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
 
-    /// What was agreed on, once it is; `Ok(Err(_))`: the server refused the export.
+    /// Parses the buffered replies. Returns the negotiated export or the server's refusal, or
+    /// `None` if more input is needed.
     ///
     /// # Errors
-    /// What the server should not have said.
+    /// The server violated the protocol.
     pub fn step(&mut self) -> Result<Option<Result<AgreedExport, ExportRefusal>>, String> {
         loop {
             if !self.greeted {
@@ -205,7 +208,7 @@ impl ClientHandshake {
                     self.server_info.sizes = Some(sizes);
                 }
                 info::EXPORT | info::BLOCK_SIZE => return odd(),
-                // "The client MUST ignore" what it does not know.
+                // "The client MUST ignore" unknown information types.
                 _ => {}
             },
             _ => return odd(),
@@ -245,7 +248,7 @@ impl ClientHandshake {
     }
 }
 
-/// The bytes there, which the caller knows to be there.
+/// Returns the `N` bytes at offset `at`. The caller has checked the length.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);

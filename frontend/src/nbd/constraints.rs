@@ -7,10 +7,10 @@ use holdfast_block::Geometry;
 /// The least that the specification allows as a preferred block size.
 const PREFERRED_BLOCK_BYTES_MIN: u32 = 512;
 
-/// What requests have to keep to.
+/// The alignment and size limits for requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Constraints {
-    /// Offsets and lengths are multiples of it, in bytes; a power of two.
+    /// The required alignment of offsets and lengths, in bytes. It is a power of two.
     pub min_block: u32,
     /// Requests of this size, in bytes, need no read-modify-write; a power of two.
     pub preferred_block: u32,
@@ -19,7 +19,7 @@ pub struct Constraints {
 }
 
 impl Constraints {
-    /// Those that follow from the device's geometry.
+    /// Derives the constraints from a device's geometry.
     #[must_use]
     pub fn of(geometry: &Geometry) -> Self {
         let min_block = geometry.logical_block_bytes.next_power_of_two();

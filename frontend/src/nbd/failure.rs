@@ -1,10 +1,10 @@
-//! Failures in the protocol's numbers, and in words for people ("Error values").
+//! NBD error codes and their human-readable messages ("Error values").
 
 use super::proto::Errno;
 use holdfast_block::BlockError;
 
-/// A failure of the device in the protocol's terms, and for people. Between nodes, where a
-/// comparison failed goes along.
+/// Maps a device error to an NBD error code and message. Between nodes, the reply to a miscompare
+/// also carries its offset.
 pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
     match error {
         BlockError::Invalid => (Errno::Inval, "the request is misaligned or out of range"),
@@ -13,7 +13,7 @@ pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
         BlockError::Io => (Errno::Io, "the data could not be read or written"),
         BlockError::TimedOut => (Errno::Io, "the request timed out"),
         BlockError::Stopped => (Errno::Shutdown, "the volume is no longer served here"),
-        // ENOTSUP is reserved for fast zeroes, which are judged before.
+        // ENOTSUP is reserved for fast zeroing, which request validation handles.
         BlockError::Unsupported => (Errno::Inval, "not supported"),
         BlockError::Miscompare { .. } => (Errno::IlSeq, "miscompare: the data does not match"),
         BlockError::Uncertain => (Errno::Io, "the request may have been executed"),
@@ -21,7 +21,7 @@ pub(super) fn explain(error: BlockError) -> (Errno, &'static str) {
     }
 }
 
-/// Why a request was refused before it reached the device, for people.
+/// Returns the message for a request that was refused before it reached the device.
 pub(super) fn refusal(error: Errno) -> &'static str {
     match error {
         Errno::Perm => "the export is read-only",

@@ -1,5 +1,5 @@
-//! The handshake without I/O: bytes of the client in, bytes for the client and
-//! at last a decision out ("Fixed newstyle negotiation", "Option types").
+//! The server side of the handshake, without I/O. It parses options, encodes replies and finally
+//! selects an export ("Fixed newstyle negotiation", "Option types").
 
 use super::{
     constraints::Constraints,
@@ -32,7 +32,7 @@ pub struct Contexts {
 /// Why a handshake ended without transmission.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeEnd {
-    /// The client said so.
+    /// The client sent `NBD_OPT_ABORT`.
     #[error("the client ended the handshake")]
     Aborted,
     /// The client closed the connection.
@@ -44,13 +44,14 @@ pub enum HandshakeEnd {
     /// `NBD_OPT_EXPORT_NAME` with a name that is not served; the option has no error reply.
     #[error("the client asked for the export {0:?}, which is not served here")]
     UnknownExport(String),
-    /// `NBD_OPT_EXPORT_NAME` for what the client may not have; the option has no error reply.
+    /// `NBD_OPT_EXPORT_NAME` for an export that is denied to the client; the option has no error
+    /// reply.
     #[error("the client was refused, and its option has no error reply: {0}")]
     Refused(String),
-    /// The client had to begin with TLS, and asked for something else.
+    /// TLS is required, but the client tried to proceed without it.
     #[error("the client did not use TLS, which is required")]
     TlsRequired,
-    /// The TLS handshake failed; if it is for a certificate, a [`rustls::Error`] is inside.
+    /// The TLS handshake failed. For a certificate problem, the error wraps a [`rustls::Error`].
     #[error("the TLS handshake failed: {0}")]
     Tls(io::Error),
     /// The client broke the protocol.
@@ -61,10 +62,10 @@ pub enum HandshakeEnd {
     Io(#[from] io::Error),
 }
 
-/// What the handshake decided.
+/// The result of a successful handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
-    /// The export.
+    /// The export as it was advertised to the client.
     pub export: Export,
     /// Message format.
     pub mode: Mode,
@@ -79,7 +80,7 @@ pub enum HandshakeStep {
     Again,
     /// Send the output, then read.
     NeedMore,
-    /// Send the output, await the answer to this, then call again.
+    /// Send the output, await this query, then call again.
     Undecided(ExportQuery),
     /// Send the output, carry out a TLS handshake, then read what comes through TLS.
     StartTls,
@@ -89,12 +90,12 @@ pub enum HandshakeStep {
     End(HandshakeEnd),
 }
 
-/// What the exports have to find out first.
+/// An asynchronous query that must complete before the handshake can continue.
 #[derive(Debug)]
 pub enum ExportQuery {
-    /// Whether there is one of this name: [`Exports::refresh`].
+    /// Whether an export of this name exists: [`Exports::refresh`].
     Refresh(String),
-    /// Whether the client may begin with this one: [`Exports::decide`].
+    /// Whether the client may open this export: [`Exports::decide`].
     Decide(Export),
 }
 
@@ -106,7 +107,7 @@ pub struct Handshake {
     tls: Tls,
     padding: bool,
     mode: Mode,
-    /// The export that contexts were selected for (its canonical name), and which.
+    /// The selected metadata contexts, with the canonical name of their export.
     selected: Option<(String, Contexts)>,
 }
 
@@ -116,15 +117,15 @@ enum HandshakeState {
     Flags,
     /// An option comes next.
     Option,
-    /// `left` bytes of an option that is too long to look at, then its error.
+    /// Discard the remaining `left` bytes of an oversized option, then reply with `error`.
     Skip { left: u32, option: u32, error: u32 },
 }
 
-/// Data of one option that is looked at. Export names and queries are at most
-/// 4096 bytes each; real options are below 1 KiB.
+/// The longest option data that is parsed. Export names and queries are at most 4096 bytes each,
+/// and real options are below 1 KiB.
 const OPTION_BYTES_MAX: u32 = 64 << 10;
-/// Data of one option that is read and ignored, so that the error it deserves can
-/// be sent. Beyond this the client means harm.
+/// The longest option data that is discarded in order to send an error reply. A client that exceeds
+/// it is treated as hostile and disconnected.
 const SKIP_BYTES_MAX: u32 = 1 << 20;
 /// Identifies `base:allocation` in `NBD_OPT_SET_META_CONTEXT` replies and in
 /// block status chunks.
@@ -155,15 +156,15 @@ impl Handshake {
         self.options_left
     }
 
-    /// The server's first words.
+    /// Appends the server's greeting to `out`.
     pub fn greet(&self, out: &mut Vec<u8>) {
         out.extend(proto::INIT_MAGIC.to_be_bytes());
         out.extend(proto::OPTION_MAGIC.to_be_bytes());
         out.extend(SERVER_FLAGS.to_be_bytes());
     }
 
-    /// Uses bytes from the front of `input`; says how many and what is next.
-    /// Needs at most `OPTION_BYTES_MAX` and an option header at once.
+    /// Parses the start of `input`, and returns the number of bytes consumed and the next step. It
+    /// never needs more than an option header and `OPTION_BYTES_MAX` bytes at once.
     pub fn advance(
         &mut self,
         input: &[u8],
@@ -247,11 +248,12 @@ impl Handshake {
         };
         let answered = self.tls.answer(option, data, rest.len() > data.len(), out);
         if matches!(answered, Some(HandshakeStep::StartTls)) {
-            // What was agreed in the clear may be the work of somebody on the way.
+            // Discard what was negotiated in plaintext, which an on-path attacker could have
+            // forged.
             (self.tls, self.mode, self.selected) = (Tls::Begun, Mode::Simple, None);
         }
         match answered.unwrap_or_else(|| self.act(option, data, exports, out)) {
-            // The option is looked at again.
+            // Consume nothing, so that the option is parsed again after the query.
             undecided @ HandshakeStep::Undecided(_) => (0, undecided),
             step => {
                 self.options_left -= 1;
@@ -322,7 +324,7 @@ impl Handshake {
         HandshakeStep::Again
     }
 
-    /// "NBD_OPT_EXPORT_NAME": success or the end of the session.
+    /// Handles `NBD_OPT_EXPORT_NAME`, which either succeeds or ends the session.
     fn export_name(&self, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) -> HandshakeStep {
         if self.mode == Mode::Extended {
             let why = "NBD_OPT_EXPORT_NAME after NBD_OPT_EXTENDED_HEADERS";
@@ -347,10 +349,9 @@ impl Handshake {
         HandshakeStep::Chosen(self.choose(export))
     }
 
-    /// "NBD_OPT_INFO and NBD_OPT_GO". The size constraints are always sent: ours
-    /// are never the default ones. A refusal is `NBD_REP_ERR_POLICY`: of all errors the one that
-    /// nbd-client and QEMU show with its text, and that libnbd does not turn into something
-    /// untrue, such as that there is no such export.
+    /// Handles `NBD_OPT_INFO` and `NBD_OPT_GO`. The size constraints are always sent, because they
+    /// never equal the defaults. Refusals use `NBD_REP_ERR_POLICY`: it is the only error whose text
+    /// nbd-client and QEMU both show, and that libnbd does not misreport, such as a missing export.
     fn info(
         &self,
         option: u32,
@@ -369,7 +370,7 @@ impl Handshake {
             refuse(out, option, reply::ERR_UNKNOWN, &exports.not_found_reason(request.name));
             return HandshakeStep::Again;
         };
-        // Who only looks is not let in: what an export is does not depend on whether it answers.
+        // `NBD_OPT_INFO` skips admission, because an unavailable export can still be described.
         let admitted =
             if option == option::GO { exports.admit(&export) } else { Some(Ok(export.clone())) };
         let export = match admitted {
@@ -411,7 +412,7 @@ impl Handshake {
 
     fn set_contexts(&mut self, data: &[u8], exports: &dyn Exports, out: &mut Vec<u8>) {
         let option = option::SET_META_CONTEXT;
-        // A failure, too, replaces what was selected before.
+        // Even a failed request clears the previous selection.
         self.selected = None;
         if let Some((request, export)) = self.meta(option, data, exports, out) {
             if request.allocation {
@@ -422,7 +423,7 @@ impl Handshake {
         }
     }
 
-    /// What both context options check; refuses what fails.
+    /// Validates either metadata context option. On failure, it writes the error reply.
     fn meta<'a>(
         &self,
         option: u32,

@@ -106,7 +106,7 @@ impl Client {
         replies(&out)
     }
 
-    /// As [`Self::ask`], of which only the types matter.
+    /// Like [`Self::ask`], but returns only the reply types.
     fn kinds(&mut self, option: u32, data: &[u8]) -> Vec<u32> {
         self.ask(option, data).into_iter().map(|reply| reply.1).collect()
     }
@@ -160,12 +160,12 @@ fn export_name_answers_with_size_flags_and_padding() {
 }
 
 #[test]
-fn export_name_of_what_is_not_there_ends_the_session() {
+fn export_name_of_an_unknown_export_ends_the_session() {
     let step = Client::new(two()).send(option::EXPORT_NAME, b"nope").1;
     assert!(
         matches!(step, HandshakeStep::End(HandshakeEnd::UnknownExport(name)) if name == "nope")
     );
-    // There is no default among two.
+    // With two exports, there is no default export.
     let step = Client::new(two()).send(option::EXPORT_NAME, b"").1;
     assert!(matches!(step, HandshakeStep::End(HandshakeEnd::UnknownExport(_))));
     let step = Client::new(two()).send(option::EXPORT_NAME, b"\xff").1;
@@ -195,7 +195,7 @@ fn list_names_every_export_with_its_description() {
 }
 
 #[test]
-fn info_describes_and_leaves_the_handshake_going() {
+fn info_describes_the_export_without_ending_the_handshake() {
     let mut client = Client::new(one());
     let all = [info::EXPORT, info::NAME, info::DESCRIPTION, info::BLOCK_SIZE, 77];
     let got = client.ask(option::INFO, &info_data("", &all));
@@ -214,7 +214,7 @@ fn info_describes_and_leaves_the_handshake_going() {
         (option::INFO, reply::ACK, vec![]),
     ];
     assert_eq!(got, expected);
-    // Name and description only on demand; the size constraints always.
+    // The name and description are sent only on request, and the size constraints always.
     assert_eq!(client.ask(option::INFO, &info_data("demo", &[])).len(), 3);
 }
 
@@ -247,7 +247,7 @@ fn malformed_info_requests_are_invalid() {
 #[test]
 fn unknown_options_are_unsupported_and_the_next_one_is_understood() {
     let mut client = Client::new(one());
-    // PEEK_EXPORT (withdrawn), STARTTLS (no TLS here), and what nobody has defined.
+    // PEEK_EXPORT (withdrawn), STARTTLS (not offered), and undefined options.
     for unknown in [0, 4, 5, 12, 0x8000_0001, u32::MAX] {
         assert_eq!(client.kinds(unknown, b"data"), [reply::ERR_UNSUP], "{unknown}");
     }
@@ -360,7 +360,7 @@ fn a_selection_is_replaced_by_the_next_even_if_that_fails() {
         client.ask(option, &second);
         assert!(!client.go("demo").contexts.allocation, "{second:?}");
     }
-    // One for another export than the chosen one counts for nothing.
+    // A selection for a different export is ignored.
     let mut client = Client::new(two());
     client.ask(option::STRUCTURED_REPLY, b"");
     client.ask(option::SET_META_CONTEXT, &data);
@@ -403,7 +403,7 @@ fn a_long_option_is_skipped_in_any_number_of_steps() {
 }
 
 #[test]
-fn options_without_end_are_not_read() {
+fn an_option_beyond_the_skip_limit_ends_the_session() {
     let mut header = OPTION_MAGIC.to_be_bytes().to_vec();
     header.extend(99u32.to_be_bytes());
     header.extend((SKIP_BYTES_MAX + 1).to_be_bytes());
@@ -426,7 +426,7 @@ fn bad_magic_and_too_many_options_end_the_session() {
     assert!(matches!(step, HandshakeStep::End(HandshakeEnd::Violation(_))));
 }
 
-/// Runs a whole input in random portions: what was said, and how it ended.
+/// Feeds `input` in random chunks, and returns the server's output and the outcome.
 fn run(input: &[u8], rng: &mut ChaCha8Rng) -> (Vec<u8>, String) {
     let exports = two();
     let mut handshake = Handshake::new(50);
@@ -451,8 +451,8 @@ fn run(input: &[u8], rng: &mut ChaCha8Rng) -> (Vec<u8>, String) {
     }
 }
 
-/// Valid conversations, damaged at random: no panic, nothing said twice or
-/// depending on how the bytes were cut.
+/// Randomly corrupted handshakes cause no panic, and the output does not depend on how the input is
+/// split.
 #[test]
 fn damaged_conversations_never_panic_and_do_not_depend_on_packets() {
     let mut rng = ChaCha8Rng::seed_from_u64(20261120);

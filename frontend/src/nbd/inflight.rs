@@ -87,7 +87,7 @@ impl InFlight {
     /// The request with this tag.
     ///
     /// # Panics
-    /// If there is none.
+    /// Panics if no request has this tag.
     pub(super) fn get(&self, tag: Tag) -> InFlightEntry {
         self.held(tag).0
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_requests_is_bounded_also_of_those_without_data() {
+    fn requests_without_data_count_towards_the_request_limit() {
         let mut in_flight = InFlight::new(MemoryPool::default().open(Rc::default()));
         let tags: Vec<_> = (0..IN_FLIGHT_REQUESTS_MAX)
             .map(|_| in_flight.admit(entry(Command::Nothing)).unwrap())

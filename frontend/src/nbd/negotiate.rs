@@ -1,4 +1,4 @@
-//! The handshake with its buffers, and over a stream.
+//! Buffering for the handshake, and the driver that runs it over a stream.
 
 use super::{
     Tls,
@@ -18,12 +18,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// of a hundred exports sends a few for each.
 const OPTIONS_MAX: u32 = 4096;
 
-/// What a handshake may take.
+/// The resource limits of one handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandshakeLimits {
     /// Time for the whole handshake.
     pub handshake_timeout: Duration,
-    /// Number of options.
+    /// The maximum number of options that the client may send.
     pub options_max: u32,
 }
 
@@ -33,43 +33,43 @@ impl Default for HandshakeLimits {
     }
 }
 
-/// The TLS that a client may ask for.
+/// The server's settings for `NBD_OPT_STARTTLS`.
 pub struct StartTls<'a> {
     /// From [`nbd_server_config`](holdfast_io::net::tls::nbd_server_config).
     pub config: Arc<ServerConfig>,
-    /// Without TLS the client is told nothing.
+    /// Whether the server refuses to reveal anything before TLS is established.
     pub required: bool,
-    /// Called after the TLS handshake and before the next option, so that the exports can go by
-    /// the client's certificate.
+    /// Called after the TLS handshake and before the next option, so that access checks can use the
+    /// client's certificate.
     pub upgraded: &'a (dyn Fn(&Stream) + Sync),
 }
 
-/// What client and server have agreed on. May be sent to another thread.
+/// The result of a successful handshake. It can be sent to another thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Negotiated {
     /// Canonical name of the export: never the empty default name.
     pub export: String,
-    /// As told to the client.
+    /// The geometry that was advertised to the client.
     pub geometry: Geometry,
     /// Message format.
     pub mode: Mode,
     /// Metadata contexts that the client may ask for.
     pub contexts: Contexts,
-    /// The client is another node that passes on what its own clients ask.
+    /// The client is another node, which relays the requests of its own clients.
     pub by_node: bool,
-    /// Whether it comes before or after another.
+    /// The connection's position in arrival order, for fencing late writes.
     pub arrival: ArrivalOrder,
-    /// Bytes that arrived behind the handshake and belong to the transmission.
+    /// Bytes that arrived after the handshake and belong to the transmission phase.
     pub leftover: Vec<u8>,
 }
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 4096;
-/// What a client may say before it has the answer that it waits for.
+/// The maximum input that is buffered while an export query is pending.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 
-/// A handshake without I/O, with what was received and not yet used and what is to be
-/// sent: first [`Self::step`], then send [`Self::output`], in any case; and so on.
+/// A handshake with its input and output buffers, without I/O. The driver repeatedly calls
+/// [`Self::step`] and then sends [`Self::output`], whatever the step returned.
 #[derive(Debug)]
 pub struct Negotiation {
     arrival: ArrivalOrder,
@@ -78,18 +78,19 @@ pub struct Negotiation {
     output: Vec<u8>,
 }
 
-/// How a negotiation goes on when its output has been sent.
+/// The driver's next action after it has sent the output.
 #[derive(Debug)]
 pub enum HandshakeProgress {
-    /// With more bytes of the client.
+    /// Read more bytes from the client.
     NeedMore,
-    /// After the answer to this.
+    /// Await this query.
     Undecided(ExportQuery),
-    /// After a TLS handshake, with what comes through TLS. Only by [`Negotiation::with_tls`], once.
+    /// Perform a TLS handshake and continue over TLS. This occurs at most once, and only with
+    /// [`Negotiation::with_tls`].
     StartTls,
-    /// With the transmission.
+    /// Start the transmission phase.
     Done(Negotiated),
-    /// Not at all.
+    /// Close the connection.
     End(HandshakeEnd),
 }
 
@@ -109,24 +110,24 @@ impl Negotiation {
         Self { arrival: ArrivalOrder::next(), handshake, input: Vec::new(), output }
     }
 
-    /// The client sent these bytes.
+    /// Buffers bytes from the client.
     pub fn received(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
 
-    /// What is to be sent.
+    /// Returns the bytes to send to the client.
     #[must_use]
     pub fn output(&self) -> &[u8] {
         &self.output
     }
 
-    /// All of it was sent.
+    /// Records that the entire output was sent.
     pub fn sent(&mut self) {
         self.output.clear();
     }
 
-    /// Decides about one thing of what was received; `None` if more can be decided when
-    /// the output has been sent.
+    /// Handles one buffered message. `None` means that the driver should send the output and call
+    /// again.
     pub fn step(&mut self, exports: &dyn Exports) -> Option<HandshakeProgress> {
         let (used, step) = self.handshake.advance(&self.input, exports, &mut self.output);
         self.input.drain(..used);
@@ -163,7 +164,7 @@ where
     in_time(limits, conclude(stream, exports, &mut Negotiation::new(limits.options_max))).await
 }
 
-/// As [`negotiate`], and with `tls` the client may go on with TLS.
+/// Like [`negotiate`], but lets the client upgrade to TLS if `tls` is given.
 pub async fn negotiate_tls(
     stream: &mut Stream,
     exports: &dyn Exports,
@@ -177,7 +178,7 @@ pub async fn negotiate_tls(
         match run_negotiation(stream, exports, &mut negotiation).await {
             Ok(None) => {}
             Ok(Some(negotiated)) => return Ok(negotiated),
-            // It asked for something, was told to use TLS, and left.
+            // The client sent an option, was told to use TLS, and disconnected.
             Err(HandshakeEnd::Aborted | HandshakeEnd::Closed | HandshakeEnd::Io(_))
                 if tls.required && negotiation.handshake.options_left() < limits.options_max =>
             {
@@ -200,7 +201,7 @@ async fn in_time(
     ended.unwrap_or(Err(HandshakeEnd::TimedOut))
 }
 
-/// To the end of a negotiation in which TLS is absent or has begun.
+/// Finishes a negotiation in which TLS is either not offered or already established.
 async fn conclude<S>(
     stream: &mut S,
     exports: &dyn Exports,
@@ -213,7 +214,7 @@ where
     Ok(negotiated.unwrap_or_else(|| unreachable!("TLS begins only where it is offered")))
 }
 
-/// `None`: TLS begins.
+/// Drives the negotiation. Returns `None` when the TLS handshake must start.
 async fn run_negotiation<S>(
     stream: &mut S,
     exports: &dyn Exports,
@@ -224,7 +225,7 @@ where
 {
     loop {
         let progress = negotiation.step(exports);
-        // What was decided is said before anything else happens, an end included.
+        // Always send the reply first, even if the handshake has failed.
         stream.write_all(negotiation.output()).await?;
         stream.flush().await?;
         negotiation.sent();
@@ -237,7 +238,7 @@ where
                     ExportQuery::Decide(export) => exports.decide(export),
                 };
                 loop {
-                    // Who has gone is waited for no longer.
+                    // Keep reading, so that a disconnect ends the wait.
                     let listens = negotiation.input.len() < AHEAD_BYTES_MAX;
                     tokio::select! {
                         biased;
@@ -283,7 +284,7 @@ mod tests {
     };
     use tokio::io::duplex;
 
-    /// One export, which says to its clients in turn what is in the list.
+    /// A directory of one export, with a scripted sequence of admission results.
     struct Guarded {
         answers: Mutex<VecDeque<Result<Export, String>>>,
         is_decided: AtomicBool,
@@ -336,7 +337,7 @@ mod tests {
             client.read_exact(&mut reply).await.unwrap();
             assert_eq!(reply[12..16], option_reply::ERR_POLICY.to_be_bytes());
             assert_eq!(&reply[20..], b"it is away");
-            // It may ask again, and the answer may be another.
+            // The client may retry and get a different answer.
             client.write_all(&go()).await.unwrap();
         };
         let limits = HandshakeLimits::default();
@@ -344,7 +345,7 @@ mod tests {
         assert_eq!(negotiated.unwrap().export, "demo");
     }
 
-    /// One export, of which the server hears when it is asked for it.
+    /// A directory whose only export appears after a refresh.
     struct Late(AtomicBool);
 
     impl Exports for Late {
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_server_may_yet_hear_of_is_not_refused() {
+    async fn a_stale_export_list_is_refreshed_before_answering() {
         let (mut client, mut server) = duplex(4096);
         let contexts = {
             let mut said = b"IHAVEOPT".to_vec();

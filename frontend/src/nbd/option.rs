@@ -1,11 +1,11 @@
-//! The data of options that have any, taken apart ("Option types"). Whatever is
-//! not exactly of the specified shape is [`MalformedOption`].
+//! Parsers for option data ("Option types"). Any deviation from the specified layout is a
+//! [`MalformedOption`].
 
 use super::proto::{STRING_BYTES_MAX, info, option};
 
-/// Queries that one metadata context option may hold; there is one context.
+/// The limit on queries per metadata context option. It is ample, since only one context exists.
 const QUERIES_MAX: u32 = 256;
-/// The one metadata context there is.
+/// The only supported metadata context.
 pub(super) const BASE_ALLOCATION: &str = "base:allocation";
 /// Everything in the `base` namespace.
 const BASE_WILDCARD: &str = "base:";
@@ -15,7 +15,7 @@ const BASE_WILDCARD: &str = "base:";
 pub(super) enum MalformedOption {
     /// Lengths, encoding or syntax are wrong.
     Invalid,
-    /// Right, but more than is taken.
+    /// The option exceeds a limit of this server.
     TooBig,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct InfoRequest<'a> {
 pub(super) struct MetaRequest<'a> {
     /// Name of the export.
     pub(super) name: &'a str,
-    /// Without queries a listing has everything, and a selection nothing.
+    /// The request has no queries, so it lists all contexts or selects none.
     pub(super) no_queries: bool,
     /// `base:allocation` was named.
     pub(super) allocation: bool,
@@ -85,7 +85,7 @@ impl<'a> MetaRequest<'a> {
     }
 }
 
-/// The export that an option is about, if it is about one and names it well.
+/// Returns the export name in an option, if the option has a well-formed one.
 pub(super) fn named(option: u32, data: &[u8]) -> Option<&str> {
     match option {
         option::EXPORT_NAME => text(data),
@@ -96,7 +96,7 @@ pub(super) fn named(option: u32, data: &[u8]) -> Option<&str> {
     }
 }
 
-/// A string by the rules of the section "Conventions".
+/// Validates a string according to the section "Conventions".
 pub(super) fn text(bytes: &[u8]) -> Option<&str> {
     if bytes.len() > STRING_BYTES_MAX || bytes.contains(&0) {
         return None;
@@ -104,7 +104,7 @@ pub(super) fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
 
-/// What is left of an option's data.
+/// The unparsed remainder of an option's data.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {

@@ -1,4 +1,4 @@
-//! What the server answers to options, as bytes ("Option reply types").
+//! Encoders for option replies ("Option reply types").
 
 use super::{
     option::{BASE_ALLOCATION, MalformedOption},
@@ -46,7 +46,8 @@ pub(super) fn acknowledge(out: &mut Vec<u8>, option: u32) {
     send(out, option, reply::ACK, &[]);
 }
 
-/// "This string is limited to 4096 bytes"; what is cut off is the end of a long list.
+/// Encodes an error reply. "This string is limited to 4096 bytes", so a message that ends in a long
+/// list is truncated.
 pub(super) fn refuse(out: &mut Vec<u8>, option: u32, error: u32, why: &str) {
     let end = why.floor_char_boundary(proto::STRING_BYTES_MAX);
     send(out, option, error, &[&why.as_bytes()[..end]]);

@@ -2,9 +2,8 @@
 //! "Values"; those of extended headers from the branch `extension-ext-header`).
 //! All integers travel big-endian.
 
-/// Largest payload of a request that is read at all, and largest data of a read
-/// reply ("Size constraints": what every server should take). A client that
-/// announces more is disconnected, or refused where no payload follows.
+/// The largest payload of a request or a read reply, which every server should support ("Size
+/// constraints"). A larger request is refused, or ends the connection if a payload follows it.
 pub const PAYLOAD_BYTES_MAX: u32 = 32 << 20;
 /// Longest string: export names, context names ("Conventions").
 pub const STRING_BYTES_MAX: usize = 4096;
@@ -47,11 +46,11 @@ pub mod handshake_flag {
 pub mod option {
     /// Chooses the export; no error can be returned.
     pub const EXPORT_NAME: u32 = 1;
-    /// The client leaves.
+    /// Ends the handshake without choosing an export.
     pub const ABORT: u32 = 2;
     /// Lists the exports.
     pub const LIST: u32 = 3;
-    /// Goes on with TLS.
+    /// Upgrades the connection to TLS.
     pub const STARTTLS: u32 = 5;
     /// Describes an export.
     pub const INFO: u32 = 6;
@@ -69,21 +68,21 @@ pub mod option {
 
 /// Types of replies to options ("Option reply types").
 pub mod option_reply {
-    /// Success, nothing more to say.
+    /// Success; the final reply to an option.
     pub const ACK: u32 = 1;
-    /// An export.
+    /// One entry of the export list.
     pub const SERVER: u32 = 2;
-    /// An aspect of an export.
+    /// One piece of information about an export.
     pub const INFO: u32 = 3;
     /// A metadata context.
     pub const META_CONTEXT: u32 = 4;
     /// Unknown option.
     pub const ERR_UNSUP: u32 = (1 << 31) + 1;
-    /// The server does not want to, for a reason that it gives.
+    /// The server's policy forbids the option. The reply gives the reason.
     pub const ERR_POLICY: u32 = (1 << 31) + 2;
     /// Malformed option.
     pub const ERR_INVALID: u32 = (1 << 31) + 3;
-    /// Not before TLS.
+    /// The option requires TLS.
     pub const ERR_TLS_REQD: u32 = (1 << 31) + 5;
     /// No such export.
     pub const ERR_UNKNOWN: u32 = (1 << 31) + 6;
@@ -93,7 +92,7 @@ pub mod option_reply {
     pub const ERR_EXT_HEADER_REQD: u32 = (1 << 31) + 10;
 }
 
-/// Aspects of an export (`NBD_REP_INFO`).
+/// Information types (`NBD_REP_INFO`).
 pub mod info {
     /// Size and transmission flags.
     pub const EXPORT: u16 = 0;
@@ -135,20 +134,20 @@ pub mod command {
     pub const READ: u16 = 0;
     /// Writes the payload that follows the header.
     pub const WRITE: u16 = 1;
-    /// The client leaves; no reply.
+    /// Disconnects. The server sends no reply.
     pub const DISC: u16 = 2;
     /// Makes completed writes durable.
     pub const FLUSH: u16 = 3;
-    /// Free space.
+    /// Deallocates a range.
     pub const TRIM: u16 = 4;
-    /// Will be accessed soon.
+    /// Hints that a range will be accessed soon.
     pub const CACHE: u16 = 5;
     /// Write zeroes.
     pub const WRITE_ZEROES: u16 = 6;
     /// Report allocation.
     pub const BLOCK_STATUS: u16 = 7;
-    /// Not of the specification, and between nodes only: writes the second half of the payload where the first
-    /// half is found. The length is that of the payload.
+    /// A Holdfast extension between nodes. If the volume's data equals the first half of the
+    /// payload, it is replaced by the second half. The length field covers both halves.
     pub const COMPARE_AND_WRITE: u16 = 0x4843;
     /// A Holdfast extension that fences the client's earlier connections. The offset field holds the
     /// client's id, and the length field holds the connection's generation. It has no payload.
@@ -179,7 +178,7 @@ pub mod command_flag {
 pub mod chunk {
     /// The flag of a reply's last chunk.
     pub const FLAG_DONE: u16 = 1 << 0;
-    /// Nothing but the end.
+    /// An empty chunk that ends the reply.
     pub const NONE: u16 = 0;
     /// A chunk of read data at an offset.
     pub const OFFSET_DATA: u16 = 1;
@@ -191,7 +190,7 @@ pub mod chunk {
     pub const BLOCK_STATUS_EXT: u16 = 6;
     /// An error.
     pub const ERROR: u16 = (1 << 15) + 1;
-    /// An error, and where.
+    /// An error with the offset at which it occurred.
     pub const ERROR_OFFSET: u16 = (1 << 15) + 2;
 }
 
@@ -217,7 +216,7 @@ pub enum Errno {
     NoSpc = 28,
     /// Too large.
     Overflow = 75,
-    /// Not the data that was named; between nodes only.
+    /// A compare-and-write miscompared. It is used only between nodes.
     IlSeq = 84,
     /// A fast zero that would not be fast.
     NotSup = 95,

@@ -1,4 +1,4 @@
-//! Replies of the transmission without I/O ("Simple reply message", "Structured
+//! Reply encoding for the transmission phase, without I/O ("Simple reply message", "Structured
 //! reply chunk message", extended reply chunks, "Structured reply types").
 
 use super::{
@@ -20,12 +20,12 @@ const EXTENT_BYTES_MAX_32: u64 = 0xffff_0000;
 /// block status.
 pub type Bytes = SmallVec<[u8; 64]>;
 
-/// What of a request its replies repeat.
+/// The request fields that its replies repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echo {
-    /// As in the request.
+    /// The client's identifier for the request.
     pub cookie: u64,
-    /// As in the request.
+    /// The request's byte offset in the export.
     pub offset: u64,
 }
 
@@ -42,13 +42,13 @@ impl Encoder {
         Self { mode }
     }
 
-    /// Whether replies come in chunks; else they are simple ones.
+    /// Returns whether replies are structured chunks rather than simple replies.
     #[must_use]
     pub fn has_chunks(&self) -> bool {
         self.mode != Mode::Simple
     }
 
-    /// Success without data.
+    /// Encodes a successful reply without data.
     #[must_use]
     pub fn done(&self, echo: Echo) -> Bytes {
         match self.mode {
@@ -57,7 +57,7 @@ impl Encoder {
         }
     }
 
-    /// Failure. `message` is for people and must be short.
+    /// Encodes an error reply. `message` is human-readable and must be short.
     #[must_use]
     pub fn error(&self, echo: Echo, error: Errno, message: &str) -> Bytes {
         match self.mode {
@@ -73,7 +73,7 @@ impl Encoder {
         }
     }
 
-    /// Failure at byte `at` of the export.
+    /// Encodes an error at byte `at` of the export.
     ///
     /// # Panics
     /// If replies do not come in chunks.
@@ -86,8 +86,7 @@ impl Encoder {
         bytes
     }
 
-    /// Everything before the data of a successful read that is answered with one
-    /// run of data.
+    /// Encodes the header of a successful read whose data follows in one piece.
     #[must_use]
     pub fn data(&self, echo: Echo, len: u32) -> Bytes {
         match self.mode {
@@ -108,7 +107,7 @@ impl Encoder {
         bytes
     }
 
-    /// A whole chunk that says that `len` bytes from byte `at` read as zeroes.
+    /// Encodes a chunk which reports that `len` bytes from byte `at` read as zeroes.
     ///
     /// # Panics
     /// If replies do not come in chunks, or `len` is zero.
@@ -121,9 +120,8 @@ impl Encoder {
         bytes
     }
 
-    /// The allocation of a range as the one chunk of its reply: the extents from
-    /// the request's offset, cut at the `asked` bytes, equal neighbours joined.
-    /// `scratch` is used to put it together and holds the result.
+    /// Encodes a block status reply as one chunk in `scratch`, and returns it. The extents start at
+    /// the request's offset. They are truncated to `asked` bytes, and equal neighbours are merged.
     ///
     /// # Panics
     /// If replies do not come in chunks, or there is no extent of at least one byte.
@@ -169,7 +167,7 @@ impl Encoder {
         scratch
     }
 
-    /// A run in pieces that the format can express.
+    /// Splits an extent into pieces that fit the format's length field.
     fn cut(&self, run: Extent) -> impl Iterator<Item = Extent> {
         let most = match self.mode {
             Mode::Extended => u64::MAX,
@@ -217,7 +215,7 @@ fn simple(error: u32, echo: Echo) -> Bytes {
     bytes
 }
 
-/// Equal neighbours as one run, nothing beyond `limit` bytes, nothing empty.
+/// Merges adjacent extents of the same state, drops empty ones, and truncates at `limit` bytes.
 fn joined(extents: &[Extent], limit: u64) -> impl Iterator<Item = Extent> {
     let mut rest = extents.iter().filter(|extent| extent.len > 0).peekable();
     let mut left = limit;

@@ -1,5 +1,5 @@
-//! Requests of the transmission without I/O: header bytes in, a verdict out
-//! ("Request message", "Command flags", "Request types", "Error values").
+//! Request parsing and validation for the transmission phase, without I/O ("Request message",
+//! "Command flags", "Request types", "Error values").
 
 use super::{
     constraints::Constraints,
@@ -12,42 +12,42 @@ use super::{
 };
 use holdfast_block::ClientIdentity;
 
-/// A request's header as it came.
+/// A parsed request header that has not been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
     /// Command flags.
     pub flags: u16,
     /// The request type (`NBD_CMD_*`).
     pub command: u16,
-    /// The client's name for the request; goes back with each reply.
+    /// The client's identifier for the request, which each reply repeats.
     pub cookie: u64,
-    /// First byte of the export.
+    /// The byte offset in the export.
     pub offset: u64,
-    /// Bytes of the export, or of the payload that follows.
+    /// The length of the affected range or of the payload, in bytes.
     pub len: u64,
 }
 
-/// What a request asks for. Offsets and lengths are checked: aligned, within the
-/// export, and where there is data no longer than [`Constraints::max_payload`].
+/// A validated command. Its range is aligned and within the export, and its data is no longer than
+/// [`Constraints::max_payload`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Nothing, successfully: a hint, or a command of length zero.
+    /// A no-op that succeeds: a hint, or a command of length zero.
     Nothing,
     /// Reads a range (`NBD_CMD_READ`).
     Read {
-        /// Bytes, not zero.
+        /// The non-zero length in bytes.
         len: u32,
         /// At most one content chunk.
         unfragmented: bool,
     },
-    /// `NBD_CMD_WRITE`; as many bytes follow the header.
+    /// Writes the payload that follows the header (`NBD_CMD_WRITE`).
     Write {
-        /// Bytes, not zero.
+        /// The non-zero length in bytes.
         len: u32,
     },
-    /// Another node's compare-and-write; first comes what has to be there, then the data.
+    /// A compare-and-write from another node. The expected data precedes the new data.
     CompareAndWrite {
-        /// Bytes of either, not zero.
+        /// The non-zero length of each half of the payload, in bytes.
         len: u32,
     },
     /// Makes completed writes durable (`NBD_CMD_FLUSH`).
@@ -56,29 +56,29 @@ pub enum Command {
     Identify(ClientIdentity),
     /// Deallocates a range (`NBD_CMD_TRIM`).
     Trim {
-        /// Bytes, not zero.
+        /// The non-zero length in bytes.
         len: u64,
     },
     /// Zeroes a range (`NBD_CMD_WRITE_ZEROES`).
     WriteZeroes {
-        /// Bytes, not zero.
+        /// The non-zero length in bytes.
         len: u64,
         /// Keep the space allocated.
         no_hole: bool,
     },
     /// Reports which parts of a range are allocated (`NBD_CMD_BLOCK_STATUS`).
     Status {
-        /// Bytes, not zero.
+        /// The non-zero length in bytes.
         len: u64,
         /// One extent only.
         one: bool,
     },
 }
 
-/// What is to be done with a request.
+/// The result of validating a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestVerdict {
-    /// Carry it out.
+    /// Execute the command.
     Execute(Command),
     /// Read and drop `payload_bytes`, then answer with the error.
     Refuse {
@@ -87,13 +87,13 @@ pub enum RequestVerdict {
         /// Payload that follows the header.
         payload_bytes: u32,
     },
-    /// `NBD_CMD_DISC`: finish what is under way, then close.
+    /// `NBD_CMD_DISC`: finish the requests in flight, then close.
     Disconnect,
-    /// Close: the stream cannot be followed any further.
+    /// Close the connection, because the rest of the stream cannot be parsed.
     Violation(&'static str),
 }
 
-/// Takes requests apart and judges them, for one connection.
+/// Parses and validates the requests of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestValidator {
     mode: Mode,
@@ -105,7 +105,7 @@ pub struct RequestValidator {
 }
 
 impl RequestValidator {
-    /// The rules that the handshake set.
+    /// Creates a validator for the negotiated options.
     #[must_use]
     pub fn of(negotiated: &Negotiated) -> Self {
         Self {
@@ -152,7 +152,7 @@ impl RequestValidator {
         })
     }
 
-    /// What is to be done with a request. Never panics, whatever the header says.
+    /// Validates a request. It never panics, whatever the header contains.
     #[must_use]
     pub fn validate(&self, header: &RequestHeader) -> RequestVerdict {
         let payload_bytes = match self.payload_bytes(header) {
@@ -170,9 +170,8 @@ impl RequestValidator {
 
     /// How much payload follows the header.
     ///
-    /// With extended headers that is what the flag says, except that a write
-    /// always has its data behind it: QEMU 10.0 leaves the flag out there,
-    /// and taken at its word could not write at all.
+    /// With extended headers, the `PAYLOAD_LEN` flag decides, except that a write always has a
+    /// payload. QEMU 10.0 omits the flag on writes, and could not write at all otherwise.
     fn payload_bytes(&self, header: &RequestHeader) -> Result<u32, &'static str> {
         let has_payload = match self.mode {
             Mode::Simple | Mode::Structured => header.command == command::WRITE,

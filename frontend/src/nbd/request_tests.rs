@@ -98,7 +98,7 @@ fn another_formats_magic_is_refused() {
     }
 }
 
-/// (command, flags, offset, length, verdict)
+/// A test case: command, flags, offset, length and expected verdict.
 type Row = (u16, u16, u64, u64, RequestVerdict);
 
 fn check(rules: RequestValidator, rows: &[Row]) {
@@ -109,7 +109,7 @@ fn check(rules: RequestValidator, rows: &[Row]) {
 }
 
 #[test]
-fn what_every_mode_accepts() {
+fn valid_commands_are_accepted_in_every_mode() {
     use Command::*;
     for mode in [Mode::Simple, Mode::Structured, Mode::Extended] {
         let rows = [
@@ -138,7 +138,7 @@ fn what_every_mode_accepts() {
             (command::TRIM, 0, 0, 1 << 31, Execute(Trim { len: 1 << 31 })),
             (command::CACHE, 0, 0, 1 << 31, Execute(Nothing)),
             (command::DISC, 0, 0, 0, RequestVerdict::Disconnect),
-            // Commands of no length are carried out by doing nothing.
+            // Commands of length zero are no-ops.
             (command::READ, 0, SIZE, 0, Execute(Nothing)),
             (command::TRIM, 0, 0, 0, Execute(Nothing)),
             (command::WRITE_ZEROES, 0, 0, 0, Execute(Nothing)),
@@ -168,7 +168,7 @@ fn errors_without_a_payload() {
             // Reserved fields.
             (command::FLUSH, 0, 512, 0, refuse(Errno::Inval)),
             (command::FLUSH, 0, 0, 512, refuse(Errno::Inval)),
-            // Flags of other commands, and of none.
+            // Flags that belong to other commands or are undefined.
             (command::READ, NO_HOLE, 0, 512, refuse(Errno::Inval)),
             (command::READ, REQ_ONE, 0, 512, refuse(Errno::Inval)),
             (command::READ, 1 << 6, 0, 512, refuse(Errno::Inval)),
@@ -238,11 +238,11 @@ fn extended_requests_carry_a_payload_if_they_say_so() {
     let rows = [
         (command::WRITE, PAYLOAD_LEN | FUA, 0, 1024, Execute(Command::Write { len: 1024 })),
         (command::WRITE, PAYLOAD_LEN, 0, 0, Execute(Command::Nothing)),
-        // The flag is a must for writes, but QEMU leaves it out.
+        // The flag is mandatory for writes, but QEMU omits it.
         (command::WRITE, 0, 0, 1024, Execute(Command::Write { len: 1024 })),
         (command::WRITE, FUA, SIZE, 1024, drain(Errno::NoSpc, 1024)),
         (command::WRITE, PAYLOAD_LEN, SIZE, 512, drain(Errno::NoSpc, 512)),
-        // Payloads that nobody asked for are consumed.
+        // Unexpected payloads are drained.
         (command::READ, PAYLOAD_LEN, 0, 512, drain(Errno::Inval, 512)),
         (command::FLUSH, PAYLOAD_LEN, 0, 12, drain(Errno::Inval, 12)),
         (command::BLOCK_STATUS, PAYLOAD_LEN, 0, 12, drain(Errno::Inval, 12)),
@@ -307,10 +307,10 @@ fn a_read_only_export_permits_no_change() {
     check(rules, &rows);
 }
 
-/// Whatever a header says: no panic, and what is executed lies within the export
-/// and the advertised sizes.
+/// No header causes a panic, and every accepted command lies within the export and the advertised
+/// limits.
 #[test]
-fn any_header_is_judged_safely() {
+fn arbitrary_headers_are_validated_safely() {
     let mut rng = ChaCha8Rng::seed_from_u64(7);
     let (mut executed, mut violations) = (0, 0);
     for _ in 0..200_000 {

@@ -100,8 +100,8 @@ impl NbdConnection {
     /// Runs the I/O loop. Returns `true` if no work remains and a waker is registered, `false` if
     /// the iteration limit was reached, and `Err` if the connection has ended.
     fn run_io_loop(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
-        let course = self.transmission.membership().poll_directive(cx);
-        self.transmission.steer(&course);
+        let directive = self.transmission.membership().poll_directive(cx);
+        self.transmission.steer(&directive);
         for _ in 0..ITERATIONS_MAX {
             if self.transmission.session().is_closed() {
                 return Err(self.transmission.membership().close_reason().into());
@@ -109,7 +109,7 @@ impl NbdConnection {
             let mut moved = self.transmission.complete();
             if moved {
                 // A switch to another device may have been waiting for this last completion.
-                self.transmission.steer(&course);
+                self.transmission.steer(&directive);
             }
             moved |= self.send()?;
             moved |= self.receive()?;

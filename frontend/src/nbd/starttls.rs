@@ -6,25 +6,26 @@ use super::{
     proto::{option, option_reply as reply},
 };
 
-/// For a client that has to begin with TLS and did not.
+/// The error message for a client that skips mandatory TLS.
 pub(super) const REQUIRED: &str =
     "TLS is required, with a certificate from `holdfast client create`";
 
-/// How a connection stands to TLS.
+/// The TLS policy and state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {
-    /// There is none: "NOTLS".
+    /// TLS is not offered ("NOTLS").
     Absent,
     /// The client chooses: "SELECTIVETLS".
     Offered,
-    /// Nothing is told without it: "FORCEDTLS".
+    /// The server reveals nothing without TLS ("FORCEDTLS").
     Required,
-    /// It is in force.
+    /// TLS is established.
     Begun,
 }
 
 impl Tls {
-    /// Answers an option if TLS has a say in it. `has_more`: bytes have come behind the option.
+    /// Answers an option if the TLS state determines the reply. `has_more` is true if further input
+    /// is buffered after the option.
     pub(super) fn answer(
         self,
         option: u32,
@@ -38,7 +39,7 @@ impl Tls {
             (_, option::STARTTLS) if !data.is_empty() => {
                 (reply::ERR_INVALID, "the option takes no data")
             }
-            // Anybody on the way may have put them there, to be taken for the client's words.
+            // An on-path attacker could have injected plaintext that would pass for TLS data.
             (_, option::STARTTLS) if has_more => {
                 return Some(HandshakeStep::End(HandshakeEnd::Violation(
                     "plaintext data after NBD_OPT_STARTTLS",

@@ -1,4 +1,4 @@
-//! What the engine's node answers, taken apart ("Structured reply chunk message", extended form).
+//! The parser for replies from the engine's node ("Structured reply chunk message", extended form).
 
 use crate::nbd::{
     proto::{EXTENDED_REPLY_MAGIC, Errno, chunk, state},
@@ -8,50 +8,51 @@ use holdfast_block::{BlockError, Extent};
 
 /// Bytes of a chunk's header.
 const HEADER_BYTES: usize = 32;
-/// What the longest chunk but data has behind its header: extents, of 16 bytes each.
+/// The longest body of a chunk other than data: a block status list with 16 bytes per extent.
 const BODY_BYTES_MAX: u64 = 8 + 16 * EXTENTS_MAX as u64;
 
 /// The error of a comparison that failed.
 const DIFFERS: u32 = Errno::IlSeq as u32;
 
-/// The other side said something that cannot be an answer, or that it stops.
+/// The server sent an invalid reply or is shutting down, so the connection is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BrokenReply(pub &'static str);
 
 /// A chunk without its data.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ReplyChunk {
-    /// Which request it answers.
+    /// The cookie of the request that the chunk answers.
     pub(super) cookie: u64,
-    /// Whether that is all.
+    /// Whether this is the final chunk of the reply.
     pub(super) last: bool,
     pub(super) kind: ChunkKind,
 }
 
-/// What a chunk says.
+/// The type and contents of a chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ChunkKind {
-    /// Nothing more.
+    /// An empty chunk.
     Done,
-    /// So many bytes from `at` follow.
+    /// `len` bytes of data for volume offset `at` follow.
     Data {
         at: u64,
         len: u32,
     },
-    /// So many bytes from `at` are zero.
+    /// `len` bytes from volume offset `at` read as zeroes.
     Hole {
         at: u64,
         len: u32,
     },
     Status(Vec<Extent>),
     Failed(BlockError),
-    /// The volume's byte `at` is not what it was compared with.
+    /// A compare-and-write miscompared at volume offset `at`.
     Differs {
         at: u64,
     },
 }
 
-/// The chunk at the front of `bytes`, and how many of them it takes; `None` while some are missing.
+/// Parses the chunk at the start of `bytes`, and returns it with the number of bytes consumed.
+/// Returns `None` if it is incomplete.
 pub(super) fn parse(bytes: &[u8]) -> Result<Option<(ReplyChunk, usize)>, BrokenReply> {
     let Some((header, rest)) = bytes.split_at_checked(HEADER_BYTES) else { return Ok(None) };
     if u32::from_be_bytes(field(header, 0)) != EXTENDED_REPLY_MAGIC {
@@ -60,7 +61,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<(ReplyChunk, usize)>, BrokenR
     let flags = u16::from_be_bytes(field(header, 4));
     let kind = u16::from_be_bytes(field(header, 6));
     let len = u64::from_be_bytes(field(header, 24));
-    // Data is not a part of what is parsed here.
+    // Only the offset of a data chunk is parsed here. The caller receives the data.
     let body_bytes = if kind == chunk::OFFSET_DATA { 8 } else { len };
     if body_bytes > BODY_BYTES_MAX || len < body_bytes {
         return Err(BrokenReply("the server sent a reply with an invalid length"));
@@ -110,7 +111,7 @@ fn failure(errno: u32) -> Result<BlockError, BrokenReply> {
         PERM => Ok(BlockError::ReadOnly),
         INVAL => Ok(BlockError::Invalid),
         NO_SPC => Ok(BlockError::NoSpace),
-        // It was not carried out; whoever serves next does.
+        // The request was not executed, and is resent to the next engine.
         SHUTDOWN => Err(BrokenReply("the server no longer serves the volume")),
         _ => Ok(BlockError::Io),
     }

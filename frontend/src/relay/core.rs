@@ -35,7 +35,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Names a request while it has no answer. It is its cookie, too.
+/// The index of an unanswered request, which is also its NBD cookie.
 type Slot = usize;
 
 /// The cookie of the relay's own `IDENTIFY`, which no slot has.
@@ -43,22 +43,22 @@ const OWN_COOKIE: u64 = u64::MAX;
 
 /// A request without an answer.
 struct InFlightRequest {
-    /// Counts requests.
+    /// The request's position in submission order.
     order: u64,
     session: Rc<Session>,
     tag: u64,
     arrived: Instant,
     io_timeout: Option<Duration>,
     job: RelayedOp,
-    /// It is on its way, on the connection that there is.
+    /// The request has been sent on the current connection.
     sent: bool,
-    /// What has come of its answer.
+    /// The read data received so far.
     data: Segments,
     data_bytes: u32,
     extents: Vec<Extent>,
 }
 
-/// A change that has no answer.
+/// An unanswered request that modifies the volume.
 struct PendingWrite {
     slot: Slot,
     order: u64,
@@ -72,8 +72,8 @@ struct PartialReply {
     filling: PartialPayload,
 }
 
-/// Requests and their answers as bytes, for whoever has the connection: a [`Relay`](super::Relay)'s task, or the
-/// simulator.
+/// The relay's state machine, which encodes requests and parses replies. The owner of the
+/// connection drives it: a [`Relay`](super::Relay)'s task, or the simulator.
 pub struct RelayCore {
     pool: BufPool,
     /// The relay's own identity, with the generation of its latest connection.
@@ -84,12 +84,12 @@ pub struct RelayCore {
     free: Vec<Slot>,
     orders: u64,
     changes: Vec<PendingWrite>,
-    /// What is to be sent, in the order in which it came.
+    /// The unsent requests, in submission order.
     queue: VecDeque<Slot>,
     connection: Option<RelayConnection>,
 }
 
-/// What ends with a connection.
+/// The state that is discarded when the connection ends.
 struct RelayConnection {
     outbox: Outbox,
     inbox: ReceiveBuffer,
@@ -113,7 +113,7 @@ impl RelayCore {
         }
     }
 
-    /// Takes a request on. How many there are, and their bytes, the sessions bound.
+    /// Accepts a request. The sessions limit the number and size of requests.
     pub(super) fn submit(&mut self, session: &Rc<Session>, request: Request) {
         let Request { tag, context, op } = request;
         let Some(job) = RelayedOp::of(op) else {
@@ -149,7 +149,8 @@ impl RelayCore {
         self.forward();
     }
 
-    /// There is a connection to the engine's node: everything without an answer goes there.
+    /// Starts a new connection to the engine's node. All unanswered requests are sent on it once
+    /// the engine has admitted the relay.
     pub fn connected(&mut self) {
         self.disconnected();
         self.identity.generation += 1;
@@ -167,7 +168,7 @@ impl RelayCore {
         self.connection.as_ref().is_some_and(|connection| connection.admitted)
     }
 
-    /// There is none any more.
+    /// Handles the loss of the connection, and queues unanswered requests for resending.
     pub fn disconnected(&mut self) {
         if self.connection.take().is_none() {
             return;
@@ -202,7 +203,8 @@ impl RelayCore {
         }
     }
 
-    /// Gives up what its client does not wait for any longer, after the engine was `away` since then.
+    /// Fails the requests whose I/O timeout has expired. It runs from the later of the request's
+    /// arrival and `away`, when the engine became unreachable.
     pub(super) fn expire(&mut self, now: Instant, away: Instant) {
         for slot in 0..self.requests.len() {
             let Some(flight) = &self.requests[slot] else { continue };
@@ -227,13 +229,13 @@ impl RelayCore {
         }
     }
 
-    /// Sends what can be sent.
+    /// Moves the queued requests that need not wait to the outbox.
     fn forward(&mut self) {
         let Some(mut connection) = self.connection.take_if(|it| it.admitted) else { return };
         let mut at = 0;
         while let Some(&slot) = self.queue.get(at) {
             if self.flight(slot).session.is_closed() {
-                // Nobody asks for it any more, and the engine has not begun with it.
+                // The client is gone and the engine has not started the request, so drop it.
                 self.queue.remove(at);
                 self.forget(slot);
             } else if self.has_to_wait(slot) {
@@ -276,7 +278,7 @@ impl RelayCore {
         }
     }
 
-    /// What the next write should send, and how many bytes that is.
+    /// Returns the slices for the next vectored write, and their total length.
     #[must_use]
     pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         match &self.connection {
@@ -285,14 +287,14 @@ impl RelayCore {
         }
     }
 
-    /// As many bytes of what was gathered have been sent.
+    /// Records that the first `bytes` bytes of the gathered output were sent.
     pub fn sent(&mut self, bytes: usize) {
         if let Some(connection) = &mut self.connection {
             connection.outbox.advance(bytes, |never| match never {});
         }
     }
 
-    /// Where the next bytes go that come from the engine's node.
+    /// Returns the buffers for the next read from the engine's node.
     ///
     /// # Panics
     /// If there is no connection.
@@ -304,17 +306,18 @@ impl RelayCore {
         connection.inbox.read_buffers(arriving)
     }
 
-    /// That many bytes were put there. Answers what they complete.
+    /// Records that `bytes` bytes were read into those buffers, and completes the requests that are
+    /// now fully answered.
     ///
     /// # Errors
-    /// The connection is of no more use.
+    /// The connection is unusable and must be closed.
     pub fn received(&mut self, bytes: usize) -> Result<(), BrokenReply> {
         let Some(mut connection) = self.connection.take() else { return Ok(()) };
         let arriving = connection.arriving.as_mut().map(|arriving| &mut arriving.filling);
         connection.inbox.received(bytes, arriving);
         let taken = self.take_replies(&mut connection);
         self.connection = Some(connection);
-        // What waited for one of them can go.
+        // A completed write may have unblocked queued requests.
         self.forward();
         taken
     }
@@ -385,7 +388,7 @@ impl RelayCore {
         }
     }
 
-    /// Data comes in address order, each byte once.
+    /// Checks that a read's chunks arrive in address order, without gaps or overlaps.
     fn expect(&mut self, slot: Slot, at: u64, len: u32) -> Result<(), BrokenReply> {
         let flight = self.flight(slot);
         let RelayedOp::Read { offset, len: wanted } = flight.job else {
@@ -398,7 +401,7 @@ impl RelayCore {
         Ok(())
     }
 
-    /// The last chunk of an answer has come.
+    /// Completes a request after the final chunk of its reply.
     fn finish(&mut self, slot: Slot) -> Result<(), BrokenReply> {
         let flight = self.flight(slot);
         let reply = match &flight.job {

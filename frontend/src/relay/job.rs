@@ -1,11 +1,11 @@
-//! What is asked of the engine's node, as NBD writes it ("Request message", extended form).
+//! Relayed requests and their NBD encoding ("Request message", extended form).
 
 use crate::nbd::proto::{EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, command, command_flag};
 use holdfast_block::{ClientIdentity, Op, Segments};
 use holdfast_io::Buf;
 use std::ops::Range;
 
-/// A request.
+/// An operation to forward to the engine's node.
 #[derive(Debug)]
 pub(super) enum RelayedOp {
     Read {
@@ -17,7 +17,7 @@ pub(super) enum RelayedOp {
         len: u32,
         data: Segments,
     },
-    /// The only one that is not sent again: it is not the same when it is done twice.
+    /// The only operation that is never resent, because it is not idempotent.
     CompareAndWrite {
         offset: u64,
         len: u32,
@@ -42,7 +42,8 @@ pub(super) enum RelayedOp {
 }
 
 impl RelayedOp {
-    /// `None` for a flush: every write that has completed is durable, so that nobody needs to be asked.
+    /// Converts a device operation. Returns `None` for a flush, which need not be forwarded because
+    /// every completed write is already durable.
     pub(super) fn of(op: Op) -> Option<Self> {
         Some(match op {
             Op::Flush => return None,
@@ -65,7 +66,7 @@ impl RelayedOp {
         })
     }
 
-    /// The bytes of the volume that it changes.
+    /// Returns the byte range that the operation modifies, if any.
     pub(super) fn changes(&self) -> Option<Range<u64>> {
         match *self {
             Self::Read { .. } | Self::Status { .. } | Self::Identify(_) => None,
@@ -78,7 +79,7 @@ impl RelayedOp {
         }
     }
 
-    /// What follows its header.
+    /// Returns the buffers that follow the request header.
     pub(super) fn payload(&self) -> impl Iterator<Item = &Buf> {
         let (compare, data): (&[Buf], &[Buf]) = match self {
             Self::Write { data, .. } => (&[], data),
@@ -88,14 +89,14 @@ impl RelayedOp {
         compare.iter().chain(data)
     }
 
-    /// Where in what it compares the volume's byte `at` is.
+    /// Converts the volume offset `at` to an offset within a compare-and-write's data.
     pub(super) fn compare_offset_of(&self, at: u64) -> Option<u32> {
         let Self::CompareAndWrite { offset, len, .. } = self else { return None };
-        let place = u32::try_from(at.checked_sub(*offset)?).ok()?;
-        (place < *len).then_some(place)
+        let relative = u32::try_from(at.checked_sub(*offset)?).ok()?;
+        (relative < *len).then_some(relative)
     }
 
-    /// What comes before its data.
+    /// Encodes the request header.
     pub(super) fn header(&self, cookie: u64) -> [u8; EXTENDED_REQUEST_BYTES] {
         let (kind, flags, offset, len) = match *self {
             Self::Read { offset, len } => (command::READ, 0, offset, u64::from(len)),

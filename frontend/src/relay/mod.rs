@@ -1,9 +1,8 @@
-//! Serves a volume whose engine is on another node, by passing its I/O on.
+//! Serves a volume whose engine is on another node, by forwarding its I/O.
 //!
-//! To clients it is a device like any other; to the engine's node it is a client that speaks NBD with
-//! extended headers, so that requests, their bounds and their answers are what they are everywhere. While
-//! there is no engine to be reached, requests wait; when there is one again, wherever it is, they go there
-//! ([`RelayCore`]).
+//! Clients see an ordinary block device. The engine's node sees an NBD client with extended
+//! headers, so the usual request handling and limits apply. Requests wait while no engine is
+//! reachable, and are then sent to whichever node runs it ([`RelayCore`]).
 
 mod chunk;
 mod core;
@@ -29,18 +28,18 @@ use tokio::{
     time::{interval, sleep},
 };
 
-/// Between two looks at what waits too long.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// And at a peer that may be silent.
-const LISTEN_EVERY: Duration = Duration::from_secs(1);
-/// An engine's node whose machine answers nothing for so long is connected to anew. It is asked every five
-/// seconds when nothing else is.
+/// The interval between checks for expired requests.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between checks for an unresponsive peer.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The relay reconnects if the engine's host acknowledges nothing for this long. TCP keepalive
+/// probes an idle connection every five seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(11);
 /// Pause after a failed attempt to connect; doubled after each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(5);
-/// The longest: what waits goes on soon after there is an engine.
+/// The longest pause. It is short so that requests resume soon after an engine starts.
 const RETRY_MAX: Duration = Duration::from_millis(200);
-/// Rounds of sending and reading before other tasks of the shard get their turn.
+/// The number of send-and-read iterations before the task yields to others on the shard.
 const ITERATIONS_MAX: usize = 4;
 
 /// A block device that forwards requests to an engine on another node. It serves requests once
@@ -49,9 +48,9 @@ pub struct Relay {
     core: RefCell<RelayCore>,
     geometry: RefCell<Geometry>,
     last_session: Cell<u64>,
-    /// Of the task that has the connection.
+    /// The waker of the task that drives the connection.
     task: RefCell<Option<Waker>>,
-    /// The engine is somewhere else than it was when there was last a look.
+    /// The engine has moved since the current connection attempt began.
     moved: Cell<bool>,
     moves: Notify,
     /// The time at which the last connection that the engine had admitted was lost.
@@ -74,24 +73,24 @@ impl Relay {
         })
     }
 
-    /// For whoever drives it without [`Self::run`].
+    /// Returns the state machine, for callers that drive it without [`Self::run`].
     #[must_use]
     pub fn core(&self) -> &RefCell<RelayCore> {
         &self.core
     }
 
-    /// The volume has grown.
+    /// Updates the geometry after the volume has grown.
     pub fn set_geometry(&self, geometry: Geometry) {
         *self.geometry.borrow_mut() = geometry;
     }
 
-    /// The engine is on another node now: connects anew.
+    /// Makes the relay reconnect, because the engine has moved to another node.
     pub fn engine_moved(&self) {
         self.moved.set(true);
         self.moves.notify_waiters();
     }
 
-    /// Resolves when the engine is somewhere else.
+    /// Resolves when the engine has moved.
     async fn has_moved(&self) -> String {
         loop {
             let moves = self.moves.notified();
@@ -120,8 +119,8 @@ impl Relay {
         }
     }
 
-    /// Passes requests on until it is dropped. `connect` gives a connection on which the engine's node
-    /// serves the volume, with extended headers and `base:allocation`.
+    /// Forwards requests until the future is dropped. `connect` must yield a connection to the
+    /// volume on the engine's node, negotiated with extended headers and `base:allocation`.
     pub async fn run<C>(&self, mut connect: impl FnMut() -> C)
     where
         C: Future<Output = Result<Stream, String>>,
@@ -161,7 +160,7 @@ impl Relay {
         }
     }
 
-    /// Waits for something while there is no connection.
+    /// Awaits `what` while disconnected, and enforces the requests' timeouts meanwhile.
     async fn wait_with_timeouts<T>(&self, what: impl Future<Output = T>) -> T {
         tokio::select! {
             done = what => done,
@@ -171,9 +170,9 @@ impl Relay {
 
     /// Enforces the requests' timeouts for as long as they cannot be sent to an engine.
     async fn expire_until_admitted(&self) -> Infallible {
-        let mut looks = interval(LOOK_EVERY);
+        let mut ticks = interval(TIMEOUT_CHECK_INTERVAL);
         loop {
-            let now = looks.tick().await.into_std();
+            let now = ticks.tick().await.into_std();
             if self.core.borrow().is_admitted() {
                 return pending().await;
             }
@@ -181,7 +180,7 @@ impl Relay {
         }
     }
 
-    /// Sends and receives until the connection ends; says why.
+    /// Sends and receives until the connection ends, and returns the reason.
     async fn drive(&self, stream: &Stream) -> String {
         let (mut readable, mut writable) = (true, true);
         poll_fn(|cx| {
@@ -197,7 +196,7 @@ impl Relay {
         .await
     }
 
-    /// Does what can be done; a wake-up will come.
+    /// Performs the I/O that is possible without blocking, and arranges for the task to be woken.
     fn run_io_loop(
         &self,
         cx: &mut Context<'_>,
@@ -225,7 +224,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Whether anything was sent.
+    /// Writes once, and returns whether anything was sent.
     fn send(&self, stream: &Stream, writable: &mut bool) -> io::Result<bool> {
         let mut core = self.core.borrow_mut();
         let (pieces, total) = core.gather();
@@ -242,16 +241,16 @@ impl Relay {
         Ok(sent > 0)
     }
 
-    /// Whether anything was received.
+    /// Reads once, and returns whether anything was received.
     fn receive(&self, stream: &Stream, readable: &mut bool) -> io::Result<bool> {
         if !*readable {
             return Ok(false);
         }
         let mut core = self.core.borrow_mut();
-        let mut room = core.read_buffers();
-        let wanted: usize = room.iter().map(|target| target.len()).sum();
-        let received = unless_blocked(|| stream.read_vectored(&mut room))?;
-        drop(room);
+        let mut buffers = core.read_buffers();
+        let wanted: usize = buffers.iter().map(|target| target.len()).sum();
+        let received = unless_blocked(|| stream.read_vectored(&mut buffers))?;
+        drop(buffers);
         if received == Some(0) {
             return Err(io::Error::other("the engine's node closed the connection"));
         }
@@ -265,21 +264,21 @@ impl Relay {
     }
 }
 
-/// Says so when the peer's machine answers nothing any more.
+/// Resolves when the peer's host has stopped responding.
 async fn is_silent(stream: &Stream) -> String {
-    let mut looks = interval(LISTEN_EVERY);
+    let mut ticks = interval(SILENCE_CHECK_INTERVAL);
     let mut before = false;
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let silent = stream.silence().is_some_and(|silence| silence > SILENCE_MAX);
-        // What was asked just now counts, too.
+        // Require two consecutive checks, since a packet sent just now is unacknowledged too.
         if std::mem::replace(&mut before, silent) && silent {
             return "the engine's node does not answer".to_owned();
         }
     }
 }
 
-/// What an operation did; `None` if it would have to wait.
+/// Retries an interrupted operation. Returns `None` if it would block.
 fn unless_blocked(mut operation: impl FnMut() -> io::Result<usize>) -> io::Result<Option<usize>> {
     loop {
         return match operation() {

@@ -1,4 +1,4 @@
-//! A relay's core against the server that it talks to in earnest, over a connection that breaks.
+//! Tests of the relay's core against the real NBD server, over a connection that keeps breaking.
 
 use super::core::RelayCore;
 use crate::nbd::{
@@ -21,7 +21,7 @@ use std::{
 };
 
 const BLOCK: u64 = 4096;
-/// Few, so that requests overlap.
+/// The volume is tiny so that requests overlap.
 const BLOCKS: u64 = 4;
 
 fn geometry() -> Geometry {
@@ -42,7 +42,7 @@ impl PeerProbe for Here {
     }
 }
 
-/// Blocks are numbers. Requests wait until the test has one of them carried out.
+/// A device that stores one number per block. Requests wait until the test executes them.
 struct Device {
     pool: BufPool,
     blocks: RefCell<[u64; BLOCKS as usize]>,
@@ -109,7 +109,7 @@ impl BlockDevice for Device {
     }
 }
 
-/// What was read of a block: nothing that was replaced may come back.
+/// The read history of a block. An overwritten value must never reappear.
 #[derive(Default)]
 struct Seen {
     /// When a value was first seen.
@@ -128,7 +128,7 @@ struct Asked {
     blocks: u64,
     /// Zero for a read.
     value: u64,
-    /// What it replaces.
+    /// The expected value of a compare-and-write.
     compared: Option<u64>,
 }
 
@@ -150,7 +150,7 @@ struct World {
     seen: [Seen; BLOCKS as usize],
     answered: u64,
     swapped: u64,
-    /// What compare-and-writes did not write, as they said.
+    /// The values of compare-and-writes that miscompared, which must never be read.
     denied: BTreeSet<u64>,
 }
 
@@ -199,7 +199,7 @@ impl World {
         self.core.connected();
     }
 
-    /// What the engine has begun takes effect or not, and nobody hears of it.
+    /// Breaks the connection. Each request at the engine may or may not execute, without a reply.
     fn disconnect(&mut self) {
         self.server = None;
         self.there.clear();
@@ -348,11 +348,11 @@ impl World {
     }
 }
 
-fn put(room: &mut [std::io::IoSliceMut<'_>], from: &mut Vec<u8>) -> usize {
+fn put(buffers: &mut [std::io::IoSliceMut<'_>], from: &mut Vec<u8>) -> usize {
     let mut taken = 0;
-    for place in room {
-        let len = place.len().min(from.len() - taken);
-        place[..len].copy_from_slice(&from[taken..taken + len]);
+    for buffer in buffers {
+        let len = buffer.len().min(from.len() - taken);
+        buffer[..len].copy_from_slice(&from[taken..taken + len]);
         taken += len;
     }
     from.drain(..taken);
@@ -361,7 +361,7 @@ fn put(room: &mut [std::io::IoSliceMut<'_>], from: &mut Vec<u8>) -> usize {
 
 /// Requests are answered once, and as if the connection had never been lost.
 #[test]
-fn connections_come_and_go_and_clients_do_not_notice() {
+fn reconnects_are_invisible_to_clients() {
     let (mut answered, mut swapped) = (0, 0);
     for seed in 0..60 {
         let mut world = World::new(seed);
@@ -382,7 +382,7 @@ fn connections_come_and_go_and_clients_do_not_notice() {
 }
 
 #[test]
-fn who_does_not_wait_for_ever_gets_an_error() {
+fn requests_with_a_timeout_expire_while_disconnected() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let session = Rc::new(Session::new(SessionId(1)));
     let (began, second) = (Instant::now(), Duration::from_secs(1));
@@ -394,7 +394,7 @@ fn who_does_not_wait_for_ever_gets_an_error() {
     let ended = session.try_next().unwrap();
     assert!(matches!((ended.tag, ended.result), (2, Err(BlockError::TimedOut))));
     assert!(session.try_next().is_none());
-    // It was away only since then.
+    // The timeout runs only from when the engine became unreachable.
     core.expire(began + 4 * second, began + 2 * second);
     assert!(session.try_next().is_none());
     admit(&mut core, None);
@@ -402,7 +402,7 @@ fn who_does_not_wait_for_ever_gets_an_error() {
 }
 
 #[test]
-fn a_client_that_has_left_gets_nothing_done() {
+fn requests_of_a_closed_session_are_not_forwarded() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));
     for session in &sessions {

@@ -1,13 +1,13 @@
-//! Command descriptor blocks, taken apart: bytes in, a checked command or sense data out.
+//! The decoder for command descriptor blocks (CDBs), which yields a valid command or sense data.
 
 use super::{opcodes as op, sense::Sense};
 
-/// Blocks that READ (6) and WRITE (6) mean by zero (SBC-3, 5.11).
+/// The block count that a transfer length of zero denotes in READ (6) and WRITE (6) (SBC-3, 5.11).
 const SIX_BYTE_BLOCKS: u64 = 256;
 /// `NACA` in the last byte (SAM-5, 5.2): it is not supported, and may not be ignored.
 const NACA: u8 = 0x04;
 
-/// Logical blocks.
+/// A range of logical blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Blocks {
     pub(super) lba: u64,
@@ -19,9 +19,9 @@ pub(super) struct Blocks {
 pub(super) enum ByteCheck {
     /// Nothing: the blocks only have to be readable.
     Medium,
-    /// As much data as there are blocks.
+    /// The initiator sends the data for all blocks.
     All,
-    /// One block, with each of them.
+    /// The initiator sends one block, which is compared with every block in the range.
     One,
 }
 
@@ -30,7 +30,7 @@ pub(super) enum ByteCheck {
 pub(super) struct WriteSameFlags {
     /// Blocks of zeroes may be deallocated.
     pub(super) unmap: bool,
-    /// No data comes: they are zeroes.
+    /// The initiator sends no data, and the blocks are zeroed (`NDOB`).
     pub(super) no_data: bool,
 }
 
@@ -46,16 +46,16 @@ pub(super) enum PageControl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReportingOptions {
     All,
-    /// One without service actions.
+    /// One command that has no service actions.
     Opcode(u8),
-    /// One with service actions.
+    /// One command, identified by opcode and service action.
     Action(u8, u16),
-    /// One, with or without.
+    /// One command, which may or may not have service actions.
     Either(u8, u16),
 }
 
-/// A checked command. `alloc` is how many bytes of parameter data the initiator has room for,
-/// `list` how many it sends.
+/// A decoded command. `alloc` is the allocation length and `list` the parameter list length, both
+/// in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cdb {
     TestUnitReady,
@@ -84,7 +84,7 @@ pub(super) enum Cdb {
     },
     Reserve,
     Release,
-    /// Ejects the medium or loads it; `None` for what only concerns power.
+    /// START STOP UNIT. `load` is `None` if the command neither loads nor ejects the medium.
     StartStop {
         load: Option<bool>,
     },
@@ -154,7 +154,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(field(bytes, at))
 }
 
-/// The blocks of a command that has 6, 10, 12 or 16 bytes.
+/// Extracts the block range from a CDB of 6, 10, 12 or 16 bytes.
 fn blocks(cdb: &[u8]) -> Blocks {
     let (lba, count) = match cdb.len() {
         6 => {
@@ -182,7 +182,7 @@ fn check(cdb: &[u8]) -> Result<ByteCheck, Sense> {
     }
 }
 
-/// Takes a descriptor block apart. Never panics, whatever the bytes say.
+/// Decodes a CDB. It never panics, whatever the input.
 pub(super) fn decode(cdb: &[u8]) -> Result<Cdb, Sense> {
     let row = op::find(cdb)?;
     let Some(cdb) = cdb.get(..row.usage.len()) else { return Err(Sense::cdb(cdb.len() as u16)) };
@@ -224,14 +224,14 @@ fn same(cdb: &[u8]) -> Result<Cdb, Sense> {
     let blocks = unprotected(cdb)?;
     let unmap = cdb[1] & 0x08 != 0;
     let no_data = cdb.len() == 16 && cdb[1] & 0x01 != 0;
-    // Blocks are not anchored, and none holds its own address (`ANCHOR`, `PBDATA`, `LBDATA`).
+    // `ANCHOR`, `PBDATA` and `LBDATA` are not supported.
     if cdb[1] & 0x16 != 0 {
         return Err(Sense::cdb(1));
     }
     Ok(Cdb::WriteSame(blocks, WriteSameFlags { unmap, no_data }))
 }
 
-/// Commands that do not move the volume's data.
+/// Decodes the commands that transfer no volume data.
 fn control(cdb: &[u8]) -> Result<Cdb, Sense> {
     Ok(match cdb[0] {
         op::TEST_UNIT_READY => Cdb::TestUnitReady,
@@ -252,14 +252,14 @@ fn control(cdb: &[u8]) -> Result<Cdb, Sense> {
                 0 => PageControl::Current,
                 1 => PageControl::Changeable,
                 2 => PageControl::Default,
-                // Nothing is saved.
+                // Saved values are not supported.
                 _ => return Err(Sense::cdb(2)),
             };
             let alloc = if long { u16_at(cdb, 7) } else { u32::from(cdb[4]) };
             let descriptor = cdb[1] & 0x08 == 0;
             Cdb::ModeSense { long, descriptor, values, page: cdb[2] & 0x3f, subpage: cdb[3], alloc }
         }
-        // Only the page format, and nothing is saved (`PF`, `SP`).
+        // The page format (`PF`) is required, and saving pages (`SP`) is not supported.
         op::MODE_SELECT_6 | op::MODE_SELECT_10 if cdb[1] & 0x11 != 0x10 => {
             return Err(Sense::cdb(1));
         }

@@ -1,10 +1,10 @@
 //! A command as a transport hands it over.
 
-/// Names a task of a nexus while it is under way: the transport's own number, below [`TASKS_MAX`].
+/// Identifies a task in flight within its nexus. The transport assigns it, below [`TASKS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tag(pub u16);
 
-/// Tasks of one nexus at a time: a command window of 256, and as many immediate ones.
+/// The limit on concurrent tasks per nexus: a command window of 256, plus 256 immediate commands.
 pub const TASKS_MAX: usize = 512;
 
 /// A logical unit number as it goes over the wire (SAM-5, 4.7).
@@ -12,23 +12,23 @@ pub const TASKS_MAX: usize = 512;
 pub struct Lun(pub [u8; 8]);
 
 impl Lun {
-    /// The only one that a volume's target has.
+    /// LUN 0, the only logical unit of a volume's target.
     pub const ZERO: Self = Self([0; 8]);
 
-    /// Whether that is the one, in any of the ways to write it: peripheral device addressing on bus 0,
-    /// flat space addressing.
+    /// Returns whether this is LUN 0, in peripheral device addressing on bus 0 or in flat space
+    /// addressing.
     #[must_use]
     pub fn is_zero(self) -> bool {
         matches!(self.0, [0x00 | 0x40, 0, 0, 0, 0, 0, 0, 0])
     }
 }
 
-/// The order in which a command wants to be carried out (SAM-5, 8.6).
+/// The task attribute, which orders a command relative to others (SAM-5, 8.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attribute {
-    /// In any order with others. What transports say without an attribute counts as this.
+    /// The task may be reordered. Untagged commands are treated as simple.
     Simple,
-    /// After everything before it, before everything behind it.
+    /// The task runs after all earlier tasks and before all later ones.
     Ordered,
     /// The task goes to the head of the queue.
     HeadOfQueue,
@@ -36,35 +36,35 @@ pub enum Attribute {
     Aca,
 }
 
-/// The data that the initiator is prepared for, in bytes.
+/// The data transfer that the initiator expects, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedTransfer {
     /// The initiator expects no data transfer.
     Nothing,
-    /// It has so much to send.
+    /// The initiator sends up to this many bytes.
     Out(u32),
-    /// It takes so much.
+    /// The initiator accepts up to this many bytes.
     In(u32),
 }
 
 impl ExpectedTransfer {
-    /// Bytes that the initiator has for the command.
+    /// Returns the expected Data-Out length, or zero.
     #[must_use]
     pub fn out_bytes(self) -> u32 {
         if let Self::Out(bytes) = self { bytes } else { 0 }
     }
 
-    /// Bytes that the initiator takes.
+    /// Returns the expected Data-In length, or zero.
     #[must_use]
     pub fn in_bytes(self) -> u32 {
         if let Self::In(bytes) = self { bytes } else { 0 }
     }
 }
 
-/// A command.
+/// A SCSI command as the transport received it.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<'a> {
-    /// The logical unit that it is for.
+    /// The addressed logical unit.
     pub lun: Lun,
     /// The command descriptor block; may be longer than its command needs.
     pub cdb: &'a [u8],

@@ -4,11 +4,11 @@ use super::{cdb::Cdb, inquiry, mode, nexus_state::NexusState, report, sense::Sen
 use holdfast_block::Geometry;
 use std::rc::Rc;
 
-/// Parameter data, and how much of it there is room for.
+/// Parameter data, and the allocation length to which it is truncated.
 pub(super) type Data = (Vec<u8>, u32);
 
-/// Carries a command out that came from `state`, with the parameter list that it wanted. `is_unit`
-/// says whether it is for the logical unit that there is.
+/// Executes a command from the nexus `state`, with its parameter list. `is_unit` is false if the
+/// command addresses a logical unit that does not exist.
 pub(super) fn execute(
     cdb: Cdb,
     list: &[u8],
@@ -45,7 +45,7 @@ pub(super) fn execute(
             }
             nothing()
         }
-        // It would not hold there; persistent reservations do.
+        // RESERVE (6) would not be enforced on other nodes, unlike a persistent reservation.
         Cdb::Reserve if unit.has_other_paths() => Err(Sense::INVALID_OPCODE),
         Cdb::Reserve | Cdb::Release => {
             unit.reserve(state, cdb == Cdb::Reserve);

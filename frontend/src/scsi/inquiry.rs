@@ -1,4 +1,4 @@
-//! What the logical unit says about itself (SPC-4, 6.6 and 7.8; SBC-3, 6.6).
+//! INQUIRY data and vital product data pages (SPC-4, 6.6 and 7.8; SBC-3, 6.6).
 
 use super::{multi_step::SAME_BYTES_MAX, nexus::TRANSFER_BYTES_MAX, unit::UnitIdentity};
 use holdfast_block::Geometry;
@@ -11,11 +11,11 @@ const NO_UNIT: u8 = 0x7f;
 const VERSIONS: [u16; 4] = [0x00a0, 0x0460, 0x04c0, 0x0960];
 /// Pages of vital product data, in ascending order.
 const PAGES: [u8; 7] = [0x00, 0x80, 0x83, 0x86, 0xb0, 0xb1, 0xb2];
-/// What follows the four bytes before pages that have a fixed length.
+/// The length of a fixed-size page, without its four-byte header.
 const LONG_PAGE_BYTES: usize = 60;
-/// Blocks that a COMPARE AND WRITE takes: all that its field can say.
+/// The maximum block count of a COMPARE AND WRITE, which is the largest value of its CDB field.
 pub(super) const COMPARE_BLOCKS_MAX: u8 = u8::MAX;
-/// Ranges in one UNMAP: a page of them.
+/// The maximum number of descriptors in an UNMAP, which fill 4 KiB.
 pub(super) const UNMAP_RANGES_MAX: u32 = 256;
 
 /// Standard INQUIRY data (SPC-4, 6.6.2).
@@ -28,7 +28,7 @@ pub(super) fn standard(identity: &UnitIdentity, is_unit: bool) -> Vec<u8> {
     // Hierarchical addressing, response data format 2.
     data[3] = 0x12;
     data[4] = data.len() as u8 - 5;
-    // The access states of ports are reported, and change by themselves (`TPGS`).
+    // Implicit asymmetric logical unit access (`TPGS`).
     data[5] = 0x10;
     // Commands are queued.
     data[7] = 0x02;
@@ -51,7 +51,8 @@ pub(super) fn page(page: u8, identity: &UnitIdentity, geometry: &Geometry) -> Op
         0x86 => extended(),
         0xb0 => limits(geometry),
         0xb1 => characteristics(),
-        // Thin: UNMAP and both WRITE SAMEs deallocate, and what is not there reads as zeroes.
+        // Thin provisioning: UNMAP and both WRITE SAME commands deallocate, and unmapped blocks
+        // read as zeroes.
         0xb2 => vec![0, 0xe4, 0x02, 0],
         _ => return None,
     };
@@ -75,7 +76,7 @@ fn characteristics() -> Vec<u8> {
     body
 }
 
-/// How much commands may ask for (SBC-3, 6.6.3).
+/// The Block Limits page (SBC-3, 6.6.3).
 fn limits(geometry: &Geometry) -> Vec<u8> {
     let blocks = |bytes: u32| (bytes / geometry.logical_block_bytes).to_be_bytes();
     let preferred = blocks(geometry.preferred_block_bytes);
@@ -83,7 +84,7 @@ fn limits(geometry: &Geometry) -> Vec<u8> {
     body[1] = COMPARE_BLOCKS_MAX;
     body[2..4].copy_from_slice(&preferred[2..]);
     body[4..8].copy_from_slice(&blocks(TRANSFER_BYTES_MAX));
-    // Ranges to unmap may be as long as they like.
+    // The number of blocks in an UNMAP is unlimited.
     body[16..20].fill(0xff);
     body[20..24].copy_from_slice(&UNMAP_RANGES_MAX.to_be_bytes());
     body[24..28].copy_from_slice(&preferred);
@@ -102,14 +103,14 @@ enum Association {
     Target = 0x20,
 }
 
-/// Names of the logical unit, the port that was asked, and the target (SPC-4, 7.8.6).
+/// The designators of the logical unit, the addressed port and the target (SPC-4, 7.8.6).
 fn designators(identity: &UnitIdentity) -> Vec<u8> {
     const BINARY: u8 = 1;
     const ASCII: u8 = 2;
     const UTF_8: u8 = 3;
     let mut body = Vec::new();
     let mut add = |set: u8, of: Association, kind: u8, name: &[u8]| {
-        // Ports and targets are those of iSCSI (`PIV`).
+        // Port and target designators carry the iSCSI protocol identifier (`PIV`).
         let (protocol, valid) = if let Association::Unit = of { (0, 0) } else { (0x50, 0x80) };
         body.extend([protocol | set, valid | of as u8 | kind, 0, name.len() as u8]);
         body.extend(name);
@@ -126,8 +127,8 @@ fn designators(identity: &UnitIdentity) -> Vec<u8> {
     body
 }
 
-/// A SCSI name string: with a zero behind it, and as many more as make it a multiple of four (SPC-4, 7.8.6.11).
-/// One that would be too long for its length field is cut there.
+/// Encodes a SCSI name string, which is NUL-terminated and padded to a multiple of four bytes
+/// (SPC-4, 7.8.6.11). A name that is too long for the length field is truncated.
 fn terminated(name: &str) -> Vec<u8> {
     const LONGEST: usize = 252;
     let mut name = name.as_bytes()[..name.len().min(LONGEST - 1)].to_vec();

@@ -1,46 +1,47 @@
-//! Runs of bytes that GET LBA STATUS has found mapped. They stay so until something is discarded.
+//! A cache of the byte ranges (runs) that GET LBA STATUS found mapped. Only a discard unmaps them.
 //!
-//! QEMU asks before each read unless its last answer covers that read. So a question within a run looks
-//! behind that run, and is told of both: runs grow together, and the questions end.
+//! QEMU queries the status before each read that its last answer does not cover. For a query inside
+//! a cached run, the device is therefore asked about the range after the run, and the answer covers
+//! both. Runs thus grow and merge until QEMU no longer needs to ask.
 
 use holdfast_block::Extent;
 use std::{collections::BTreeMap, ops::Range};
 
-/// Runs that are remembered for one initiator, in some 200 KiB.
+/// The limit on cached runs per initiator, which take about 200 KiB.
 const RUNS_MAX: usize = 4096;
-/// A question looks so many times as far as its run is long,
+/// A query looks ahead by this multiple of its run's length.
 const GROWTH: u64 = 4;
-/// up to this: a few microseconds, and one or two leaves of a map.
+/// The cap on that lookahead. It costs a few microseconds and one or two block map leaves.
 const GROWTH_BYTES_MAX: u64 = 2 << 20;
 
 /// A cache of byte ranges known to be mapped, valid until the next discard.
 #[derive(Debug, Default)]
 pub(super) struct MappedCache {
-    /// The device's count at which all this is true.
+    /// The device's discard count for which the runs are valid.
     discards: Option<u64>,
-    /// By their first bytes. No two touch.
+    /// The runs by start offset. They neither overlap nor adjoin.
     runs: BTreeMap<u64, MappedRun>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct MappedRun {
     end: u64,
-    /// At the last look.
+    /// A hole followed the run when it was last queried.
     ends_at_hole: bool,
 }
 
-/// A question under way.
+/// A GET LBA STATUS query in flight.
 #[derive(Clone, Debug)]
 pub(super) struct StatusQuery {
-    /// From here up to `asked`, all was mapped when it came.
+    /// The requested offset. The range from here to `asked` was known to be mapped on arrival.
     from: u64,
-    /// What the device is asked; never empty.
+    /// The non-empty range to query on the device.
     pub(super) asked: Range<u64>,
     discards: Option<u64>,
 }
 
 impl MappedCache {
-    /// For a question about `bytes` from byte `from` on. `last` is the unit's last block.
+    /// Plans a query for `bytes` bytes at offset `from`. `last` is the unit's last block.
     pub(super) fn look(
         &mut self,
         from: u64,
@@ -56,12 +57,12 @@ impl MappedCache {
                 (run.end, bytes.max(GROWTH_BYTES_MAX.min(GROWTH.saturating_mul(run.end - start))))
             }
         };
-        // The device is always asked: one that has lost its volume must not be answered for.
+        // Always query the device, so that the cache never answers for one that lost its volume.
         let start = start.min(last.start);
         StatusQuery { from, asked: start..last.end.min(start + bytes), discards }
     }
 
-    /// The answer to the question, from that of the device.
+    /// Combines the device's extents with the cached prefix, and updates the cache.
     pub(super) fn answer(
         &mut self,
         look: &StatusQuery,
@@ -92,13 +93,13 @@ impl MappedCache {
         }
     }
 
-    /// The run that has this byte, or ends before it.
+    /// Returns the run that contains offset `at` or ends exactly there.
     fn run_at(&self, at: u64) -> Option<(u64, MappedRun)> {
         let (start, run) = self.runs.range(..=at).next_back()?;
         (at <= run.end).then_some((*start, *run))
     }
 
-    /// Joins it with those that it touches; returns where that ends.
+    /// Merges a run with those that it overlaps or adjoins, and returns the end of the result.
     fn learn(&mut self, start: u64, mut new: MappedRun) -> u64 {
         let start = self.run_at(start).map_or(start, |(start, _)| start);
         for (_, old) in self.runs.extract_if(start..=new.end, |_, _| true) {
@@ -142,7 +143,7 @@ mod tests {
             self.discards = self.discards.map(|count| count + 1);
         }
 
-        /// What is said of the blocks from `block` on.
+        /// Returns the reported mapping state of each block, starting at `block`.
         fn ask(&mut self, block: usize, meanwhile: impl FnOnce(&mut Self)) -> Vec<bool> {
             let size = self.blocks.len() as u64 * BLOCK;
             let look = self.mapped.look(
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn who_remembers_one_answer_soon_asks_no_more() {
+    fn an_initiator_that_caches_one_answer_soon_stops_querying() {
         let (mut rig, mut known, mut questions) = (Rig::full(1 << 16, Some(0)), 0..0, 0);
         for _ in 0..100_000 {
             let block = rig.any();
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn many_holes_take_no_more_memory() {
+    fn the_number_of_cached_runs_is_bounded() {
         let mut rig = Rig::full(4 * RUNS_MAX, Some(0));
         (0..2 * RUNS_MAX).for_each(|nth| rig.discard(2 * nth));
         (0..4 * RUNS_MAX).for_each(|block| drop(rig.ask(block, |_| ())));

@@ -6,30 +6,33 @@
 //! ```text
 //! unit.connect(initiator, device) ─ Nexus
 //!
-//! begin(tag, &command) ─ Begun ── wants: None ───────────────────────▶ run(tag, None, now)
+//! begin(tag, &command) ─ needs ── wants: None ───────────────────────▶ run(tag, None, now)
 //!                          └───── wants: Some(w) ─ w.alloc(&pool) ─ ⋯ ▶ run(tag, Some(payload), now)
 //!
-//! poll_ready(cx) ─ next_event() ─ Event::Ended { tag, ending } ─ send status and data, forget the tag
-//!                               └ Event::Managed { id, response } ─ answer the task management request
+//! poll_ready(cx) ─ next_event() ─ Ended { tag, ending } ─ send status and data, forget the tag
+//!                               └ Managed { id, response } ─ answer the task management request
 //! ```
 //!
-//! - **Commands** begin in the order in which the initiator sent them (by CmdSN). [`Nexus::begin`]
-//!   decodes and checks, and says what the command wants from the initiator. What is not wanted has to
-//!   be dropped if it comes all the same. [`Nexus::run`] is called once for each, as soon as that data is there;
-//!   until then, and while the transport has no memory for [`CommandRequirements::holds_bytes`], nothing happens.
+//! - **Commands** begin in `CmdSN` order. [`Nexus::begin`] decodes and validates a command, and
+//!   returns the data that it needs from the initiator. The transport discards any other data. It
+//!   calls [`Nexus::run`] once per command, when it has allocated
+//!   [`CommandRequirements::holds_bytes`] and the data has arrived. Nothing executes before that.
 //! - **Data from the initiator** goes into the [`Payload`](holdfast_block::Payload) that [`DataOutRange::alloc`] makes, in order from its
 //!   first byte ([`Payload::parts_mut`](holdfast_block::Payload::parts_mut)). The same buffers go to the device.
-//! - **Data for the initiator** comes as [`Segments`](holdfast_block::Segments), cut to what it expects; the residual is worked out.
+//! - **Data for the initiator** is returned as [`Segments`](holdfast_block::Segments), truncated to
+//!   the expected length, together with the residual.
 //! - **Task management** is [`Nexus::manage`]. The response comes when nothing that was aborted can still
 //!   take effect. Aborted commands end as [`TaskOutcome::Aborted`]: no status is sent.
-//! - **Unit attentions** are kept for each nexus and reported as its next command's sense data.
-//!   The device server has no other news of its own, so that it asks for no asynchronous event.
-//! - **Persistent reservations** hold on every node, so somebody else decides about them ([`ReservationRegistry`]) and
-//!   tells the unit ([`Unit::set_reservations`]). What commands may do is read from that.
-//! - **The loss of a nexus** is dropping it: what the device has not sequenced is dropped, and what
-//!   the standard clears with the nexus is cleared. Registrations and persistent reservations stay.
-//! - **A device that is replaced** while its initiators stay: call `run` for nothing more, wait until
-//!   [`Nexus::is_idle`], then [`Nexus::switch_device`].
+//! - **Unit attentions** are queued per nexus and reported as the sense data of its next command.
+//!   The device server has no other notifications, so it needs no asynchronous events.
+//! - **Persistent reservations** apply on every node, so a [`ReservationRegistry`] decides on
+//!   changes and updates the unit ([`Unit::set_reservations`]). Commands are checked against the
+//!   unit's copy.
+//! - **Nexus loss** is signalled by dropping the nexus. This drops unsequenced requests and clears
+//!   the state that the standard ties to the nexus. Registrations and persistent reservations
+//!   remain.
+//! - **To replace the device** while initiators stay connected, stop calling `run`, wait for
+//!   [`Nexus::is_idle`], then call [`Nexus::switch_device`].
 //!
 //! Sections named in this module are those of SPC-4 (INCITS 513), SBC-3 (INCITS 514) and SAM-5 (INCITS 515).
 

@@ -7,7 +7,7 @@ use super::{
 };
 use holdfast_block::Geometry;
 
-/// `SWP`: the fifth byte's bit of the control mode page.
+/// The software write protect bit, in byte 4 of the control mode page.
 const SWP: u8 = 0x08;
 const CONTROL: u8 = 0x0a;
 /// Asks for every page.
@@ -19,12 +19,12 @@ const DESCRIPTOR_BYTES: usize = 8;
 
 /// Errors are corrected, not reported.
 const RECOVERY: [u8; 12] = [0x01, 0x0a, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-/// What is written is durable before it is answered: the write cache is off.
+/// The write cache is reported as off, because writes are durable before they complete.
 const CACHING: [u8; 20] = [0x08, 0x12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-/// Each nexus has a task set of its own (`TST`), in which simple tasks are in any order; what another
-/// nexus aborts ends with a status (`TAS`).
+/// Each nexus has its own task set (`TST`), in which simple tasks may be reordered. A task that
+/// another nexus aborts ends with TASK ABORTED status (`TAS`).
 const CONTROLS: [u8; 12] = [CONTROL, 0x0a, 0x22, 0x10, 0, 0x40, 0, 0, 0xff, 0xff, 0, 0];
-/// Exceptions are not reported apart.
+/// Informational exception reporting is disabled.
 const EXCEPTIONS: [u8; 12] = [0x1c, 0x0a, 0x08, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 const PAGES: [&[u8]; 4] = [&RECOVERY, &CACHING, &CONTROLS, &EXCEPTIONS];
@@ -76,7 +76,7 @@ pub(super) fn sense(
         descriptor.extend(u32::try_from(blocks).unwrap_or(u32::MAX).to_be_bytes());
         descriptor.extend(geometry.logical_block_bytes.to_be_bytes());
     }
-    // `WP`, and `DPOFUA`: both bits are taken in commands.
+    // The `WP` bit, and `DPOFUA`, because commands may set DPO and FUA.
     let device = 0x10 | if geometry.read_only || is_protected { 0x80 } else { 0 };
     let rest = descriptor.len() + pages.len();
     let mut data = Vec::new();
@@ -91,7 +91,8 @@ pub(super) fn sense(
     Ok(data)
 }
 
-/// Takes the parameter list of a MODE SELECT (6 or 10). `Some` is what it makes of the write protection.
+/// Validates the parameter list of a MODE SELECT (6 or 10). Returns the new software write
+/// protection setting, if the list has one.
 pub(super) fn select(list: &[u8], long: bool, is_protected: bool) -> Result<Option<bool>, Sense> {
     if list.is_empty() {
         return Ok(None);
@@ -120,7 +121,7 @@ pub(super) fn select(list: &[u8], long: bool, is_protected: bool) -> Result<Opti
         let now = values(known, PageControl::Current, is_protected);
         let changeable = values(known, PageControl::Changeable, is_protected);
         for (byte, new) in page.iter().enumerate() {
-            // The first two are the page's name and length, which cannot change.
+            // The first two bytes are the page code and length, which cannot change.
             let may_change = if byte < 2 { 0 } else { changeable[byte] };
             if (new ^ now[byte]) & !may_change != 0 {
                 return Err(Sense::list((at + byte) as u16));

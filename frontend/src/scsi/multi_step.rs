@@ -1,5 +1,5 @@
-//! Commands that take several requests of the device, one after the other: what it has answered in,
-//! the next request out.
+//! State machines for commands that need a sequence of device requests. Each completion yields the
+//! next request.
 
 use super::{
     cdb::{Blocks, ByteCheck, WriteSameFlags},
@@ -15,27 +15,27 @@ use std::collections::VecDeque;
 /// Bytes that a WRITE SAME covers at most: what a slow disk writes within a second. Larger ranges are
 /// freed by UNMAP.
 pub(super) const SAME_BYTES_MAX: u32 = 16 << 20;
-/// Bytes that are read or written at a time where nobody waits for each of them.
+/// The size of the device requests into which VERIFY and WRITE SAME are split.
 pub(super) const CHUNK_BYTES: u64 = 1 << 20;
-/// How often an ORWRITE reads anew because somebody else has written in between.
+/// The limit on attempts of an ORWRITE that races with other writes.
 const OR_ATTEMPTS_MAX: u32 = 100;
 
-/// How a command goes on.
+/// The next step of a command.
 #[derive(Debug)]
 pub(super) enum WorkStep {
-    /// The device is asked for this.
+    /// Submit this request to the device.
     Ask(Op),
     /// The command succeeded.
     Done,
-    /// With parameter data.
+    /// The command succeeded, and reports these extents as parameter data.
     Status(StatusQuery, Vec<Extent>),
-    /// Not at all.
+    /// The command failed with this sense data.
     Fail(Sense),
-    /// As the device said.
+    /// The command failed with this device error.
     Broken(BlockError),
 }
 
-/// A command under way.
+/// The state of a multi-step command in flight.
 pub(super) enum MultiStepCommand {
     Verify(Verify),
     WriteAndVerify(Payload, Verify),
@@ -47,13 +47,13 @@ pub(super) enum MultiStepCommand {
 
 /// Reads blocks, and compares them with what was sent.
 pub(super) struct Verify {
-    /// The next byte, and the first behind the last.
+    /// The start of the byte range `at..end` that remains to be verified.
     at: u64,
     end: u64,
     /// Bytes that were compared.
     compared: u64,
     with: Segments,
-    /// It is a single block that every one is compared with.
+    /// `with` is a single block, which is compared with every block in the range.
     repeats: bool,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct SameWrite {
     pool: BufPool,
 }
 
-/// Sets bits: reads, and writes if nobody has written meanwhile.
+/// An ORWRITE, implemented as a read followed by a compare-and-write.
 pub(super) struct OrWrite {
     at: u64,
     bits: Segments,
@@ -75,7 +75,7 @@ pub(super) struct OrWrite {
     pool: BufPool,
 }
 
-/// Bytes of the volume, and the size of its logical blocks.
+/// A range of logical blocks with their size, for conversion to byte offsets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlockSpan {
     pub(super) blocks: Blocks,
@@ -97,8 +97,8 @@ impl BlockSpan {
 }
 
 impl Verify {
-    fn new(place: BlockSpan, with: Segments, repeats: bool) -> Self {
-        Self { at: place.offset(), end: place.end(), compared: 0, with, repeats }
+    fn new(span: BlockSpan, with: Segments, repeats: bool) -> Self {
+        Self { at: span.offset(), end: span.end(), compared: 0, with, repeats }
     }
 
     fn read(&self) -> WorkStep {
@@ -108,18 +108,18 @@ impl Verify {
         }
     }
 
-    /// The next blocks are there.
+    /// Compares the blocks that were just read, and requests the next ones.
     fn compare(&mut self, there: &Segments) -> WorkStep {
         let sent: usize = self.with.iter().map(|piece| piece.len()).sum();
         for piece in there {
             let mut found = &piece[..];
             while !found.is_empty() && sent > 0 {
-                let place = if self.repeats { self.compared % sent as u64 } else { self.compared };
-                let wanted = from(&self.with, place as usize);
+                let index = if self.repeats { self.compared % sent as u64 } else { self.compared };
+                let wanted = from(&self.with, index as usize);
                 let both = found.len().min(wanted.len());
                 if found[..both] != wanted[..both] {
                     let same = found.iter().zip(wanted).take_while(|(a, b)| a == b).count();
-                    return WorkStep::Fail(Sense::miscompare(place as u32 + same as u32));
+                    return WorkStep::Fail(Sense::miscompare(index as u32 + same as u32));
                 }
                 self.compared += both as u64;
                 found = &found[both..];
@@ -130,7 +130,7 @@ impl Verify {
     }
 }
 
-/// The bytes from `skip` on that lie together. There is at least one.
+/// Returns the non-empty contiguous slice that starts at offset `skip`.
 fn from(segments: &Segments, mut skip: usize) -> &[u8] {
     for piece in segments {
         if skip < piece.len() {
@@ -181,53 +181,53 @@ impl OrWrite {
 }
 
 impl MultiStepCommand {
-    pub(super) fn verify(place: BlockSpan, check: ByteCheck, data: Option<Payload>) -> Self {
+    pub(super) fn verify(span: BlockSpan, check: ByteCheck, data: Option<Payload>) -> Self {
         let with = data.map(Payload::into_segments).unwrap_or_default();
-        Self::Verify(Verify::new(place, with, check == ByteCheck::One))
+        Self::Verify(Verify::new(span, with, check == ByteCheck::One))
     }
 
     pub(super) fn write_and_verify(
-        place: BlockSpan,
+        span: BlockSpan,
         check: ByteCheck,
         mut data: Payload,
         pool: &BufPool,
     ) -> Self {
         let mut with = Segments::new();
         if check == ByteCheck::All {
-            // The device keeps what it writes, and what is compared must not come from there.
+            // The device takes over the write buffers, so the comparison needs its own copy.
             for part in data.parts_mut().filter(|part| !part.is_empty()) {
                 with.push(copied(pool, part));
             }
         }
-        Self::WriteAndVerify(data, Verify::new(place, with, false))
+        Self::WriteAndVerify(data, Verify::new(span, with, false))
     }
 
     pub(super) fn same(
-        place: BlockSpan,
+        span: BlockSpan,
         same: WriteSameFlags,
         data: Option<Payload>,
         pool: &BufPool,
     ) -> Self {
         let block = data.and_then(|data| data.into_segments().into_iter().next());
         Self::Same(SameWrite {
-            at: place.offset(),
-            end: place.end(),
-            // What is unmapped reads as zeroes. Initiators that ask for that send zeroes, and the conformance
-            // suite wants them also if they do not.
+            at: span.offset(),
+            end: span.end(),
+            // Unmapped blocks read as zeroes. Initiators that set UNMAP normally send zeroes, and
+            // the conformance suite expects zeroes even if they send other data.
             block: block.filter(|block| !same.unmap && block.iter().any(|byte| *byte != 0)),
             unmap: same.unmap,
             pool: pool.clone(),
         })
     }
 
-    pub(super) fn or_write(place: BlockSpan, data: Payload, pool: &BufPool) -> Self {
-        let (at, bits) = (place.offset(), data.into_segments());
+    pub(super) fn or_write(span: BlockSpan, data: Payload, pool: &BufPool) -> Self {
+        let (at, bits) = (span.offset(), data.into_segments());
         Self::OrWrite(OrWrite { at, bits, attempts: 0, pool: pool.clone() })
     }
 
-    /// The parameter list of an UNMAP (SBC-3, 5.28), for a volume of so many blocks.
+    /// Parses the parameter list of an UNMAP (SBC-3, 5.28) for a volume of `blocks` blocks.
     pub(super) fn unmap(list: &[u8], blocks: u64, block_bytes: u64) -> Result<Self, Sense> {
-        /// Bytes before the descriptors, and of each of them.
+        /// The lengths of the list header and of each descriptor.
         const HEADER: usize = 8;
         const DESCRIPTOR: usize = 16;
         if list.is_empty() {
@@ -251,7 +251,7 @@ impl MultiStepCommand {
                 ranges.push((lba * block_bytes, end * block_bytes));
             }
         }
-        // Neighbours together, so that blocks of the store become free as a whole.
+        // Merge adjacent ranges, so that store blocks that span two ranges are freed too.
         ranges.sort_unstable();
         let mut joined: VecDeque<(u64, u64)> = VecDeque::new();
         for (start, end) in ranges {
@@ -263,14 +263,14 @@ impl MultiStepCommand {
         Ok(Self::Unmap(joined))
     }
 
-    /// What is asked first.
-    pub(super) fn begin(&mut self, place: BlockSpan) -> WorkStep {
+    /// Returns the command's first step.
+    pub(super) fn begin(&mut self, span: BlockSpan) -> WorkStep {
         match self {
             Self::Verify(verify) => verify.read(),
             Self::WriteAndVerify(data, _) => {
                 let none = Payload { pieces: Default::default(), lead: 0, len: 0 };
                 let data = std::mem::replace(data, none);
-                WorkStep::Ask(Op::Write { offset: place.offset(), data })
+                WorkStep::Ask(Op::Write { offset: span.offset(), data })
             }
             Self::Same(same) => same.write(),
             Self::Unmap(ranges) => unmap_next(ranges),
@@ -283,7 +283,7 @@ impl MultiStepCommand {
         }
     }
 
-    /// What comes after the device's answer to the last request.
+    /// Returns the step that follows the completion of the previous device request.
     pub(super) fn advance(&mut self, result: Result<Reply, BlockError>) -> WorkStep {
         let reply = match (&mut *self, result) {
             (Self::OrWrite(or), Err(BlockError::Miscompare { .. } | BlockError::Uncertain)) => {
@@ -310,15 +310,15 @@ impl MultiStepCommand {
     }
 }
 
-/// A buffer with these bytes.
+/// Copies `bytes` into a pooled buffer.
 pub(super) fn copied(pool: &BufPool, bytes: &[u8]) -> Buf {
-    // Buffers hold whole blocks.
+    // The allocation is rounded up to whole blocks.
     let mut copy = pool.alloc(bytes.len());
     copy[..bytes.len()].copy_from_slice(bytes);
     copy.freeze().slice(0..bytes.len())
 }
 
-/// The bytes of the next range become zeroes, also those of blocks that it covers in part: so says `LBPRZ`.
+/// Zeroes the next range, including store blocks that it covers only in part, as `LBPRZ` requires.
 fn unmap_next(ranges: &mut VecDeque<(u64, u64)>) -> WorkStep {
     match ranges.pop_front() {
         Some((offset, end)) => {

@@ -1,4 +1,4 @@
-//! What a command needs: rights, a medium, blocks that exist, data from the initiator.
+//! The preconditions of a command: access rights, a loaded medium, a valid range and write data.
 
 use super::{
     ExpectedTransfer,
@@ -10,19 +10,20 @@ use super::{
 };
 use holdfast_block::Geometry;
 
-/// What reservations of others may forbid (SPC-4, table 67; SBC-3, table 13).
+/// The access that a command needs under another nexus's reservation (SPC-4, table 67; SBC-3, table
+/// 13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequiredAccess {
-    /// Nothing forbids it.
+    /// The command is allowed under any persistent reservation.
     None,
-    /// To read, and to learn what matters only to those who may.
+    /// The command reads data, or information that only readers need.
     Read,
-    /// To write, and to change how others are served.
+    /// The command writes data, or changes state that affects other initiators.
     Write,
 }
 
 impl Cdb {
-    /// What has to be allowed.
+    /// Returns the access that persistent reservations must grant.
     pub(super) fn right(&self) -> RequiredAccess {
         match self {
             Self::TestUnitReady
@@ -59,7 +60,7 @@ impl Cdb {
         }
     }
 
-    /// Whether it works on the medium.
+    /// Returns whether the command needs a loaded medium.
     pub(super) fn needs_medium(&self) -> bool {
         !matches!(
             self,
@@ -80,7 +81,7 @@ impl Cdb {
         )
     }
 
-    /// Whether it may change what the volume holds.
+    /// Returns whether the command may modify the volume's data.
     pub(super) fn writes(&self) -> bool {
         matches!(
             self,
@@ -93,7 +94,7 @@ impl Cdb {
         )
     }
 
-    /// The blocks that it names.
+    /// Returns the block range that the command addresses.
     fn blocks(&self) -> Option<Blocks> {
         match self {
             Self::Read(blocks)
@@ -111,18 +112,18 @@ impl Cdb {
     }
 }
 
-/// The data of a command.
+/// The transfer and memory requirements of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CommandNeeds {
-    /// The command, without the blocks for which the initiator has no data.
+    /// The command, truncated to the blocks for which the initiator has data.
     pub(super) cdb: Cdb,
-    /// Bytes that it would move if the initiator expected them, where that is known before it runs.
+    /// The untruncated transfer length in bytes, if it is known before the command runs.
     pub(super) full: u32,
-    /// Bytes that it wants from the initiator.
+    /// The number of bytes to receive from the initiator.
     pub(super) wants: u32,
-    /// The volume's byte that the first one is for.
+    /// The volume offset of the first byte.
     pub(super) offset: u64,
-    /// Bytes of memory that it takes, these included.
+    /// The bytes of memory that the command holds, including the received data.
     pub(super) holds: usize,
 }
 
@@ -139,14 +140,14 @@ impl From<Sense> for RejectedCommand {
     }
 }
 
-/// Compares a command with the volume, and with what the initiator expects.
+/// Validates a command against the volume's geometry and the initiator's expected transfer.
 pub(super) fn demand(
     cdb: Cdb,
     expected: ExpectedTransfer,
     geometry: &Geometry,
 ) -> Result<CommandNeeds, RejectedCommand> {
     let block = u64::from(geometry.logical_block_bytes);
-    let room = expected.out_bytes();
+    let offered = expected.out_bytes();
     let mut demand = CommandNeeds { cdb, full: 0, wants: 0, offset: 0, holds: 0 };
     let length_field = |cdb: &Cdb| match cdb {
         Cdb::CompareAndWrite(_) => Sense::cdb(13),
@@ -160,7 +161,7 @@ pub(super) fn demand(
         demand.offset = lba * block;
         let most = match cdb {
             Cdb::CompareAndWrite(_) => u64::from(COMPARE_BLOCKS_MAX) * block,
-            // Zero blocks are those up to the end (SBC-3, 6.6.3: `WSNZ`).
+            // A count of zero extends to the end of the volume (SBC-3, 6.6.3: `WSNZ`).
             Cdb::WriteSame(_, same) => {
                 let count = if count == 0 { all - lba } else { count };
                 demand.cdb = Cdb::WriteSame(Blocks { lba, count }, same);
@@ -186,7 +187,7 @@ pub(super) fn demand(
         | Cdb::Verify(blocks, ByteCheck::All)
         | Cdb::OrWrite(blocks) => {
             demand.full = (blocks.count * block) as u32;
-            demand.wants = demand.full.min(room);
+            demand.wants = demand.full.min(offered);
             if !u64::from(demand.wants).is_multiple_of(block) {
                 return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: demand.full });
             }
@@ -199,18 +200,18 @@ pub(super) fn demand(
             };
         }
         Cdb::CompareAndWrite(blocks) => demand
-            .takes_exactly(2 * blocks.count * block, room)
-            // Of more blocks than the field can say, it says too few.
-            .map_err(|misfit| RejectedCommand { sense: length_field(&cdb), ..misfit })?,
+            .takes_exactly(2 * blocks.count * block, offered)
+            // Blame the CDB field, since a block count above 255 shows up as a length mismatch.
+            .map_err(|rejected| RejectedCommand { sense: length_field(&cdb), ..rejected })?,
         Cdb::WriteSame(_, same) if same.no_data => {}
-        Cdb::WriteSame(..) => demand.takes_exactly(block, room)?,
+        Cdb::WriteSame(..) => demand.takes_exactly(block, offered)?,
         Cdb::Verify(blocks, ByteCheck::One) if blocks.count > 0 => {
-            demand.takes_exactly(block, room)?
+            demand.takes_exactly(block, offered)?
         }
         Cdb::Unmap { list } | Cdb::ModeSelect { list, .. } | Cdb::ReserveOut { list, .. } => {
             demand.full = list;
             demand.wants = list;
-            if list > room {
+            if list > offered {
                 return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: list });
             }
         }
@@ -218,7 +219,7 @@ pub(super) fn demand(
     }
     let works = match cdb {
         Cdb::Verify(..) | Cdb::WriteSame(..) => CHUNK_BYTES as usize,
-        // The data, and what is read of the medium.
+        // A copy of the data, and one chunk that is read back.
         Cdb::WriteAndVerify(..) => demand.wants as usize + CHUNK_BYTES as usize,
         Cdb::OrWrite(_) => 2 * demand.wants as usize,
         Cdb::CompareAndWrite(_) => demand.wants as usize,
@@ -229,10 +230,10 @@ pub(super) fn demand(
 }
 
 impl CommandNeeds {
-    /// Less or more data than it takes is a mistake.
-    fn takes_exactly(&mut self, bytes: u64, room: u32) -> Result<(), RejectedCommand> {
+    /// Requires the initiator to send exactly `bytes` bytes.
+    fn takes_exactly(&mut self, bytes: u64, offered: u32) -> Result<(), RejectedCommand> {
         self.full = bytes as u32;
-        if self.full != room {
+        if self.full != offered {
             return Err(RejectedCommand { sense: Sense::INFORMATION_UNIT, full: self.full });
         }
         self.wants = self.full;

@@ -1,4 +1,4 @@
-//! The session of one initiator: its commands from their beginning to their end.
+//! The nexus of one initiator, which validates, runs and completes its commands.
 
 mod start;
 
@@ -28,8 +28,8 @@ use std::{
     time::Instant,
 };
 
-/// Bytes that one command reads or writes at most, as initiators are told: beyond that, larger
-/// commands are no faster, and take memory from others.
+/// The maximum transfer length that is advertised to initiators. Larger commands would be no
+/// faster, and would take memory from others.
 pub const TRANSFER_BYTES_MAX: u32 = 8 << 20;
 /// CAPACITY DATA HAS CHANGED.
 const CAPACITY_CHANGED: Sense = Sense::attention(0x2a09);
@@ -37,44 +37,44 @@ const CAPACITY_CHANGED: Sense = Sense::attention(0x2a09);
 /// What a command needs before it can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandRequirements {
-    /// Data that it wants from the initiator. Whatever else the initiator sends for it is to be dropped.
+    /// The data to receive from the initiator. The transport must discard any excess.
     pub wants: Option<DataOutRange>,
-    /// Bytes of memory that it takes until the initiator has its answer, the wanted data included.
+    /// The memory that the command holds until its response is sent, including the received data.
     pub holds_bytes: usize,
-    /// It may change the volume: what has to be done before each write is to be done before it runs
-    /// ([`Writer::before_write`](holdfast_block::Writer::before_write)).
+    /// The command may modify the volume, so the transport must call
+    /// [`Writer::before_write`](holdfast_block::Writer::before_write) before running it.
     pub writes: bool,
 }
 
 /// Data that a command wants from the initiator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataOutRange {
-    /// The volume's byte that the first one is for, as far as that matters.
+    /// The volume offset of the first byte, which determines the buffer layout.
     offset: u64,
-    /// Bytes, from the first that the initiator has for the command. Not zero.
+    /// The non-zero number of bytes to take from the start of the initiator's data.
     pub len: u32,
 }
 
 impl DataOutRange {
-    /// The buffers that the data goes into.
+    /// Allocates the buffers that receive the data.
     #[must_use]
     pub fn alloc(&self, pool: &BufPool) -> Payload {
         Payload::alloc(pool, self.offset, self.len as usize)
     }
 }
 
-/// The session of an initiator with a logical unit (an I_T_L nexus). Dropping it is its loss.
+/// The session of an initiator with a logical unit (an I_T_L nexus). Dropping it is a nexus loss.
 pub struct Nexus {
     unit: Rc<Unit>,
     state: Rc<NexusState>,
     device: Rc<dyn BlockDevice>,
     session: Rc<Session>,
     tasks: Tasks,
-    /// Ends that have not been taken.
+    /// Completions that the transport has not collected yet.
     events: VecDeque<NexusEvent>,
-    /// Functions that are not over.
+    /// The task management functions in progress.
     managing: Vec<(FunctionId, Weak<PendingFunction>)>,
-    /// The volume's size when the initiator last asked for something.
+    /// The volume's size at the previous command, for detecting capacity changes.
     size_bytes: u64,
     /// See [`Nexus::restrict_to_reads`].
     only_reads: bool,
@@ -112,29 +112,30 @@ impl Nexus {
         Geometry { read_only: geometry.read_only || self.only_reads, ..geometry }
     }
 
-    /// The device's session. Closed by the volume, or for another connection's writes: the initiator's session
-    /// ends then.
+    /// Returns the device session. If the volume closes it, or it is fenced before another
+    /// connection's write, the transport must end the initiator's session.
     #[must_use]
     pub fn session(&self) -> &Rc<Session> {
         &self.session
     }
 
-    /// Whose session it is.
+    /// Returns the initiator that owns this nexus.
     #[must_use]
     pub fn initiator(&self) -> &Initiator {
         &self.state.initiator
     }
 
-    /// Whether the device has nothing of this nexus, and gets nothing unless another command runs.
+    /// Returns whether no device request is in flight. None is submitted until another command
+    /// runs.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.state.asked.get() == 0
     }
 
-    /// Goes on with another device, in a session of its own.
+    /// Opens a session on `device` and uses it for all further commands.
     ///
     /// # Panics
-    /// If it is not idle.
+    /// Panics if the nexus is not idle.
     pub fn switch_device(&mut self, device: Rc<dyn BlockDevice>) {
         assert!(self.is_idle(), "the device still has requests");
         self.session = device.open();
@@ -143,7 +144,7 @@ impl Nexus {
         self.mapped = MappedCache::default();
     }
 
-    /// A command has come.
+    /// Validates a new command, creates its task, and returns what it needs in order to run.
     ///
     /// # Panics
     /// If the tag is in use, or not below [`TASKS_MAX`](super::TASKS_MAX).
@@ -175,7 +176,7 @@ impl Nexus {
         CommandRequirements { wants, holds_bytes: holds, writes: cdb.writes() }
     }
 
-    /// The command, or why it is refused and what it would have moved.
+    /// Validates a command. A refusal includes the transfer length, for the residual.
     fn check(&mut self, command: &Command<'_>) -> Result<CommandNeeds, (CommandRefusal, u32)> {
         let refuse = |sense: Sense| (CommandRefusal::Sense(sense), 0);
         if command.attribute == Attribute::Aca {
@@ -205,7 +206,7 @@ impl Nexus {
         {
             return Err((CommandRefusal::Conflict, 0));
         }
-        // The old way to reserve does not go together with the new one (SPC-2, 5.5.1).
+        // RESERVE and RELEASE conflict with persistent registrations (SPC-2, 5.5.1).
         if matches!(cdb, Cdb::Reserve | Cdb::Release) && self.unit.has_registrants() {
             return Err((CommandRefusal::Conflict, 0));
         }
@@ -226,7 +227,7 @@ impl Nexus {
             .map_err(|RejectedCommand { sense, full }| (CommandRefusal::Sense(sense), full))
     }
 
-    /// What the command wants is there: carries it out. A task that was aborted meanwhile is none any more.
+    /// Runs a command whose data has arrived. It does nothing if the task was aborted meanwhile.
     ///
     /// # Panics
     /// If a command runs without the data that it wanted.
@@ -238,14 +239,14 @@ impl Nexus {
         }
     }
 
-    /// Runs the tasks that nothing holds back any more.
+    /// Starts the tasks that are no longer blocked by task ordering.
     fn resume(&mut self) {
         while let Some((tag, data, now)) = self.tasks.resume() {
             self.start(tag, data, now);
         }
     }
 
-    /// Has the volume's reservations changed, or only made sure that they are the latest.
+    /// Asks the registry to apply `change`, or only to refresh the reservations if it is `None`.
     fn decide(&mut self, tag: Tag, change: Option<ReservationChange>) {
         let Some(task) = self.tasks.get(tag) else { return };
         let Some(registry) = self.unit.registry() else {
@@ -294,7 +295,7 @@ impl Nexus {
         self.device.submit(&self.session, Request { tag: u64::from(tag.0), context, op });
     }
 
-    /// A request of a task management function. Its end comes as an event.
+    /// Starts a task management function. Its completion is reported as an event.
     pub fn manage(&mut self, id: FunctionId, function: Function) {
         self.apply_remote_aborts();
         let (lun, only) = match function {
@@ -323,7 +324,7 @@ impl Nexus {
         }
     }
 
-    /// Does what other nexuses' functions ask for.
+    /// Aborts tasks as requested by the task management functions of other nexuses.
     fn apply_remote_aborts(&mut self) {
         if self.state.clearings.borrow().is_empty() {
             return;
@@ -338,7 +339,8 @@ impl Nexus {
         tags.into_iter().for_each(|tag| self.abort(tag, clearing, by_other));
     }
 
-    /// Ends a task. What the device has of it cannot be called back, and is waited for.
+    /// Aborts a task. A request in flight cannot be cancelled, so the task ends when that
+    /// completes.
     fn abort(&mut self, tag: Tag, clearing: &Rc<PendingFunction>, by_other: bool) {
         let Some(task) = self.tasks.get(tag) else { return };
         let aborted = task.aborted.get_or_insert(Box::new(Aborted { by: Vec::new(), by_other }));
@@ -374,7 +376,7 @@ impl Nexus {
         if waits { self.session.poll_ready(cx) } else { Poll::Ready(()) }
     }
 
-    /// What has ended, one after the other.
+    /// Returns the next completed command or task management function.
     pub fn next_event(&mut self) -> Option<NexusEvent> {
         self.apply_remote_aborts();
         loop {
@@ -420,7 +422,7 @@ impl Nexus {
         }
     }
 
-    /// Ends a task with parameter data, as much of it as there is room for.
+    /// Completes a task with parameter data, truncated to the allocation length.
     fn report(&mut self, tag: Tag, data: &[u8], alloc: u32) {
         let len = data.len().min(alloc as usize);
         let mut segments = Segments::new();
@@ -433,7 +435,7 @@ impl Nexus {
         self.good(tag, segments);
     }
 
-    /// Ends a task well.
+    /// Completes a task with GOOD status.
     fn good(&mut self, tag: Tag, mut data: Segments) {
         let Some(task) = self.tasks.remove(tag) else { return };
         cut(&mut data, task.expected.in_bytes() as usize);
@@ -441,13 +443,13 @@ impl Nexus {
         self.answer(tag, CommandResponse { status: Status::Good, sense: None, data, residual });
     }
 
-    /// The device could not do it.
+    /// Fails a task after a device error.
     fn broken(&mut self, tag: Tag, error: BlockError) {
         let writes = self.tasks.get(tag).is_some_and(|task| task.cdb.is_ok_and(|cdb| cdb.writes()));
         self.refuse(tag, explain(error, writes).into());
     }
 
-    /// Ends a task that was not carried out.
+    /// Completes a task with an error status.
     fn refuse(&mut self, tag: Tag, refusal: CommandRefusal) {
         let Some(task) = self.tasks.remove(tag) else { return };
         let (status, sense) = match refusal {

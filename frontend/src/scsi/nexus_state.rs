@@ -1,4 +1,4 @@
-//! A nexus as others see it: what they tell it, and what they do to it.
+//! The state of a nexus that is shared with its unit and with other nexuses.
 
 use super::{Initiator, Tag, needs::RequiredAccess, reserve::DecisionError, sense::Sense};
 use holdfast_block::Session;
@@ -10,16 +10,17 @@ use std::{
     task::{Context, Waker},
 };
 
-/// Unit attentions that a nexus may have waiting; of more, the first are the ones that count.
+/// The limit on pending unit attentions per nexus. Later ones are dropped.
 const ATTENTIONS_MAX: usize = 8;
-/// POWER ON, RESET, OR BUS DEVICE RESET OCCURRED: what every nexus begins with (SAM-5, 6.3.1).
+/// POWER ON, RESET, OR BUS DEVICE RESET OCCURRED, the first attention of a nexus (SAM-5, 6.3.1).
 const POWER_ON: Sense = Sense::attention(0x2900);
 /// RESERVATIONS PREEMPTED, RESERVATIONS RELEASED and REGISTRATIONS PREEMPTED (SPC-4, 5.13.11).
 const CLEARED: Sense = Sense::attention(0x2a03);
 const RELEASED: Sense = Sense::attention(0x2a04);
 const PREEMPTED: Sense = Sense::attention(0x2a05);
 
-/// A task management function that is not over. Whoever has something left to end for it keeps it.
+/// A task management function in progress. Each task or nexus that it waits for holds a reference,
+/// and it completes when the last one is dropped.
 #[derive(Debug)]
 pub(super) struct PendingFunction(pub(super) Rc<NexusState>);
 
@@ -33,7 +34,7 @@ impl Drop for PendingFunction {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Decision {
     pub(super) tag: Tag,
-    /// Tells the task from a later one with its tag.
+    /// Distinguishes the task from a later one that reuses its tag.
     pub(super) order: u64,
     pub(super) result: Result<(), DecisionError>,
 }
@@ -45,14 +46,14 @@ pub(super) struct NexusState {
     pub(super) claimant: InitiatorNexus,
     attentions: RefCell<VecDeque<Sense>>,
     pub(super) prevents_removal: Cell<bool>,
-    /// What reservations allow it.
+    /// The access that persistent reservations grant to this nexus.
     rights: Cell<AccessRights>,
-    /// Changes of reservations that it has asked for: what comes of them is no news to it.
+    /// The number of its own reservation changes in flight. They raise no unit attention for it.
     pub(super) changes: Cell<u32>,
     pub(super) decisions: RefCell<Vec<Decision>>,
     /// Functions of other nexuses that abort its tasks.
     pub(super) clearings: RefCell<Vec<Rc<PendingFunction>>>,
-    /// The device's session, and requests in it that have not ended.
+    /// The device session. `asked` counts its requests in flight.
     pub(super) session: RefCell<Rc<Session>>,
     pub(super) asked: Cell<usize>,
     /// Wakes the task that drives the nexus.
@@ -90,12 +91,12 @@ impl NexusState {
         }
     }
 
-    /// What the initiator has not heard of yet.
+    /// Removes and returns the oldest pending unit attention.
     pub(super) fn attention(&self) -> Option<Sense> {
         self.attentions.borrow_mut().pop_front()
     }
 
-    /// Has the nexus abort its tasks.
+    /// Asks the nexus to abort all its tasks.
     pub(super) fn clear(&self, clearing: Rc<PendingFunction>) {
         self.clearings.borrow_mut().push(clearing);
         self.wake();
@@ -111,8 +112,8 @@ impl NexusState {
         }
     }
 
-    /// The volume's reservations have changed. One that lost a right, or its registration, while
-    /// the device has requests of it loses its session: they must not take effect any more.
+    /// Applies a change of the volume's reservations. If the nexus loses access or its registration
+    /// while it has requests in flight, its session is closed so that they cannot take effect.
     pub(super) fn judge(&self, old: &Reservations, new: &Reservations) {
         let rights = new.rights(&self.claimant);
         let less = self.rights.replace(rights).exceed(rights);
@@ -146,7 +147,7 @@ impl NexusState {
         }
     }
 
-    /// Whom to wake from now on.
+    /// Registers the waker of the task that drives the nexus.
     pub(super) fn wakes(&self, cx: &Context<'_>) {
         match &mut *self.waker.borrow_mut() {
             Some(held) => held.clone_from(cx.waker()),

@@ -53,13 +53,13 @@ pub(super) const REPORT_TARGET_PORT_GROUPS: u8 = 0x0a;
 pub(super) const REPORT_SUPPORTED_OPCODES: u8 = 0x0c;
 pub(super) const REPORT_SUPPORTED_FUNCTIONS: u8 = 0x0d;
 
-/// A command.
+/// The table entry of a supported command.
 #[derive(Debug)]
 pub(super) struct OpcodeEntry {
-    /// In the low five bits of the second byte, for operation codes that have some.
+    /// The service action (the low five bits of CDB byte 1), if the opcode has any.
     pub(super) action: Option<u8>,
-    /// CDB usage data (SPC-4, 6.35.3): the operation code, then a one for each bit that means
-    /// something here. As long as the descriptor block.
+    /// CDB usage data (SPC-4, 6.35.3): the opcode, followed by a mask of the bits that this server
+    /// evaluates. It has the same length as the CDB.
     pub(super) usage: &'static [u8],
 }
 
@@ -73,7 +73,7 @@ const fn action(action: u8, usage: &'static [u8]) -> OpcodeEntry {
 
 const FF: u8 = 0xff;
 
-/// The usage of commands for blocks with 10, 12 and 16 bytes, by the flags in their second byte.
+/// Builds the entry of a 10-, 12- or 16-byte block command from its supported flags in byte 1.
 macro_rules! blocks {
     (10, $opcode:expr, $flags:expr) => {
         row(&[$opcode, $flags, FF, FF, FF, FF, 0x3f, FF, FF, 0x04])
@@ -91,11 +91,11 @@ const CACHE: u8 = 0x18;
 /// `DPO` and `BYTCHK`.
 const CHECK: u8 = 0x16;
 
-/// For each service action of the two.
+/// The usage data that all service actions of PERSISTENT RESERVE IN, or OUT, share.
 const RESERVE_IN: &[u8] = &[PERSISTENT_RESERVE_IN, 0x1f, 0, 0, 0, 0, 0, FF, FF, 0x04];
 const RESERVE_OUT: &[u8] = &[PERSISTENT_RESERVE_OUT, 0x1f, FF, 0, 0, FF, FF, FF, FF, 0x04];
 
-/// By operation code and service action.
+/// The supported commands, sorted by opcode and service action.
 pub(super) static ROWS: &[OpcodeEntry] = &[
     row(&[TEST_UNIT_READY, 0, 0, 0, 0, 0x04]),
     row(&[REQUEST_SENSE, 0x01, 0, 0, FF, 0x04]),

@@ -1,4 +1,4 @@
-//! Parameter data of the commands that ask what there is: capacity, commands, ports.
+//! Parameter data for the commands that report capacity, supported commands and ports.
 
 use super::{
     cdb::ReportingOptions,
@@ -31,7 +31,7 @@ pub(super) fn capacity16(geometry: &Geometry) -> Vec<u8> {
     data
 }
 
-/// REPORT LUNS (SPC-4, 6.33): one, and no well known ones.
+/// REPORT LUNS (SPC-4, 6.33). The target has LUN 0 and no well-known logical units.
 pub(super) fn luns(select: u8) -> Result<Vec<u8>, Sense> {
     let luns = match select {
         0x00 | 0x02 => 1,
@@ -47,7 +47,7 @@ pub(super) fn luns(select: u8) -> Result<Vec<u8>, Sense> {
 pub(super) fn lba_status(mut lba: u64, extents: &[Extent], block_bytes: u64) -> Vec<u8> {
     let mut data = vec![0; 8];
     for extent in extents {
-        // What is longer than the field continues in another descriptor.
+        // An extent that overflows the 32-bit count continues in another descriptor.
         let mut left = extent.len / block_bytes;
         while left > 0 {
             let count = u32::try_from(left).unwrap_or(u32::MAX);
@@ -80,9 +80,9 @@ pub(super) fn functions(extended: bool) -> Vec<u8> {
 
 /// REPORT TARGET PORT GROUPS (SPC-4, 6.37): a group for each node, with one port.
 pub(super) fn port_groups(paths: &[Path], extended: bool) -> Vec<u8> {
-    /// Active, optimized and not, are supported.
+    /// The supported access states: active/optimized and active/non-optimized.
     const STATES: u8 = 0x03;
-    /// Implicitly: what changes a state is where the volume's engine is.
+    /// The status code for an implicit transition. States follow the location of the engine.
     const IMPLICITLY: u8 = 0x02;
     let mut data = vec![0; 4];
     if extended {
@@ -98,7 +98,7 @@ pub(super) fn port_groups(paths: &[Path], extended: bool) -> Vec<u8> {
     data
 }
 
-/// How long commands take, as far as it is known: not at all (SPC-4, 6.35.4).
+/// A command timeouts descriptor that specifies no timeouts (SPC-4, 6.35.4).
 const TIMEOUTS: [u8; 12] = [0, 0x0a, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// REPORT SUPPORTED OPERATION CODES (SPC-4, 6.35).

@@ -1,28 +1,28 @@
-//! Persistent reservations as commands say and ask them (SPC-4, 6.15 and 6.16).
+//! The parameter data of PERSISTENT RESERVE IN and OUT (SPC-4, 6.15 and 6.16).
 
 use super::{cdb::field, sense::Sense};
 use holdfast_types::reservations::{
     InitiatorNexus, ReservationChange, ReservationError, ReservationType, Reservations,
 };
 
-/// Where the reservations of a volume are decided: they hold on every node that serves it.
+/// The authority for a volume's persistent reservations, which apply on every node that serves it.
 pub trait ReservationRegistry {
-    /// Has a change decided that an initiator asks for; with `None`, only makes sure that the unit knows
-    /// the latest. When `done` is called, on this thread and once, the unit has been told of the outcome
-    /// ([`Unit::set_reservations`](super::Unit::set_reservations)), and whoever lost a right by it can use it on no
-    /// node any more, not even with what was sent before.
+    /// Applies an initiator's change, or only refreshes the unit's copy if `change` is `None`. It
+    /// calls `done` once, on this thread. By then, the unit has the result
+    /// ([`Unit::set_reservations`](super::Unit::set_reservations)), and any initiator that lost
+    /// access is fenced on every node, including its requests in flight.
     fn decide(&self, by: InitiatorNexus, change: Option<ReservationChange>, done: DecisionCallback);
 }
 
-/// What is called with a decision.
+/// The callback that receives the registry's decision.
 pub type DecisionCallback = Box<dyn FnOnce(Result<(), DecisionError>)>;
 
-/// Why nothing was changed.
+/// The reason why a reservation request did not succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecisionError {
-    /// It is not allowed.
+    /// The reservation rules forbid the change.
     Refused(ReservationError),
-    /// Nobody can decide now. It may still come to pass.
+    /// The registry is unavailable. The change may still take effect.
     Unavailable,
 }
 
@@ -33,7 +33,7 @@ const OTHER_INITIATORS: u8 = 0x08;
 const ALL_PORTS: u8 = 0x04;
 const PERSISTS: u8 = 0x01;
 
-/// What a PERSISTENT RESERVE OUT asks for. `ports` are all that the volume has.
+/// Decodes a PERSISTENT RESERVE OUT. `ports` lists all target ports of the volume.
 pub(super) fn change(
     action: u8,
     kind: u8,
@@ -65,12 +65,13 @@ pub(super) fn change(
         1 => ReservationChange::Reserve { key, kind: kind()? },
         2 => ReservationChange::Release { key, kind: kind()? },
         3 => ReservationChange::Clear { key },
-        // What a preempted initiator has under way ends with its registration: both actions are one.
+        // PREEMPT equals PREEMPT AND ABORT here, because losing a registration always ends the
+        // initiator's requests in flight.
         _ => ReservationChange::Preempt { key, victim: other, kind: kind()? },
     })
 }
 
-/// How a change is refused, unless somebody else's reservation is the reason.
+/// Returns the sense data for a refused change, or `None` for a reservation conflict.
 pub(super) fn explain(refused: ReservationError) -> Option<Sense> {
     match refused {
         ReservationError::Conflict => None,
@@ -96,14 +97,14 @@ pub(super) fn report(action: u8, table: &Reservations) -> Vec<u8> {
 
 fn reservation(table: &Reservations) -> Vec<u8> {
     let Some(held) = &table.held else { return Vec::new() };
-    // Where all hold it, it is nobody's.
+    // An all-registrants reservation reports a key of zero.
     let holder = table.registrant(&held.holder).filter(|_| !held.kind.is_of_all());
     let mut body = holder.map_or(0, |holder| holder.key).to_be_bytes().to_vec();
     body.extend([0, 0, 0, 0, 0, held.kind.code(), 0, 0]);
     body
 }
 
-/// Registrations for all ports, and through a loss of power; all six types.
+/// Reports support for `ALL_TG_PT`, `APTPL` and all six reservation types.
 fn capabilities(table: &Reservations) -> Vec<u8> {
     vec![0, 8, 0x05, 0x80 | u8::from(table.persists), 0xea, 0x01, 0, 0]
 }
@@ -117,7 +118,7 @@ fn full_status(table: &Reservations) -> Vec<u8> {
         body.extend(known.key.to_be_bytes());
         body.extend([0, 0, 0, 0, u8::from(holds), kind, 0, 0, 0, 0]);
         body.extend(port.to_be_bytes());
-        // The initiator's port, as iSCSI writes it (SPC-4, 7.6.4.6).
+        // The initiator port's iSCSI TransportID (SPC-4, 7.6.4.6).
         let isid = hex::encode(isid);
         let mut name = format!("{initiator},i,0x{isid}").into_bytes();
         name.resize((name.len() + 1).next_multiple_of(4).max(20), 0);

@@ -1,53 +1,54 @@
-//! What goes back to the transport: ends of commands and of task management functions.
+//! The results of commands and task management functions, as the transport receives them.
 
 use super::{ExpectedTransfer, Lun, Sense, Status, Tag};
 use holdfast_block::{BlockError, Segments};
 
-/// The difference between what the initiator expected to move and what the command moves (RFC 7143, 11.4.5).
+/// The difference between the initiator's expected transfer length and the command's (RFC 7143,
+/// 11.4.5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Residual {
     /// The command transferred exactly the expected length.
     #[default]
     None,
-    /// So many bytes fewer.
+    /// The command transferred this many bytes fewer than expected.
     Underflow(u32),
-    /// So many bytes more: they were not moved.
+    /// The command had this many bytes more than expected, which were not transferred.
     Overflow(u32),
 }
 
 impl Residual {
-    /// Of a command that would move `full` bytes.
+    /// Computes the residual of a command whose untruncated transfer is `full` bytes.
     pub(super) fn of(expected: ExpectedTransfer, full: u32) -> Self {
-        let (ExpectedTransfer::Out(room) | ExpectedTransfer::In(room)) = expected else {
+        let (ExpectedTransfer::Out(limit) | ExpectedTransfer::In(limit)) = expected else {
             return if full == 0 { Self::None } else { Self::Overflow(full) };
         };
-        match full.cmp(&room) {
+        match full.cmp(&limit) {
             std::cmp::Ordering::Equal => Self::None,
-            std::cmp::Ordering::Less => Self::Underflow(room - full),
-            std::cmp::Ordering::Greater => Self::Overflow(full - room),
+            std::cmp::Ordering::Less => Self::Underflow(limit - full),
+            std::cmp::Ordering::Greater => Self::Overflow(full - limit),
         }
     }
 }
 
-/// The end of a command, for the initiator.
+/// The response to a completed command.
 #[derive(Debug)]
 pub struct CommandResponse {
     /// The SCSI status of the command.
     pub status: Status,
-    /// Goes with [`Status::CheckCondition`].
+    /// The sense data that accompanies [`Status::CheckCondition`].
     pub sense: Option<Sense>,
-    /// No more than the initiator expects.
+    /// The Data-In, truncated to the expected length.
     pub data: Segments,
-    /// What it expected beyond that, or not enough.
+    /// The difference from the expected transfer length.
     pub residual: Residual,
 }
 
 /// How a task ended.
 #[derive(Debug)]
 pub enum TaskOutcome {
-    /// This is sent.
+    /// The transport sends this response.
     Answered(CommandResponse),
-    /// It was aborted; nothing is sent.
+    /// The task was aborted, and no response is sent.
     Aborted,
 }
 
@@ -58,34 +59,34 @@ pub struct FunctionId(pub u32);
 /// A task management function (SAM-5, 7.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Function {
-    /// One task of this nexus.
+    /// Aborts one task of this nexus.
     AbortTask(Tag),
-    /// All tasks of this nexus.
+    /// Aborts all tasks of this nexus.
     AbortTaskSet(Lun),
-    /// The same: each nexus has a task set of its own.
+    /// Equivalent to `AbortTaskSet`, because each nexus has its own task set.
     ClearTaskSet(Lun),
-    /// All tasks of the logical unit, of every nexus.
+    /// Resets the logical unit and aborts the tasks of every nexus.
     LunReset(Lun),
-    /// The same for every logical unit of the target, which is one.
+    /// Equivalent to `LunReset`, because the target has one logical unit.
     TargetReset,
 }
 
-/// What came of a task management function.
+/// The result of a task management function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FunctionResponse {
-    /// Done: nothing of what was aborted takes effect from now on.
+    /// The function is complete, and no aborted task can take effect any more.
     Complete,
-    /// No such task: it has ended, or never was.
+    /// The task has already ended or never existed.
     NoTask,
     /// No such logical unit.
     NoLun,
 }
 
-/// Something that the transport passes on.
+/// A completion that the transport reports to the initiator.
 #[derive(Debug)]
 pub enum NexusEvent {
-    /// A task has ended; its tag is free. One that was aborted may end before it ran: its data is no
-    /// longer wanted then.
+    /// A task has ended and its tag is free. An aborted task may end before it has run, in which
+    /// case its data is no longer needed.
     Ended {
         /// The task that ended.
         tag: Tag,
@@ -101,7 +102,7 @@ pub enum NexusEvent {
     },
 }
 
-/// Leaves `len` bytes at most.
+/// Truncates `data` to at most `len` bytes.
 pub(super) fn cut(data: &mut Segments, mut len: usize) {
     data.retain(|piece| {
         let keep = piece.len().min(len);
@@ -113,7 +114,7 @@ pub(super) fn cut(data: &mut Segments, mut len: usize) {
     });
 }
 
-/// What a failure of the device is called.
+/// Maps a device error to sense data.
 pub(super) fn explain(error: BlockError, writes: bool) -> Sense {
     match error {
         BlockError::Invalid => Sense::LBA_OUT_OF_RANGE,

@@ -1,29 +1,31 @@
-//! How far GET LBA STATUS looks.
+//! The adaptive lookahead of GET LBA STATUS.
 //!
-//! The command does not say how much is asked for. An initiator that goes through the unit wants long answers; one
-//! that asks before each read, as QEMU does, wants a quick one, and looking at a block takes time.
+//! The command has no range length, and each examined block costs time. An initiator that scans the
+//! unit benefits from long answers. One that queries before each read, as QEMU does, needs fast
+//! answers.
 
-/// What the first question looks at, in bytes.
+/// The default lookahead of a query that does not continue a scan.
 const FIRST_BYTES: u64 = 1 << 20;
-/// The same for who reads little at a time: what one record of a map covers.
+/// The lookahead for an initiator with small reads, which is the range of one block map record.
 const BYTES_LEAST: u64 = 64 << 10;
-/// A question that goes on where the last answer ended looks so many times as far.
+/// The factor by which the lookahead grows when a query continues from the previous answer.
 const GROWTH: u64 = 4;
-/// The engine does not say more at a time.
+/// The longest range that the engine reports in one request.
 const BYTES_MAX: u64 = 128 << 20;
 
-/// What one initiator has asked for.
+/// The recent access pattern of one initiator.
 #[derive(Debug, Default)]
 pub(super) struct StatusLookahead {
     bytes: u64,
-    /// Of its last read.
+    /// The length of the most recent read.
     read_bytes: Option<u64>,
-    /// Where the first extent of the last answer ended, and all of it: some take only the first.
+    /// The end of the previous answer's first extent, and of the whole answer. Some initiators use
+    /// only the first extent.
     ends: [u64; 2],
 }
 
 impl StatusLookahead {
-    /// Bytes that a question from that block on looks at.
+    /// Returns the lookahead, in bytes, for a query that starts at `lba`.
     pub(super) fn ahead(&mut self, lba: u64) -> u64 {
         let goes_on = self.ends.contains(&lba) && lba > 0;
         let first = self.read_bytes.map_or(FIRST_BYTES, |read| read * GROWTH);
@@ -32,12 +34,12 @@ impl StatusLookahead {
         self.bytes
     }
 
-    /// It reads so many bytes, and will likely read as many next.
+    /// Records the length of a read, which predicts that of the next one.
     pub(super) fn reads(&mut self, bytes: u64) {
         self.read_bytes = Some(bytes);
     }
 
-    /// The answer has extents of so many blocks.
+    /// Records the extent lengths, in blocks, of the answer for `lba`.
     pub(super) fn answered(&mut self, lba: u64, mut blocks: impl Iterator<Item = u64>) {
         let first = lba + blocks.next().unwrap_or(0);
         self.ends = [first, first + blocks.sum::<u64>()];
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_reads_little_gets_short_answers() {
+    fn small_reads_shorten_the_lookahead() {
         let mut scan = StatusLookahead::default();
         for (read, ahead) in [(4096, BYTES_LEAST), (64 << 10, 256 << 10), (8 << 20, FIRST_BYTES)] {
             scan.reads(read);
@@ -58,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_through_the_unit_gets_longer_and_longer_answers() {
+    fn a_sequential_scan_grows_the_lookahead() {
         let mut scan = StatusLookahead::default();
         assert_eq!(scan.ahead(0), FIRST_BYTES);
         scan.answered(0, [100, 1948].into_iter());

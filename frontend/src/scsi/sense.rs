@@ -9,11 +9,11 @@ pub const SENSE_BYTES: usize = 18;
 pub enum Status {
     /// The command succeeded.
     Good = 0x00,
-    /// Sense data says how.
+    /// The command failed, and the sense data gives the reason.
     CheckCondition = 0x02,
-    /// To be tried again later.
+    /// The initiator should retry later.
     Busy = 0x08,
-    /// Somebody else has reserved what it needs.
+    /// Another initiator's reservation forbids the command.
     ReservationConflict = 0x18,
     /// Too many commands at a time.
     TaskSetFull = 0x28,
@@ -35,22 +35,22 @@ pub(super) enum SenseKey {
     Miscompare = 0xe,
 }
 
-/// A byte that is wrong.
+/// The location of an invalid field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
-    /// Of the command descriptor block.
+    /// A byte offset in the command descriptor block.
     Cdb(u16),
-    /// Of the parameter list.
+    /// A byte offset in the parameter list.
     List(u16),
 }
 
-/// Why a command did not end well.
+/// Sense data, which explains why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sense {
     key: SenseKey,
     /// Additional sense code and its qualifier.
     code: u16,
-    /// The byte of the data that differs, where something was compared.
+    /// The offset of the first differing byte after a miscompare.
     information: Option<u32>,
     field: Option<Field>,
 }
@@ -109,7 +109,7 @@ impl Sense {
         (code, qualifier)
     }
 
-    /// In fixed format, as the transport sends it behind the status (SPC-4, 4.5.3).
+    /// Encodes the sense data in fixed format (SPC-4, 4.5.3).
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SENSE_BYTES] {
         let mut bytes = Self::none();
@@ -130,7 +130,7 @@ impl Sense {
         bytes
     }
 
-    /// Sense data when there is nothing to say (NO SENSE).
+    /// Returns the encoding of NO SENSE.
     pub(super) fn none() -> [u8; SENSE_BYTES] {
         let mut bytes = [0; SENSE_BYTES];
         bytes[0] = 0x70;

@@ -1,4 +1,4 @@
-//! The tasks of a nexus, which are a task set of their own (SAM-5, 8): what may run, and what waits.
+//! The task set of one nexus (SAM-5, 8), which enforces the ordering of task attributes.
 
 use super::{
     Attribute, ExpectedTransfer, TASKS_MAX, Tag, cdb::Cdb, multi_step::MultiStepCommand,
@@ -11,11 +11,11 @@ use std::{rc::Rc, time::Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandRefusal {
     Sense(Sense),
-    /// Somebody else has reserved what it needs.
+    /// Another initiator's reservation forbids the command.
     Conflict,
-    /// The same, as far as is known here.
+    /// A conflict with the local copy of the reservations, which the registry must confirm.
     UnconfirmedConflict(RequiredAccess),
-    /// It may be tried again.
+    /// The initiator should retry later.
     Busy,
 }
 
@@ -28,38 +28,38 @@ impl From<Sense> for CommandRefusal {
 /// How far a task has come.
 #[derive(Debug)]
 pub(super) enum TaskStage {
-    /// The transport gathers what it wants.
+    /// The transport is receiving the task's data.
     Begun,
-    /// Tasks before it have to end first.
+    /// The task is blocked by earlier tasks.
     Waits(Option<Payload>, Instant),
     Runs,
 }
 
-/// What aborted a task that the device still has.
+/// The abort state of a task whose request is still in flight.
 #[derive(Debug)]
 pub(super) struct Aborted {
-    /// They wait for its end.
+    /// The task management functions that wait for the task to end.
     pub(super) by: Vec<Rc<PendingFunction>>,
-    /// Another nexus did: the initiator hears of it.
+    /// Only other nexuses aborted the task, so its initiator gets TASK ABORTED status.
     pub(super) by_other: bool,
 }
 
-/// A task under way.
+/// A task in flight.
 pub(super) struct Task {
     pub(super) cdb: Result<Cdb, CommandRefusal>,
-    /// For the logical unit that there is.
+    /// The command addresses LUN 0, the only logical unit.
     pub(super) is_unit: bool,
     pub(super) expected: ExpectedTransfer,
-    /// Bytes that it moves, as far as the initiator expects them.
+    /// The untruncated transfer length in bytes, for computing the residual.
     pub(super) full: u32,
     pub(super) attribute: Attribute,
-    /// Counts tasks.
+    /// The task's position in arrival order.
     pub(super) order: u64,
     pub(super) stage: TaskStage,
-    /// The device has a request of it.
+    /// A request to the device or the reservation registry is in flight.
     pub(super) asked: bool,
     pub(super) aborted: Option<Box<Aborted>>,
-    /// What is left to do.
+    /// The state of a multi-step command.
     pub(super) work: Option<Box<MultiStepCommand>>,
 }
 
@@ -68,9 +68,9 @@ pub(super) struct Task {
 pub(super) struct Tasks {
     tasks: Vec<Option<Task>>,
     orders: u64,
-    /// How many are not simple.
+    /// The number of tasks whose attribute is not `Simple`.
     special: usize,
-    /// How many wait for others.
+    /// The number of tasks that are blocked by earlier ones.
     waiting: usize,
 }
 
@@ -106,7 +106,7 @@ impl Tasks {
         used.map(|(at, _)| Tag(at as u16))
     }
 
-    /// Whether the task may run; one that may not waits with its data.
+    /// Returns whether the task may run now. If not, it takes `data` and waits.
     pub(super) fn admit(&mut self, tag: Tag, data: &mut Option<Payload>, now: Instant) -> bool {
         if self.special > 0 && !self.is_next(tag) {
             if let Some(task) = self.get(tag) {
@@ -138,7 +138,7 @@ impl Tasks {
         }
     }
 
-    /// Whether nothing before the task keeps it from running.
+    /// Returns whether no earlier task blocks this one.
     fn is_next(&self, tag: Tag) -> bool {
         let Some(Some(task)) = self.tasks.get(usize::from(tag.0)) else { return false };
         let mut before = self.tasks.iter().flatten().filter(|other| other.order < task.order);

@@ -1,4 +1,4 @@
-//! The logical unit that a volume is, with what all its nexuses share.
+//! A volume's logical unit, with the state that all its nexuses share.
 
 use super::{
     Nexus,
@@ -24,17 +24,18 @@ const MEDIUM_CHANGED: Sense = Sense::attention(0x2800);
 /// BUS DEVICE RESET FUNCTION OCCURRED.
 const RESET: Sense = Sense::attention(0x2903);
 
-/// What tells one logical unit from all others, on every node and after every restart.
+/// The identity of a logical unit, which is stable across nodes and restarts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnitIdentity {
-    /// The volume. Its id becomes the designators.
+    /// The volume id, from which the designators are derived.
     pub volume: VolumeId,
-    /// The name of the target that it is in (iSCSI: the IQN).
+    /// The name of the unit's target (iSCSI: the IQN).
     pub target: String,
-    /// The relative port identifier of the port through which this node serves it, which
-    /// is the identifier of its group, too; from 1. No two nodes have the same.
+    /// The relative port identifier of this node's target port, which also identifies its port
+    /// group. It starts at 1 and is unique to the node.
     pub port: u16,
-    /// Initiators may eject the medium, and prevent that. Disks are not like that.
+    /// Whether initiators may eject the medium or prevent its removal, unlike with an ordinary
+    /// disk.
     pub removable: bool,
 }
 
@@ -43,16 +44,16 @@ pub struct UnitIdentity {
 pub struct Initiator {
     /// Its name (iSCSI: the `InitiatorName` of the login, normalized).
     pub name: String,
-    /// Tells its ports apart (iSCSI: the ISID).
+    /// Distinguishes the ports of one initiator (iSCSI: the ISID).
     pub isid: [u8; 6],
 }
 
-/// A way to the logical unit: the port of a node.
+/// A path to the logical unit through one node's target port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
     /// Its relative port identifier, as in [`UnitIdentity::port`].
     pub port: u16,
-    /// The volume's engine is on that node; others pass on what they are asked.
+    /// The volume's engine runs on that node. Other nodes relay their requests.
     pub optimized: bool,
 }
 
@@ -63,9 +64,9 @@ pub struct Unit {
     nexuses: RefCell<Vec<Rc<NexusState>>>,
     paths: RefCell<Vec<Path>>,
     ejected: Cell<bool>,
-    /// An initiator has asked for that (`SWP` of the control mode page).
+    /// An initiator has enabled software write protection (`SWP` in the control mode page).
     protected: Cell<bool>,
-    /// Who has reserved it as a whole, in the old way.
+    /// The holder of a legacy RESERVE (6) reservation.
     reserved_by: RefCell<Option<Rc<NexusState>>>,
     reservations: RefCell<Arc<Reservations>>,
     registry: RefCell<Option<Rc<dyn ReservationRegistry>>>,
@@ -89,7 +90,7 @@ impl Unit {
         })
     }
 
-    /// The session of an initiator begins. Opens a session of `device`.
+    /// Creates the nexus for an initiator's new session, and opens a session on `device`.
     #[must_use]
     pub fn connect(self: &Rc<Self>, initiator: Initiator, device: Rc<dyn BlockDevice>) -> Nexus {
         let (port, table) = (self.identity.port, self.reservations());
@@ -98,8 +99,8 @@ impl Unit {
         Nexus::new(self.clone(), state, device)
     }
 
-    /// The ports of all nodes that serve the volume, this one's included. Initiators hear of it
-    /// when that changes.
+    /// Sets the ports of all nodes that serve the volume, including this one. A change raises a
+    /// unit attention.
     pub fn set_paths(&self, paths: Vec<Path>) {
         if *self.paths.borrow() != paths {
             *self.paths.borrow_mut() = paths;
@@ -107,8 +108,7 @@ impl Unit {
         }
     }
 
-    /// Who decides about persistent reservations. Until this is said, nobody does, and initiators that ask
-    /// for some are told to try again later.
+    /// Sets the authority for persistent reservations. Until then, their commands return BUSY.
     pub fn set_registry(&self, registry: Rc<dyn ReservationRegistry>) {
         *self.registry.borrow_mut() = Some(registry);
     }
@@ -117,8 +117,8 @@ impl Unit {
         self.registry.borrow().clone()
     }
 
-    /// The persistent reservations that are in force. On return nobody can begin with what they do not
-    /// allow, and who had begun with it has lost its session.
+    /// Installs the current persistent reservations. On return, no forbidden command can start, and
+    /// any nexus that lost access with requests in flight has had its session closed.
     pub fn set_reservations(&self, table: Arc<Reservations>) {
         let old = self.reservations.replace(table.clone());
         if *old != *table {
@@ -126,13 +126,13 @@ impl Unit {
         }
     }
 
-    /// What was last said of them.
+    /// Returns the most recently installed reservations.
     #[must_use]
     pub fn reservations(&self) -> Arc<Reservations> {
         self.reservations.borrow().clone()
     }
 
-    /// Whether other nodes serve the volume, too. They know nothing of what is only kept here.
+    /// Returns whether other nodes also serve the volume. They do not see this unit's local state.
     pub(super) fn has_other_paths(&self) -> bool {
         self.paths.borrow().len() > 1
     }
@@ -145,7 +145,7 @@ impl Unit {
         self.paths.borrow().clone()
     }
 
-    /// Tells every nexus, with its next command; all but one if it is given.
+    /// Queues a unit attention for every nexus except `but`.
     pub(super) fn raise_attention(&self, attention: Sense, but: Option<&Rc<NexusState>>) {
         for state in self.nexuses.borrow().iter() {
             if but.is_none_or(|but| !Rc::ptr_eq(state, but)) {
@@ -164,7 +164,7 @@ impl Unit {
             return Err(Sense::cdb(4));
         }
         let is_prevented = self.nexuses.borrow().iter().any(|state| state.prevents_removal.get());
-        // What other nodes serve cannot be taken out here.
+        // Ejecting here would not affect the other nodes that serve the volume.
         if is_prevented || !loads && self.has_other_paths() {
             return Err(Sense::REMOVAL_PREVENTED);
         }
@@ -196,7 +196,7 @@ impl Unit {
         }
     }
 
-    /// Everything is as after a start; `clearing` ends when no task is left.
+    /// Resets the unit and aborts the other nexuses' tasks. `clearing` completes when none is left.
     pub(super) fn reset(&self, by: &Rc<NexusState>, clearing: &Rc<PendingFunction>) {
         self.protected.set(false);
         *self.reserved_by.borrow_mut() = None;

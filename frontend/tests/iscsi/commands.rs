@@ -1,4 +1,4 @@
-//! Commands on their way: data asked for and unasked, order, aborts, digests.
+//! Tests of command handling: solicited and unsolicited data, ordering, aborts and digests.
 
 use crate::{
     initiator::{GOOD, Initiator, write_10},
@@ -38,7 +38,7 @@ fn serve_data(initiator: &mut Initiator, data: &[u8], piece: usize) -> crate::in
 }
 
 #[test]
-fn data_comes_in_every_way_that_can_be_agreed_on() {
+fn writes_work_in_every_negotiable_transfer_mode() {
     let server = Server::start();
     let data = bytes(100 << 10);
     for (digest, r2t, immediate, burst) in [
@@ -88,7 +88,7 @@ fn commands_begin_in_the_order_of_their_numbers() {
     let tags = [(); 3].map(|()| initiator.receive().header.task_tag());
     assert_eq!(tags, [first, second, third].map(|header| header.task_tag()));
     assert_eq!(server.log(), [("write", 0), ("write", 4096), ("write", 8192)]);
-    // Beyond the window, and what was there before, is not there.
+    // Duplicates and commands beyond the window are ignored.
     let last = initiator.receive_window();
     let beyond = first.with_u32(at::CMD_SN, last.plus(1).0);
     initiator.send(beyond, &[9; 512]);
@@ -98,33 +98,33 @@ fn commands_begin_in_the_order_of_their_numbers() {
 }
 
 #[test]
-fn as_many_commands_as_the_window_lets_in_are_answered() {
+fn a_full_window_of_commands_is_answered() {
     let server = Server::start();
     let mut initiator = Initiator::logged_in(&server, &[]);
     server.hold(true);
     let (next, last) = (initiator.cmd_sn, initiator.receive_window());
-    let room = last.since(next).unwrap() + 1;
-    for block in 0..room {
+    let window = last.since(next).unwrap() + 1;
+    for block in 0..window {
         let header = initiator.command(&write_10(block, 1), WRITE, 512);
         initiator.send(header, &[1; 512]);
     }
-    eventually("all writes", || server.log().len() == room as usize);
+    eventually("all writes", || server.log().len() == window as usize);
     server.hold(false);
     server.release_all();
     let mut opened = last;
-    for _ in 0..room {
+    for _ in 0..window {
         let unit = initiator.receive();
         assert_eq!(unit.status(), GOOD);
         opened = SerialNumber(unit.header.u32(at::MAX_CMD_SN));
     }
-    assert_eq!(opened.since(last), Some(room));
+    assert_eq!(opened.since(last), Some(window));
 }
 
 #[test]
 fn an_aborted_command_has_no_answer() {
     let server = Server::start();
     let mut initiator = Initiator::logged_in(&server, &[]);
-    // One that waits for its data, one that has not come, and one that there never was.
+    // Abort a task that waits for data, one that has not arrived, and one that never existed.
     let waits = initiator.command(&write_10(0, 8), WRITE, 4096);
     initiator.send(waits, &[]);
     assert_eq!(initiator.receive().header.opcode(), response::READY_TO_TRANSFER);
@@ -145,7 +145,7 @@ fn an_aborted_command_has_no_answer() {
 }
 
 #[test]
-fn a_reset_is_answered_when_nothing_is_left() {
+fn a_reset_waits_for_commands_in_flight() {
     let server = Server::start();
     let mut initiator = Initiator::logged_in(&server, &[]);
     server.hold(true);
@@ -164,7 +164,7 @@ fn a_reset_is_answered_when_nothing_is_left() {
 }
 
 #[test]
-fn data_that_was_changed_on_its_way_ends_its_command() {
+fn a_data_digest_error_fails_the_command() {
     let server = Server::start();
     let keys = [("HeaderDigest", "CRC32C"), ("DataDigest", "CRC32C"), ("ImmediateData", "No")];
     let mut initiator = Initiator::logged_in(&server, &keys);
@@ -184,7 +184,7 @@ fn data_that_was_changed_on_its_way_ends_its_command() {
     // PROTOCOL SERVICE CRC ERROR.
     assert_eq!(initiator.receive().status(), (2, Some([0x0b, 0x47, 0x05])));
     assert_eq!(initiator.read(0, 1), [0; 512]);
-    // A header that cannot be trusted is the end.
+    // A header digest error ends the session.
     unit[4] ^= 1;
     initiator.send_bytes(&unit);
     assert!(matches!(server.ends(1)[0], SessionEnd::Violation(_)));
@@ -212,13 +212,13 @@ fn pings_come_back_and_a_logout_ends_the_session() {
 }
 
 #[test]
-fn who_stays_when_the_server_stops_is_asked_to_go() {
+fn a_stopping_server_requests_logout_and_then_drops_sessions() {
     let server = Server::start();
     let mut initiator = Initiator::logged_in(&server, &[]);
     let mut stays = Initiator::connect(&server);
     stays.isid[5] = 1;
     stays.log_in(&[]);
-    server.on_shard(|_, door| door.connections.stop());
+    server.on_shard(|_, context| context.connections.stop());
     for one in [&mut initiator, &mut stays] {
         let event = one.receive();
         assert_eq!((event.header.opcode(), event.header.u8(36)), (response::ASYNC, 1));
@@ -239,17 +239,17 @@ fn another_device_takes_over_while_initiators_stay() {
     let server = Server::start();
     let mut initiator = Initiator::logged_in(&server, &[]);
     initiator.ask(&write_10(0, 1), Some(&[1; 512]));
-    server.on_shard(|_, door| door.connections.pause());
+    server.on_shard(|_, context| context.connections.pause());
     let write = initiator.command(&write_10(8, 1), WRITE, 512);
     initiator.send(write, &[2; 512]);
     let ping = initiator.at_once(request::NOP_OUT, 0);
     initiator.send(ping, &[]);
     assert_eq!(initiator.receive().header.opcode(), response::NOP_IN, "it is heard meanwhile");
     assert_eq!(server.log(), [("write", 0)]);
-    // The old one ends its sessions.
-    server.on_shard(|device, door| {
+    // The old device closes its sessions.
+    server.on_shard(|device, context| {
         device.sessions.borrow().iter().for_each(|session| session.close());
-        door.connections.resume_with(device.clone());
+        context.connections.resume_with(device.clone());
     });
     assert_eq!(initiator.receive().status(), GOOD);
     assert_eq!(server.log(), [("write", 0), ("write", 4096)]);

@@ -1,4 +1,4 @@
-//! An initiator that says exactly what a test wants.
+//! An initiator that gives tests control over every PDU.
 
 use crate::server::{MAX_WAIT, Server, TARGET};
 use holdfast_frontend::iscsi::{
@@ -12,7 +12,7 @@ use std::{
     net::TcpStream,
 };
 
-/// A unit of the target.
+/// A PDU received from the target.
 #[derive(Debug)]
 pub struct Unit {
     pub header: PduHeader,
@@ -45,7 +45,7 @@ pub struct Initiator {
 }
 
 pub const GOOD: (u8, Option<[u8; 3]>) = (0, None);
-/// The first of a login.
+/// The login flags for each stage transition.
 pub const SECURITY_TO_OPERATIONAL: u8 = 0x81;
 pub const OPERATIONAL_TO_FULL: u8 = 0x87;
 
@@ -58,7 +58,7 @@ impl Initiator {
         Self { stream, cmd_sn: SerialNumber(u32::MAX - 1), task: 100, digests: false, isid }
     }
 
-    /// With a session, and past the unit attention that it begins with.
+    /// Connects, logs in and consumes the initial unit attention.
     pub fn logged_in(server: &Server, keys: &[(&str, &str)]) -> Self {
         let mut initiator = Self::connect(server);
         let answer = initiator.log_in(keys);
@@ -126,7 +126,7 @@ impl Initiator {
         Unit { header, data }
     }
 
-    /// Nothing comes for a moment.
+    /// Asserts that nothing arrives for 100 ms.
     pub fn hears_nothing(&mut self) {
         self.stream.set_read_timeout(Some(std::time::Duration::from_millis(100))).unwrap();
         let kind = self.stream.read(&mut [0]).map_err(|error| error.kind());
@@ -134,14 +134,14 @@ impl Initiator {
         self.stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
     }
 
-    /// The target has closed the connection, maybe after some last words.
+    /// Discards input until the target closes the connection, or the read fails.
     pub fn is_closed(&mut self) {
         let mut rest = Vec::new();
-        // A reset does as well.
+        // A connection reset also counts as closed.
         let _ = self.stream.read_to_end(&mut rest);
     }
 
-    /// A command with the next number: its header before it is sent.
+    /// Builds the header of a command with the next `CmdSN`, without sending it.
     pub fn command(&mut self, cdb: &[u8], flags: u8, expected: usize) -> PduHeader {
         self.task += 1;
         let header = PduHeader::new(request::COMMAND, flags)
@@ -153,7 +153,7 @@ impl Initiator {
         header
     }
 
-    /// Sends a command, with data to write if there is some; the first answer.
+    /// Sends a command with optional immediate data, and returns the first response PDU.
     pub fn ask(&mut self, cdb: &[u8], write: Option<&[u8]>) -> Unit {
         let (flags, data) = match write {
             Some(data) => (flag::FINAL | flag::WRITE, data),
@@ -181,7 +181,7 @@ impl Initiator {
         }
     }
 
-    /// Data for a request for some, or unasked.
+    /// Sends a solicited or unsolicited Data-Out PDU.
     pub fn data_out(&mut self, task: u32, tag: u32, number: u32, at: u32, data: &[u8], last: bool) {
         let header = PduHeader::new(request::DATA_OUT, if last { flag::FINAL } else { 0 })
             .with_u32(at::TASK_TAG, task)
@@ -191,14 +191,14 @@ impl Initiator {
         self.send(header, data);
     }
 
-    /// The last number that a command may have now.
+    /// Pings the target and returns its current `MaxCmdSN`.
     pub fn receive_window(&mut self) -> SerialNumber {
         let ping = self.at_once(request::NOP_OUT, 0);
         self.send(ping, &[]);
         SerialNumber(self.receive().header.u32(at::MAX_CMD_SN))
     }
 
-    /// A request that is to be carried out at once.
+    /// Builds the header of an immediate request.
     pub fn at_once(&mut self, opcode: u8, flags: u8) -> PduHeader {
         self.task += 1;
         PduHeader::new(opcode | 0x40, flag::FINAL | flags)

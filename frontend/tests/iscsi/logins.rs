@@ -1,4 +1,4 @@
-//! Who gets a session, and on what terms.
+//! Tests of login, authentication and parameter negotiation.
 
 use crate::{
     initiator::{Initiator, OPERATIONAL_TO_FULL, SECURITY_TO_OPERATIONAL},
@@ -45,7 +45,7 @@ fn a_login_in_two_stages_agrees_on_all_keys() {
 }
 
 #[test]
-fn a_login_that_cannot_be_is_told_why() {
+fn invalid_logins_get_the_matching_status() {
     let server = Server::start();
     let cases: [(u8, Keys<'_>, u16); 9] = [
         (OPERATIONAL_TO_FULL, &[IT], 0x0207),
@@ -67,7 +67,7 @@ fn a_login_that_cannot_be_is_told_why() {
 }
 
 #[test]
-fn who_asks_for_a_volume_of_another_node_is_sent_there() {
+fn a_login_to_another_nodes_volume_is_redirected() {
     let server = Server::start();
     let mut initiator = Initiator::connect(&server);
     let answer = initiator.say_login(OPERATIONAL_TO_FULL, &[ME, ("TargetName", "iqn.x:elsewhere")]);
@@ -78,12 +78,12 @@ fn who_asks_for_a_volume_of_another_node_is_sent_there() {
 }
 
 #[test]
-fn with_secrets_nobody_gets_in_without() {
+fn authentication_is_mandatory_when_secrets_are_configured() {
     let server = Server::with(Some("initiator app secretsecret1"));
     assert_eq!(status(&server, OPERATIONAL_TO_FULL, &[ME, IT]), 0x0201);
     let keys = [ME, IT, ("AuthMethod", "None")];
     assert_eq!(status(&server, SECURITY_TO_OPERATIONAL, &keys), 0x0201);
-    // Neither does who claims to be past that stage.
+    // An initiator that skips the rest of the security stage is refused too.
     let mut initiator = Initiator::connect(&server);
     let keys = [ME, IT, ("AuthMethod", "CHAP")];
     let answer = initiator.say_login(SECURITY_TO_OPERATIONAL, &keys);
@@ -113,7 +113,7 @@ fn a_discovery_session_lists_all_targets() {
 }
 
 #[test]
-fn who_logs_in_again_takes_the_place_of_its_old_session() {
+fn a_new_login_replaces_the_old_session() {
     let server = Server::start();
     let mut old = Initiator::logged_in(&server, &[]);
     server.hold(true);
@@ -123,7 +123,7 @@ fn who_logs_in_again_takes_the_place_of_its_old_session() {
     let mut new = Initiator::logged_in(&server, &[]);
     assert_eq!(server.ends(1), [SessionEnd::Replaced]);
     old.is_closed();
-    // What the old one had under way has no effect any more.
+    // The old session's write in flight no longer takes effect.
     server.hold(false);
     server.release_all();
     assert_eq!(new.read(0, 1), [0; 512]);
@@ -134,7 +134,7 @@ fn who_logs_in_again_takes_the_place_of_its_old_session() {
 }
 
 #[test]
-fn garbage_costs_its_own_connection_only() {
+fn garbage_affects_only_its_own_connection() {
     let server = Server::start();
     let mut good = Initiator::logged_in(&server, &[]);
     for seed in 0..200_u32 {

@@ -1,5 +1,4 @@
-//! The iSCSI frontend from outside: a target in front of a device in memory, driven by
-//! an initiator that says exactly what a test wants.
+//! Integration tests of the iSCSI frontend, with an in-memory device and a scripted initiator.
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, missing_docs)]
 
 mod commands;

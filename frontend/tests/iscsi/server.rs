@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::{net::TcpListener, runtime, sync::mpsc, task::LocalSet};
 
-/// No step of a test takes longer.
+/// The timeout for each step of a test.
 pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
 pub const SIZE: u64 = 256 << 20;
@@ -49,7 +49,7 @@ pub fn export() -> Export {
     Export { name: "demo".into(), description: String::new(), geometry: geometry() }
 }
 
-/// One target, for everybody or for those who know a secret.
+/// A directory that serves one target, optionally with CHAP.
 pub struct One {
     pub portals: Vec<Portal>,
     pub secrets: Option<&'static str>,
@@ -145,7 +145,7 @@ impl Server {
         job: impl FnOnce(&Rc<MemoryDevice>, &TargetContext) -> R + Send + 'static,
     ) -> R {
         let (tell, told) = sync_channel(1);
-        let job: Job = Box::new(move |device, door| tell.send(job(device, door)).unwrap());
+        let job: Job = Box::new(move |device, context| tell.send(job(device, context)).unwrap());
         assert!(self.events.send(Event::Job(job)).is_ok());
         match told.recv_timeout(MAX_WAIT) {
             Ok(result) => result,
@@ -166,13 +166,13 @@ impl Server {
         self.on_shard(|device, _| device.log.borrow().clone())
     }
 
-    /// Waits until `count` sessions have ended; how, in order.
+    /// Waits until `count` sessions have ended, and returns their reasons in order.
     pub fn ends(&self, count: usize) -> Vec<SessionEnd> {
         eventually("the ends", || self.ends.lock().unwrap().len() >= count);
         self.ends.lock().unwrap().clone()
     }
 
-    /// Waits for a login that came to no session.
+    /// Waits for a login that ended without a session.
     pub fn refusal(&self) -> LoginEnd {
         eventually("a failed login", || !self.refusals.lock().unwrap().is_empty());
         self.refusals.lock().unwrap().remove(0)
@@ -204,7 +204,7 @@ fn shard(mut queue: mpsc::UnboundedReceiver<Event>, ends: Arc<Mutex<Vec<SessionE
             port: 7,
             removable: false,
         };
-        let door = TargetContext {
+        let context = TargetContext {
             unit: Unit::new(identity, pool.clone()),
             device: device.clone() as Rc<dyn BlockDevice>,
             connections: Connections::new(),
@@ -214,13 +214,13 @@ fn shard(mut queue: mpsc::UnboundedReceiver<Event>, ends: Arc<Mutex<Vec<SessionE
             match event {
                 Event::Client(detached, negotiated) => {
                     let stream = detached.attach().unwrap();
-                    let (door, pool, ends) = (door.clone(), pool.clone(), ends.clone());
+                    let (context, pool, ends) = (context.clone(), pool.clone(), ends.clone());
                     tokio::task::spawn_local(async move {
-                        let end = serve(stream, *negotiated, &door, pool).await;
+                        let end = serve(stream, *negotiated, &context, pool).await;
                         ends.lock().unwrap().push(end);
                     });
                 }
-                Event::Job(job) => job(&device, &door),
+                Event::Job(job) => job(&device, &context),
                 Event::Stop => break,
             }
         }

@@ -1,11 +1,11 @@
-//! Connections go on with another device, and clients do not notice.
+//! Tests that switching devices is transparent to connected clients.
 
 use crate::{client::*, device::MemoryDevice, server::*};
 use holdfast_frontend::nbd::ConnectionEnd;
 use holdfast_io::BufPool;
 use std::{rc::Rc, time::Duration};
 
-/// Pauses the connections, and hands them to an empty device as soon as they rest.
+/// Pauses the connections, and resumes them on an empty device once they have quiesced.
 fn change(server: &Server) {
     server.on_shard(|_, connections| {
         connections.pause();
@@ -18,14 +18,14 @@ fn change(server: &Server) {
 }
 
 #[test]
-fn what_is_under_way_is_answered_by_the_old_device_and_the_rest_by_the_new_one() {
+fn the_old_device_finishes_requests_in_flight_and_the_new_one_gets_the_rest() {
     for tcp in [false, true] {
         let server = Server::start();
         let mut clients = [0, 1].map(|_| server.open(Mode::Structured, tcp));
         server.hold(true);
         let first = clients.each_mut().map(|one| one.begin_write(0, 0, &pattern(1, 4096)));
         server.settles_at(2);
-        // Half a request is kept, too.
+        // A partially received request survives the switch too.
         let second = pattern(2, 64 << 10);
         let (cookie, header) = clients[0].request(WRITE, 0, 4096, 64 << 10);
         clients[0].send(&header);

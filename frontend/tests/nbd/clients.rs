@@ -7,7 +7,7 @@ use crate::{
 };
 use std::process::Command;
 
-/// Runs a program to its end; what it printed. It must succeed.
+/// Runs a program, asserts that it succeeds, and returns its standard output.
 pub fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new("timeout")
         .arg("60")
@@ -21,8 +21,8 @@ pub fn run(program: &str, args: &[&str]) -> String {
     out
 }
 
-/// A script with `h` connected to the server. libnbd's own checks are off: the
-/// server is to answer what it would not send.
+/// Runs a Python script with `h` connected to the server. Strict mode is off, so that libnbd also
+/// sends invalid requests.
 pub fn nbdsh(uri: &str, setup: &str, script: &str) -> String {
     let connect = format!(
         "import nbd, errno\n\
@@ -284,7 +284,7 @@ fn qemu_reads_writes_maps_and_compares() {
         );
         assert!(!io.contains("error") && !io.contains("failed"), "{io}");
         let map = run("qemu-img", &["map", "--output=json", "-f", "raw", &uri]);
-        // The hole before 1 MiB, what was discarded, and what was unmapped are one.
+        // The hole before 1 MiB, the discarded range and the unmapped range form one extent.
         assert!(map.contains("\"start\": 65536, \"length\": 2097152"), "{map}");
         // Zeroes that may not be unmapped are allocated.
         assert!(map.contains("\"start\": 2162688, \"length\": 2031616"), "{map}");

@@ -101,7 +101,7 @@ fn commands_of_no_length_succeed() {
 }
 
 #[test]
-fn holes_come_as_such_unless_forbidden() {
+fn reads_return_hole_chunks_unless_df_is_set() {
     for mode in [Mode::Structured, Mode::Extended] {
         let server = Server::start();
         let mut client = server.open(mode, false);
@@ -147,8 +147,7 @@ fn block_status_needs_a_selected_context() {
     assert_eq!(simple.call(FLUSH, 0, 0, 0).error, 0);
 }
 
-/// Each error is answered, what belongs to the request is consumed, and the next
-/// request is understood.
+/// Each invalid request gets an error reply, its payload is drained, and the next request works.
 #[test]
 fn errors_leave_the_connection_usable() {
     everywhere(|server, client, mode| {
@@ -200,7 +199,7 @@ fn errors_leave_the_connection_usable() {
 }
 
 #[test]
-fn extended_payloads_that_nobody_asked_for_are_consumed() {
+fn unexpected_extended_payloads_are_drained() {
     let server = Server::start();
     let mut client = server.open(Mode::Extended, false);
     for (command, len) in [(READ, 512), (FLUSH, 12), (BLOCK_STATUS, 12), (CACHE, 1 << 20), (99, 5)]
@@ -248,7 +247,7 @@ fn blocks_of_4096_are_enforced() {
 }
 
 #[test]
-fn failures_of_the_device_have_their_numbers() {
+fn device_errors_map_to_nbd_error_codes() {
     everywhere(|server, client, _| {
         for (failure, error) in [
             (BlockError::Invalid, EINVAL),

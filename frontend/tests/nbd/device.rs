@@ -1,5 +1,4 @@
-//! A block device in memory that can hold requests back, fail them, and says
-//! what it was given.
+//! An in-memory block device that logs requests, and can hold or fail them.
 
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Extent, Geometry, Op, Payload, Reply, Request, Segments,
@@ -22,7 +21,7 @@ pub struct MemoryDevice {
     held: RefCell<VecDeque<(Rc<Session>, Request)>>,
     /// Requests are kept until `release`.
     pub hold: Cell<bool>,
-    /// Every request fails like this.
+    /// If set, every request fails with this error.
     pub fail: Cell<Option<BlockError>>,
     /// What was submitted, in order: kind and offset.
     pub log: RefCell<Vec<(&'static str, u64)>>,

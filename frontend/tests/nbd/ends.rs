@@ -1,4 +1,4 @@
-//! How connections end, and what becomes of what was under way.
+//! Tests of how connections end, and of what happens to their requests in flight.
 
 use crate::{client::*, server::*};
 use holdfast_frontend::nbd::{
@@ -13,7 +13,7 @@ use std::{
 };
 
 #[test]
-fn disconnecting_waits_for_what_is_under_way() {
+fn disconnect_waits_for_requests_in_flight() {
     for tcp in [false, true] {
         let server = Server::start();
         let mut client = server.open(Mode::Structured, tcp);
@@ -21,7 +21,7 @@ fn disconnecting_waits_for_what_is_under_way() {
         let write = client.begin_write(0, 0, &pattern(1, 4096));
         let read = client.begin(READ, 0, 4096, 4096);
         client.begin(DISC, 0, 0, 0);
-        // Whatever comes behind it is not looked at.
+        // Requests after the disconnect are ignored.
         client.begin(TRIM, 0, 0, 4096);
         server.settles_at(2);
         server.release_all();
@@ -34,7 +34,7 @@ fn disconnecting_waits_for_what_is_under_way() {
 }
 
 #[test]
-fn disconnecting_and_going_away_still_carries_out_what_was_asked() {
+fn requests_before_a_disconnect_execute_after_the_socket_closes() {
     for tcp in [false, true] {
         let server = Server::start();
         let mut client = server.open(Mode::Structured, tcp);
@@ -62,7 +62,7 @@ fn a_client_that_closes_its_side_gets_its_replies() {
         let mut client = server.open(Mode::Structured, tcp);
         server.hold(true);
         let write = client.begin_write(0, 0, &pattern(1, 4096));
-        // A request that is not whole counts for nothing.
+        // An incomplete request is discarded.
         let half = client.request(WRITE, 0, 0, 1 << 20).1;
         client.send(&half);
         client.close_half();
@@ -144,13 +144,13 @@ fn stopping_answers_what_was_read_and_closes() {
     assert_eq!(server.ends(2), [ConnectionEnd::Stopped, ConnectionEnd::Stopped]);
     eventually("idleness", || all_gone.load(Ordering::SeqCst));
     assert!(server.on_shard(|_, connections| connections.is_empty()));
-    // One that comes later is turned away at once.
+    // A later connection is closed immediately.
     let mut late = server.open(Mode::Simple, false);
     assert!(late.is_closed());
 }
 
 #[test]
-fn what_cannot_be_followed_ends_the_connection() {
+fn an_unparsable_stream_ends_the_connection() {
     for mode in MODES {
         let server = Server::start();
         let mut client = server.open(mode, false);
@@ -164,7 +164,7 @@ fn what_cannot_be_followed_ends_the_connection() {
 }
 
 #[test]
-fn handshakes_end_in_time_and_in_order() {
+fn failed_handshakes_report_why_they_ended() {
     let hasty = HandshakeLimits { handshake_timeout: Duration::from_millis(50), options_max: 3 };
     let server = Server::with(geometry(), hasty);
     let mut client = server.connect(false);
@@ -201,9 +201,8 @@ fn handshakes_end_in_time_and_in_order() {
     assert!(matches!(server.refusal(), HandshakeEnd::UnknownExport(_)));
 }
 
-/// A client fills a connection until the server reads no more, vanishes, and
-/// writes something newer over another connection. What lay in the old socket,
-/// and what was not sequenced, must not come after.
+/// A client fills a connection until backpressure applies, drops it, and writes newer data on
+/// another one. The old connection's unread and unsequenced writes must not overwrite that data.
 fn late_writes(new_has_written: bool) {
     let server = Server::start();
     let mut new = server.open(Mode::Structured, true);
@@ -219,7 +218,8 @@ fn late_writes(new_has_written: bool) {
     server.settles_at(before + IN_FLIGHT_REQUESTS_MAX);
     drop(old);
     if new_has_written {
-        // Only an event tells of the old socket now.
+        // After a connection's first write, only a readiness event reveals the old socket's
+        // hang-up.
         std::thread::sleep(Duration::from_millis(100));
     }
     let newer = new.begin_write(0, 0, &pattern(8, 512));
@@ -232,12 +232,12 @@ fn late_writes(new_has_written: bool) {
 }
 
 #[test]
-fn a_connections_first_write_comes_after_no_older_one() {
+fn a_first_write_fences_abandoned_connections() {
     late_writes(false);
 }
 
 #[test]
-fn a_later_write_comes_after_none_of_a_connection_that_hung_up() {
+fn a_later_write_fences_connections_that_hung_up() {
     late_writes(true);
 }
 
@@ -248,7 +248,7 @@ fn other_connections_are_left_alone_by_writes() {
     let mut leaving = server.open(Mode::Structured, true);
     server.hold(true);
     let kept = first.begin_write(0, 0, &pattern(1, 512));
-    // Said goodbye: its writes count although it has closed.
+    // This client disconnects cleanly, so its writes still execute after it has closed.
     leaving.begin_write(0, 4096, &pattern(2, 512));
     leaving.begin(DISC, 0, 0, 0);
     server.settles_at(2);

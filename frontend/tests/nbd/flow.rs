@@ -1,4 +1,4 @@
-//! Many requests at once, in any portions, and clients that do not keep up.
+//! Tests of pipelining, fragmented input and backpressure from slow clients.
 
 use crate::{client::*, server::*};
 use holdfast_frontend::nbd::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX, PAYLOAD_BYTES_MAX};
@@ -73,7 +73,7 @@ fn a_conversation_in_random_portions() {
                 }
             }
             client.step = if batch % 2 == 0 { usize::MAX } else { rng.random_range(1000..50_000) };
-            // Replies are taken at the same time, or the two would wait for each other.
+            // Read replies while sending, or client and server would deadlock.
             let mut at = 0;
             let mut answers = expected.into_iter();
             while at < bytes.len() {
@@ -119,9 +119,10 @@ fn the_number_of_requests_under_way_is_bounded() {
     }
 }
 
-/// What came while the bound was met waits in the socket, and nothing new tells of it.
+/// Requests that arrive during backpressure wait in the socket, and no new readiness event
+/// announces them.
 #[test]
-fn requests_that_came_at_the_bound_are_read_later() {
+fn requests_that_arrive_during_backpressure_are_read_later() {
     const LATE: usize = 40;
     for tcp in [false, true] {
         let server = Server::start();
@@ -134,7 +135,7 @@ fn requests_that_came_at_the_bound_are_read_later() {
         client.send(&first);
         server.settles_at(IN_FLIGHT_REQUESTS_MAX);
         client.send(&late);
-        // The server hears of them, and must not read them yet.
+        // The server sees the readiness event, but must not read the requests yet.
         server.settles_at(IN_FLIGHT_REQUESTS_MAX);
         server.hold(false);
         server.release_all();
@@ -166,7 +167,7 @@ fn the_bytes_under_way_are_bounded_and_one_request_may_take_them_all() {
 fn refused_requests_are_bounded_too() {
     let server = Server::start();
     let mut client = server.open(Mode::Extended, false);
-    // A client that asks for errors for ever and reads none of them is stopped.
+    // A client that keeps sending invalid requests without reading the errors gets backpressure.
     let request = client.header(99, 0, 7, 0, 0);
     let bytes = request.repeat((64 << 20) / request.len());
     let sent = client.send_until_full(&bytes);
@@ -196,7 +197,7 @@ fn a_client_that_takes_no_replies_holds_up_nobody_else() {
         }
         assert!(started.elapsed() < Duration::from_secs(10));
         assert!(server.log().iter().filter(|entry| entry == &&("read", 0)).count() < 30);
-        // And when it does take them, they are all there.
+        // All replies are intact when the slow client finally reads them.
         for _ in 0..30 {
             assert!(slow.any_reply().1.data == pattern(1, 4 << 20));
         }

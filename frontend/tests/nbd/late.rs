@@ -1,5 +1,5 @@
-//! Late writes, by the transmission alone: what an older connection's client left behind must
-//! not take effect behind a newer connection's writes.
+//! Tests of late writes, without sockets. Writes on an abandoned connection must not take effect
+//! after those of a newer connection.
 
 use crate::{device::MemoryDevice, server::geometry};
 use holdfast_block::{BlockError, PeerProbe};
@@ -26,7 +26,7 @@ impl PeerProbe for Far {
     }
 }
 
-/// The oldest handshake there is, and the shortest.
+/// Performs the minimal handshake, with `NBD_OPT_EXPORT_NAME`.
 fn shake_hands() -> Negotiated {
     let mut negotiation = Negotiation::new(1);
     negotiation.received(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x03one");
@@ -81,7 +81,7 @@ fn receive(transmission: &mut Transmission, bytes: &[u8]) {
 }
 
 #[test]
-fn one_that_waited_and_was_given_up_comes_after_no_newer_ones_write() {
+fn an_abandoned_connection_is_fenced_if_it_joins_after_a_newer_write() {
     for hangup in [Hangup::Half, Hangup::Full] {
         let clients = Clients::new();
         // Both waited for the volume to be served; the newer one is let in first.
@@ -95,11 +95,11 @@ fn one_that_waited_and_was_given_up_comes_after_no_newer_ones_write() {
 }
 
 #[test]
-fn one_that_waited_is_served_if_its_client_is_there_or_nobody_newer_wrote() {
+fn a_delayed_connection_is_served_if_it_is_alive_or_no_newer_one_wrote() {
     let clients = Clients::new();
     let (first, older, newer) = (shake_hands(), shake_hands(), shake_hands());
     let mut newer = clients.join(&newer, Hangup::No);
-    // An older connection's write is no reason: what hung up here came after it.
+    // A write on `first` does not fence `older`, which connected after it.
     let mut first = clients.join(&first, Hangup::No);
     write(&mut first);
     let mut left = clients.join(&older, Hangup::Half);
@@ -113,7 +113,7 @@ fn one_that_waited_is_served_if_its_client_is_there_or_nobody_newer_wrote() {
 }
 
 #[test]
-fn also_when_the_newer_one_is_gone_by_now() {
+fn an_abandoned_connection_is_fenced_even_after_the_newer_writer_closed() {
     let clients = Clients::new();
     let (older, newer) = (shake_hands(), shake_hands());
     let mut newer = clients.join(&newer, Hangup::No);

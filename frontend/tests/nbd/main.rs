@@ -1,5 +1,5 @@
-//! The NBD frontend from outside: a server over unix and TCP sockets in front of
-//! a device in memory, driven by raw bytes and by the clients that people use.
+//! Integration tests of the NBD frontend over Unix and TCP sockets, with an in-memory device. They
+//! use raw requests as well as real clients.
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, missing_docs)]
 
 mod another;

@@ -36,7 +36,7 @@ use tokio::{
     task::LocalSet,
 };
 
-/// No step of a test takes longer.
+/// The timeout for each step of a test.
 pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
 pub const SIZE: u64 = 256 << 20;
@@ -182,7 +182,7 @@ impl Server {
         assert_eq!(self.log().len(), count);
     }
 
-    /// Waits until `count` transmissions have ended; how, in order.
+    /// Waits until `count` connections have ended, and returns their reasons in order.
     pub fn ends(&self, count: usize) -> Vec<ConnectionEnd> {
         eventually("the ends", || self.ends.lock().unwrap().len() >= count);
         self.ends.lock().unwrap().clone()

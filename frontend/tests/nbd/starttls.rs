@@ -1,4 +1,4 @@
-//! The rules of STARTTLS and of permits, option by option.
+//! Tests of the STARTTLS rules and access checks for each option.
 
 use crate::server::geometry;
 use holdfast_frontend::{
@@ -56,7 +56,7 @@ impl Talk {
 }
 
 #[test]
-fn where_tls_is_required_nothing_is_told_before_it() {
+fn required_tls_refuses_options_before_starttls() {
     let mut talk = Talk::new(Tls::Required);
     for option in (LIST..20).filter(|option| *option != STARTTLS) {
         for data in [&[], DEMO, &[0; 70_000]] {
@@ -83,7 +83,7 @@ fn a_client_without_fixed_newstyle_gets_no_tls_and_no_way_around_it() {
 }
 
 #[test]
-fn what_was_agreed_in_the_clear_is_forgotten() {
+fn starttls_discards_options_negotiated_in_plaintext() {
     let mut talk = Talk::new(Tls::Offered);
     assert_eq!(talk.ask(EXTENDED_HEADERS, &[]), reply::ACK);
     let query = b"\0\0\0\x04demo\0\0\0\x01\0\0\0\x0fbase:allocation";

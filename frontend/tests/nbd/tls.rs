@@ -16,11 +16,11 @@ use rustls::{
 use std::{fs, process::Command, sync::Arc};
 use tempfile::{TempDir, tempdir};
 
-/// What a server that requires TLS goes by.
+/// The settings of a server that requires TLS.
 #[derive(Clone)]
 pub struct Guard {
     pub config: Arc<ServerConfig>,
-    /// Who shows this may only read.
+    /// The certificate of the read-only client.
     pub reader: CertificateDer<'static>,
 }
 
@@ -90,7 +90,7 @@ assert h.pread(32 << 20, 4096) == b'y' * (32 << 20)";
     assert_eq!(server.ends(2), [ConnectionEnd::Disconnected, ConnectionEnd::Disconnected]);
 }
 
-/// With 1.2 it asks GnuTLS for what nbd-client asks for.
+/// With TLS 1.2, QEMU requests the same from GnuTLS as nbd-client does.
 #[test]
 fn qemu_speaks_both_versions() {
     for version in ["1.3", "1.2"] {

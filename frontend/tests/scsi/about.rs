@@ -1,4 +1,4 @@
-//! What the unit says about itself, and mode pages.
+//! Tests of INQUIRY, capacity and opcode reports, and mode pages.
 
 use crate::initiator::{BLOCK, BLOCKS, Host, bytes, code};
 use holdfast_frontend::scsi::{ExpectedTransfer, Status};
@@ -42,17 +42,17 @@ fn a_volume_has_the_same_designators_everywhere() {
 }
 
 #[test]
-fn the_capacity_is_in_blocks_and_a_change_is_told() {
+fn both_read_capacity_commands_report_the_size_in_blocks() {
     let mut host = Host::ready();
     let long = host.ask(&[0x9e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 32, 0, 0]);
     assert_eq!(long[..8], (BLOCKS - 1).to_be_bytes());
-    // Eight to a block of the store; thin; zeroes where nothing is.
+    // Eight logical blocks per physical block, thin provisioning, and unmapped blocks read as zero.
     assert_eq!((long[11], long[13], long[14]), (0, 3, 0xc0));
     let short = host.ask(&[0x25, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!((&short[..4], &short[4..]), (&long[4..8], &(BLOCK as u32).to_be_bytes()[..]));
 }
 
-/// The bytes of an answer to REPORT SUPPORTED OPERATION CODES.
+/// Builds the CDB of a REPORT SUPPORTED OPERATION CODES.
 fn opcodes(options: u8, opcode: u8, action: u8) -> [u8; 12] {
     [0xa3, 0x0c, options, opcode, 0, action, 0, 0, 0xff, 0xff, 0, 0]
 }
@@ -72,7 +72,7 @@ fn every_command_that_is_reported_is_known_and_described() {
         assert_eq!(code(&refused), (0x24, 0), "{opcode:x}");
         assert_eq!(refused.sense.unwrap().to_bytes()[15..], [0xc0, 0, 2]);
 
-        // It is carried out, or refused for another reason than that nobody knows it.
+        // The command may fail, but not as an invalid opcode.
         let mut cdb = vec![0; usize::from(known[7])];
         (cdb[0], cdb[1]) = (opcode, action);
         let answer = host.command(&cdb, ExpectedTransfer::Out(0), &[]);

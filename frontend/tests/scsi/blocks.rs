@@ -6,14 +6,14 @@ use holdfast_frontend::scsi::{ExpectedTransfer, Residual, Status};
 
 const LAST: u32 = BLOCKS as u32 - 1;
 
-/// A command of ten bytes for these blocks.
+/// Builds a 10-byte CDB.
 fn ten(opcode: u8, flags: u8, lba: u32, count: u16) -> [u8; 10] {
     let [a, b, c, d] = lba.to_be_bytes();
     let [high, low] = count.to_be_bytes();
     [opcode, flags, a, b, c, d, 0, high, low, 0]
 }
 
-/// One of sixteen.
+/// Builds a 16-byte CDB.
 fn sixteen(opcode: u8, flags: u8, lba: u64, count: u32) -> [u8; 16] {
     let mut cdb = [0; 16];
     (cdb[0], cdb[1]) = (opcode, flags);
@@ -56,13 +56,13 @@ fn every_form_of_read_and_write_means_the_same_blocks() {
             assert_eq!(bytes(&answer), [fill; 2 * BLOCK]);
         }
     }
-    // Six bytes count up to 256.
+    // In READ (6), a length of zero means 256 blocks.
     let answer = host.command(&[0x08, 0, 0, 0, 0, 0], ExpectedTransfer::In(1 << 20), &[]);
     assert_eq!(bytes(&answer).len(), 256 * BLOCK);
 }
 
 #[test]
-fn blocks_beyond_the_end_are_refused_also_if_there_are_none() {
+fn ranges_beyond_the_end_are_refused_even_if_empty() {
     let mut host = Host::ready();
     for opcode in [0x28, 0x2a, 0x2e, 0x2f, 0x34, 0x35, 0x41] {
         for (lba, count) in [(LAST, 2), (LAST + 2, 0), (u32::MAX, 0), (u32::MAX, 1)] {
@@ -77,7 +77,7 @@ fn blocks_beyond_the_end_are_refused_also_if_there_are_none() {
 }
 
 #[test]
-fn residuals_are_told_and_only_whole_blocks_are_written() {
+fn residuals_are_reported_and_only_whole_blocks_are_written() {
     let mut host = Host::ready();
     host.write(4, &[1; 3 * BLOCK]);
     let answer = host.command(&ten(0x28, 0, 4, 3), ExpectedTransfer::In(10 * BLOCK as u32), &[]);
@@ -85,7 +85,7 @@ fn residuals_are_told_and_only_whole_blocks_are_written() {
     let answer = host.command(&ten(0x28, 0, 4, 3), ExpectedTransfer::In(100), &[]);
     assert_eq!(answer.residual, Residual::Overflow(3 * BLOCK as u32 - 100));
     assert_eq!(bytes(&answer), [1; 100]);
-    // The initiator has one block for two, or two for one, or a part of one, or nothing.
+    // The initiator offers too few blocks, too many, a partial block, or no data.
     for (has, count, written, residual, status) in [
         (BLOCK, 2, 1, Residual::Overflow(BLOCK as u32), Status::Good),
         (2 * BLOCK, 1, 1, Residual::Underflow(BLOCK as u32), Status::Good),
@@ -112,7 +112,7 @@ fn a_verification_says_which_byte_differs() {
     let answer = host.command(&check, out(4), &data);
     assert_eq!((code(&answer), misplaced(&answer)), ((0x1d, 0), 3 * BLOCK as u32 + 5));
     assert_eq!(host.plain(&ten(0x2f, 0, 9, 4)).0, Status::Good);
-    // One block against each.
+    // Compare one block with every block of the range.
     host.write(20, &[7; 3 * BLOCK]);
     let each = ten(0x2f, 0x06, 20, 3);
     assert_eq!(host.command(&each, out(1), &[7; BLOCK]).status, Status::Good);
@@ -156,7 +156,7 @@ fn or_write_sets_bits() {
 fn write_same_repeats_a_block_and_zeroes_take_no_space() {
     let mut host = Host::ready();
     let pattern: Vec<u8> = (0..BLOCK).map(|at| at as u8 ^ 0x55).collect();
-    // Longer than what is written at a time.
+    // The range needs more than one device request.
     let count = 3000;
     let same = ten(0x41, 0, 5, count);
     assert_eq!(host.command(&same, out(1), &pattern).status, Status::Good);
@@ -169,7 +169,7 @@ fn write_same_repeats_a_block_and_zeroes_take_no_space() {
     assert_eq!(host.command(&zero, out(1), &[0; BLOCK]).status, Status::Good);
     assert_eq!(host.device.log.borrow().last(), Some(&("zeroes", 5 * BLOCK as u64)));
     assert!(host.read(5, count).iter().all(|byte| *byte == 0));
-    // No blocks are all up to the end; too much data, or none, is a mistake.
+    // A count of zero extends to the end. A wrong data length or the ANCHOR bit is an error.
     host.write(LAST, &[3; BLOCK]);
     let rest = ten(0x41, 0x08, LAST - 9, 0);
     assert_eq!(host.command(&rest, out(1), &[0; BLOCK]).status, Status::Good);
@@ -191,14 +191,14 @@ fn ranges(ranges: &[(u64, u32)]) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_unmapped_reads_as_zeroes_and_is_told() {
+fn unmapped_blocks_read_as_zeroes_and_are_reported_as_deallocated() {
     let mut host = Host::ready();
     let unmap = |host: &mut Host, list: &[u8]| {
         let cdb = ten(0x42, 0, 0, list.len() as u16);
         host.command(&cdb, ExpectedTransfer::Out(list.len() as u32), list)
     };
     host.write(0, &[1; 64 * BLOCK]);
-    // Two that touch and a part of a block of the store.
+    // Two adjacent ranges, part of a store block, and an empty range.
     let list = ranges(&[(12, 4), (8, 4), (20, 1), (5, 0)]);
     assert_eq!(unmap(&mut host, &list).status, Status::Good);
     let there = host.read(0, 64);

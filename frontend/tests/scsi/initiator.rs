@@ -27,7 +27,7 @@ impl Host {
         Self::through(1, "one")
     }
 
-    /// An initiator that has heard of everything, at the port of another node.
+    /// Creates an initiator at the port of `node`, with no pending unit attention.
     pub fn at(node: u16, name: &str) -> Self {
         let mut host = Self::through(node, name);
         host.command(&[0; 6], ExpectedTransfer::Nothing, &[]);
@@ -56,14 +56,14 @@ impl Host {
         Self { pool, device, unit, nexus }
     }
 
-    /// One that has heard of everything.
+    /// Creates an initiator with no pending unit attention.
     pub fn ready() -> Self {
         let mut host = Self::new();
         host.command(&[0; 6], ExpectedTransfer::Nothing, &[]);
         host
     }
 
-    /// A command from its beginning to its answer.
+    /// Runs a command and returns its response.
     pub fn command(
         &mut self,
         cdb: &[u8],
@@ -75,14 +75,14 @@ impl Host {
 }
 
 impl Host {
-    /// Another initiator, that has heard of everything.
+    /// Connects another initiator and consumes its initial unit attention.
     pub fn connect(&self, name: &str) -> Nexus {
         let mut nexus = self.unit.connect(port(name), self.device.clone());
         command(&mut nexus, &self.pool, &[0; 6], ExpectedTransfer::Nothing, &[]);
         nexus
     }
 
-    /// A command that moves nothing: status and additional sense code.
+    /// Runs a command without data, and returns its status and additional sense code.
     pub fn plain(&mut self, cdb: &[u8]) -> (Status, (u8, u8)) {
         let answer = self.command(cdb, ExpectedTransfer::Nothing, &[]);
         (answer.status, answer.sense.map_or((0, 0), |sense| sense.code()))
@@ -94,7 +94,7 @@ pub fn code(answer: &CommandResponse) -> (u8, u8) {
     answer.sense.expect("sense data").code()
 }
 
-/// The byte that differs.
+/// Returns the offset of a miscompare.
 pub fn misplaced(answer: &CommandResponse) -> u32 {
     let sense = answer.sense.unwrap().to_bytes();
     assert_eq!(sense[0], 0xf0, "the field is valid");

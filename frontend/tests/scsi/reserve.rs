@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// Decides by itself, when it is told to.
+/// An in-memory reservation registry whose decisions a test can delay.
 #[derive(Default)]
 struct Table {
     table: RefCell<Reservations>,
@@ -58,7 +58,7 @@ const CLEAR: u8 = 3;
 const PREEMPT: u8 = 4;
 const REGISTER_ANYWAY: u8 = 6;
 
-/// Two nodes' units of one volume, an initiator at each, and who decides.
+/// Creates one volume's units on two nodes, each with an initiator, and their shared registry.
 fn cluster() -> (Host, Host, Rc<Table>) {
     let table = Rc::new(Table::default());
     let hosts = [Host::ready(), Host::at(2, "two")];
@@ -115,7 +115,7 @@ fn a_reservation_keeps_initiators_out_on_every_node() {
         (two.writes(), two.reads()),
         (Status::ReservationConflict, Status::ReservationConflict)
     );
-    // To ask who it is is always allowed.
+    // Any initiator may query the reservation holder.
     let told = two.report(1);
     assert_eq!((told.len(), &told[8..16], told[21]), (24, &11_u64.to_be_bytes()[..], 3));
     assert_eq!(two.plain(&[0; 6]).0, Status::Good);
@@ -149,7 +149,7 @@ fn what_another_node_has_just_decided_is_reported() {
 }
 
 #[test]
-fn mistakes_in_requests_are_told() {
+fn invalid_requests_get_the_matching_sense_code() {
     let (mut one, _, _table) = cluster();
     let ask = |one: &mut Host, cdb: [u8; 10], list: &[u8]| {
         code(&one.command(&cdb, ExpectedTransfer::Out(list.len() as u32), list))
@@ -165,7 +165,7 @@ fn mistakes_in_requests_are_told() {
 }
 
 #[test]
-fn who_is_preempted_hears_of_it_and_loses_what_is_under_way() {
+fn a_preempted_initiator_is_notified_and_loses_its_requests_in_flight() {
     let (mut one, mut two, _table) = cluster();
     let mut idle = two.connect("idle");
     for (host, key) in [(&mut one, 11), (&mut two, 22)] {
@@ -187,7 +187,7 @@ fn who_is_preempted_hears_of_it_and_loses_what_is_under_way() {
 }
 
 #[test]
-fn what_is_released_or_cleared_is_told_to_those_who_have_registered() {
+fn release_and_clear_raise_unit_attentions_for_registrants() {
     let (mut one, mut two, _table) = cluster();
     for (host, key) in [(&mut one, 11), (&mut two, 22)] {
         host.reserve(REGISTER, 0, 0, key);
@@ -208,7 +208,7 @@ fn ended(nexus: &mut Nexus) -> Option<Status> {
 }
 
 #[test]
-fn a_conflict_is_certain_before_it_is_told() {
+fn a_conflict_is_confirmed_before_it_is_reported() {
     let (mut one, mut two, table) = cluster();
     one.reserve(REGISTER, 0, 0, 11);
     one.reserve(RESERVE, 3, 11, 0);
@@ -225,7 +225,7 @@ fn a_conflict_is_certain_before_it_is_told() {
 }
 
 #[test]
-fn a_request_that_nobody_decides_can_be_aborted() {
+fn a_pending_reservation_request_can_be_aborted() {
     let (mut one, _, table) = cluster();
     table.waits.set(true);
     let cdb = [0x5f, 0, 0, 0, 0, 0, 0, 0, 24, 0];
@@ -255,7 +255,7 @@ fn a_request_that_nobody_decides_can_be_aborted() {
 }
 
 #[test]
-fn without_anybody_who_decides_initiators_try_again() {
+fn reservation_commands_return_busy_without_a_registry() {
     let mut host = Host::ready();
     assert_eq!(host.reserve(REGISTER, 0, 0, 11).status, Status::Busy);
     assert_eq!(host.nexus.initiator(), &port("one"));

@@ -1,4 +1,4 @@
-//! Task sets, task management, unit attentions, and what nexuses have to do with each other.
+//! Tests of task sets, task management, unit attentions and interactions between nexuses.
 
 use crate::initiator::{BLOCK, Host, bytes, code, command, port, start};
 use holdfast_frontend::scsi::{
@@ -37,7 +37,7 @@ fn a_new_nexus_hears_of_the_reset_first_and_then_is_ready() {
 }
 
 #[test]
-fn a_function_ends_when_the_device_has_nothing_of_what_it_aborted() {
+fn an_abort_completes_after_the_device_request() {
     let mut host = Host::ready();
     host.device.hold.set(true);
     start(&mut host.nexus, Tag(1), &READ, ONE);
@@ -71,7 +71,7 @@ fn a_reset_ends_the_tasks_of_all_nexuses_and_all_hear_of_it() {
     let (tag, answer) = ended(&mut other).unwrap();
     assert_eq!((tag, answer.unwrap().status), (1, Status::TaskAborted));
     assert_eq!(managed(&mut host.nexus), Some((9, FunctionResponse::Complete)));
-    // Its data came too late.
+    // The write's data arrives after it was aborted.
     other.run(Tag(2), None, Instant::now());
     assert!(other.next_event().is_none());
 
@@ -153,7 +153,7 @@ fn the_medium_is_ejected_unless_somebody_prevents_it() {
 }
 
 #[test]
-fn who_has_reserved_the_unit_keeps_others_out_until_it_is_lost() {
+fn a_legacy_reservation_excludes_others_until_nexus_loss() {
     let mut host = Host::ready();
     let mut other = host.connect("two");
     let (reserve, release) = ([0x16, 0, 0, 0, 0, 0], [0x17, 0, 0, 0, 0, 0]);
@@ -178,7 +178,7 @@ fn access_states_follow_the_engine() {
     host.unit.set_paths(paths.clone());
     assert_eq!(host.plain(&READY), (Status::CheckCondition, (0x2a, 0x06)));
     host.unit.set_paths(paths);
-    // What would hold at one node alone is refused.
+    // RESERVE (6) and eject are refused, because they would apply on only one node.
     assert_eq!(host.plain(&[0x16, 0, 0, 0, 0, 0]).1, (0x20, 0));
     assert_eq!(host.plain(&[0x1b, 0, 0, 0, 2, 0]).1, (0x53, 2));
     let answer = host.command(&groups, ExpectedTransfer::In(255), &[]);
@@ -187,7 +187,7 @@ fn access_states_follow_the_engine() {
 }
 
 #[test]
-fn what_is_wrong_about_a_unit_that_is_not_there() {
+fn a_missing_lun_answers_only_discovery_commands() {
     let mut host = Host::ready();
     let lun = Lun([0, 1, 0, 0, 0, 0, 0, 0]);
     let mut ask = |cdb: &[u8]| {

@@ -9,12 +9,12 @@ impl Transmission {
     /// Applies the current directive for the device's connections (`Directive`), and wakes `cx` when
     /// the directive changes. Call it again after requests have completed.
     pub fn apply_directive(&mut self, cx: &mut Context<'_>) {
-        let course = self.membership.poll_directive(cx);
-        self.steer(&course);
+        let directive = self.membership.poll_directive(cx);
+        self.steer(&directive);
     }
 
-    pub(in super::super) fn steer(&mut self, course: &Directive) {
-        match course {
+    pub(in super::super) fn steer(&mut self, directive: &Directive) {
+        match directive {
             Directive::Same => {}
             Directive::Pause => self.pause(),
             Directive::With(device) => self.switch_device(device),

@@ -1,4 +1,5 @@
-//! What a command becomes when its data is there: requests to the device, a question to others, or an answer.
+//! Starts a command whose data has arrived: it submits device requests, consults the reservation
+//! registry, or responds immediately.
 
 use super::Nexus;
 use crate::scsi::{
@@ -18,7 +19,7 @@ impl Nexus {
     pub(super) fn start(&mut self, tag: Tag, data: Option<Payload>, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
         let cdb = match task.cdb {
-            // The right to it may have gone while its data came.
+            // A reservation may have revoked access while the data was in transit.
             Ok(cdb) if !self.state.may(cdb.right()) => {
                 task.cdb = Err(CommandRefusal::UnconfirmedConflict(cdb.right()));
                 return self.decide(tag, None);
@@ -30,7 +31,7 @@ impl Nexus {
                     Err(sense) => self.refuse(tag, sense.into()),
                 };
             }
-            // What was decided through other nodes may not be known here yet.
+            // Changes made through other nodes may not have reached this one yet.
             Ok(Cdb::ReserveIn { .. }) | Err(CommandRefusal::UnconfirmedConflict(_)) => {
                 return self.decide(tag, None);
             }
@@ -40,37 +41,37 @@ impl Nexus {
         let is_unit = task.is_unit;
         let geometry = self.geometry();
         let block_bytes = u64::from(geometry.logical_block_bytes);
-        let place = |blocks| BlockSpan { blocks, block_bytes };
+        let span = |blocks| BlockSpan { blocks, block_bytes };
         let pool = &self.unit.pool;
         let work = match (cdb, data) {
             (Cdb::Read(Blocks { count: 0, .. }) | Cdb::Write(Blocks { count: 0, .. }), _) => {
                 return self.good(tag, Segments::new());
             }
             (Cdb::Read(blocks), _) => {
-                let (offset, len) = (place(blocks).offset(), place(blocks).len() as u32);
+                let (offset, len) = (span(blocks).offset(), span(blocks).len() as u32);
                 self.scan.reads(len.into());
                 return self.ask(tag, Op::Read { offset, len }, now);
             }
             (Cdb::Write(blocks), Some(data)) => {
-                return self.ask(tag, Op::Write { offset: place(blocks).offset(), data }, now);
+                return self.ask(tag, Op::Write { offset: span(blocks).offset(), data }, now);
             }
             (Cdb::SynchronizeCache(_), _) => return self.ask(tag, Op::Flush, now),
             (Cdb::CompareAndWrite(blocks), Some(data)) => {
-                let offset = place(blocks).offset();
+                let offset = span(blocks).offset();
                 let (compare, data) = halves(data, offset, pool);
                 return self.ask(tag, Op::CompareAndWrite { offset, compare, data }, now);
             }
             (Cdb::Verify(blocks, check), data) => {
-                (MultiStepCommand::verify(place(blocks), check, data), blocks)
+                (MultiStepCommand::verify(span(blocks), check, data), blocks)
             }
             (Cdb::WriteAndVerify(blocks, check), Some(data)) => {
-                (MultiStepCommand::write_and_verify(place(blocks), check, data, pool), blocks)
+                (MultiStepCommand::write_and_verify(span(blocks), check, data, pool), blocks)
             }
             (Cdb::WriteSame(blocks, same), data) => {
-                (MultiStepCommand::same(place(blocks), same, data, pool), blocks)
+                (MultiStepCommand::same(span(blocks), same, data, pool), blocks)
             }
             (Cdb::OrWrite(blocks), Some(data)) => {
-                (MultiStepCommand::or_write(place(blocks), data, pool), blocks)
+                (MultiStepCommand::or_write(span(blocks), data, pool), blocks)
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
                 let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
@@ -103,7 +104,7 @@ impl Nexus {
             }
         };
         let (mut work, blocks) = work;
-        let step = work.begin(place(blocks));
+        let step = work.begin(span(blocks));
         if let Some(task) = self.tasks.get(tag) {
             task.work = Some(Box::new(work));
         }
@@ -131,12 +132,12 @@ impl Nexus {
     }
 }
 
-/// A parameter list in one piece. None is long.
+/// Copies a parameter list, which is normally short, into one contiguous buffer.
 fn flat(data: Option<Payload>) -> Vec<u8> {
     data.into_iter().flat_map(Payload::into_segments).flat_map(|piece| piece.to_vec()).collect()
 }
 
-/// What is to be compared, and what is to be written at `offset`.
+/// Splits the data of a COMPARE AND WRITE into the expected data and the data to write at `offset`.
 fn halves(data: Payload, offset: u64, pool: &BufPool) -> (Segments, Payload) {
     let half = data.len / 2;
     let mut compare = data.into_segments();
