@@ -1,6 +1,6 @@
-//! Measures how a durable write is best asked of io_uring: with RWF_DSYNC, or as
-//! a write linked to an fdatasync. Overwrites a zero-written file, as the
-//! log does, 4 KiB and 64 KiB at a time, with one and with four in flight.
+//! Compares two ways to write durably with io_uring: `RWF_DSYNC`, and a write linked to an
+//! `fdatasync`. Like the WAL, it overwrites a zero-filled file. It tests 4 KiB and 64 KiB writes at
+//! queue depths 1 and 4.
 //!
 //! `cargo run --release -p holdfast-io --example durable_write -- DIRECTORY`
 #![allow(unsafe_code, reason = "it drives a ring by hand")]
@@ -18,7 +18,7 @@ use std::{
 const FILE_BYTES: usize = 64 << 20;
 /// How long each way runs.
 const RUN: Duration = Duration::from_secs(3);
-/// Rounds in which the ways take turns, so that a change of the machine hits both.
+/// The number of rounds. The methods alternate, so that drift in the machine affects both.
 const ROUNDS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -57,7 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Times of the writes that ended in [`RUN`].
+/// Writes for [`RUN`], and returns the latency of each write.
 fn run(file: &File, way: Way, bytes: usize, depth: usize) -> Result<Vec<Duration>, Box<dyn Error>> {
     let mut ring: IoUring =
         IoUring::builder().setup_single_issuer().setup_coop_taskrun().build(64)?;

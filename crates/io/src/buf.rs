@@ -36,7 +36,7 @@ use std::{
 /// Alignment of every buffer, in bytes: what O_DIRECT asks for on any device.
 pub const ALIGN: usize = 4096;
 
-/// Names an arena; never used twice within a process.
+/// Identifies an arena. Ids are never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ArenaId(u64);
 
@@ -49,7 +49,7 @@ pub struct PoolStats {
     pub arena_bytes_used: usize,
     /// Buffers that live on the heap now.
     pub overflow_buffers: usize,
-    /// Their bytes.
+    /// The total size of the buffers on the heap.
     pub overflow_bytes: usize,
     /// Buffers that had to be taken from the heap since the pool was made.
     pub overflow_total: u64,
@@ -70,10 +70,9 @@ impl BufPool {
         Self { arena: Arena::new(arena_bytes) }
     }
 
-    /// A buffer of `len` bytes rounded up to [`ALIGN`], at least [`ALIGN`];
-    /// contents unspecified but initialised. From the arena while it has room,
-    /// else from the heap: callers bound what they hold, see the limits where
-    /// they are named.
+    /// Allocates `len` bytes, rounded up to a non-zero multiple of [`ALIGN`]. The contents are
+    /// initialised but unspecified. It falls back to the heap when the arena is full, so callers
+    /// must enforce their own memory limits.
     #[must_use]
     pub fn alloc(&self, len: usize) -> BufMut {
         BufMut { memory: self.arena.alloc(len.max(1).next_multiple_of(ALIGN)) }
@@ -87,27 +86,27 @@ impl BufPool {
         buf
     }
 
-    /// What is in use.
+    /// Returns the pool's current usage.
     #[must_use]
     pub fn stats(&self) -> PoolStats {
         self.arena.stats()
     }
 
-    /// Asks for large pages, before the arena is used. Where memory is fragmented, a large buffer is else one
-    /// segment for each small page, and disks take it at half the speed.
+    /// Requests huge pages. Call it before the arena is used. With fragmented memory, a large
+    /// buffer otherwise needs one DMA segment per small page, which halves disk throughput.
     pub(crate) fn prefer_large_pages(&self) {
         self.arena.prefer_large_pages();
     }
 
-    /// The arena's name.
+    /// Returns the id of the pool's arena.
     #[must_use]
     pub fn arena(&self) -> ArenaId {
         self.arena.id()
     }
 
-    /// The arena's address and length in bytes, for a disk backend that
-    /// registers it. The memory stays mapped while the pool or any buffer of it
-    /// exists; whoever reads or writes through the pointer answers for it.
+    /// Returns the arena's address and length in bytes, for a disk backend that registers it. The
+    /// memory stays mapped while the pool or any of its buffers exists. The caller is responsible
+    /// for the safety of any access through the pointer.
     #[must_use]
     pub fn arena_region(&self) -> (*mut u8, usize) {
         self.arena.region()
@@ -150,15 +149,15 @@ impl Buf {
         Buf { memory: self.memory.clone().narrow(range) }
     }
 
-    /// The whole buffer back for writing, if this is the only view of it; else `self`.
+    /// Returns the whole buffer as writable if this is its only view, and `Err(self)` otherwise.
     pub fn try_into_mut(self) -> Result<BufMut, Buf> {
         if self.memory.is_unique() { Ok(BufMut { memory: self.memory.widen() }) } else { Err(self) }
     }
 
-    /// A view of `len` zero bytes, `len` ≤ 256 KiB, of one region that all share.
+    /// Returns a view of `len` bytes of the process-wide zero region.
     ///
     /// # Panics
-    /// If `len` is greater.
+    /// Panics if `len` exceeds 256 KiB.
     #[must_use]
     pub fn zeroes(len: usize) -> Buf {
         Buf { memory: BufferRef::zeroes().narrow(0..len) }

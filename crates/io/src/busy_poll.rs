@@ -66,7 +66,8 @@ mod tests {
 
     const US: Duration = Duration::from_micros(1);
 
-    /// The share of `turns` turns' time that is spent awake in vain. A look takes `look`, and news come `gap` after the last.
+    /// Returns the fraction of time spent polling in vain over `turns` turns. Each poll takes
+    /// `look`, and new work arrives `gap` after polling stops.
     fn share_awake(length: Duration, turns: u32, gap: Duration, look: Duration) -> f64 {
         let start = Instant::now();
         let (mut busy_poll, mut now, mut awake) =
@@ -83,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_busy_shard_stays_awake_and_no_longer_than_it_may() {
+    fn only_a_busy_shard_polls_and_only_for_the_configured_time() {
         assert!((0.24..0.25).contains(&share_awake(50 * US, 1000, 150 * US, US)));
         assert!(share_awake(50 * US, 1000, 1000 * US, US) <= 0.0);
         assert!(share_awake(Duration::ZERO, 1000, 150 * US, US) <= 0.0);
     }
 
     #[test]
-    fn on_a_crowded_processor_it_seldom_tries() {
+    fn polling_backs_off_under_cpu_contention() {
         let lost = share_awake(50 * US, 1_000_000, 100 * US, 3000 * US);
         assert!((0.005..0.011).contains(&lost), "{lost}");
     }

@@ -1,5 +1,5 @@
-//! The time seam. Leases and timeouts count on a clock that never goes back, that
-//! runs on while the machine is suspended, and that nobody steers; the simulator moves its own.
+//! The clock abstraction. Leases and timeouts need a clock that is monotonic, runs during suspend,
+//! and is not slewed. The simulator substitutes its own.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::{cell::Cell, rc::Rc};
@@ -18,36 +18,36 @@ pub trait Clock {
 /// suspended. The first two differ by exactly the time spent suspended, which is added to the third. All
 /// three are read without a system call.
 ///
-/// It is right to [`UNSEEN_NS`]. The same for all processes of a time namespace;
-/// meaningless on another machine, or after a reboot.
+/// The clock is accurate to [`UNSEEN_NS`]. All processes in a time namespace see the same value,
+/// which is meaningless on another machine or after a reboot.
 #[derive(Clone, Debug, Default)]
 pub struct BootClock {
-    /// Nanoseconds spent suspended, as measured last; less than nothing in a time namespace
-    /// whose clocks were set apart.
+    /// The last measured time spent in suspend. It can be negative in a time namespace whose clocks
+    /// have different offsets.
     suspended_ns: Cell<i64>,
 }
 
-/// What two clocks may differ by because the thread was interrupted between them; a suspension that is
-/// shorter is not seen.
+/// The tolerance for preemption between two clock reads. A shorter suspend goes unnoticed.
 pub const UNSEEN_NS: i64 = 1_000_000;
-/// Added, so that the sum is never negative: in a time namespace that begins at zero, a clock that was
-/// slewed forward is ahead of the one that was not.
+/// An offset that keeps the result positive. In a time namespace that starts at zero, the raw clock
+/// can be negative, because it trails a clock that was slewed forward.
 const ORIGIN_NS: i64 = 1 << 60;
 
 impl BootClock {
-    /// The time by the kernel's clocks, which `read` reads, in nanoseconds.
+    /// Computes the time in nanoseconds from the kernel clocks that `read` supplies.
     fn now_ns(&self, read: impl Fn(ClockId) -> i64) -> i64 {
         loop {
-            // In this order: what is returned is the time of some moment within this call, also
-            // when the machine is suspended in its midst.
+            // This order ensures that the result was the true time at some moment during the call,
+            // even if the machine is suspended between the reads.
             let raw = read(ClockId::MonotonicRaw);
             let awake = read(ClockId::Monotonic);
             let suspended = read(ClockId::Boottime) - awake;
             if suspended.abs_diff(self.suspended_ns.get()) < UNSEEN_NS.unsigned_abs() {
                 return ORIGIN_NS + raw + self.suspended_ns.get();
             }
-            // It was suspended, or this thread was interrupted between the last two. Only what was read
-            // in one go says how long; this ends as soon as the thread runs for a microsecond.
+            // Either the machine was suspended, or the thread was preempted between the last two
+            // reads. Trust the difference only if all reads were close together. The loop ends as
+            // soon as the thread runs uninterrupted for a microsecond.
             if read(ClockId::MonotonicRaw) - raw < UNSEEN_NS / 2 {
                 self.suspended_ns.set(suspended);
             }
@@ -95,21 +95,20 @@ mod tests {
     use super::*;
     use std::{thread::sleep, time::Duration};
 
-    /// A kernel whose clocks are slewed, and a machine that is suspended and a thread that is
-    /// interrupted while they are read. In nanoseconds.
+    /// A fake kernel that simulates slewing, suspend and preemption. All times are in nanoseconds.
     #[derive(Default)]
     struct Kernel {
-        /// By the oscillator.
+        /// The time awake, at the oscillator's rate.
         awake: Cell<i64>,
         asleep: Cell<i64>,
-        /// What CLOCK_MONOTONIC is ahead by.
+        /// How far `CLOCK_MONOTONIC` is ahead of the raw clock.
         ahead: Cell<i64>,
-        /// Parts in a thousand by which it is fast.
+        /// The slew rate in parts per thousand.
         slewed: Cell<i64>,
-        /// What happens before the clocks are read so many times from now on: for how long the thread
-        /// does not run, and whether the machine is suspended meanwhile.
+        /// The next interruption: the number of clock reads before it, its length, and whether it
+        /// is a suspend rather than a preemption.
         next: Cell<Option<(u32, i64, bool)>>,
-        /// So many times the thread is interrupted for so long right before CLOCK_BOOTTIME is read.
+        /// The count and length of preemptions just before reads of `CLOCK_BOOTTIME`.
         late: Cell<(u32, i64)>,
     }
 
@@ -148,7 +147,8 @@ mod tests {
             }
         }
 
-        /// Reads the clock; what it shows was the time at some moment of that.
+        /// Reads the clock, and asserts that the value was the true time at some moment of the
+        /// call.
         fn check(&self, clock: &BootClock) -> i64 {
             let from = self.true_ns();
             let shown = clock.now_ns(|which| self.read(which)) - ORIGIN_NS;
@@ -161,7 +161,7 @@ mod tests {
     const SECOND: i64 = 1_000_000_000;
 
     #[test]
-    fn it_is_not_slewed_and_runs_through_suspension() {
+    fn the_clock_is_not_slewed_and_runs_during_suspend() {
         for slewed in [-225, -83, 0, 83, 225] {
             let (kernel, clock) = (Kernel::default(), BootClock::default());
             kernel.slewed.set(slewed);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_right_and_never_goes_back_however_it_is_interrupted() {
+    fn the_clock_stays_accurate_and_monotonic_when_interrupted() {
         for slewed in [-225, 0, 225] {
             for suspended in [false, true] {
                 for ns in [100, 400_000, 600_000, 990_000, 1_100_000, 5 * SECOND] {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn interruptions_that_are_alike_are_not_taken_for_suspension() {
+    fn repeated_equal_preemptions_are_not_mistaken_for_suspend() {
         for slewed in [-225, 225] {
             for times in 1..5 {
                 let (kernel, clock) = (Kernel::default(), BootClock::default());
@@ -216,9 +216,10 @@ mod tests {
         }
     }
 
-    /// Its clocks begin anew, each by itself; the one that is not slewed moves with CLOCK_MONOTONIC.
+    /// A time namespace offsets its clocks separately. The raw clock shares the offset of
+    /// `CLOCK_MONOTONIC`.
     #[test]
-    fn in_a_time_namespace_it_counts_the_same() {
+    fn a_time_namespace_does_not_affect_durations() {
         let (kernel, clock) = (Kernel::default(), BootClock::default());
         kernel.pass(1000 * SECOND);
         kernel.asleep.set(50 * SECOND);

@@ -1,5 +1,5 @@
-//! An allocator that counts what each thread takes from the heap: for the tests that
-//! hold the hot path to taking nothing.
+//! An allocator that counts each thread's heap allocations, for tests which check that the hot path
+//! does not allocate.
 //!
 //! ```
 //! use holdfast_io::counting_allocator::{CountingAllocator, taken};
@@ -29,14 +29,13 @@ thread_local! {
 #[derive(Clone, Copy, Debug)]
 pub struct CountingAllocator;
 
-/// How often this thread has taken memory from the heap since it began; what grows in its
-/// place counts, too.
+/// Returns the number of allocations and reallocations that this thread has made.
 #[must_use]
 pub fn taken() -> u64 {
     TAKEN.get()
 }
 
-/// The next `count` times that this thread takes memory, it prints from where.
+/// Prints a backtrace for each of this thread's next `count` allocations.
 pub fn show(count: u32) {
     TO_SHOW.set(count);
 }
@@ -46,35 +45,35 @@ fn count() {
     let left = TO_SHOW.take();
     if left > 0 {
         let taken = TAKEN.get();
-        // Takes memory itself, which is neither shown nor counted.
+        // Capturing the backtrace allocates, which is neither printed nor counted.
         eprintln!("memory is taken at\n{}", Backtrace::force_capture());
         TAKEN.set(taken);
         TO_SHOW.set(left - 1);
     }
 }
 
-// SAFETY: forwards to the system's allocator what it is asked, as it is asked.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         count();
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(at, layout, bytes) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 }

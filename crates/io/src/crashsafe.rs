@@ -1,6 +1,5 @@
-//! The one home for creating and replacing small files so that a crash at any
-//! instant leaves the old content or the new, never a mixture, never nothing.
-//! For configuration-sized files (a node's id, a Raft vote); disks have [`Disk`].
+//! Crash-safe creation and replacement of small files, such as a node's id or a Raft vote. A crash
+//! at any instant leaves either the old or the new content intact. Volume data uses [`Disk`].
 //!
 //! [`Disk`]: crate::Disk
 
@@ -15,16 +14,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Ends the name of a file that is being written. One found after a crash was
-/// never completed: it means nothing, and the next write replaces it.
+/// The suffix of a file that is being written. A leftover from a crash is ignored, and the next
+/// write replaces it.
 pub const TEMPORARY_SUFFIX: &str = ".new";
 
 /// Makes the directory's entries durable: names that were created, renamed or
 /// removed in it.
 ///
 /// # Errors
-/// What the system says, with the directory's path. Do not repeat it: after a
-/// failed fsync nothing is known of what was to be flushed.
+/// The OS error, with the directory's path. Do not retry, because a failed fsync leaves the state
+/// of the unflushed data unknown.
 pub fn sync_dir(directory: &Path) -> io::Result<()> {
     let cannot = |error: io::Error| explain(&error, "cannot sync directory", directory);
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -35,15 +34,15 @@ pub fn sync_dir(directory: &Path) -> io::Result<()> {
 /// Creates `path` or replaces all of it. On return the content is durable; after
 /// a crash or an error the old content is there, or the new. Mode 0600.
 ///
-/// Two writers of one path at the same time are a mistake of the caller: both
-/// use the same temporary name.
+/// The caller must not write one path concurrently, because both writers would use the same
+/// temporary name.
 ///
 /// # Errors
-/// What the system says, with the path. The temporary file may be left over.
+/// The OS error, with the path. The temporary file may be left behind.
 pub fn atomic_write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let cannot = |error: io::Error| explain(&error, "cannot write", path);
     let (directory, temporary) = parent_and_temp_path(path)?;
-    // 1. The new content under another name, in place of what a crash left there.
+    // 1. Write the new content to a temporary file, replacing any leftover from a crash.
     match fs::unlink(&temporary) {
         Ok(()) | Err(Errno::NOENT) => {}
         Err(error) => return Err(cannot(error.into())),
@@ -52,12 +51,12 @@ pub fn atomic_write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let fd = fs::open(&temporary, flags, Mode::RUSR | Mode::WUSR);
     let mut file = File::from(fd.map_err(|e| cannot(e.into()))?);
     file.write_all(bytes).map_err(cannot)?;
-    // 2. The content is durable before any name that readers know leads to it.
+    // 2. Make the content durable before it becomes visible under `path`.
     file.sync_all().map_err(cannot)?;
     drop(file);
-    // 3. The switch: atomic for whoever opens `path`, and after a crash.
+    // 3. Rename it, which is atomic both for readers and across a crash.
     fs::rename(&temporary, path).map_err(|e| cannot(e.into()))?;
-    // 4. The switch is durable. Before this a crash may show the old content.
+    // 4. Make the rename durable. Until then, a crash may restore the old content.
     sync_dir(&directory)
 }
 
@@ -65,11 +64,11 @@ pub fn atomic_write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// already; durable on return either way.
 ///
 /// # Errors
-/// What the system says, with the path; also if `path` is something else.
+/// The OS error, with the path. It is an error if `path` exists and is not a directory.
 pub fn create_dir(path: &Path) -> io::Result<()> {
     match std::fs::create_dir(path) {
         Ok(()) => {}
-        // A run that crashed here may not have come to the sync below.
+        // Sync anyway, because an earlier process may have crashed before its sync.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
         Err(error) => return Err(explain(&error, "cannot create directory", path)),
     }
@@ -80,7 +79,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// Removes `path` if it is there. Durable on return.
 ///
 /// # Errors
-/// What the system says, with the path.
+/// The OS error, with the path.
 pub fn remove(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_created_once_and_files_removed_twice() {
+    fn create_dir_and_remove_are_idempotent() {
         let dir = tempfile::tempdir().unwrap();
         let sub = dir.path().join("sub");
         create_dir(&sub).unwrap();

@@ -1,9 +1,7 @@
-//! One process per directory: a lock that its owner holds as long as it runs,
-//! and that a crash gives back.
+//! An exclusive directory lock, which is released when its process exits or crashes.
 //!
-//! The lock is a `flock` on the file `lock` in the directory, which also names
-//! the owner's process for the message that the next one gets. The file stays;
-//! its presence means nothing.
+//! The lock is a `flock` on the file `lock` in the directory. The file holds the owner's process id
+//! for error messages. It is never removed, so its presence does not imply that the lock is held.
 
 use rustix::{
     fs::{self, FlockOperation, Mode, OFlags},
@@ -19,7 +17,7 @@ use std::{
 /// Name of the lock's file in its directory.
 pub const LOCK_FILE: &str = "lock";
 
-/// Longest content of a lock file that is looked at: a process number.
+/// The maximum number of bytes read from a lock file, which holds only a process id.
 const OWNER_BYTES_MAX: u64 = 32;
 
 /// Holds a directory until it is dropped or the process ends.
@@ -33,8 +31,8 @@ impl DirLock {
     /// Takes the lock of `directory`, which must exist.
     ///
     /// # Errors
-    /// `ResourceBusy` if another process (or this one) holds it; the message
-    /// names that process and what to do. Else what the system says, with the path.
+    /// `ResourceBusy` if any process, including this one, holds the lock. The message names that
+    /// process and the remedy. Other errors come from the OS and include the path.
     pub fn acquire(directory: &Path) -> io::Result<Self> {
         let path = directory.join(LOCK_FILE);
         let cannot = |error: io::Error| {
@@ -49,7 +47,7 @@ impl DirLock {
             Err(Errno::WOULDBLOCK) => return Err(in_use(directory, &mut file)),
             Err(error) => return Err(cannot(error.into())),
         }
-        // For people only: not synced, and missing where the file system is full.
+        // The process id is only informational. It is not synced, and a full file system omits it.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", getpid().as_raw_nonzero()));
         Ok(Self { _file: file, path: directory.to_owned() })
     }

@@ -1,10 +1,9 @@
-//! The disk seam: operations in, completions out.
+//! The asynchronous disk abstraction, which accepts operations and returns completions.
 //!
-//! Order: operations of one queue may be carried out in any order and at the
-//! same time. Whoever needs an order waits for the completion.
-//! Durability: a [`Op::Write`] with `durable` set, and every write that
-//! completed before an [`Op::Sync`] of its file was submitted, is on stable
-//! storage when the completion says so. Nothing else is.
+//! Operations may execute concurrently and in any order, so a caller that needs ordering must wait
+//! for completions. Only two things guarantee durability: the completion of an [`Op::Write`] with
+//! `durable` set, and the completion of an [`Op::Sync`], which covers the writes to its file that
+//! completed before it was submitted.
 //!
 //! [`open_disk`] opens a directory or a raw block device with the best backend
 //! that works here:
@@ -48,7 +47,7 @@ use std::{fmt, io, ops::Range, os::fd::BorrowedFd};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileId(pub u32);
 
-/// What the submitter recognises a completion by; the disk never looks at it.
+/// An opaque value that lets the submitter match a completion to its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
@@ -62,20 +61,20 @@ pub enum Op {
         file: FileId,
         /// Byte offset.
         offset: u64,
-        /// To be filled; comes back in [`OpResult::Read`].
+        /// The destination buffer, which is returned in [`OpResult::Read`].
         buf: BufMut,
     },
-    /// Writes the buffers one after the other from `offset`. Of a block that a device's end
-    /// cuts, what there is is written.
+    /// Writes the buffers consecutively from `offset`. If a device ends inside the last block, only
+    /// the part that fits is written.
     Write {
         /// The file to write to.
         file: FileId,
         /// Byte offset.
         offset: u64,
-        /// What; comes back in [`OpResult::Written`] so that the list can be reused.
+        /// The data. The list is returned in [`OpResult::Written`] for reuse.
         bufs: Vec<Buf>,
-        /// On stable storage before it completes: with RWF_DSYNC, or a sync that
-        /// follows, as the file system needs it.
+        /// Whether the data must be on stable storage at completion. Depending on the file system,
+        /// this uses `RWF_DSYNC` or a subsequent sync.
         durable: bool,
     },
     /// Flushes the file's data, and what metadata is needed to read it back.
@@ -83,8 +82,8 @@ pub enum Op {
         /// The file to flush.
         file: FileId,
     },
-    /// Makes sure that the range has space of its own (fallocate); extends the file.
-    /// No space if that leaves less than what [`Disk::available`] keeps free.
+    /// Preallocates the range with `fallocate`, extending the file if necessary. It fails with
+    /// `NoSpace` if the range exceeds [`Disk::available`].
     Allocate {
         /// The file to allocate space in.
         file: FileId,
@@ -93,8 +92,8 @@ pub enum Op {
         /// Length of the range in bytes.
         len: u64,
     },
-    /// Gives the range's space back to what lies below; whatever is read from it then means nothing.
-    /// A hint: [`OpResult::Ignored`] where nothing below takes it.
+    /// Releases the range's space to the file system or device, leaving its contents undefined.
+    /// This is a hint, and yields [`OpResult::Ignored`] if it is unsupported.
     Discard {
         /// The file that contains the range.
         file: FileId,
@@ -105,29 +104,27 @@ pub enum Op {
     },
 }
 
-/// What became of an [`Op`].
+/// The result of a successful [`Op`].
 #[derive(Debug)]
 pub enum OpResult {
     /// The filled buffer.
     Read(BufMut),
     /// The list of buffers that was written.
     Written(Vec<Buf>),
-    /// Sync, allocate, discard.
+    /// A sync, allocation or discard completed.
     Done,
-    /// A discard that the file system or the device does not know, or has no room for now: the
-    /// range has its space still.
+    /// A discard was unsupported or itself lacked space, so the range remains allocated.
     Ignored,
 }
 
 /// An operation that ended.
 #[derive(Debug)]
 pub struct Completion {
-    /// As submitted.
+    /// The token that the operation was submitted with.
     pub token: Token,
-    /// Its end.
+    /// The operation's output or error.
     pub result: Result<OpResult, DiskError>,
-    /// With an error of [`DiskErrorKind::NoSpace`]: the write, to be submitted again when
-    /// there is room.
+    /// After [`DiskErrorKind::NoSpace`], the failed write, to resubmit once space is free.
     pub unwritten: Option<Box<UnfinishedWrite>>,
 }
 
@@ -142,9 +139,9 @@ pub struct DiskError {
     pub offset: u64,
     /// Length of the failed operation in bytes.
     pub len: u64,
-    /// The kind that callers tell apart.
+    /// The class of the error, which determines how callers react.
     pub kind: DiskErrorKind,
-    /// What the system said.
+    /// The OS error message.
     pub message: String,
 }
 
@@ -152,23 +149,23 @@ pub struct DiskError {
 /// flush has failed, so that the same bytes can be written again.
 #[derive(Clone, Debug)]
 pub struct UnfinishedWrite {
-    /// As submitted.
+    /// The file to write to.
     pub file: FileId,
-    /// As submitted.
+    /// The byte offset of the original write.
     pub offset: u64,
-    /// As submitted.
+    /// All buffers of the original write.
     pub bufs: Vec<Buf>,
-    /// As submitted.
+    /// Whether the original write was durable.
     pub durable: bool,
 }
 
 /// Kinds of failure that are treated differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskErrorKind {
-    /// No space (ENOSPC, EDQUOT), or the file cannot be so long (EFBIG). Never of a
-    /// sync: it says that data is lost.
+    /// Out of space (ENOSPC, EDQUOT), or the file is too large (EFBIG). A failed sync never has
+    /// this kind, because it implies data loss.
     NoSpace,
-    /// Anything else; the device is not to be trusted with another write.
+    /// Any other error. The device must not be written again.
     Io,
 }
 
@@ -183,7 +180,7 @@ pub enum OpenMode {
     ReadOnly,
 }
 
-/// Operations on their way to a disk.
+/// A batch of operations to submit to a disk.
 #[derive(Debug, Default)]
 pub struct IoQueue {
     ops: Vec<(Token, Op)>,
@@ -207,13 +204,13 @@ impl IoQueue {
         self.ops.len()
     }
 
-    /// Whether none wait.
+    /// Returns whether no operation is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Takes all, in the order in which they were added, keeping the capacity.
+    /// Removes all operations in insertion order, keeping the capacity.
     pub fn drain(&mut self) -> std::vec::Drain<'_, (Token, Op)> {
         self.ops.drain(..)
     }
@@ -221,9 +218,9 @@ impl IoQueue {
 
 /// A device or directory that carries out operations.
 pub trait Disk {
-    /// Opens `name` within the disk's root. On a raw block device the name is
-    /// only a label and every open yields the device itself. Names that begin with
-    /// [`LOG_DISK_PREFIX`] lie on the log's own disk; not found, if there is none.
+    /// Opens `name` within the disk's root. On a raw block device, the name is only a label and
+    /// every open yields the device itself. Names that begin with [`LOG_DISK_PREFIX`] refer to the
+    /// separate log disk, and are not found if there is none.
     fn open(&mut self, name: &str, mode: OpenMode) -> io::Result<FileId>;
 
     /// Length of the file or device in bytes.
@@ -233,24 +230,24 @@ pub trait Disk {
     /// space and cannot grow.
     fn is_device(&self) -> bool;
 
-    /// Bytes that the root could still give to its files (a device: 0); a little is
-    /// kept free for others.
+    /// Returns the bytes that can still be allocated, excluding a reserve. It is 0 for a device.
     fn available(&mut self) -> io::Result<u64>;
 
-    /// Bytes that the root still has, if data that is overwritten takes some of them:
-    /// there a write can lack space though all of it was allocated.
+    /// Returns the free space if overwrites consume space (copy-on-write), in which case even a
+    /// write to a preallocated range can fail for lack of it.
     fn free_space(&mut self) -> Option<u64> {
         None
     }
 
-    /// The parts of a file, in bytes, that have no space of their own though the file is long
-    /// enough: a write there can lack some. In order. `None` where nobody can tell. Blocks.
+    /// Returns the unallocated byte ranges within a file's length, in order, or `None` if they
+    /// cannot be determined. A write to a hole can run out of space. This call blocks.
     fn holes(&mut self, _file: FileId) -> Option<Vec<Range<u64>>> {
         None
     }
 
-    /// Whether a durable write of this file waits for a flush of its device or for a sync, of which one runs at a
-    /// time: such writes gain little from being under way together. A hint for speed only. Blocks.
+    /// Returns whether durable writes to this file wait for a device flush or a sync. Those run one
+    /// at a time, so concurrent writes gain little. It is only a performance hint. This call
+    /// blocks.
     fn flushes(&self, _file: FileId) -> bool {
         false
     }
@@ -261,7 +258,7 @@ pub trait Disk {
         Vec::new()
     }
 
-    /// What somebody who keeps data here must know: that it does not last, for one.
+    /// Returns a warning for the operator, for example that the storage is not durable.
     fn warning(&self) -> Option<String> {
         None
     }
@@ -284,7 +281,7 @@ pub trait Disk {
     /// descriptor (the simulator). See [`DiskWake`].
     fn wake_fd(&self) -> Option<BorrowedFd<'_>>;
 
-    /// What carries the operations out, for logs and status.
+    /// Describes the backend, for logs and status output.
     fn describe(&self) -> String;
 
     /// Carries out one operation and blocks until it ended. For start-up and

@@ -1,18 +1,17 @@
-//! A disk that fails on purpose, around a real one, for tests with real
-//! processes: what [`FaultConfig`] says goes wrong, everything else passes.
+//! A fault-injecting wrapper around a real disk, for tests with real processes. [`FaultConfig`]
+//! selects the faults, and all other operations pass through.
 //!
-//! **Withholding.** A write that is not durable completes at once and stays in
-//! this process' memory; reads see it. Only an [`Op::Sync`] of its file passes
-//! it to the device below, then flushes that. A durable write passes as such. So
-//! killing the process takes away what a power cut may take away at worst: all
-//! that was not flushed, while a durable write that has not completed may or may
-//! not be there. (A discard passes at once: a real device may be that fast.)
+//! **Withholding.** A non-durable write completes immediately and stays in this process's memory,
+//! where reads see it. Only an [`Op::Sync`] of its file writes it to the inner disk and flushes it.
+//! Durable writes pass through. Killing the process therefore simulates a worst-case power loss:
+//! all unflushed data is lost, and an incomplete durable write may or may not survive. Discards
+//! pass through immediately, as a real device might apply them.
 //!
 //! **Slowness.** A slow operation is carried out at once; its completion comes later.
 //!
-//! What order there must be: a durable write and the flush of older withheld
-//! blocks under it must not meet in the device. So a sync waits for the durable
-//! writes before it, and a durable write for the write phase of a flush.
+//! **Ordering.** A durable write must not race with the flush of older withheld data for the same
+//! blocks. A sync therefore waits for earlier durable writes, and a durable write waits for the
+//! write phase of a flush.
 
 mod config;
 mod delayed;
@@ -53,29 +52,29 @@ pub struct FaultDisk {
     /// Operations seen, by kind.
     seen: [u64; OpKind::ALL.len()],
     names: Vec<String>,
-    /// Copies of withheld blocks; the shard's own arena is not for them.
+    /// The pool for copies of withheld blocks, which must not consume the shard's arena.
     pool: BufPool,
     file_states: BTreeMap<FileId, FileState>,
     next_seq: u64,
-    /// What was passed to `inner`, by the token it has there.
+    /// The operations forwarded to `inner`, by their inner token.
     passed: HashMap<u64, ForwardedOp>,
     next_token: u64,
     queue: IoQueue,
     inner_done: Vec<Completion>,
-    /// Completions to hand on.
+    /// Completions that have not been delivered yet.
     held: DelayedCompletions,
     /// Operations under way whose completion will be held back.
     slow: HashMap<Token, Duration>,
     outstanding: usize,
-    /// Readable when any wakes; `None` if `inner` has no descriptor.
+    /// An epoll descriptor over all wake sources, or `None` if `inner` has no descriptor.
     wake: Option<OwnedFd>,
 }
 
-/// The state of one file; of a device, of all its files.
+/// The withholding state of one file. All files of a raw device share one.
 #[derive(Default)]
 struct FileState {
     withheld: WithheldWrites,
-    /// Durable writes under way below.
+    /// The number of durable writes in flight on the inner disk.
     durable: usize,
     flush: Option<Flush>,
     /// Durable writes and syncs that must wait, in order.
@@ -85,7 +84,7 @@ struct FileState {
 struct Flush {
     token: Token,
     file: FileId,
-    /// Everything withheld before it is in its writes.
+    /// The flush covers all writes that were withheld before this sequence number.
     seq: Seq,
     writes: usize,
     failed: Option<DiskError>,
@@ -94,13 +93,13 @@ struct Flush {
 enum ForwardedOp {
     Plain(Token),
     Read { token: Token, over: Vec<(usize, crate::Buf)> },
-    Durable { token: Token, place: FileId, seq: Seq, range: Range<u64> },
-    FlushWrite { place: FileId },
-    FlushSync { place: FileId },
+    Durable { token: Token, key: FileId, seq: Seq, range: Range<u64> },
+    FlushWrite { key: FileId },
+    FlushSync { key: FileId },
 }
 
 impl FaultDisk {
-    /// Puts faults around `inner`, on which nothing is in flight.
+    /// Wraps `inner`, which must have no operations in flight.
     ///
     /// # Errors
     /// No file descriptors left.
@@ -143,8 +142,8 @@ impl FaultDisk {
         if self.inner.is_device() { FileId(0) } else { file }
     }
 
-    fn file_state(&mut self, place: FileId) -> &mut FileState {
-        self.file_states.entry(place).or_default()
+    fn file_state(&mut self, key: FileId) -> &mut FileState {
+        self.file_states.entry(key).or_default()
     }
 
     fn seq(&mut self) -> Seq {
@@ -171,7 +170,7 @@ impl FaultDisk {
         self.held.keep(polls, hold, completion);
     }
 
-    /// What the configuration has for this operation: its failure; how much longer it takes.
+    /// Returns the error, if any, and the delay that the rules inject into this operation.
     fn injected(&mut self, op: &Op) -> (Option<DiskError>, Duration) {
         let (kind, file, offset, len) = match op {
             Op::Read { file, offset, buf } => (OpKind::Read, *file, *offset, buf.len() as u64),
@@ -235,28 +234,28 @@ impl FaultDisk {
         }
         match op {
             Op::Write { file, offset, bufs, durable: false } => {
-                let (place, seq, pool) = (self.state_key(file), self.seq(), self.pool.clone());
-                self.file_state(place).withheld.write(&pool, seq, offset, &bufs);
+                let (key, seq, pool) = (self.state_key(file), self.seq(), self.pool.clone());
+                self.file_state(key).withheld.write(&pool, seq, offset, &bufs);
                 self.finish(token, Ok(OpResult::Written(bufs)));
             }
             Op::Read { file, offset, buf } => {
-                let place = self.state_key(file);
-                let over = self.file_state(place).withheld.over(offset..offset + buf.len() as u64);
+                let key = self.state_key(file);
+                let over = self.file_state(key).withheld.over(offset..offset + buf.len() as u64);
                 self.pass(Op::Read { file, offset, buf }, ForwardedOp::Read { token, over });
             }
             Op::Write { file, durable: true, .. } | Op::Sync { file } => {
-                let place = self.state_key(file);
-                self.file_state(place).waiting.push_back((token, op));
-                self.advance(place);
+                let key = self.state_key(file);
+                self.file_state(key).waiting.push_back((token, op));
+                self.advance(key);
             }
             Op::Allocate { .. } | Op::Discard { .. } => self.pass(op, ForwardedOp::Plain(token)),
         }
     }
 
-    /// Starts what waits, in order, as far as it may.
-    fn advance(&mut self, place: FileId) {
+    /// Starts waiting durable writes and syncs in order, as far as the ordering rules allow.
+    fn advance(&mut self, key: FileId) {
         loop {
-            let state = self.file_state(place);
+            let state = self.file_state(key);
             let writing = state.flush.as_ref().is_some_and(|flush| flush.writes > 0);
             let may = match state.waiting.front() {
                 None => false,
@@ -267,12 +266,12 @@ impl FaultDisk {
                 return;
             }
             match state.waiting.pop_front() {
-                Some((token, Op::Sync { file })) => self.flush(place, token, file),
+                Some((token, Op::Sync { file })) => self.flush(key, token, file),
                 Some((token, Op::Write { file, offset, bufs, durable })) => {
                     state.durable += 1;
                     let seq = self.seq();
                     let range = offset..offset + bytes(&bufs);
-                    let passed = ForwardedOp::Durable { token, place, seq, range };
+                    let passed = ForwardedOp::Durable { token, key, seq, range };
                     self.pass(Op::Write { file, offset, bufs, durable }, passed);
                 }
                 _ => unreachable!("only durable writes and syncs wait"),
@@ -280,24 +279,24 @@ impl FaultDisk {
         }
     }
 
-    /// First the withheld writes; when all are done, the sync.
-    fn flush(&mut self, place: FileId, token: Token, file: FileId) {
+    /// Starts a flush, which writes the withheld blocks and then syncs the file.
+    fn flush(&mut self, key: FileId, token: Token, file: FileId) {
         let seq = self.seq();
-        let state = self.file_state(place);
+        let state = self.file_state(key);
         let runs = state.withheld.runs();
         let writes = runs.len();
         state.flush = Some(Flush { token, file, seq, writes, failed: None });
         for (offset, bufs) in runs {
             let write = Op::Write { file, offset, bufs, durable: false };
-            self.pass(write, ForwardedOp::FlushWrite { place });
+            self.pass(write, ForwardedOp::FlushWrite { key });
         }
         if writes == 0 {
-            self.pass(Op::Sync { file }, ForwardedOp::FlushSync { place });
+            self.pass(Op::Sync { file }, ForwardedOp::FlushSync { key });
         }
     }
 
-    fn flush_written(&mut self, place: FileId, result: Result<OpResult, DiskError>) {
-        let state = self.file_state(place);
+    fn flush_written(&mut self, key: FileId, result: Result<OpResult, DiskError>) {
+        let state = self.file_state(key);
         let Some(flush) = &mut state.flush else {
             unreachable!("a write of no flush");
         };
@@ -312,17 +311,17 @@ impl FaultDisk {
         match flush.failed.take() {
             None => {
                 state.withheld.settle(0..u64::MAX, flush.seq);
-                self.pass(Op::Sync { file }, ForwardedOp::FlushSync { place });
+                self.pass(Op::Sync { file }, ForwardedOp::FlushSync { key });
             }
             Some(error) => {
                 let token = flush.token;
-                // Whatever it was for the write, the sync has lost data.
+                // Whatever the write's error was, a failed sync means data loss.
                 let error = DiskError { kind: DiskErrorKind::Io, ..error };
                 state.flush = None;
                 self.finish(token, Err(error));
             }
         }
-        self.advance(place);
+        self.advance(key);
     }
 
     fn ended(&mut self, Completion { token, result, unwritten }: Completion) {
@@ -343,27 +342,27 @@ impl FaultDisk {
                 });
                 self.finish(token, result);
             }
-            ForwardedOp::Durable { token, place, seq, range } => {
-                let state = self.file_state(place);
+            ForwardedOp::Durable { token, key, seq, range } => {
+                let state = self.file_state(key);
                 state.durable -= 1;
                 if result.is_ok() {
                     state.withheld.settle(range, seq);
                 }
                 self.hand_over(Completion { token, result, unwritten });
-                self.advance(place);
+                self.advance(key);
             }
-            ForwardedOp::FlushWrite { place } => self.flush_written(place, result),
-            ForwardedOp::FlushSync { place } => {
-                let Some(flush) = self.file_state(place).flush.take() else {
+            ForwardedOp::FlushWrite { key } => self.flush_written(key, result),
+            ForwardedOp::FlushSync { key } => {
+                let Some(flush) = self.file_state(key).flush.take() else {
                     unreachable!("a sync of no flush");
                 };
                 self.finish(flush.token, result);
-                self.advance(place);
+                self.advance(key);
             }
         }
     }
 
-    /// Takes what `inner` has done, starts what follows from it.
+    /// Handles the inner disk's completions, and submits the follow-up operations.
     fn take_inner(&mut self) {
         let mut inner_done = mem::take(&mut self.inner_done);
         for completion in inner_done.drain(..) {
@@ -373,7 +372,7 @@ impl FaultDisk {
         self.inner.submit(&mut self.queue);
     }
 
-    /// Hands on what has waited long enough, and wakes for what has not.
+    /// Delivers the completions that are due, and arms wake-ups for the rest.
     fn hand_on(&mut self, done: &mut Vec<Completion>) {
         let before = done.len();
         self.held.hand_on(done);
@@ -384,7 +383,7 @@ impl FaultDisk {
     fn set_wake(&self) {
         self.held.set_wakes();
         if let Some(wake) = &self.wake {
-            // Takes the events, so that the next one is an edge for who polls us.
+            // Consume the events, so that the next one triggers an edge for the caller's reactor.
             let mut events = [Event { flags: EventFlags::IN, data: EventData::new_u64(0) }; 3];
             let now = Timespec { tv_sec: 0, tv_nsec: 0 };
             let _ = epoll::wait(wake, &mut events, Some(&now));

@@ -1,35 +1,35 @@
-//! Groups of users, by name.
+//! Looks up Unix groups by name.
 #![allow(unsafe_code)]
 
 use std::{ffi::CString, io, mem::MaybeUninit, ptr};
 
-/// Room for a group's entry at first, in bytes; doubled while it is too small.
+/// The initial buffer size for `getgrnam_r`, which is doubled until the entry fits.
 const ENTRY_BYTES: usize = 4096;
-/// No group's entry is larger.
+/// The limit on that buffer, far above any real entry.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// The number of the group that is called `name`, or `name` itself if it is a number; `None` if
 /// the system knows none of that name.
 ///
 /// # Errors
-/// What the system says when it cannot look.
+/// The group database could not be queried.
 pub fn group_id(name: &str) -> io::Result<Option<u32>> {
     if let Ok(number) = name.parse() {
         return Ok(Some(number));
     }
     let Ok(name) = CString::new(name) else { return Ok(None) };
-    let mut room = vec![0; ENTRY_BYTES];
+    let mut buffer = vec![0; ENTRY_BYTES];
     loop {
         let mut group = MaybeUninit::<libc::group>::uninit();
         let mut found = ptr::null_mut();
-        // SAFETY: `name` ends with a zero; the entry and the strings that it points to are
-        // written to `group` and to `room`, of which the length is given.
+        // SAFETY: `name` is NUL-terminated. The call writes the entry to `group`, and its strings
+        // to `buffer`, whose length is passed.
         let error = unsafe {
             libc::getgrnam_r(
                 name.as_ptr(),
                 group.as_mut_ptr(),
-                room.as_mut_ptr(),
-                room.len(),
+                buffer.as_mut_ptr(),
+                buffer.len(),
                 &mut found,
             )
         };
@@ -37,7 +37,7 @@ pub fn group_id(name: &str) -> io::Result<Option<u32>> {
             0 if found.is_null() => return Ok(None),
             // SAFETY: `found` points to `group`, which was filled.
             0 => return Ok(Some(unsafe { (*found).gr_gid })),
-            libc::ERANGE if room.len() < ENTRY_BYTES_MAX => room.resize(room.len() * 2, 0),
+            libc::ERANGE if buffer.len() < ENTRY_BYTES_MAX => buffer.resize(buffer.len() * 2, 0),
             libc::EINTR => {}
             // What some systems say when there is no such group; see getgrnam(3).
             libc::ENOENT | libc::ESRCH => return Ok(None),

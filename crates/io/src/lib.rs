@@ -1,10 +1,9 @@
-//! The seams to the outside: disks, sockets, time; and the aligned buffers that
-//! travel through all of them without a copy.
+//! The I/O abstractions for disks, sockets and time, and the aligned buffers that pass through them
+//! without copying.
 //!
-//! Whatever decides something (the WAL, the store, the engine) talks to a disk
-//! only by pushing [`Op`]s into an [`IoQueue`] and being handed [`Completion`]s;
-//! it never names a backend. The runtime carries the queue to a [`Disk`]: an
-//! io_uring, a thread pool, a fault-injecting wrapper, or the simulator's.
+//! Decision logic (the WAL, the store and the engine) never names a backend. It pushes [`Op`]s into
+//! an [`IoQueue`] and receives [`Completion`]s. The runtime submits the queue to a [`Disk`], which
+//! is backed by io_uring, a thread pool, a fault injector or the simulator.
 
 pub mod buf;
 mod busy_poll;

@@ -1,6 +1,5 @@
-//! What this process may take of the machine: memory, open files, core files. Containers and
-//! service managers set limits below what there is, at any level above the process; the least of
-//! them is what counts.
+//! The process's limits on memory, open files and core dumps. Containers and service managers may
+//! set limits at any level of the cgroup hierarchy, and the lowest one applies.
 
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
@@ -15,16 +14,16 @@ use std::{
 pub struct MemoryLimit {
     /// The limit in bytes.
     pub bytes: u64,
-    /// Who says so.
+    /// The origin of the limit.
     pub source: LimitSource,
 }
 
-/// Who set a limit.
+/// The origin of a memory limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LimitSource {
-    /// There is no more in the machine.
+    /// The machine's physical memory.
     Machine,
-    /// A control group, by this file.
+    /// This cgroup control file.
     Group(PathBuf),
 }
 
@@ -37,10 +36,9 @@ impl fmt::Display for LimitSource {
     }
 }
 
-/// Files of a control group that limit memory, in version 2. Above `high` a process is
-/// slowed down until it stands still.
+/// The memory limit files of cgroup v2. Above `memory.high`, throttling can stall a process.
 const V2_FILES: [&str; 2] = ["memory.max", "memory.high"];
-/// The same in version 1. What is unlimited says a number greater than any machine has.
+/// The memory limit file of cgroup v1, which represents "unlimited" as a huge number.
 const V1_FILES: [&str; 1] = ["memory.limit_in_bytes"];
 
 /// The least of the machine's memory and the limits of all control groups that this process
@@ -94,7 +92,8 @@ impl<'a> CgroupMount<'a> {
         Some(Self { top, at, is_v2 })
     }
 
-    /// This process' group by a line of `/proc/self/cgroup`, if that is about this hierarchy.
+    /// Returns the process's cgroup from a line of `/proc/self/cgroup`, if it is for this
+    /// hierarchy.
     fn group<'b>(&self, line: &'b str) -> Option<&'b str> {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
@@ -105,7 +104,7 @@ impl<'a> CgroupMount<'a> {
         ours.then_some(path)
     }
 
-    /// Those of the group and of every one above it.
+    /// Returns the limits of `group` and all its ancestors.
     fn limits(&self, root: &Path, group: &str) -> Vec<MemoryLimit> {
         let seen = Path::new(group).strip_prefix(self.top).unwrap_or(Path::new(""));
         let files: &[&str] = if self.is_v2 { &V2_FILES } else { &V1_FILES };
@@ -114,7 +113,7 @@ impl<'a> CgroupMount<'a> {
             let dir = Path::new(self.at).join(level);
             for file in files.iter().map(|name| dir.join(name)) {
                 let inside = root.join(file.strip_prefix("/").unwrap_or(&file));
-                // `max` is none; so is a file that is not there.
+                // The value `max` and a missing file both mean that there is no limit.
                 let bytes = fs::read_to_string(inside).ok().and_then(|t| t.trim().parse().ok());
                 let source = LimitSource::Group(file);
                 limits.extend(bytes.map(|bytes| MemoryLimit { bytes, source }));
@@ -124,8 +123,8 @@ impl<'a> CgroupMount<'a> {
     }
 }
 
-/// Lets this process have as many files open as it may, and says how many that are. Systems
-/// start processes with a lower limit for the sake of select(2), which is not used here.
+/// Raises the soft limit on open files to the hard limit, and returns the limit in effect. The low
+/// default exists only for select(2), which Holdfast does not use.
 #[must_use]
 pub fn raise_open_files() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -134,19 +133,19 @@ pub fn raise_open_files() -> u64 {
     allowed.unwrap_or(u64::MAX)
 }
 
-/// Sees to it that a crash of this process leaves none of its memory behind; see core(5).
+/// Prevents a crash from dumping this process's memory; see core(5).
 ///
-/// A limit of one byte is too small for a file, and is the one limit at which the kernel starts
-/// no program for a core either (fs/coredump.c). Where it cannot be set, or cores go to a socket,
-/// the process is made undumpable. That comes last because it also closes most of `/proc/PID` to
-/// the process' own user.
+/// A limit of one byte is too small for a core file, and is the only value at which the kernel also
+/// skips a piped core handler (fs/coredump.c). If it cannot be set, or cores go to a socket, the
+/// process is made non-dumpable. That is the last resort, because it also hides most of `/proc/PID`
+/// from the process's own user.
 ///
 /// # Errors
-/// The system allows none of it.
+/// The last resort failed too.
 pub fn forbid_core_files() -> io::Result<()> {
     let limit = Some(1);
     let is_limited = setrlimit(Resource::Core, Rlimit { current: limit, maximum: limit }).is_ok();
-    // Holds also if limit or pattern are changed later.
+    // The filter stays effective even if the limit or the core pattern changes later.
     let is_filtered = fs::write("/proc/self/coredump_filter", "0").is_ok();
     let is_stopped = match fs::read("/proc/sys/kernel/core_pattern").as_deref() {
         Ok([b'@', ..]) | Err(_) => false,
@@ -184,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn without_limits_it_is_the_machine() {
+    fn without_cgroup_limits_physical_memory_applies() {
         let all = (24_689_764 << 10, "the machine".to_owned());
         assert_eq!(limit(&[]), all);
         let unlimited = [
@@ -198,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_level_above_the_process_counts() {
+    fn the_lowest_limit_of_all_ancestor_cgroups_applies() {
         let (pod, max) = ("sys/fs/cgroup/kubepods/pod7/memory.max", "1073741824\n");
         let files = [
             ("proc/self/mountinfo", V2),

@@ -13,9 +13,9 @@ use std::{
     ptr::{from_mut, null_mut},
 };
 
-/// Offers the numbers that are free.
+/// The control device, which finds free loop devices.
 const CONTROL: &str = "/dev/loop-control";
-/// Another process may take the number that was free a moment ago.
+/// The number of attempts, since another process may claim a free device first.
 const TRIES: u32 = 64;
 
 const LOOP_CLR_FD: libc::Ioctl = 0x4c01;
@@ -54,11 +54,11 @@ struct LoopConfig {
     reserved: [u64; 8],
 }
 
-/// Lays a loop device over the whole of a file, with direct I/O: what is written to it is not held
-/// in memory a second time. `name` is what `losetup` shows. Gives its node.
+/// Attaches a loop device to a whole file, and returns its path. It uses direct I/O, so that data
+/// is not cached twice. `name` is what `losetup` shows.
 ///
 /// # Errors
-/// Without root, without loop devices, or before Linux 5.8.
+/// The caller is not root, loop devices are unavailable, or the kernel is older than 5.8.
 pub fn lay(file: impl AsFd, name: &str, block_bytes: u32, read_only: bool) -> io::Result<PathBuf> {
     let control = open(CONTROL, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     let mut file_name = [0; 64];
@@ -104,18 +104,18 @@ pub fn lay(file: impl AsFd, name: &str, block_bytes: u32, read_only: bool) -> io
     Err(io::Error::from(Errno::BUSY))
 }
 
-/// Takes a loop device off its file, or has it go when the last one closes it.
+/// Detaches a loop device from its file. If it is open, this happens on the last close.
 ///
 /// # Errors
-/// Without root. That it lies on nothing is none.
+/// The caller is not root. A device that is already detached is not an error.
 pub fn lift(device: &Path) -> io::Result<()> {
     call(device, LOOP_CLR_FD)
 }
 
-/// The file has grown: so does the device.
+/// Resizes a loop device after its file has grown.
 ///
 /// # Errors
-/// Without root, or when it lies on nothing.
+/// The caller is not root, or the device is not attached.
 pub fn grow(device: &Path) -> io::Result<()> {
     call(device, LOOP_SET_CAPACITY)
 }
@@ -137,7 +137,7 @@ fn call(device: &Path, request: libc::Ioctl) -> io::Result<()> {
     }
 }
 
-/// The node of a loop device, made where neither the kernel nor udev fills `/dev`.
+/// Returns the path of a loop device, and creates the node if devtmpfs or udev has not.
 fn node(number: u32) -> io::Result<PathBuf> {
     let path = PathBuf::from(format!("/dev/loop{number}"));
     if !path.exists() {
@@ -156,10 +156,10 @@ fn node(number: u32) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// The numbers of the block device at `path`, as `/proc/self/mountinfo` has them; `None` for anything else.
+/// Returns the major and minor numbers of `path`, or `None` if it is not a block device.
 ///
 /// # Errors
-/// It cannot be looked at.
+/// The path is inaccessible.
 pub fn numbers(path: &Path) -> io::Result<Option<(u32, u32)>> {
     let device = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let stat = fstat(device)?;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_shows_its_file_until_it_is_lifted() {
+    fn a_loop_device_exposes_its_file_until_it_is_detached() {
         let mut file = tempfile::tempfile_in("/var/tmp").unwrap();
         file.set_len(1 << 20).unwrap();
         file.seek(SeekFrom::Start(4096)).unwrap();
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(&seen.unwrap(), b"holdfast");
         assert!(found.unwrap().is_some());
         assert_eq!(numbers(Path::new("/dev/null")).unwrap(), None);
-        // Once more does no harm.
+        // Detaching is idempotent.
         lift(&device).unwrap();
     }
 }

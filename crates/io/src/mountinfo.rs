@@ -1,4 +1,4 @@
-//! What is mounted, as the kernel tells it (proc_pid_mountinfo(5)).
+//! The parser for the kernel's mount table (proc_pid_mountinfo(5)).
 
 use crate::loop_device::numbers;
 use std::{
@@ -15,17 +15,17 @@ const TABLE: &str = "/proc/self/mountinfo";
 pub struct MountEntry {
     /// Major and minor number of its device.
     pub numbers: (u32, u32),
-    /// Which part of it: `/` is all.
+    /// The mounted path within the file system, which is `/` for all of it.
     pub root: PathBuf,
     /// The mount point.
     pub dir: PathBuf,
-    /// Its type.
+    /// The file system type.
     pub kind: String,
-    /// What, as it was named when it was mounted.
+    /// The mount source, as it was given to mount(2).
     pub what: String,
 }
 
-/// All that this process sees, in the order in which it was mounted.
+/// Returns all mounts that this process sees, in mount order.
 ///
 /// # Errors
 /// There is no `/proc`.
@@ -38,21 +38,22 @@ pub fn all() -> io::Result<Vec<MountEntry>> {
 pub fn of_device(device: &Path) -> Vec<MountEntry> {
     let Ok(Some(of)) = numbers(device) else { return Vec::new() };
     let all = all().unwrap_or_default().into_iter().rev();
-    // btrfs gives each file system numbers of its own, and names its device.
+    // btrfs uses anonymous device numbers, so match its mount source instead.
     let by_name = |mount: &MountEntry| {
         mount.kind == "btrfs" && numbers(Path::new(&mount.what)).is_ok_and(|it| it == Some(of))
     };
     all.filter(|mount| mount.numbers == of || by_name(mount)).collect()
 }
 
-/// What is mounted on a path, which may be a file. Of several mounts the last one is seen.
+/// Returns the topmost mount on `path`, which may be a file.
 #[must_use]
 pub fn on(path: &Path) -> Option<MountEntry> {
     let path = resolved(path);
     all().ok()?.into_iter().rev().find(|mount| mount.dir == path)
 }
 
-/// A path as the table has it, also where nothing is yet, or a file system that answers everything with errors.
+/// Canonicalises `path` for comparison with the mount table. It also works if the last component
+/// does not exist or is a broken mount.
 #[must_use]
 pub fn resolved(path: &Path) -> PathBuf {
     let by_parent = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
@@ -71,7 +72,8 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     Some(MountEntry { numbers, root, dir, kind, what })
 }
 
-/// A word of this table, or of fstab(5): blanks and backslashes stand there as `\` and three octal digits.
+/// Decodes a field of the mount table or fstab(5), in which whitespace and backslashes are escaped
+/// as `\` and three octal digits.
 #[must_use]
 pub fn unescaped(word: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(word.len());

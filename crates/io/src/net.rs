@@ -1,4 +1,4 @@
-//! The net seam: stream sockets over TCP and Unix domain, on tokio.
+//! TCP and Unix domain stream sockets, on tokio.
 //!
 //! A [`Stream`] belongs to the runtime that made it; [`Stream::detach`] and
 //! [`DetachedStream::attach`] carry it to another: a connection is accepted and

@@ -1,4 +1,4 @@
-//! What the standard wrappers lack of netlink(7).
+//! The netlink(7) operations that the standard wrappers lack.
 #![allow(unsafe_code)]
 
 use std::{
@@ -8,10 +8,10 @@ use std::{
     ptr::from_ref,
 };
 
-/// From now on the socket receives what is sent to the group.
+/// Subscribes a netlink socket to a multicast group.
 ///
 /// # Errors
-/// It is no netlink socket, or there is no such group.
+/// The socket is not a netlink socket, or the group does not exist.
 pub fn join(socket: impl AsFd, group: u32) -> io::Result<()> {
     let (socket, len) = (socket.as_fd().as_raw_fd(), size_of_val(&group) as libc::socklen_t);
     let (level, name) = (libc::SOL_NETLINK, libc::NETLINK_ADD_MEMBERSHIP);
@@ -30,7 +30,7 @@ mod tests {
     #[test]
     fn only_netlink_has_groups() {
         let generic = socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::GENERIC));
-        // "notify" of the controller, which every kernel has.
+        // Group 16 is the generic netlink controller's "notify", which every kernel has.
         join(generic.unwrap(), 16).unwrap();
         let other = socket(AddressFamily::UNIX, SocketType::STREAM, None).unwrap();
         assert!(join(other, 16).is_err());

@@ -1,12 +1,12 @@
-//! What a device holds that is not Holdfast's: partition tables, file systems, members of
-//! RAIDs and volume groups, encrypted volumes.
+//! Detects foreign data on a device: partition tables, file systems, members of RAID arrays and
+//! volume groups, and encrypted volumes.
 //!
-//! Each kind of data is known by a constant at a place of its own, most of them near the
-//! start of a device, some near its end. The tables here have the places and constants that
-//! `blkid` and `wipefs` (util-linux) know, under the same names; one that is short, and so
-//! may be there by chance, comes with a check of what is around it.
+//! Each format has a magic number at a fixed offset, usually near the start of the device and
+//! sometimes near its end. The tables use the same offsets, magic numbers and names as `blkid` and
+//! `wipefs` (util-linux). A short magic number could occur by chance, so the fields around it are
+//! checked too.
 //!
-//! Looking does no I/O: [`HeadAndTail`] holds what was read.
+//! Detection performs no I/O. It examines the data in a [`HeadAndTail`].
 
 mod attached;
 mod containers;
@@ -24,11 +24,11 @@ pub use head_and_tail::{HEAD_BYTES, HeadAndTail, TAIL_BYTES};
 
 use std::fmt;
 
-/// Where file systems keep a copy of what they are known by, beyond the ends of a device:
-/// btrfs, its second and third superblock.
+/// The offsets of backup signatures outside the head and tail: btrfs's second and third
+/// superblocks.
 pub const COPIES: [u64; 2] = [64 << 20, 256 << 30];
 
-/// What data is for.
+/// The category of a signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignatureUsage {
     /// A partition table.
@@ -43,14 +43,14 @@ pub enum SignatureUsage {
     Swap,
 }
 
-/// Something that a device holds.
+/// A signature that was found on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DetectedSignature {
-    /// Its name, as `blkid` and `lsblk -f` have it.
+    /// The format's name, as `blkid` and `lsblk -f` print it.
     pub name: &'static str,
-    /// What it is for.
+    /// The format's category.
     pub usage: SignatureUsage,
-    /// Byte offset of what it is known by.
+    /// The byte offset of the signature.
     pub offset: u64,
 }
 
@@ -67,14 +67,14 @@ impl fmt::Display for DetectedSignature {
     }
 }
 
-/// Everything that is known by its signature, each name once, in the order of the places.
+/// Returns the signatures on a device, sorted by offset, with each name only once.
 #[must_use]
 pub fn find(ends: &HeadAndTail) -> Vec<DetectedSignature> {
     let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, filesystems::TABLE];
     let mut found: Vec<DetectedSignature> =
         tables.into_iter().flatten().filter_map(|m| m.look(ends)).collect();
     found.sort_by_key(|found| found.offset);
-    // A GPT has a boot sector that protects it.
+    // Do not report a GPT's protective MBR separately.
     let has_gpt = found.iter().any(|found| found.name == "gpt");
     let mut names = Vec::new();
     found.retain(|found| {
@@ -85,18 +85,18 @@ pub fn find(ends: &HeadAndTail) -> Vec<DetectedSignature> {
     found
 }
 
-/// Whatever is at a place of its own.
+/// A format's magic number and its location.
 #[derive(Clone, Copy)]
 struct Magic {
     name: &'static str,
     usage: SignatureUsage,
     location: MagicOffset,
     bytes: &'static [u8],
-    /// Whether what is around the constant, which is at the offset given, fits.
+    /// Validates the surrounding fields, given the magic number's offset.
     check: fn(&HeadAndTail, u64) -> bool,
 }
 
-/// Where a constant is.
+/// The location of a magic number.
 #[derive(Clone, Copy, Debug)]
 enum MagicOffset {
     /// Bytes from the start.

@@ -4,8 +4,8 @@
 use std::{io, os::fd::OwnedFd, sync::Arc};
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// Has the current runtime, which must have its I/O driver enabled, watch `fd` for what is of
-/// `interest`, and for nothing else: each change that is reported wakes the thread.
+/// Registers `fd` with the current runtime, which must have its I/O driver enabled. Only `interest`
+/// is registered, because every reported event wakes the thread.
 ///
 /// # Errors
 /// The reactor refuses the descriptor.

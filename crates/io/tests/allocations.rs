@@ -1,5 +1,4 @@
-//! The hot path takes nothing from the heap: buffers, vectors, batches and
-//! completions of a warm ring are all reused.
+//! Tests that the hot path does not allocate: a warm ring reuses all its buffers and lists.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 #![allow(unsafe_code, reason = "counts allocations")]
 

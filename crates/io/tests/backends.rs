@@ -25,12 +25,12 @@ on_every_backend!(
     a_vector_may_be_longer_than_one_call_takes,
     buffers_need_not_be_of_the_arena,
     a_batch_may_be_larger_than_the_ring,
-    allocate_extends_and_discard_gives_back,
-    nothing_to_do_is_done_at_once,
+    allocate_extends_the_file_and_discard_frees_space,
+    empty_operations_succeed,
     files_are_created_once_and_must_exist,
     read_only_files_refuse_changes,
     a_second_writer_is_refused,
-    errors_name_file_and_place,
+    errors_name_the_file_and_the_range,
     dropping_waits_for_what_is_in_flight,
     an_executor_is_woken,
     buffers_come_back,
@@ -94,7 +94,7 @@ fn a_vector_is_written_in_its_order(choice: BackendChoice) {
     let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
     let heap = BufPool::new(0).alloc_zeroed(2 * BLOCK).freeze();
     let data = bench.pattern(1, 6);
-    // Of one arena, joined neighbours, and a mixture with foreign memory.
+    // The vectors hold scattered arena blocks, adjacent blocks, and a mix of memory sources.
     let block = |n: usize| data.slice(n * BLOCK..(n + 1) * BLOCK);
     let vectors: [Vec<Buf>; 3] = [
         vec![block(5), block(0), block(3)],
@@ -174,7 +174,7 @@ fn a_batch_may_be_larger_than_the_ring(choice: BackendChoice) {
     }
 }
 
-fn allocate_extends_and_discard_gives_back(choice: BackendChoice) {
+fn allocate_extends_the_file_and_discard_frees_space(choice: BackendChoice) {
     use std::os::unix::fs::MetadataExt as _;
     let dir = tempdir().unwrap();
     let mut bench = Bench::open(dir.path(), choice);
@@ -184,7 +184,7 @@ fn allocate_extends_and_discard_gives_back(choice: BackendChoice) {
     bench.disk.run(Op::Allocate { file, offset: half, len: half }).unwrap();
     assert_eq!(bench.disk.len(file).unwrap(), whole);
     assert!((half..whole).contains(&used()), "{}", used());
-    // tmpfs does not say where they are.
+    // tmpfs does not report holes.
     let holes = |bench: &mut Bench, end| {
         let found = bench.disk.holes(file);
         assert!(
@@ -207,7 +207,7 @@ fn allocate_extends_and_discard_gives_back(choice: BackendChoice) {
     assert!(after[4 * BLOCK..] == data[4 * BLOCK..]);
 }
 
-fn nothing_to_do_is_done_at_once(choice: BackendChoice) {
+fn empty_operations_succeed(choice: BackendChoice) {
     let dir = tempdir().unwrap();
     let mut bench = Bench::open(dir.path(), choice);
     let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
@@ -266,7 +266,7 @@ fn a_second_writer_is_refused(choice: BackendChoice) {
     first.disk.open("data", OpenMode::CreateNew).unwrap();
     let mut second = Bench::open(dir.path(), choice);
     second.disk.open("data", OpenMode::ReadOnly).expect("looking is allowed");
-    // It waits for the first to go: here it goes only after a while.
+    // The second writer blocks until the first closes the file.
     let root = dir.path().to_owned();
     let waiting = std::thread::spawn(move || {
         let mut disk = open_disk(&root, choice, &[BufPool::new(1 << 20)]).unwrap();
@@ -279,11 +279,11 @@ fn a_second_writer_is_refused(choice: BackendChoice) {
     assert!(waiting.join().unwrap() > leaving, "opened beside the first");
 }
 
-fn errors_name_file_and_place(choice: BackendChoice) {
+fn errors_name_the_file_and_the_range(choice: BackendChoice) {
     let dir = tempdir().unwrap();
     let mut bench = Bench::open(dir.path(), choice);
     let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
-    // Beyond what a file offset can say.
+    // The offset exceeds the maximum file size.
     let offset = (i64::MAX as u64).next_multiple_of(BLOCK as u64) - 2 * BLOCK as u64;
     let bufs = vec![bench.pattern(1, 1)];
     let error = bench.disk.run(Op::Write { file, offset, bufs, durable: false }).unwrap_err();
@@ -293,7 +293,7 @@ fn errors_name_file_and_place(choice: BackendChoice) {
     assert!(error.message.contains("large"), "{error}");
     let error = bench.disk.run(Op::Allocate { file, offset: 0, len: 1 << 45 }).unwrap_err();
     assert!(matches!(error.kind, DiskErrorKind::NoSpace | DiskErrorKind::Io), "{error}");
-    // The disk goes on.
+    // The disk remains usable.
     let data = bench.pattern(1, 1);
     bench.write(file, 0, &data, true);
 }

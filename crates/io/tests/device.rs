@@ -72,7 +72,7 @@ fn a_device_is_one_address_space_on_every_backend() {
         bench.write(wal, 65536, &pattern, true);
         bench.disk.run(Op::Sync { file: data }).unwrap();
         assert!(bench.read(data, 65536, pattern.len())[..] == pattern[..]);
-        // Behind the end there is nothing to write.
+        // A write beyond the end fails.
         let bufs = vec![pattern.slice(0..BLOCK)];
         let behind = Op::Write { file: data, offset: DEVICE_BYTES, bufs, durable: false };
         let error = bench.disk.run(behind).unwrap_err();
@@ -136,7 +136,7 @@ fn durable_writes_and_syncs_flush_the_device() {
     }
 }
 
-/// A device's labels are one place: a sync by one flushes what another wrote.
+/// All file names on a device share one address space, so syncing one flushes the others' writes.
 #[test]
 fn faults_withhold_on_a_device_whatever_the_label() {
     let Some(device) = Loop::new() else { return };

@@ -1,5 +1,4 @@
-//! What happens where the kernel grants less: little locked memory, no
-//! io_uring, a file system without O_DIRECT.
+//! Tests of the fallbacks for low locked-memory limits, missing io_uring and missing `O_DIRECT`.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 #![allow(unsafe_code, reason = "installs a system-call filter")]
 
@@ -67,7 +66,7 @@ fn with_little_locked_memory() {
     assert!(error.to_string().contains("CAP_IPC_LOCK"), "{error}");
 }
 
-/// Lets this thread's system call `number` fail with `errno`, for good.
+/// Makes the system call `number` permanently fail with `errno` on this thread.
 fn refuse(number: libc::c_long, errno: i32) {
     let statement = |code: u32, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf: 0, k };
     let mut jump = statement(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, number as u32);
@@ -91,8 +90,8 @@ fn refuse(number: libc::c_long, errno: i32) {
 
 #[test]
 fn where_io_uring_is_refused_threads_do_the_work() {
-    // What containers' filters do, what an old kernel does, and a filter that
-    // grants the ring but not its use. A filter holds for one thread.
+    // Simulate a container's seccomp filter, an old kernel, and filters that allow creating a ring
+    // but not using it. Each filter applies to one thread.
     for (number, errno, said) in [
         (libc::SYS_io_uring_setup, libc::EPERM, "not permitted"),
         (libc::SYS_io_uring_setup, libc::ENOSYS, "not implemented"),

@@ -1,4 +1,4 @@
-//! What a killed process leaves behind when it had no operation under way: nothing.
+//! Tests that a killed process without I/O in flight leaves no file locks behind.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod common;
@@ -15,9 +15,9 @@ use std::{
 
 const WRITTEN: &str = "all is written";
 
-/// The kernel takes a ring apart later, and nothing bounds how much later.
+/// The kernel tears a ring down after an unbounded delay, so locks must not depend on that.
 #[test]
-fn its_files_are_free_as_soon_as_it_has_ended() {
+fn file_locks_are_released_as_soon_as_the_process_exits() {
     for choice in BACKENDS {
         let dir = tempfile::tempdir().unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
@@ -50,6 +50,6 @@ fn writes_and_waits() {
     let data = bench.pattern(1, 4);
     bench.write(file, 0, &data, true);
     println!("{WRITTEN}");
-    // Until whoever started it is gone.
+    // Block until the parent process exits.
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }

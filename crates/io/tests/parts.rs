@@ -1,4 +1,4 @@
-//! A file that is longer than one file can be goes on in another.
+//! Tests of files that exceed the maximum file size and continue in further parts.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 #![allow(unsafe_code, reason = "ignores a signal")]
 
@@ -22,7 +22,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_file_goes_on_in_others_where_its_size_is_limited() {
+fn a_file_is_split_into_parts_at_the_process_limit() {
     let exe = std::env::current_exe().unwrap();
     for name in ["grows_under_a_limit", "reads_without_a_limit"] {
         let dir = tempdir().unwrap();
@@ -41,7 +41,7 @@ fn limited() {
     setrlimit(Resource::Fsize, limit).unwrap();
 }
 
-/// Grows a file by steps of 3 MiB to 15 MiB, and writes over all borders.
+/// Grows a file to 15 MiB in steps of 3 MiB, and writes throughout its parts.
 fn grow(dir: &Path, choice: BackendChoice) {
     let mut bench = Bench::open(dir, choice);
     let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
@@ -55,16 +55,16 @@ fn grow(dir: &Path, choice: BackendChoice) {
         bench.write(file, at, &data, nth % 2 == 0);
         assert!(bench.read(file, at, data.len())[..] == data[..], "{choice}: at {at}");
     }
-    // Over a border, from the last block of one part on.
+    // This write starts in the last block of one part and crosses into the next.
     bench.write(file, 3 * MIB - BLOCK as u64, &data, true);
     bench.disk.run(Op::Sync { file }).unwrap();
     bench.disk.run(Op::Discard { file, offset: 5 * MIB, len: 2 * MIB }).unwrap();
-    // Not even a part of its own would hold this.
+    // This allocation exceeds the limit even in a new part.
     let error = bench.disk.run(Op::Allocate { file, offset: 15 * MIB, len: 5 * MIB }).unwrap_err();
     assert_eq!(error.kind, DiskErrorKind::NoSpace, "{error}");
 }
 
-/// As [`grow`] left it.
+/// Verifies the file that [`grow`] wrote.
 fn check(dir: &Path, choice: BackendChoice) {
     let mut bench = Bench::open(dir, choice);
     for mode in [OpenMode::ReadOnly, OpenMode::Existing] {
@@ -84,9 +84,9 @@ impl Drop for Mounted<'_> {
     }
 }
 
-/// With blocks of 1 KiB, a file of ext4 ends at 4 TiB. This one has nothing but its end.
+/// With 1 KiB blocks, ext4 limits a file to 4 TiB. The test file is sparse except for its end.
 #[test]
-fn a_file_goes_on_where_that_of_the_file_system_ends() {
+fn a_file_is_split_into_parts_at_the_file_system_limit() {
     const END: u64 = (4 << 40) - 2 * MIB;
     let dir = tempdir().unwrap();
     let (image, root) = (dir.path().join("image"), dir.path().join("root"));
@@ -144,7 +144,7 @@ fn reads_without_a_limit() {
         command.env("PARTS_DIR", at).env("PARTS_CHOICE", choice.to_string());
         assert!(command.output().unwrap().status.success());
         check(at, choice);
-        // It grows on where it ended, and not where its first part did.
+        // Without the limit, the last part grows, not the first.
         let mut bench = Bench::open(at, choice);
         let file = bench.disk.open("data", OpenMode::Existing).unwrap();
         bench.disk.run(Op::Allocate { file, offset: 15 * MIB, len: 20 * MIB }).unwrap();

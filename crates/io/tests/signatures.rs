@@ -13,7 +13,7 @@ use std::{
 
 const MIB: u64 = 1 << 20;
 
-/// A tool's words before the file's name, what it writes, and MiB that it needs.
+/// Each tool's command line, the signature that it writes, and the image size in MiB.
 const TOOLS: &[(&str, &str, u64)] = &[
     ("mkfs.ext2 -q", "ext2", 16),
     ("mkfs.ext3 -q", "ext3", 16),
@@ -57,7 +57,7 @@ fn found(path: &Path) -> Vec<&'static str> {
     signature::find(&ends).into_iter().map(|found| found.name).collect()
 }
 
-/// What `blkid` and `wipefs` see; nothing of a tool that is not installed.
+/// Returns the signatures that `blkid` and `wipefs` report, as far as they are installed.
 fn known(path: &Path) -> Vec<String> {
     let blkid = ["--probe", "--output", "value", "--match-tag", "TYPE", "--match-tag", "PTTYPE"];
     let wipefs = ["--no-act", "--noheadings", "--output", "TYPE"];
@@ -69,7 +69,7 @@ fn known(path: &Path) -> Vec<String> {
         outputs.into_iter().flatten().map(|output| String::from_utf8(output.stdout).unwrap());
     let names =
         texts.flat_map(|text| text.lines().map(|name| name.trim().to_owned()).collect::<Vec<_>>());
-    // The boot sector that protects a GPT goes without saying.
+    // A GPT's protective MBR is not reported separately.
     names.filter(|name| name != "PMBR").collect()
 }
 
@@ -79,7 +79,7 @@ fn what_real_tools_write_is_found() {
     let mut looked_at = 0;
     for (words, name, mib) in TOOLS {
         let path = dir.path().join("image");
-        // A size that many a partition has: no multiple of 4096.
+        // Like that of many partitions, the size is not a multiple of 4096.
         File::create(&path).unwrap().set_len(mib * MIB + 512).unwrap();
         let mut words = words.split(' ');
         let mut command = Command::new(words.next().unwrap());

@@ -1,5 +1,5 @@
-//! A full file system and a file-size limit: the error says which it is, what
-//! was written stays, and there is room again when some was made.
+//! Tests of a full file system and a file size limit. The error names the cause, written data
+//! survives, and writes succeed again once space is freed.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 #![allow(unsafe_code, reason = "ignores a signal")]
 
@@ -29,7 +29,7 @@ fn succeeds(command: &mut Command) -> bool {
 }
 
 #[test]
-fn a_full_file_system_is_told_from_a_broken_one() {
+fn a_full_file_system_reports_no_space_and_keeps_its_data() {
     let dir = tempdir().unwrap();
     let (image, root) = (dir.path().join("image"), dir.path().join("root"));
     std::fs::File::create(&image).unwrap().set_len(16 << 20).unwrap();
@@ -48,7 +48,7 @@ fn a_full_file_system_is_told_from_a_broken_one() {
         assert!((1 << 20..16 << 20).contains(&available), "{available}");
         let too_much = Op::Allocate { file, offset: 0, len: 32 << 20 };
         assert_eq!(bench.disk.run(too_much).unwrap_err().kind, DiskErrorKind::NoSpace);
-        // All that may be allocated leaves room for small files that have to be replaced.
+        // Allocating all available space still leaves the reserve for replacing small files.
         let len = available / BLOCK as u64 * BLOCK as u64;
         bench.disk.run(Op::Allocate { file, offset: 0, len }).unwrap();
         let more = Op::Allocate { file, offset: len, len: 1 << 20 };
@@ -123,8 +123,8 @@ fn sleeps_in_the_kernel(process: u32) -> bool {
     })
 }
 
-/// A killed process' writes may still be under way in the kernel: as long as they
-/// are, nobody else gets the file. The file system is frozen, so that they stay.
+/// A killed process's file stays locked while its writes are in flight in the kernel. Freezing the
+/// file system keeps them in flight.
 #[test]
 fn unfinished_writes_of_a_killed_process_keep_the_file() {
     let dir = tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Which pages of an arena are free: a buddy allocator over page numbers. It
-//! knows nothing of memory, so all of it is safe code.
+//! A buddy allocator for the pages of an arena. It handles only page numbers, so it needs no unsafe
+//! code.
 //!
 //! A run of pages is cut from the smallest free block that holds it, and what
 //! is left of that block behind the run stays free. Freeing decomposes the run

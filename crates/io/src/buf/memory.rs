@@ -1,6 +1,5 @@
-//! The memory behind buffers, and the only code of theirs that is unsafe: an
-//! arena of one mapping with a side table of reference counts, single buffers
-//! from the heap, and one shared region of zeroes.
+//! The memory that backs buffers, and all of their unsafe code. A buffer lies in an arena (one
+//! mapping with a side table of reference counts), on the heap, or in the shared zero region.
 //!
 //! A [`BufferRef`] is one reference to a buffer of whole pages. All of a buffer's
 //! bytes are initialised from the start (mappings and `alloc_zeroed` are), so
@@ -24,7 +23,7 @@ use std::{
     },
 };
 
-/// One mapping, and who holds what of it.
+/// One mapping, with its allocator and reference counts.
 pub(super) struct Arena {
     id: ArenaId,
     mapping: MmapRaw,
@@ -100,7 +99,8 @@ impl Arena {
         }
     }
 
-    /// The only reference to a buffer of `bytes` > 0, a multiple of [`ALIGN`].
+    /// Allocates a buffer with a unique reference. `bytes` must be a non-zero multiple of
+    /// [`ALIGN`].
     pub(super) fn alloc(self: &Rc<Self>, bytes: usize) -> BufferRef {
         assert!(bytes > 0 && bytes.is_multiple_of(ALIGN), "not whole pages: {bytes} bytes");
         let pages = (bytes / ALIGN).try_into().ok().filter(|&pages| pages <= RUN_PAGES_MAX);
@@ -123,7 +123,7 @@ impl Drop for Arena {
     }
 }
 
-/// A buffer that found no room in the arena.
+/// A buffer that did not fit in the arena.
 struct HeapBuffer {
     base: NonNull<u8>,
     bytes: usize,
@@ -161,8 +161,8 @@ fn zeroes() -> &'static MmapRaw {
     ZEROES.get_or_init(|| map(ZEROES_BYTES))
 }
 
-/// One reference to a buffer, and the range of it that the holder sees. Cloning and dropping count,
-/// and never allocate.
+/// A counted reference to a buffer, with the range that its holder sees. Cloning and dropping never
+/// allocate.
 #[derive(Clone)]
 pub(super) struct BufferRef {
     backing: BufferBacking,

@@ -79,7 +79,7 @@ fn a_full_arena_and_a_large_request_overflow_to_the_heap() {
 }
 
 #[test]
-fn a_view_keeps_its_buffer_and_gives_it_back_only_alone() {
+fn a_view_keeps_its_buffer_alive_and_is_writable_only_when_unique() {
     let pool = BufPool::new(1 << 20);
     let mut buf = pool.alloc(4 * ALIGN);
     stamp(&mut buf, 1);
@@ -111,9 +111,8 @@ fn a_slice_beyond_the_view_is_refused() {
     let _ = whole.slice(0..ALIGN).slice(0..ALIGN + 1);
 }
 
-/// Allocates, clones, slices, gives back and frees at random. Every live view
-/// must show its stamp after every step: overlapping, early reuse and lost
-/// references all show.
+/// Allocates, clones, slices, unfreezes and frees at random. Every live view must keep its pattern,
+/// which detects overlaps, premature reuse and lost references.
 #[test]
 fn nothing_overlaps_and_nothing_leaks_under_random_use() {
     let mut rng = Rng(42);

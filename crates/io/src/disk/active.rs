@@ -1,7 +1,6 @@
-//! An operation on its way: what is left of it, and what a system call's answer
-//! means for it. Both backends drive this, so that short transfers, end of file,
-//! interrupted calls and unsupported discards mean the same in each; they differ
-//! only in who makes the call.
+//! The state machine of a disk operation in flight. It yields the next system call and interprets
+//! its result. Both backends use it, so they handle short transfers, end of file, interrupted calls
+//! and unsupported discards identically.
 
 use super::{
     Completion, DiskError, DiskErrorKind, FileId, Op, OpResult, Token, UnfinishedWrite,
@@ -15,14 +14,13 @@ use std::io;
 /// Buffers that one vectored call takes at most (IOV_MAX of Linux). A longer
 /// list is written in several calls.
 const IOVECS_MAX: usize = 1024;
-/// Lists of them grow by so many (1 KiB): what a log frame of a busy turn takes.
+/// The step by which iovec lists grow (1 KiB), which fits the WAL frame of a busy turn.
 const IOVECS_STEP: usize = 64;
 
 /// Bytes that one call moves at most. Linux stops a little below 2 GiB.
 const STEP_BYTES_MAX: u64 = 1 << 30;
 
-/// How often in a row EAGAIN or EINTR is answered by asking again. Either ends
-/// after a few rounds or never.
+/// The limit on consecutive retries after EAGAIN or EINTR. Both clear quickly or not at all.
 const RETRIES_MAX: u32 = 1000;
 
 pub(super) struct ActiveOp {
@@ -33,17 +31,17 @@ pub(super) struct ActiveOp {
     len: u64,
     done: u64,
     retries: u32,
-    /// Ways to discard that were found unsupported.
+    /// The number of discard methods that proved unsupported.
     discards_refused: u8,
-    /// So no way to discard is left.
+    /// Every discard method was unsupported.
     ignored: bool,
     on_device: bool,
     device_bytes: Option<u64>,
     /// The file is synced when all is written, since its writes alone are not durable.
     sync_after: bool,
-    /// Parts of the file that its sync has reached.
+    /// The number of the file's parts that have been synced.
     synced: u64,
-    /// What is left is a sync, which it shares ([`SyncCoalescer`](super::syncs::SyncCoalescer)).
+    /// Only a sync remains, which is shared through [`SyncCoalescer`](super::syncs::SyncCoalescer).
     syncing: bool,
 }
 
@@ -55,18 +53,18 @@ enum ActiveOpKind {
     Discard,
 }
 
-/// What to ask of the kernel next.
+/// The next system call of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syscall {
-    /// Into the memory that [`ActiveOp::gather`] lists.
+    /// Reads into the memory that [`ActiveOp::gather`] lists.
     Read,
-    /// From the memory that [`ActiveOp::gather`] lists.
+    /// Writes from the memory that [`ActiveOp::gather`] lists.
     Write { durable: bool },
     /// Flushes the file with `fdatasync`.
     Sync,
     /// Allocates space with `fallocate`.
     Allocate,
-    /// Discard the way that block devices have.
+    /// Issues a block device discard.
     DiscardDevice,
     /// fallocate with FALLOC_FL_PUNCH_HOLE.
     PunchHole,
@@ -84,7 +82,7 @@ pub(super) struct SyscallStep {
 pub(super) enum OpProgress {
     /// Make the call that [`ActiveOp::step`] now names.
     Again,
-    /// All is written: it is durable with the next sync of the file to begin.
+    /// All data is written, and becomes durable with the next sync of the file that starts.
     Written,
     Ended(io::Result<()>),
 }
@@ -136,7 +134,7 @@ impl ActiveOp {
         }
     }
 
-    /// The outcome, where it takes no system call.
+    /// Returns the result if the operation can be completed without submitting it.
     pub(super) fn at_once(&self, root: &DiskRoot) -> Option<io::Result<()>> {
         let file = root.file(self.file);
         let changes = !matches!(self.kind, ActiveOpKind::Read(_) | ActiveOpKind::Sync);
@@ -155,14 +153,14 @@ impl ActiveOp {
             }
             ActiveOpKind::Allocate => match root.available_to(self.file) {
                 Ok(free) if free < self.len => Some(Err(Errno::NOSPC.into())),
-                // What the file system does not say, the call will.
+                // If the free space is unknown, `fallocate` will report any shortage.
                 Ok(_) | Err(_) => None,
             },
             _ => None,
         }
     }
 
-    /// What to do next. Not for an operation that ends [`Self::at_once`].
+    /// Returns the next system call. Call it only if [`Self::at_once`] returned `None`.
     pub(super) fn step(&self, root: &DiskRoot) -> SyscallStep {
         let call = match &self.kind {
             ActiveOpKind::Read(_) => Syscall::Read,
@@ -186,7 +184,7 @@ impl ActiveOp {
         SyscallStep { call, file: part.file, offset: part.offset, len }
     }
 
-    /// Buffers that it reads or writes.
+    /// Returns the number of buffers that the operation reads or writes.
     fn pieces(&self) -> usize {
         match &self.kind {
             ActiveOpKind::Read(_) => 1,
@@ -199,14 +197,14 @@ impl ActiveOp {
     /// [`IOVECS_MAX`] pieces and [`STEP_BYTES_MAX`] bytes, neighbours joined.
     /// The addresses stay valid until the operation ends, wherever `self` moves.
     pub(super) fn gather(&mut self, len: u64, iovecs: &mut Vec<libc::iovec>) {
-        let mut room = len.min(STEP_BYTES_MAX);
+        let mut budget = len.min(STEP_BYTES_MAX);
         iovecs.clear();
-        // The place keeps the list for operations to come: it gets few sizes in its life.
+        // The slot reuses this list for later operations, so grow it in coarse steps.
         iovecs.reserve(self.pieces().next_multiple_of(IOVECS_STEP).min(IOVECS_MAX));
         match &mut self.kind {
             ActiveOpKind::Read(buf) => {
                 let rest = &mut buf[self.done as usize..];
-                let len = rest.len().min(room as usize);
+                let len = rest.len().min(budget as usize);
                 iovecs.push(libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: len });
             }
             ActiveOpKind::Write { bufs, .. } => {
@@ -218,9 +216,9 @@ impl ActiveOp {
                         continue;
                     }
                     let rest = &buf[skip as usize..];
-                    let rest = &rest[..rest.len().min(room as usize)];
+                    let rest = &rest[..rest.len().min(budget as usize)];
                     skip = 0;
-                    room -= rest.len() as u64;
+                    budget -= rest.len() as u64;
                     let base = rest.as_ptr().cast_mut().cast::<libc::c_void>();
                     let full = iovecs.len() == IOVECS_MAX;
                     match iovecs.last_mut() {
@@ -230,7 +228,7 @@ impl ActiveOp {
                         _ if full => break,
                         _ => iovecs.push(libc::iovec { iov_base: base, iov_len: rest.len() }),
                     }
-                    if room == 0 {
+                    if budget == 0 {
                         break;
                     }
                 }
@@ -239,7 +237,7 @@ impl ActiveOp {
         }
     }
 
-    /// Takes the answer to the step: bytes moved, or the error.
+    /// Applies the result of the last system call: the bytes transferred, or an error.
     pub(super) fn advance(
         &mut self,
         answer: Result<usize, Errno>,
@@ -265,7 +263,7 @@ impl ActiveOp {
         }
     }
 
-    /// A step over `step_bytes` moved so many.
+    /// Records that a call for `step_bytes` bytes transferred `bytes`.
     fn moved(&mut self, bytes: usize, step_bytes: u64) -> OpProgress {
         self.retries = 0;
         let left = self.len - self.done;
@@ -274,13 +272,13 @@ impl ActiveOp {
             ActiveOpKind::Read(buf) => {
                 let end = self.done + step_bytes;
                 self.done += bytes;
-                // Nothing, or a part of a block, is what the end of a file gives.
+                // An empty read or a partial block indicates the end of the file.
                 if bytes == 0 || !bytes.is_multiple_of(ALIGN as u64) {
                     buf[self.done as usize..end as usize].fill(0);
                     self.done = end;
                 }
             }
-            // All that there is of the last block, which the device's end cuts.
+            // The device ends inside the last block, and the part that fits was written.
             ActiveOpKind::Write { .. }
                 if left - bytes < ALIGN as u64
                     && self.device_bytes == Some(self.offset + self.done + bytes) =>
@@ -288,7 +286,7 @@ impl ActiveOp {
                 self.done = self.len;
             }
             ActiveOpKind::Write { .. } => {
-                // Partial blocks are written again: O_DIRECT takes no other offset.
+                // Rewrite a partial block, because O_DIRECT needs aligned offsets.
                 let whole = bytes - bytes % ALIGN as u64;
                 if whole == 0 {
                     return OpProgress::Ended(Err(io::ErrorKind::WriteZero.into()));
@@ -310,8 +308,7 @@ impl ActiveOp {
     }
 
     fn refused(&mut self, errno: Errno, call: Syscall) -> OpProgress {
-        // A flush that ended early may have consumed the error that it would have
-        // reported: it is never repeated.
+        // Never retry an interrupted flush, because it may have consumed a writeback error.
         let again = match errno {
             Errno::INTR => !matches!(call, Syscall::Sync | Syscall::Write { durable: true }),
             Errno::AGAIN => call != Syscall::Sync,
@@ -326,8 +323,8 @@ impl ActiveOp {
             Errno::OPNOTSUPP | Errno::INVAL | Errno::NOTTY | Errno::NOSYS | Errno::NOSPC
         );
         if matches!(self.kind, ActiveOpKind::Discard) && unsupported {
-            // A discard is a hint. Where no way works, or giving space back takes some, the
-            // range stays as it was.
+            // A discard is a hint. If no method works, or punching a hole itself needs space, the
+            // range stays allocated.
             self.discards_refused += 1;
             let ways = if self.on_device { 2 } else { 1 };
             self.ignored = self.discards_refused == ways;
@@ -350,7 +347,7 @@ impl ActiveOp {
         matches!(&self.kind, ActiveOpKind::Write { bufs, .. } if bufs.len() > 1)
     }
 
-    /// What the submitter is told.
+    /// Builds the completion for the submitter.
     pub(super) fn end(self, outcome: io::Result<()>, file: &OpenFile) -> Completion {
         let op = match &self.kind {
             ActiveOpKind::Read(_) => "read",
@@ -369,7 +366,7 @@ impl ActiveOp {
             }
             (Err(error), kind) => {
                 let no_space = match Errno::from_io_error(&error) {
-                    // Past the largest file that there can be, or that the process may have.
+                    // EFBIG: the write exceeds the file system's or the process's file size limit.
                     Some(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => !self.syncing,
                     _ => false,
                 };

@@ -1,4 +1,4 @@
-//! Which backend carries a disk's operations, chosen once when it is opened.
+//! The selection of a disk's I/O backend when the disk is opened.
 
 use super::{
     Disk,
@@ -10,7 +10,7 @@ use super::{
 use crate::buf::BufPool;
 use std::{fmt, io, path::Path, str::FromStr};
 
-/// What a user may ask for.
+/// The I/O backend that the user requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BackendChoice {
     /// The best that works: io_uring with registered buffers, io_uring without
@@ -75,7 +75,7 @@ pub fn open_disk(
 /// As [`open_disk`], with a directory on another disk for the log. Several disks may share it.
 ///
 /// # Errors
-/// As there, for either.
+/// The errors of `open_disk`, for either path.
 pub fn open_disk_with_log(
     root: &Path,
     log_disk: Option<&Path>,

@@ -1,7 +1,7 @@
-//! A directory that files of a disk lie in.
+//! A directory that holds a disk's files.
 //!
-//! Files are opened with O_DIRECT (without it only where the file system has no
-//! such thing, which [`Directory::describe`] says), and locked when they are to be written.
+//! Files are opened with `O_DIRECT` if the file system supports it, and [`Directory::describe`]
+//! reports if it does not. Writable files are locked.
 
 use super::{
     OpenMode,
@@ -20,24 +20,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long opening waits for a killed process' last operations on a file. Its
-/// owner holds the directory's lock, so nobody else has it open on purpose; a
-/// device that takes longer than this for one write is as good as dead.
+/// How long an open waits for a killed process's outstanding I/O on the file. The caller holds the
+/// directory lock, so no live process should have the file open. A device that takes longer for one
+/// write has effectively failed.
 const FILE_BUSY_WAIT: Duration = Duration::from_secs(30);
-/// How often it looks meanwhile.
+/// The interval between attempts during that wait.
 const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// Bytes that allocating leaves free on a file system: a full disk must not keep the
 /// node from replacing its small files, without which it would not start again.
 const KEEP_FREE_BYTES: u64 = 4 << 20;
-/// The same where data that is overwritten takes space again: a part of the file
-/// system, within bounds.
+/// The reserve on a copy-on-write file system: a divisor of its size, and bounds in bytes.
 const KEEP_FREE_COPIES: (u64, RangeInclusive<u64>) = (16, 64 << 20..=4 << 30);
 
-/// Nobody but the daemon's user has business with the files.
+/// Only the daemon's user may access the files.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
-/// Free space of a file system that does not say how large it is.
+/// The free space assumed for a file system that does not report its size.
 const UNTOLD_BYTES: u64 = 1 << 60;
 
 pub(super) struct Directory {
@@ -69,7 +68,7 @@ pub(super) fn when_free<T>(
     }
 }
 
-/// Whether a file of a file system that copies what it writes is told not to.
+/// Returns whether copy-on-write is disabled for the file (`NOCOW`).
 pub(super) fn writes_in_place(file: impl AsFd) -> bool {
     fs::ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
 }
@@ -82,7 +81,7 @@ impl Directory {
         Ok(Self { path: path.to_owned(), fd, file_system, direct: true })
     }
 
-    /// Adds the names that it has.
+    /// Appends the names of the directory's entries to `names`.
     pub(super) fn names(&self, names: &mut Vec<String>) -> io::Result<()> {
         for entry in fs::Dir::read_from(&self.fd)? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
@@ -90,8 +89,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Bytes that may be allocated: what the file system has but for what is kept free, which is
-    /// more where what is overwritten `copies`.
+    /// Returns the free space minus the reserve, which is larger for copy-on-write files
+    /// (`copies`).
     pub(super) fn available(&self, copies: bool) -> io::Result<u64> {
         let (free, size) = self.free_of_size()?;
         let keep = match copies {
@@ -104,14 +103,13 @@ impl Directory {
         Ok(free.saturating_sub(keep))
     }
 
-    /// Bytes that data which is overwritten may take. What the file system does not say bounds
-    /// nothing.
+    /// Returns the space available to copy-on-write overwrites. If unknown, it counts as unlimited.
     pub(super) fn free_space(&self) -> u64 {
         let free = self.free_of_size().map_or(UNTOLD_BYTES, |(free, _)| free);
         free.saturating_sub(KEEP_FREE_BYTES)
     }
 
-    /// Free bytes of the file system, and all that it has.
+    /// Returns the file system's free and total bytes.
     fn free_of_size(&self) -> io::Result<(u64, u64)> {
         let stat = fs::fstatvfs(&self.fd)?;
         if stat.f_blocks == 0 {
@@ -138,7 +136,7 @@ impl Directory {
         let cannot =
             |error: Errno| explain(error, format_args!("cannot {verb} {}", path.display()));
         let fd = match fs::openat(&self.fd, name, flags | OFlags::DIRECT, FILE_MODE) {
-            // No O_DIRECT here. The file was created nonetheless.
+            // O_DIRECT is unsupported. The failed open has still created the file, so drop O_EXCL.
             Err(Errno::INVAL) => {
                 self.direct = false;
                 let flags = flags.difference(OFlags::EXCL);
@@ -162,19 +160,19 @@ impl Directory {
             })?;
         }
         if mode == OpenMode::CreateNew && self.file_system.copies {
-            // Before it has any data. Where this is not to be had, space is watched.
+            // NOCOW must be set while the file is empty. If that fails, free space is monitored.
             let flags = fs::ioctl_getflags(&fd).unwrap_or(IFlags::empty());
             let _ = fs::ioctl_setflags(&fd, flags | IFlags::NOCOW);
         }
         if mode == OpenMode::CreateNew {
-            // Order: the file's own inode, then the name that leads to it.
+            // Sync the inode first, then its directory entry.
             fs::fsync(&fd).map_err(cannot)?;
             fs::fsync(&self.fd).map_err(cannot)?;
         }
         Ok(fd)
     }
 
-    /// What there is to say about how files are opened and written; empty when all is well.
+    /// Describes any deviation from direct, durable writes. It is empty if there is none.
     pub(super) fn describe(&self) -> String {
         let direct = match self.direct {
             true => "",

@@ -1,15 +1,14 @@
-//! What the file system below a directory keeps of what it says: when a write is
-//! durable there, and whether space that was allocated stays ours.
+//! The guarantees of each file system: how a write becomes durable, and whether preallocated space
+//! stays reserved.
 //!
-//! What is not known to hold is not relied on: a file system that is not in the
-//! table gets a sync after each durable write.
+//! The default is conservative: on a file system that is not in the table, a sync follows each
+//! durable write.
 //!
-//! - FUSE and virtiofs sync a write with RWF_DSYNC only when it returns at once;
-//!   io_uring's are answered when they are written. btrfs has had the same
-//!   fault. Stacked file systems do as what lies below them.
-//! - Where a write goes to a new place (btrfs, bcachefs, ZFS), an allocation is
-//!   used up by the first write, and overwriting takes space again. btrfs can be
-//!   told to write a file in place.
+//! - FUSE and virtiofs honour `RWF_DSYNC` only for synchronous writes, and complete io_uring's
+//!   writes without syncing. btrfs has had the same bug. Stacked file systems inherit the behaviour
+//!   of the lower one.
+//! - On copy-on-write file systems (btrfs, bcachefs, ZFS), the first write uses up a preallocation,
+//!   and each overwrite needs new space. btrfs can disable copy-on-write per file.
 
 use rustix::{fs::fstatfs, io};
 use std::{
@@ -20,11 +19,11 @@ use std::{
 /// How a write becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
-    /// The write is asked to be (RWF_DSYNC).
+    /// The write uses `RWF_DSYNC`.
     Write,
-    /// A sync follows it.
+    /// A sync follows the write.
     Sync,
-    /// Not at all: the file system is in memory, or told to forget syncs.
+    /// Writes are never durable, because the file system is in memory or ignores syncs.
     Never,
 }
 
@@ -32,13 +31,13 @@ pub(super) enum Durability {
 pub(super) struct FileSystem {
     pub(super) name: &'static str,
     pub(super) durability: Durability,
-    /// Data that is overwritten goes to a new place, which takes space.
+    /// The file system is copy-on-write, so overwrites need free space.
     pub(super) copies: bool,
-    /// A sync empties the cache of the device below.
+    /// A sync flushes the device's write cache.
     flushes: bool,
 }
 
-/// Numbers of `linux/magic.h` and of those outside the kernel's tree.
+/// The known file systems by magic number, from `linux/magic.h` or their out-of-tree sources.
 const KNOWN: [(u32, FileSystem); 18] = {
     use Durability::{Never, Sync, Write};
     const fn of(name: &'static str, durability: Durability, copies: bool) -> FileSystem {
@@ -67,7 +66,7 @@ const KNOWN: [(u32, FileSystem); 18] = {
 };
 
 impl FileSystem {
-    /// A device that is written as it is.
+    /// A raw block device.
     pub(super) const NONE: Self = Self::new("none", Durability::Write);
     const UNKNOWN: Self = Self::new("an unknown file system", Durability::Sync);
 
@@ -75,9 +74,9 @@ impl FileSystem {
         Self { name, durability, copies: false, flushes: true }
     }
 
-    /// That of an open directory.
+    /// Identifies the file system of an open directory.
     pub(super) fn of(directory: impl AsFd) -> io::Result<Self> {
-        // The number has 32 bits, whatever the field has.
+        // The magic number has 32 bits, regardless of the field's width.
         let magic = fstatfs(&directory)?.f_type as u32;
         let known = KNOWN.iter().find(|(number, _)| *number == magic);
         let mut found = known.map_or(Self::UNKNOWN, |(_, found)| *found);
@@ -90,7 +89,7 @@ impl FileSystem {
         Ok(found)
     }
 
-    /// What somebody who keeps data here must know.
+    /// Returns a warning for the operator if acknowledged writes can be lost.
     pub(super) fn warning(&self) -> Option<String> {
         let Self { name, durability, flushes, .. } = self;
         if *durability == Durability::Never {
@@ -110,11 +109,11 @@ impl FileSystem {
 
 /// Options of the file system that a directory is on; empty where `/proc` does not say.
 fn mount_options(directory: impl AsFd) -> String {
-    // By the number of its mount: a device number is not that of the mount on btrfs.
+    // Look up by mount id, because on btrfs a file's device number differs from its mount's.
     let about = format!("/proc/self/fdinfo/{}", directory.as_fd().as_raw_fd());
     let about = read_to_string(about).unwrap_or_default();
     let mount = about.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
-    // Fields of proc(5): the first is the mount's, the last has what belongs to the file system.
+    // The first field is the mount id, and the last holds the superblock options (proc(5)).
     let mounts = read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let line = mounts.lines().find(|line| line.split(' ').next() == mount);
     line.and_then(|line| line.rsplit(' ').next()).unwrap_or_default().to_owned()

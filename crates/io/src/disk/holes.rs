@@ -1,6 +1,6 @@
-//! Which parts of a file have no space of their own (FIEMAP, Documentation/filesystems/fiemap.rst).
+//! Finds the unallocated ranges of a file with FIEMAP (`Documentation/filesystems/fiemap.rst`).
 //!
-//! SEEK_HOLE does not say it: space that was allocated and never written is a hole to it.
+//! `SEEK_HOLE` is unsuitable, because it reports preallocated but unwritten extents as holes.
 #![allow(unsafe_code)]
 
 use super::{FileId, root::DiskRoot};
@@ -12,7 +12,7 @@ use std::{
 
 /// `FS_IOC_FIEMAP` of `linux/fs.h`.
 const FS_IOC_FIEMAP: libc::Ioctl = 0xC020_660B_u32 as libc::Ioctl;
-/// `FIEMAP_EXTENT_LAST` of `linux/fiemap.h`: none follows.
+/// `FIEMAP_EXTENT_LAST` of `linux/fiemap.h`, which marks the file's last extent.
 const EXTENT_LAST: u32 = 1;
 /// Extents that one call returns at most (14 KiB). ext4 has 8192 of them in a TiB without holes.
 const EXTENTS: usize = 256;
@@ -41,15 +41,15 @@ struct Fiemap {
     extents: [FiemapExtent; EXTENTS],
 }
 
-/// Parts of the first `bytes` of a file that have no space; `None` if the file system does not say.
+/// Returns the holes in the first `bytes` of a file, or `None` if FIEMAP fails.
 fn holes_of(file: BorrowedFd<'_>, bytes: u64) -> Option<Vec<Range<u64>>> {
     let mut holes = Vec::new();
     let mut at = 0;
     while at < bytes {
-        // SAFETY: all fields are numbers, for which zero is a value.
+        // SAFETY: all fields are integers, for which zero is valid.
         let mut map: Box<Fiemap> = Box::new(unsafe { mem::zeroed() });
         (map.start, map.length, map.extent_count) = (at, bytes - at, EXTENTS as u32);
-        // SAFETY: the descriptor is open, and `map` has the room for extents that it says.
+        // SAFETY: the descriptor is open, and `map` has space for `extent_count` extents.
         if unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut *map) } != 0 {
             return None;
         }
@@ -73,8 +73,8 @@ fn holes_of(file: BorrowedFd<'_>, bytes: u64) -> Option<Vec<Range<u64>>> {
 }
 
 impl DiskRoot {
-    /// See [`Disk::holes`](super::Disk::holes). Neither a device has any, nor a file for which
-    /// nothing can be set aside: there every write takes space, which is watched in another way.
+    /// See [`Disk::holes`](super::Disk::holes). A device has no holes. None are reported for a
+    /// copy-on-write file either, because all its writes need space, which is monitored separately.
     pub(super) fn holes(&self, mut file: FileId) -> Option<Vec<Range<u64>>> {
         if self.device_of(file).is_some() || self.file(file).copies {
             return Some(Vec::new());

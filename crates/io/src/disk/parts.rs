@@ -1,13 +1,12 @@
-//! Files that are longer than one file can be: ext4 ends at 16 TiB (4 TiB with
-//! blocks of 1 KiB), and a process may be limited to less (RLIMIT_FSIZE).
+//! Logical files that exceed the maximum file size, which is 16 TiB on ext4 (4 TiB with 1 KiB
+//! blocks) and may be lower for a process (`RLIMIT_FSIZE`).
 //!
-//! Where a file cannot grow, it goes on in another beside it, whose name says at
-//! which byte: `data` in `data.17592186040320`. So nothing has to be known of the
-//! limit, and a copy on another file system, with another limit, reads the same.
-//! Whoever has the file open sees one.
+//! A file that cannot grow continues in a sibling *part*, named after its start offset: `data`
+//! continues in `data.17592186040320`. The limit therefore need not be known, and a copy on a file
+//! system with a different limit reads the same. Callers see a single file.
 //!
-//! A part begins where its file was to be allocated further, so nothing that is
-//! in use lies behind it. Its name is durable before it holds anything.
+//! A new part starts where an allocation failed, so no data in use lies beyond that offset. Its
+//! name is durable before it holds any data.
 
 use super::{
     FileId, OpenMode,
@@ -15,7 +14,7 @@ use super::{
 };
 use std::io;
 
-/// Where a byte of a file lies.
+/// The part and offset that hold a byte of a logical file.
 pub(super) struct PartLocation {
     pub(super) file: FileId,
     pub(super) offset: u64,
@@ -23,7 +22,7 @@ pub(super) struct PartLocation {
     pub(super) bytes: u64,
 }
 
-/// What a file goes on in.
+/// The link to a file's next part.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NextPart {
     /// Where this part ends, counted from its own start.
@@ -32,14 +31,14 @@ pub(super) struct NextPart {
 }
 
 impl OpenFile {
-    /// Whether it goes on in another.
+    /// Returns whether another part follows this one.
     pub(super) fn has_more(&self) -> bool {
         self.next.is_some()
     }
 }
 
 impl DiskRoot {
-    /// Where a byte of `file` lies. The last part has no end.
+    /// Locates `offset` within the parts of `file`. The last part is unbounded.
     pub(super) fn part_at(&self, mut file: FileId, mut offset: u64) -> PartLocation {
         loop {
             match self.file(file).next {
@@ -70,7 +69,7 @@ impl DiskRoot {
         Ok(before + self.file(file).len()?)
     }
 
-    /// Opens what `file`, just opened, goes on in.
+    /// Opens and links the further parts of a file that was just opened.
     pub(super) fn open_parts(&mut self, file: FileId, mode: OpenMode) -> io::Result<()> {
         let name = self.file(file).name.clone();
         let start_of = |part: &str| part.strip_prefix(&name)?.strip_prefix('.')?.parse().ok();
@@ -85,17 +84,17 @@ impl DiskRoot {
         Ok(())
     }
 
-    /// The file cannot be allocated any further than `at`, where it is to go on: makes it a part
-    /// there. `false` if that does not help. Takes a moment, once in terabytes.
+    /// Adds a part at offset `at`, beyond which the file cannot be allocated. Returns `false` if
+    /// that fails or would not help. It blocks briefly, but only once per several terabytes.
     pub(super) fn add_part(&mut self, file: FileId, at: u64) -> bool {
         let last = self.part_at(file, u64::MAX).file;
         let start = u64::MAX - self.part_at(file, u64::MAX).offset;
-        // A part that could not even begin is no help, nor one over what is there.
+        // A new part is useless if the last one is still empty, and must not hide existing data.
         if at <= start || self.file(last).len().is_ok_and(|bytes| bytes > at - start) {
             return false;
         }
         let name = format!("{}.{at}", self.file(file).name);
-        // Left by a process that ended before it had anything in it.
+        // An earlier process may have created the part and exited before using it.
         let made = self
             .open_one(&name, OpenMode::CreateNew)
             .or_else(|_| self.open_one(&name, OpenMode::Existing));

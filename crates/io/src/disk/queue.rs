@@ -1,5 +1,4 @@
-//! What the kernel says of the request queue of the device below a file
-//! (`Documentation/ABI/stable/sysfs-block`).
+//! The sysfs request queue attributes of a file's device (`Documentation/ABI/stable/sysfs-block`).
 
 use rustix::fs::{FileType, Stat, major, minor};
 use std::fs::read_to_string;
@@ -7,7 +6,7 @@ use std::fs::read_to_string;
 /// One attribute, for a block device or a file on one.
 pub(super) fn attribute(stat: &Stat, name: &str) -> Option<String> {
     let is_device = FileType::from_raw_mode(stat.st_mode) == FileType::BlockDevice;
-    // That of a file system on several devices, or on none, is no device's number.
+    // A multi-device or deviceless file system has an anonymous number, so the lookup fails.
     let device = if is_device { stat.st_rdev } else { stat.st_dev };
     let device = format!("/sys/dev/block/{}:{}", major(device), minor(device));
     // A partition has no queue of its own.
@@ -17,7 +16,7 @@ pub(super) fn attribute(stat: &Stat, name: &str) -> Option<String> {
     Some(value.trim().to_owned())
 }
 
-/// Whether the device is known to have a volatile cache that no write can pass by.
+/// Returns whether the device is known to have a volatile write cache and no FUA support.
 pub(super) fn needs_flushes(stat: &Stat) -> bool {
     let is = |name, value| attribute(stat, name).is_some_and(|found| found == value);
     is("write_cache", "write back") && is("fua", "0")

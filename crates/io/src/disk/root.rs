@@ -25,14 +25,14 @@ use std::{
     time::Duration,
 };
 
-/// Files whose names begin so lie on the log's own disk.
+/// The name prefix of files that are stored on the separate log disk.
 pub const LOG_DISK_PREFIX: &str = "wal-";
 
 /// Files that a disk opens at most: superblock, log and data with room to grow.
 const FILES_MAX: usize = 64;
 
-/// How long opening waits for a killed process' last operations on a device, which may well be
-/// mounted: who tries one that is in use should not have to wait long for the answer.
+/// How long an open waits for a killed process's outstanding I/O on a device. It is short, because
+/// the device may simply be mounted, and the user should learn that quickly.
 const DEVICE_BUSY_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct DiskRoot {
@@ -40,14 +40,14 @@ pub(super) struct DiskRoot {
     kind: RootKind,
     /// A device's length when it was opened.
     device_bytes: Option<u64>,
-    /// Where files lie whose names begin with [`LOG_DISK_PREFIX`].
+    /// The directory for files whose names begin with [`LOG_DISK_PREFIX`].
     log_disk: Option<Box<Directory>>,
     files: Vec<OpenFile>,
 }
 
 enum RootKind {
     Directory(Box<Directory>),
-    /// The device, opened exclusively unless it cannot be written.
+    /// The device, opened exclusively, and read-only if it cannot be written.
     Device {
         fd: OwnedFd,
         read_only: bool,
@@ -62,7 +62,7 @@ pub(super) struct OpenFile {
     pub(super) identity: FileIdentity,
     pub(super) read_only: bool,
     on_log_disk: bool,
-    /// What is overwritten in it takes space again.
+    /// The file is copy-on-write, so overwrites need free space.
     pub(super) copies: bool,
     pub(super) next: Option<NextPart>,
 }
@@ -78,7 +78,7 @@ impl OpenFile {
         self.fd.as_fd()
     }
 
-    /// Length in bytes, of a file as of a device.
+    /// Returns the length of the file or device in bytes.
     pub(super) fn len(&self) -> io::Result<u64> {
         Ok(fs::seek(&self.fd, SeekFrom::End(0))?)
     }
@@ -89,7 +89,7 @@ impl DiskRoot {
         let cannot =
             |error: Errno| explain(error, format_args!("cannot open disk {}", path.display()));
         let stat = fs::stat(path).map_err(cannot)?;
-        let place = match FileType::from_raw_mode(stat.st_mode) {
+        let kind = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 RootKind::Directory(Box::new(Directory::open(path).map_err(cannot)?))
             }
@@ -124,7 +124,7 @@ impl DiskRoot {
                 ));
             }
         };
-        let device_bytes = match &place {
+        let device_bytes = match &kind {
             RootKind::Directory(_) => None,
             RootKind::Device { fd, .. } => Some(fs::seek(fd, SeekFrom::End(0)).map_err(cannot)?),
         };
@@ -134,10 +134,10 @@ impl DiskRoot {
             Directory::open(path).map(Box::new).map_err(cannot)
         });
         let (path, files) = (path.to_owned(), Vec::new());
-        Ok(Self { path, kind: place, device_bytes, log_disk: log_disk.transpose()?, files })
+        Ok(Self { path, kind, device_bytes, log_disk: log_disk.transpose()?, files })
     }
 
-    /// Where files lie, unless that is the device: the log's, or all others.
+    /// Returns the log directory or the main one. A raw device has no main directory.
     fn directory(&self, of_log: bool) -> Option<&Directory> {
         match &self.kind {
             _ if of_log => self.log_disk.as_deref(),
@@ -167,7 +167,7 @@ impl DiskRoot {
         }
     }
 
-    /// The device's length, if a file is the device.
+    /// Returns the device's length if `file` refers to the raw device.
     pub(super) fn device_of(&self, file: FileId) -> Option<u64> {
         self.device_bytes.filter(|_| !self.file(file).on_log_disk)
     }
@@ -183,19 +183,18 @@ impl DiskRoot {
         }
     }
 
-    /// Bytes that may be allocated for the log's files on a disk of their own, or for others. A
-    /// device has none to give.
+    /// Returns the allocatable bytes in the log directory or the main one, or 0 for a device.
     pub(super) fn available(&self, of_log: bool) -> io::Result<u64> {
         let directory = self.directory(of_log);
         directory.map_or(Ok(0), |directory| directory.available(self.copies(of_log)))
     }
 
-    /// The same where `file` is.
+    /// Returns the allocatable bytes in the directory that holds `file`.
     pub(super) fn available_to(&self, file: FileId) -> io::Result<u64> {
         self.available(self.file(file).on_log_disk)
     }
 
-    /// Whether some files, of the log's disk or others, take space when they are overwritten.
+    /// Returns whether any open file in the log directory, or the main one, is copy-on-write.
     fn copies(&self, on_log_disk: bool) -> bool {
         self.files.iter().any(|file| file.copies && file.on_log_disk == on_log_disk)
     }
@@ -213,8 +212,8 @@ impl DiskRoot {
         self.files[file.0 as usize].next = Some(next);
     }
 
-    /// Opens `name`, with all that it goes on in. Opening a file for writing that this root
-    /// has open for writing yields the same [`FileId`] again.
+    /// Opens `name` and all its parts. Reopening a file that is already open for writing returns
+    /// the same [`FileId`].
     pub(super) fn open_file(&mut self, name: &str, mode: OpenMode) -> io::Result<FileId> {
         let same = |file: &OpenFile| file.name == name && !file.read_only;
         if mode == OpenMode::Existing
@@ -277,7 +276,7 @@ impl DiskRoot {
         self.directories().find_map(|directory| directory.file_system.warning())
     }
 
-    /// What there is to say about how files are opened and written; empty when all is well.
+    /// Describes any deviation from direct, durable writes. It is empty if there is none.
     pub(super) fn describe(&self) -> String {
         let mut all = self.directory(false).map(Directory::describe).unwrap_or_default();
         let log = self.log_disk.as_ref().map(|log| (log.path.display(), log.describe()));

@@ -1,16 +1,15 @@
-//! What a disk writes at once must not be more than what Holdfast does.
+//! Rejects disks whose logical sectors are larger than a 4 KiB block.
 //!
-//! A device writes whole sectors. Were they larger than a block, each write would take its
-//! neighbours along, and a cut of power could damage what was durable long before: the other
-//! copy of a superblock, log records that were acknowledged. So such a disk is refused,
-//! whether it is given raw or as a directory of a file system on it.
+//! A device writes whole sectors. With larger sectors, each write would also rewrite adjacent
+//! blocks, so a power loss could damage durable data such as the other superblock or acknowledged
+//! log records. The check applies both to raw devices and to directories on them.
 
 use crate::buf::ALIGN;
 use rustix::fs::stat;
 use std::{io, path::Path};
 
-/// A disk whose sectors are a block or less can be used. What there is to say against others
-/// is found out when they are opened.
+/// Checks the disk's sector size. An inaccessible path passes, because opening it reports the
+/// error.
 pub(super) fn check(disk: &Path) -> io::Result<()> {
     let Ok(stat) = stat(disk) else { return Ok(()) };
     match super::queue::attribute(&stat, "logical_block_size").and_then(|size| size.parse().ok()) {

@@ -1,10 +1,9 @@
-//! Syncs of the files whose writes are durable only by one: a file has one under
-//! way at most, and whatever was written before it began shares it.
+//! Coalesces syncs. Each file has at most one sync in flight, which serves all writes that
+//! completed before it started.
 //!
-//! Sharing is not only cheaper. The kernel reports what it failed to write back
-//! to *one* sync of an open file; another beside it would succeed, and vouch for
-//! data that is gone. For the same reason a failed sync is the file's last: all
-//! that wait for one, and all that come later, get its error.
+//! This is needed for correctness as well as speed. The kernel reports a writeback error to only
+//! *one* sync of an open file, so a concurrent one would succeed although data was lost. For the
+//! same reason, a sync failure is latched: all waiting and future syncs of the file get its error.
 
 use super::FileId;
 use rustix::io::Errno;
@@ -12,22 +11,22 @@ use std::mem;
 
 #[derive(Default)]
 pub(super) struct SyncCoalescer {
-    /// By file.
+    /// The sync state, indexed by `FileId`.
     files: Vec<FileSyncs>,
 }
 
 #[derive(Default)]
 struct FileSyncs {
-    /// Operations that the sync under way serves; the first of them makes the call.
+    /// The operations that the sync in flight covers. The first one makes the system call.
     served: Vec<u32>,
-    /// Those that were written after it began.
+    /// The operations that arrived after it started, and need the next sync.
     waiting: Vec<u32>,
     failed: Option<Errno>,
 }
 
 /// What an operation that needs a sync does.
 pub(super) enum SyncAction {
-    /// Makes the call.
+    /// The operation issues the sync itself.
     Call,
     Waits,
     Fails(Errno),
@@ -56,8 +55,8 @@ impl SyncCoalescer {
         SyncAction::Call
     }
 
-    /// The sync under way has ended. Moves those that this ends to `ended`, and names the one
-    /// that makes the next call.
+    /// Handles the completion of a sync. It moves the finished operations to `ended`, and returns
+    /// the operation that must issue the next sync, if any.
     pub(super) fn ended(
         &mut self,
         file: FileId,
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_is_the_last() {
+    fn a_sync_failure_is_latched() {
         let (mut syncs, mut ended) = (SyncCoalescer::default(), Vec::new());
         assert!(matches!(syncs.want(FILE, 1), SyncAction::Call));
         assert!(matches!(syncs.want(FILE, 2), SyncAction::Waits));

@@ -1,4 +1,4 @@
-//! The operations in flight, and who makes the next call. Both backends keep one.
+//! The table of operations in flight, which both backends use to schedule system calls.
 
 use super::{
     Completion, FileId,
@@ -9,17 +9,17 @@ use super::{
 use rustix::io::Errno;
 use std::{collections::VecDeque, io, mem};
 
-/// The operations in flight, by a small number that travels through the kernel
-/// or a thread and back. Grows to the most that were ever in flight.
+/// The operations in flight, indexed by the slot number that identifies them to the kernel or a
+/// worker thread. The table grows to the peak concurrency.
 #[derive(Default)]
 pub(super) struct InFlightTable {
     slots: Vec<InFlightEntry>,
     free: Vec<u32>,
-    /// Free ones that have served writes of many pieces, and have long lists from them: only
-    /// such writes get them, so that not every slot grows a long list one day.
+    /// Free slots that are reserved for vectored writes. Keeping them separate prevents every slot
+    /// from eventually growing a long iovec list.
     free_long: Vec<u32>,
     syncs: SyncCoalescer,
-    /// Those that a sync has ended; empty in between.
+    /// A scratch list of the operations that a sync has completed.
     synced: Vec<u32>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct InFlightEntry {
     pub(super) active: Option<ActiveOp>,
     /// Memory of the current step; the capacity is kept for the next operation.
     pub(super) iovecs: Vec<libc::iovec>,
-    /// Whether it is kept for writes of many pieces.
+    /// Whether the slot is reserved for vectored writes.
     long: bool,
     /// Set for an operation that takes no system call.
     pub(super) at_once: Option<io::Result<()>>,
@@ -52,7 +52,7 @@ impl InFlightTable {
         &mut self.slots[number as usize]
     }
 
-    /// Takes an operation. Its number goes to `start` once there is a call to make for it.
+    /// Adds an operation. Its number is pushed to `start` once it has a system call to make.
     pub(super) fn begin(&mut self, active: ActiveOp, root: &DiskRoot, start: &mut VecDeque<u32>) {
         let at_once = active.at_once(root);
         let (file, shares) = (active.file(), active.shares_sync() && at_once.is_none());
@@ -60,8 +60,8 @@ impl InFlightTable {
         if shares { self.want_sync(number, file, start) } else { start.push_back(number) }
     }
 
-    /// Takes the answer to an operation's call: it ends, or has another call to make. So may
-    /// others that it made the call for.
+    /// Handles the result of a system call, which completes the operation or queues its next call.
+    /// A shared sync may also complete or start other operations.
     pub(super) fn answer(
         &mut self,
         number: u32,

@@ -39,7 +39,7 @@ pub(super) struct ThreadsDisk {
     threads: Vec<JoinHandle<()>>,
     /// Swapped with the shared list, so that neither is ever allocated anew.
     answers: Vec<SyscallResult>,
-    /// Operations with a call to make; empty in between.
+    /// A scratch queue of the operations that have a system call to make.
     starting: VecDeque<u32>,
     why: String,
 }
@@ -78,13 +78,13 @@ struct SyscallResult {
     memory: JobMemory,
 }
 
-/// No thread panics while it holds a lock; if one did, the data is whole.
+/// Locks `mutex`, ignoring poisoning. No holder panics, and the data would stay consistent anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ThreadsDisk {
-    /// `why` says to users why this backend was chosen.
+    /// Starts the worker threads. `why` explains to users why this backend was chosen.
     pub(super) fn open(root: DiskRoot, why: String) -> io::Result<Self> {
         let shared = Arc::new(WorkerShared {
             queue: Mutex::default(),
@@ -149,7 +149,8 @@ impl ThreadsDisk {
 impl WorkerShared {
     fn answer(&self, answer: SyscallResult) {
         lock(&self.answers).push(answer);
-        // Fails only when 2^64 - 2 wakes were not taken: then it is readable.
+        // The write fails only if the counter is saturated, and then the eventfd is readable
+        // anyway.
         let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
     }
 }
@@ -173,7 +174,7 @@ fn work(shared: &WorkerShared) {
     }
 }
 
-/// Signals are the other threads' business: none interrupts a flush here.
+/// Blocks all signals on this worker, so that none interrupts a flush.
 fn block_signals() {
     // SAFETY: both calls only fill and read the local set; the old one is not asked for.
     unsafe {
@@ -266,7 +267,7 @@ impl Disk for ThreadsDisk {
     }
 
     fn poll(&mut self, done: &mut Vec<Completion>) {
-        // The wake is taken first: an answer that comes later wakes again.
+        // Clear the eventfd before reaping, so that a later result signals it again.
         let mut wakes = [0; 8];
         if rustix::io::read(&self.shared.wake, &mut wakes).is_ok() {
             self.reap(done);
@@ -299,7 +300,7 @@ impl Disk for ThreadsDisk {
 
 impl Drop for ThreadsDisk {
     fn drop(&mut self) {
-        // What no thread has begun is given up; what one has begun ends first.
+        // Drop the queued jobs, and wait for those that are running.
         {
             let mut queue = lock(&self.shared.queue);
             queue.jobs.clear();

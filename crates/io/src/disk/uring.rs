@@ -39,8 +39,8 @@ use std::{
 /// Entries of the submission ring: operations that one system call starts. A
 /// larger batch takes several calls.
 const SUBMISSIONS: u32 = 256;
-/// Entries of the completion ring, and operations in the kernel at most; what
-/// is submitted beyond waits here. So the completion ring cannot overflow.
+/// The size of the completion ring, which also limits the operations in the kernel. Further ones
+/// wait in the backlog, so the ring cannot overflow.
 const COMPLETIONS: u32 = 1024;
 
 /// The kernel registers at most 1 GiB as one buffer.
@@ -58,14 +58,14 @@ pub(super) struct UringDisk {
     table: InFlightTable,
     /// Operations that wait for room in the ring, or for their next step.
     backlog: VecDeque<u32>,
-    /// Submission entries without a completion seen.
+    /// The number of submitted entries whose completions have not been reaped.
     in_kernel: u32,
     fixed: Vec<FixedRegion>,
     /// Whether the kernel has vectored writes from fixed buffers (6.15).
     vectored_fixed: bool,
-    /// Keeps what is registered mapped.
+    /// Keeps the registered arenas mapped.
     _pools: Vec<BufPool>,
-    /// Why buffers are not registered, where they are not.
+    /// The reason, if buffers are not registered.
     unregistered: Option<String>,
 }
 
@@ -76,7 +76,7 @@ struct FixedRegion {
     index: u16,
 }
 
-/// Why a ring cannot be had.
+/// The reason why io_uring is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RingError {
     #[error("io_uring is refused: {0}")]
@@ -86,8 +86,8 @@ pub(super) enum RingError {
 }
 
 impl UringDisk {
-    /// Takes `root` over, or gives it back when there is no ring to be had.
-    /// Registers the arenas of `pools`, if that is wanted.
+    /// Creates the ring and registers the arenas of `pools`, if given. On failure, it returns
+    /// `root` so that the caller can fall back to another backend.
     pub(super) fn open(
         root: DiskRoot,
         pools: Option<&[BufPool]>,
@@ -168,12 +168,12 @@ impl UringDisk {
     fn entry(&mut self, number: u32) -> squeue::Entry {
         let slot = self.table.slot(number);
         if slot.at_once.is_some() {
-            // Goes through the ring so that its descriptor wakes.
+            // Submit a no-op, so that the completion makes the ring's descriptor readable.
             return opcode::Nop::new().build();
         }
         let (active, iovecs) = self.table.active(number);
         let SyscallStep { call, file, offset, len } = active.step(&self.root);
-        // It stays open as long as `root`, and so beyond every operation.
+        // The descriptor stays open as long as `root`, which outlives every operation.
         let fd = types::Fd(self.root.file(file).fd().as_raw_fd());
         match call {
             Syscall::Read => {
@@ -228,7 +228,7 @@ impl UringDisk {
         }
     }
 
-    /// Moves the backlog into the ring as far as there is room, and starts it.
+    /// Submits operations from the backlog, up to the limit on operations in the kernel.
     fn start(&mut self) {
         while !self.backlog.is_empty() && self.in_kernel < COMPLETIONS {
             self.fill();
@@ -284,7 +284,7 @@ fn answer(entry: &cqueue::Entry) -> Result<usize, Errno> {
     usize::try_from(result).map_err(|_| Errno::from_raw_os_error(-result))
 }
 
-/// A ring that was seen to work, and whether it writes vectors from fixed buffers.
+/// Creates and probes a ring. The flag tells whether it supports vectored fixed-buffer writes.
 fn set_up() -> Result<(IoUring, bool), RingError> {
     // One thread submits, and it enters the kernel often enough to pick
     // completions up without being interrupted for them (Linux 6.0).
@@ -315,7 +315,7 @@ fn set_up() -> Result<(IoUring, bool), RingError> {
             return Err(RingError::Lacks(name));
         }
     }
-    // A filter may grant the ring and refuse its use.
+    // A seccomp filter may allow `io_uring_setup` but deny `io_uring_enter`.
     let nop = opcode::Nop::new().build();
     // SAFETY: a no-op names no memory.
     if unsafe { ring.submission().push(&nop) }.is_err() {
@@ -371,8 +371,8 @@ impl Disk for UringDisk {
         self.start();
     }
 
-    /// Enters the kernel only to go on with what waits for room in the ring or
-    /// was transferred in part, and to fetch completions that the ring flags.
+    /// Makes a system call only to submit backlogged or partially completed operations, or when the
+    /// ring flags pending completions.
     fn poll(&mut self, done: &mut Vec<Completion>) {
         self.reap(done);
         let flagged = {
@@ -425,8 +425,8 @@ impl Drop for UringDisk {
             self.reap(&mut ended);
             self.backlog.clear();
         }
-        // The kernel tears a ring down in the background. Whoever locks
-        // the memory next should not have to wait for that.
+        // The kernel tears a ring down asynchronously. Unregister now, so that the locked memory is
+        // immediately available again.
         if self.is_registered() {
             let _ = self.ring.submitter().unregister_buffers();
         }

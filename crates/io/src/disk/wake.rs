@@ -13,8 +13,8 @@ pub struct DiskWake {
 }
 
 impl DiskWake {
-    /// For the current runtime, which must have its I/O driver enabled; `None`
-    /// for a disk that has no descriptor.
+    /// Registers the disk with the current runtime, which must have its I/O driver enabled. Returns
+    /// `None` if the disk has no wake descriptor.
     ///
     /// # Errors
     /// No file descriptors left, or the reactor refuses it.

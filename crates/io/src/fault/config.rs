@@ -1,4 +1,4 @@
-//! What goes wrong, as a user of the tests writes it.
+//! The fault configuration and its text syntax.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ pub const FAULTS_ENV: &str = "HOLDFAST_DISK_FAULTS";
 
 /// The faults of a [`FaultDisk`](super::FaultDisk).
 ///
-/// Written as a list with commas, of
+/// The text form is a comma-separated list of these items:
 /// - `withhold`: what is not flushed stays in memory, so that killing the
 ///   process loses exactly what a power cut may lose;
 /// - `eio-OP=WHEN`, `enospc-OP=WHEN`: operations that fail, where OP is `read`,
@@ -18,7 +18,7 @@ pub const FAULTS_ENV: &str = "HOLDFAST_DISK_FAULTS";
 ///   (default 100);
 /// - `delay=N`: completions are handed on late and out of order, each held back
 ///   for fewer than N polls;
-/// - `seed=N`: of the chances (default 0).
+/// - `seed=N`: the random seed (default 0).
 ///
 /// For example `withhold,delay=8,eio-write=1/1000,seed=7`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +27,11 @@ pub struct FaultConfig {
     pub withhold: bool,
     /// Operations that fail or are slow.
     pub rules: Vec<FaultRule>,
-    /// Longest that a slow operation takes longer.
+    /// The maximum extra latency of a slow operation.
     pub hold_ms: u64,
-    /// Completions are held back for fewer than so many polls; 0: never.
+    /// The exclusive upper bound on the polls by which a completion is delayed. Zero disables it.
     pub delay_polls: u64,
-    /// Seed of all chances.
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
@@ -42,17 +42,17 @@ impl Default for FaultConfig {
     }
 }
 
-/// Enough to be a slow disk's, short beside every time-out.
+/// A latency that is typical of a slow disk, but well below every timeout.
 const HOLD_MS_DEFAULT: u64 = 100;
 
-/// One rule of what goes wrong.
+/// A rule that injects one fault into selected operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FaultRule {
-    /// To which operations it happens.
+    /// The kind of operation that the rule applies to.
     pub kind: OpKind,
     /// The condition that triggers the fault.
     pub when: FaultTrigger,
-    /// What happens.
+    /// The fault to inject.
     pub fault: InjectedFault,
 }
 
@@ -79,14 +79,14 @@ impl InjectedFault {
     }
 }
 
-/// To which of the operations of a kind it happens.
+/// Selects operations of one kind, which are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTrigger {
-    /// The nth, from 1.
+    /// Only the operation with this number.
     Nth(u64),
-    /// From the first number, from 1, to before the second.
+    /// The operations in this half-open range.
     Between(u64, u64),
-    /// Each with a chance of one in so many.
+    /// Each operation, with a probability of one in this number.
     OneIn(u64),
 }
 
@@ -95,7 +95,7 @@ pub enum FaultTrigger {
 pub enum OpKind {
     /// A read, written `read` in a rule.
     Read,
-    /// `write`, durable or not
+    /// A write, durable or not, written `write` in a rule.
     Write,
     /// A flush, written `sync` in a rule.
     Sync,
@@ -135,7 +135,7 @@ impl FaultConfig {
     /// Reads the form described at [`FaultConfig`].
     ///
     /// # Errors
-    /// Names the part that is wrong, and what there is.
+    /// An item is invalid. The error names it and lists the valid syntax.
     pub fn parse(text: &str) -> Result<Self, FaultError> {
         let mut config = Self::default();
         for item in text.split(',').map(str::trim) {
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_written_form_is_read_and_written() {
+    fn the_text_form_round_trips() {
         let text =
             "seed=7,withhold,delay=8,hold=40,eio-write=1/1000,enospc-allocate=3,slow-sync=5..9";
         let config = FaultConfig::parse(text).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn errors_name_the_invalid_item() {
         for wrong in [
             "",
             "withold",

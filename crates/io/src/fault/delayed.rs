@@ -1,5 +1,4 @@
-//! Completions that are handed on later than they came: after so many polls, or
-//! after so much time, as from a slow device.
+//! Delays completions by a number of polls or by a duration, to simulate a slow device.
 
 use crate::disk::Completion;
 use rustix::{
@@ -15,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest sleep of a blocking wait: what is below may complete meanwhile.
+/// The longest sleep of a blocking wait, because the inner disk may complete operations meanwhile.
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
 struct DelayedCompletion {
@@ -32,9 +31,9 @@ impl DelayedCompletion {
 
 pub(super) struct DelayedCompletions {
     all: Vec<DelayedCompletion>,
-    /// Readable while something waits for the next poll only.
+    /// Readable while a completion is waiting only for further polls.
     poll_wake: OwnedFd,
-    /// Readable when the first of those that wait for time is due.
+    /// Readable when the earliest time-delayed completion is due.
     timer: OwnedFd,
 }
 
@@ -46,7 +45,7 @@ impl DelayedCompletions {
         Ok(Self { all: Vec::new(), poll_wake, timer })
     }
 
-    /// What to poll for beside the disk below.
+    /// Returns the descriptors to poll in addition to the inner disk's.
     pub(super) fn wakes(&self) -> [BorrowedFd<'_>; 2] {
         [self.poll_wake.as_fd(), self.timer.as_fd()]
     }
@@ -61,7 +60,7 @@ impl DelayedCompletions {
         self.all.push(DelayedCompletion { polls, due, completion });
     }
 
-    /// Hands on what has waited long enough.
+    /// Delivers the completions that are due.
     pub(super) fn hand_on(&mut self, done: &mut Vec<Completion>) {
         let now = Instant::now();
         for mut one in mem::take(&mut self.all) {
@@ -76,7 +75,7 @@ impl DelayedCompletions {
         }
     }
 
-    /// Sets the descriptors for what is kept.
+    /// Arms the eventfd and the timer for the pending completions.
     pub(super) fn set_wakes(&self) {
         let mut wakes = [0; 8];
         let _ = rustix::io::read(&self.poll_wake, &mut wakes);
@@ -85,7 +84,7 @@ impl DelayedCompletions {
             let _ = rustix::io::write(&self.poll_wake, &1u64.to_ne_bytes());
         }
         let first = self.all.iter().filter(|one| !one.is_due(now)).filter_map(|one| one.due).min();
-        // All zeroes stops it; what is due by now would be lost without the least of times.
+        // A zero value disarms the timer, so a pending deadline must be at least 1 ns away.
         let left = first.map(|due| due.saturating_duration_since(now).max(Duration::from_nanos(1)));
         let left = left.unwrap_or(Duration::ZERO);
         let it_value = Timespec {
@@ -97,7 +96,7 @@ impl DelayedCompletions {
         let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &timer);
     }
 
-    /// Blocks until the first is due, or for a moment.
+    /// Sleeps until the earliest completion is due, but at most for `WAIT_STEP`.
     pub(super) fn sleep(&self) {
         let now = Instant::now();
         let left =

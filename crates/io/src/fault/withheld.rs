@@ -1,5 +1,5 @@
-//! Writes that the device below has not seen: the image that a power cut would
-//! take back. One per file (a device: one for all of it), by block, newest only.
+//! The writes that have not reached the inner disk, and that a simulated power loss discards. Each
+//! file, or each raw device, keeps the newest version of every block.
 
 use crate::buf::{ALIGN, Buf, BufPool};
 use std::{collections::BTreeMap, ops::Range};
@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range};
 /// Blocks that one write passes on at most (1 MiB).
 const RUN_BLOCKS_MAX: usize = 256;
 
-/// Orders writes of one place.
+/// A sequence number that orders writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Seq(pub(super) u64);
 
@@ -27,8 +27,7 @@ impl WithheldWrites {
         }
     }
 
-    /// What a read of `range` must see over what the device holds: byte offsets
-    /// within the range, and data.
+    /// Returns the withheld blocks to overlay on a read of `range`, with offsets relative to it.
     pub(super) fn over(&self, range: Range<u64>) -> Vec<(usize, Buf)> {
         let start = range.start;
         self.blocks
@@ -37,7 +36,7 @@ impl WithheldWrites {
             .collect()
     }
 
-    /// All of it, in address order, as writes: neighbours joined.
+    /// Returns all blocks in address order, with adjacent ones merged into writes.
     pub(super) fn runs(&self) -> Vec<(u64, Vec<Buf>)> {
         let mut runs: Vec<(u64, Vec<Buf>)> = Vec::new();
         for (&at, (_, buf)) in &self.blocks {
@@ -54,7 +53,8 @@ impl WithheldWrites {
         runs
     }
 
-    /// Forgets what was written to `range` before `seq`: the device has it, or newer.
+    /// Drops the blocks in `range` that are older than `before`, because the inner disk now has the
+    /// same or newer data.
     pub(super) fn settle(&mut self, range: Range<u64>, before: Seq) {
         let settled: Vec<u64> = self
             .blocks
@@ -67,7 +67,7 @@ impl WithheldWrites {
         }
     }
 
-    /// Byte after the last block.
+    /// Returns the end offset of the last withheld block.
     pub(super) fn end(&self) -> u64 {
         self.blocks.last_key_value().map_or(0, |(&at, _)| at + ALIGN as u64)
     }

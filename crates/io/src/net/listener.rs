@@ -26,7 +26,7 @@ impl Listener {
     /// more (left by a crash) is replaced; any other file is left alone.
     ///
     /// # Errors
-    /// One line with the address and what to do.
+    /// Binding failed. The message gives the address and a remedy.
     pub async fn bind(address: &Address) -> io::Result<Self> {
         let bound = match address {
             Address::Tcp(address) => TcpListener::bind(address).await.and_then(|listener| {
@@ -54,20 +54,19 @@ impl Listener {
     /// is nothing to do.
     ///
     /// # Errors
-    /// What the system says: the process may give files only to groups that it is in, or to any
-    /// as root.
+    /// The OS error. Unless it is root, the process can assign only groups that it belongs to.
     pub fn open_to_group(&self, group: u32) -> io::Result<()> {
         let Address::Unix(path) = &self.address else { return Ok(()) };
-        // Whose it is comes before what they may.
+        // Change the group first, so that the previous group never gains access.
         std::os::unix::fs::lchown(path, None, Some(group))?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
     }
 
-    /// The next connection, and who it is from. Cancel-safe.
+    /// Accepts the next connection, and returns it with the peer's address. It is cancel-safe.
     ///
     /// # Errors
-    /// Those of accept(2); most concern one connection only or pass (no
-    /// descriptors left), so the caller waits a little and goes on.
+    /// Those of accept(2). Most are transient (no descriptors left) or concern only one connection,
+    /// so the caller should back off briefly and retry.
     pub async fn accept(&self) -> io::Result<(Stream, Address)> {
         match &self.kind {
             ListenerKind::Tcp(listener) => {
@@ -76,13 +75,13 @@ impl Listener {
             }
             ListenerKind::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                // Clients have no name of their own.
+                // Unix clients are unnamed, so report the listener's address.
                 Ok((Stream::unix(stream)?, self.address.clone()))
             }
         }
     }
 
-    /// Where it listens; the true port where 0 was asked for.
+    /// Returns the bound address, with the assigned port if port 0 was requested.
     #[must_use]
     pub fn local_addr(&self) -> &Address {
         &self.address
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_said_so() {
+    fn bind_errors_name_the_address_and_a_remedy() {
         runtime().block_on(async {
             let first = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
             let error = Listener::bind(first.local_addr()).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! Bytes on their way to a socket: small ones copied into one ring, buffers by reference, many
-//! of both with one write. Allocates nothing once it has grown to what its user's bounds allow.
+//! The send queue of a socket. Small messages are copied into a ring, buffers are queued by
+//! reference, and one vectored write sends many of both. It does not allocate in the steady state.
 
 use crate::buf::Buf;
 use smallvec::SmallVec;
@@ -14,9 +14,9 @@ pub type WriteSlices<'a> = SmallVec<[IoSlice<'a>; PIECES_MAX]>;
 
 #[derive(Debug)]
 enum OutboxPart<M> {
-    /// As many bytes, from the front of the ring.
+    /// This many bytes from the front of the ring.
     Inline(usize),
-    /// These bytes.
+    /// A buffer that is queued by reference.
     Shared(Buf),
     /// Everything before has been sent when this comes to the front.
     Mark(M),
@@ -37,19 +37,19 @@ impl<M> Default for Outbox<M> {
 }
 
 impl<M> Outbox<M> {
-    /// Whether nothing waits, not even a mark.
+    /// Returns whether neither bytes nor marks are queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds bytes, copied.
+    /// Queues a copy of `bytes`.
     pub fn push(&mut self, bytes: &[u8]) {
         self.ring.extend(bytes);
         self.bytes += bytes.len();
@@ -59,7 +59,7 @@ impl<M> Outbox<M> {
         }
     }
 
-    /// Adds bytes, shared.
+    /// Queues `bytes` without copying them.
     pub fn push_shared(&mut self, bytes: Buf) {
         if !bytes.is_empty() {
             self.bytes += bytes.len();
@@ -72,8 +72,8 @@ impl<M> Outbox<M> {
         self.parts.push_back(OutboxPart::Mark(mark));
     }
 
-    /// What one write should send, in order, and how many bytes that is. Copied bytes with only
-    /// marks between them are one piece (two where the ring wraps).
+    /// Returns the slices for the next vectored write, and their total length. Copied bytes that
+    /// only marks separate form one slice, or two where the ring wraps.
     #[must_use]
     pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         let mut pieces = WriteSlices::new();
@@ -112,10 +112,10 @@ impl<M> Outbox<M> {
         }
     }
 
-    /// Takes `sent` bytes off the front; gives out the marks that are passed.
+    /// Removes `sent` bytes from the front, and calls `passed` for each mark that is reached.
     ///
     /// # Panics
-    /// If that is more than there is.
+    /// Panics if fewer than `sent` bytes are queued.
     pub fn advance(&mut self, mut sent: usize, mut passed: impl FnMut(M)) {
         assert!(sent <= self.bytes, "more was sent than there was");
         self.bytes -= sent;

@@ -8,8 +8,8 @@ use std::{os::fd::OwnedFd, sync::Weak};
 pub struct ShutdownHandle(pub(super) Weak<OwnedFd>);
 
 impl ShutdownHandle {
-    /// Shuts the socket down both ways: its owner is woken, can send nothing more, and reads
-    /// the end of the stream behind what had arrived.
+    /// Shuts the socket down in both directions. Its owner is woken, can no longer send, and reads
+    /// the end of the stream after any data that had already arrived.
     pub fn cut(&self) {
         if let Some(socket) = self.0.upgrade() {
             // Fails only if the connection has ended already.

@@ -1,9 +1,8 @@
-//! How long a TCP peer's machine has left something unanswered.
+//! Measures how long a TCP peer's host has been unresponsive.
 //!
-//! `TCP_USER_TIMEOUT` would end connections by itself, but also those of peers that are there
-//! and do not read for a while, such as a program that is stopped (net/ipv4/tcp_timer.c,
-//! `tcp_probe_timer`). Their kernels go on answering, though they are asked less and less often, and
-//! that is what counts here.
+//! `TCP_USER_TIMEOUT` is unsuitable, because it also drops live peers that do not read for a while,
+//! such as a stopped process (net/ipv4/tcp_timer.c, `tcp_probe_timer`). Their kernels still answer
+//! the increasingly rare window probes, so they do not count as silent here.
 #![allow(unsafe_code)]
 
 use std::{
@@ -12,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-/// Time since the peer's kernel last acknowledged anything, if it has been sent something since:
-/// data for the second time, or a probe. `None` if the socket is no TCP connection.
+/// Returns the time since the peer's last acknowledgement if a retransmission or probe is
+/// outstanding, and zero otherwise. Returns `None` if the socket is not TCP.
 pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
@@ -31,7 +30,8 @@ pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     if outcome != 0 {
         return None;
     }
-    // SAFETY: integers only, zeroed before: whatever was written of them is a value.
+    // SAFETY: the struct holds only integers and was zeroed, so it is valid however much was
+    // written.
     let info = unsafe { info.assume_init() };
     let is_asked = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
     let silent_ms = if is_asked { info.tcpi_last_ack_recv } else { 0 };

@@ -5,7 +5,7 @@
 //! says when to try again: after a short read its readiness is cleared
 //! without the extra system call that would have answered `EAGAIN`.
 //!
-//! After a TLS handshake the same calls read and write what is inside the records.
+//! After a TLS handshake, the same calls read and write plaintext.
 
 use super::{
     Address, ShutdownHandle,
@@ -38,18 +38,18 @@ use tokio::{
     task::coop,
 };
 
-/// A silent TCP peer is asked after this time whether it is still there: often, so that
-/// [`Stream::silence`] says something.
+/// The idle time before the first keepalive probe. It is short, so that [`Stream::silence`] is
+/// meaningful for idle connections.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-/// Time between two such questions.
+/// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Questions without an answer after which the kernel gives an idle peer up.
+/// The number of unanswered probes after which the kernel drops the connection.
 const KEEPALIVE_PROBES: u32 = 6;
 
 /// A connected socket, registered with the runtime of the thread that made it.
 #[derive(Debug)]
 pub struct Stream {
-    /// Registered for what there is to read.
+    /// The socket, registered only for read readiness.
     socket: AsyncFd<Arc<OwnedFd>>,
     writable: WritableWatch,
     tls: Option<Box<TlsSession>>,
@@ -65,11 +65,11 @@ pub struct DetachedStream {
 /// What the peer did to its side of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hangup {
-    /// Nothing: it may still send.
+    /// The peer has not closed the connection.
     No,
-    /// It will send no more; it may still read.
+    /// The peer has shut down its sending side, but may still read.
     Half,
-    /// It is gone, or the connection was reset.
+    /// The connection is fully closed or was reset.
     Full,
 }
 
@@ -77,7 +77,7 @@ impl Stream {
     /// Connects to `address`.
     ///
     /// # Errors
-    /// What the system says, with the address.
+    /// The OS error, with the address.
     pub async fn connect(address: &Address) -> io::Result<Self> {
         let connected = match address {
             Address::Tcp(address) => TcpStream::connect(address).await.and_then(Self::tcp),
@@ -88,13 +88,12 @@ impl Stream {
         })
     }
 
-    /// Connects to `address`, given as `host:port`. The name is looked up on a thread of its own,
-    /// so that a slow name server holds up nothing else on this runtime; what
-    /// it stands for is tried in order. Has no time limit of its own: the caller gives one, and
-    /// dropping the future gives up.
+    /// Connects to `host:port`, trying each resolved address in order. The lookup runs on a
+    /// separate thread, so a slow name server does not block the runtime. The caller must apply a
+    /// timeout. Dropping the future cancels the attempt.
     ///
     /// # Errors
-    /// What the system says about the last address tried, with the address.
+    /// The OS error of the last attempt, with the address.
     pub async fn dial(address: &str) -> io::Result<Self> {
         let named = |error: io::Error| {
             io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
@@ -103,11 +102,11 @@ impl Stream {
         TcpStream::connect(address).await.and_then(Self::tcp).map_err(named)
     }
 
-    /// A TCP connection: small messages leave at once, and an idle peer that vanished
-    /// is noticed within 35 seconds.
+    /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects
+    /// a dead idle peer within 35 seconds.
     ///
     /// # Errors
-    /// The socket refuses its options, or the runtime's reactor the socket.
+    /// A socket option could not be set, or the reactor refused the socket.
     pub fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&stream, true)?;
@@ -125,12 +124,13 @@ impl Stream {
         DetachedStream { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
     }
 
-    /// Goes on with TLS, as its client. `config` comes from [`tls::client_config`]. The caller
-    /// sets the time limit. That the server refuses our certificate shows only in the first read.
+    /// Upgrades the stream to TLS as the client. `config` comes from [`tls::client_config`], and
+    /// the caller must apply a timeout. If the server rejects the client's certificate, only the
+    /// first read reports it.
     ///
     /// # Errors
-    /// The socket's, or one with a [`rustls::Error`] inside, of which the peer has been told.
-    /// Then, and when the future is dropped, the socket is shut down.
+    /// A socket error, or a wrapped [`rustls::Error`] for which the peer was sent an alert. The
+    /// socket is shut down after an error, and also if the future is dropped.
     ///
     /// # Panics
     /// If the stream has TLS already.
@@ -143,7 +143,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Goes on with TLS, as its server. `config` comes from [`tls::server_config`].
+    /// Upgrades the stream to TLS as the server. `config` comes from [`tls::server_config`].
     ///
     /// # Errors
     /// As [`Self::connect_tls`].
@@ -175,22 +175,22 @@ impl Stream {
         self.tls.is_some()
     }
 
-    /// What the peer showed in the TLS handshake, its own first; none without TLS.
+    /// Returns the peer's certificate chain, leaf first. It is empty without TLS.
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         self.tls.as_deref().map_or(&[], TlsSession::certificates)
     }
 
-    /// The user who made the other end of a unix socket; `None` for TCP.
+    /// Returns the user id of a Unix socket's peer, or `None` for TCP.
     pub fn peer_uid(&self) -> Option<u32> {
         if sockopt::socket_domain(self).ok()? != AddressFamily::UNIX {
             return None;
         }
-        // By tokio, since rustix cannot express a peer in another namespace of processes.
+        // Use tokio, because rustix cannot represent a peer in another PID namespace.
         let twin = UnixStream::from_std(self.socket().try_clone().ok()?.into()).ok()?;
         twin.peer_cred().ok().map(|peer| peer.uid())
     }
 
-    /// What ends this connection from elsewhere.
+    /// Returns a handle with which another task or thread can shut the connection down.
     pub fn cutter(&self) -> ShutdownHandle {
         ShutdownHandle(Arc::downgrade(self.socket()))
     }
@@ -216,7 +216,7 @@ impl Stream {
     /// # Errors
     /// The runtime is shutting down.
     pub fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The socket is asked in any case: its news wakes also who leaves records unread.
+        // Always poll the socket, so that its events also wake a task that leaves TLS data unread.
         match self.socket.poll_read_ready(cx) {
             Poll::Pending if self.has_more() => Poll::Ready(Ok(())),
             polled => polled.map_ok(drop),
@@ -228,27 +228,26 @@ impl Stream {
         self.tls.as_deref().is_some_and(TlsSession::has_more)
     }
 
-    /// Ready when the socket, which took less than it was given, may take more. Spurious
-    /// readiness is possible.
+    /// Returns `Ready` when a full socket may accept more data. Spurious readiness is possible.
     ///
     /// # Errors
     /// The runtime is shutting down, or there are no file descriptors left.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writable.poll(self.as_fd(), cx, |room, cx| room.poll_write_ready(cx).map_ok(drop))
+        self.writable.poll(self.as_fd(), cx, |watch, cx| watch.poll_write_ready(cx).map_ok(drop))
     }
 
-    /// The next [`Self::poll_readable`] waits for news from the kernel. For who has just read
-    /// less than there was room for, on the thread that drives the runtime: on another one
-    /// the news may have come in between. What TLS has taken from the socket is not forgotten.
+    /// Clears read readiness, so that [`Self::poll_readable`] waits for a new event. Call it right
+    /// after a short read, and only on the thread that drives the runtime, or an event could be
+    /// lost. Data that TLS has buffered still counts as readable.
     pub fn forget_readable(&self) {
         forget(&self.socket, Interest::READABLE);
     }
 
-    /// The next [`Self::poll_writable`] waits for news from the kernel. For who has just
-    /// written less than it had, as [`Self::forget_readable`].
+    /// Clears write readiness, so that [`Self::poll_writable`] waits for a new event. Call it after
+    /// a short write, under the same conditions as [`Self::forget_readable`].
     pub fn forget_writable(&self) {
-        if let Some(room) = &*self.writable.lock() {
-            forget(room, Interest::WRITABLE);
+        if let Some(watch) = &*self.writable.lock() {
+            forget(watch, Interest::WRITABLE);
         }
     }
 
@@ -263,7 +262,8 @@ impl Stream {
         }
     }
 
-    /// One gathered write. With TLS, the next one must begin with what this one did not take.
+    /// Performs one vectored write. With TLS, the write after a short one must start with the
+    /// unwritten bytes.
     ///
     /// # Errors
     /// Those of writev(2) and of TLS.
@@ -286,9 +286,9 @@ impl Stream {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             outcome => return Poll::Ready(outcome),
         }
-        self.writable.poll(self.as_fd(), cx, |room, cx| {
+        self.writable.poll(self.as_fd(), cx, |watch, cx| {
             loop {
-                if let Ok(outcome) = ready!(room.poll_write_ready(cx))?.try_io(|_| send()) {
+                if let Ok(outcome) = ready!(watch.poll_write_ready(cx))?.try_io(|_| send()) {
                     return Poll::Ready(outcome);
                 }
             }
@@ -301,14 +301,15 @@ impl Stream {
         SocketAddr::try_from(address).ok().map(|address| address.ip())
     }
 
-    /// For how long the peer's machine has answered nothing, although it was asked: an idle one
-    /// is every five seconds. What was asked just now counts, too, so look twice. `None` for a unix
-    /// socket, whose peer cannot vanish.
+    /// Returns how long the peer's host has not acknowledged anything despite retransmissions or
+    /// probes. An idle peer is probed every five seconds. A probe sent just now counts too, so
+    /// confirm a high value with a second call. Returns `None` for a Unix socket, whose peer cannot
+    /// vanish.
     pub fn silence(&self) -> Option<Duration> {
         silence(self.as_fd())
     }
 
-    /// What the peer has done by now, unread bytes notwithstanding.
+    /// Returns how far the peer has closed the connection, even if unread data remains.
     pub fn hangup(&self) -> Hangup {
         self.socket_hangup().max(self.tls.as_deref().map_or(Hangup::No, TlsSession::hangup))
     }
@@ -364,10 +365,10 @@ impl AsyncRead for Stream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut read = || {
-            let room = buf.initialize_unfilled();
+            let unfilled = buf.initialize_unfilled();
             let read = match &self.tls {
-                None => retry_on_intr(|| rustix::io::read(&*self, &mut *room))?,
-                Some(tls) => tls.read(&mut [IoSliceMut::new(room)])?,
+                None => retry_on_intr(|| rustix::io::read(&*self, &mut *unfilled))?,
+                Some(tls) => tls.read(&mut [IoSliceMut::new(unfilled)])?,
             };
             buf.advance(read);
             io::Result::Ok(())

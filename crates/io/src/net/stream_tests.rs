@@ -13,8 +13,8 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Bytes both ways: accepted in one runtime, served in another on another
-/// thread, written as a vector, the end of the stream seen.
+/// Accepts a connection on one runtime, and echoes its data from another thread's runtime with a
+/// vectored write. Both sides must see the end of the stream.
 async fn echo_across_runtimes(address: Address) {
     let listener = Listener::bind(&address).await.unwrap();
     let (client, accepted) =
@@ -75,7 +75,7 @@ fn unix_streams_move_between_runtimes() {
     runtime().block_on(echo_across_runtimes(Address::Unix(dir.path().join("socket"))));
 }
 
-/// More than any socket holds, for a reader that comes late.
+/// Sends more than any socket buffer holds to a reader that starts late.
 async fn send_what_does_not_fit(address: Address) {
     const BYTES: usize = 32 << 20;
     let listener = Listener::bind(&address).await.unwrap();

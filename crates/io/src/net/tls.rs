@@ -36,8 +36,8 @@ const SEND_BYTES: usize = 7 << 14;
 /// with all headers.
 const RECEIVE_BYTES: usize = 17 << 14;
 
-/// For [`Stream::connect_tls`](super::Stream::connect_tls): TLS 1.3 only. No session is resumed,
-/// so `verifier` judges every connection. `own` is shown to a server that asks for a certificate.
+/// Builds a TLS 1.3 configuration for [`Stream::connect_tls`](super::Stream::connect_tls).
+/// Resumption is disabled, so `verifier` checks every connection. `own` is the client certificate.
 #[must_use]
 pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
@@ -63,8 +63,9 @@ pub fn server_config(
     serving(only(&[&TLS13], ServerConfig::builder_with_provider(provider())), verifier, own)
 }
 
-/// As [`server_config`], and with TLS 1.2: NBD's specification demands it, and nbd-client 3.24
-/// knows no other. That version cannot change its keys, so it gets the one cipher whose keys do not wear out.
+/// Like [`server_config`], but also allows TLS 1.2, which the NBD specification requires and which
+/// is the only version that nbd-client 3.24 supports. TLS 1.2 has no key updates, so it is
+/// restricted to ChaCha20-Poly1305, which has no practical usage limit per key.
 #[must_use]
 pub fn nbd_server_config(
     verifier: Arc<dyn ClientCertVerifier>,
@@ -91,8 +92,8 @@ fn serving(
     Arc::new(config)
 }
 
-/// The algorithms, also for verifiers and keys. The cheapest cipher comes first: it is
-/// as strong as the exchange of keys.
+/// Returns the crypto provider for connections, verifiers and keys. It prefers AES-128-GCM, which
+/// is the cheapest cipher and as strong as the key exchange.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![

@@ -1,4 +1,4 @@
-//! What the kernel knows of a device: which one it is, and its partitions.
+//! The kernel's view of a block device: its identity and its partitions.
 #![allow(unsafe_code)]
 
 use super::fingerprint::hash;
@@ -17,13 +17,13 @@ use std::{
     time::Duration,
 };
 
-/// A device from when it was attached to when it goes, or the machine stops. What has its name
-/// later is another one, a copy of it byte for byte included.
+/// Identifies a device from its attachment until its removal or a reboot. A later device with the
+/// same name differs, even if it is a byte-for-byte copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeviceInstance(pub(super) u128);
 
 impl DeviceInstance {
-    /// That of the device at `path`. Anything else has none, and all of them are equal.
+    /// Returns the instance of the block device at `path`, or the default value for any other file.
     ///
     /// # Errors
     /// It cannot be opened.
@@ -34,14 +34,14 @@ impl DeviceInstance {
         if FileType::from_raw_mode(stat.st_mode) != FileType::BlockDevice {
             return Ok(Self::default());
         }
-        // Before Linux 5.15 disks are not counted; within a boot, their numbers have to do.
+        // Before Linux 5.15 there is no disk sequence number, so the device number must suffice.
         let count = sequence(&device).unwrap_or(0);
         let boot = read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         Ok(Self(hash([count, stat.st_rdev], &boot)))
     }
 }
 
-/// Which disk since the boot it is; its partitions have the same number.
+/// Returns the disk's sequence number, which is unique per boot and shared by its partitions.
 fn sequence(device: &OwnedFd) -> Option<u64> {
     let mut count = 0u64;
     // BLKGETDISKSEQ, <linux/fs.h>.
@@ -51,7 +51,7 @@ fn sequence(device: &OwnedFd) -> Option<u64> {
     (answer == 0).then_some(count)
 }
 
-/// How long it takes others, who look at each device that was written, to let go of a partition.
+/// The retries for a busy partition. Programs such as udev briefly open each device after a write.
 const BUSY_TRIES: u32 = 20;
 const BUSY_POLL: Duration = Duration::from_millis(50);
 /// Partitions that Linux has of a disk at most.
@@ -66,7 +66,7 @@ struct BlkpgPartition {
     names: [u8; 128],
 }
 
-/// `struct blkpg_ioctl_arg`, the same.
+/// `struct blkpg_ioctl_arg`, <linux/blkpg.h>.
 #[repr(C)]
 struct BlkpgRequest {
     op: i32,
@@ -75,8 +75,8 @@ struct BlkpgRequest {
     data: *mut BlkpgPartition,
 }
 
-/// Has the kernel give up the partitions of a device whose table is gone: until then it offers
-/// them as if nobody else used that part of the device.
+/// Removes the kernel's partitions of a device whose partition table was wiped. Otherwise they
+/// would remain usable, although their space now belongs to something else.
 ///
 /// # Errors
 /// Something uses one of them, or the caller is not root.
@@ -87,7 +87,7 @@ pub fn forget_partitions(device: &Path) -> io::Result<()> {
         loop {
             match delete_partition(&device, number) {
                 Ok(()) | Err(Errno::NXIO) => break,
-                // A partition itself, or a kind of device that has none.
+                // The device is itself a partition, or cannot be partitioned.
                 Err(Errno::INVAL | Errno::NOTTY) => return Ok(()),
                 Err(Errno::BUSY) if tries < BUSY_TRIES => sleep(BUSY_POLL),
                 Err(error) => return Err(error.into()),

@@ -1,4 +1,4 @@
-//! What other storage is made of: volume groups, pools, caches, encrypted volumes.
+//! Signatures of storage containers: volume groups, pools, caches and encrypted volumes.
 
 use super::{
     HeadAndTail, Magic,
@@ -56,7 +56,7 @@ pub(super) const TABLE: &[Magic] = &[
     Magic::at("BitLocker", Encrypted, 0, b"\xeb\x52\x90-FVE-FS-"),
     Magic::at("BitLocker", Encrypted, 0, b"\xeb\x58\x90-FVE-FS-"),
     Magic::at("BitLocker", Encrypted, 0, b"\xeb\x58\x90MSWIN4.1").when(|ends, _| {
-        // What a removable disk has in place of a volume's own id.
+        // BitLocker on removable media has this fixed GUID in a FAT boot sector.
         ends.has(424, &[0x3b, 0xd6, 0x67, 0x49, 0x29, 0x2e, 0xd8, 0x4a])
     }),
     Magic::at("cs_fvault2", Encrypted, 88, b"CS")
@@ -67,21 +67,20 @@ const fn luks2(kib: u64) -> Magic {
     Magic::at("crypto_LUKS", Encrypted, kib << 10, b"SKUL\xba\xbe")
 }
 
-/// An early bcachefs has bcache's constant; its superblock says in another place in which
-/// sector it is, and of how many devices.
+/// Early bcachefs shares bcache's magic number, but its superblock stores its own sector and the
+/// device count at different offsets.
 fn is_bcachefs(ends: &HeadAndTail, at: u64) -> bool {
     let start = at - 24;
     ends.le64(start + 104) == start / 512 && ends.byte(start + 123) > 0
 }
 
-/// Bytes of one of ZFS' four labels, and what the last two are aligned to.
+/// The size of each of the four ZFS labels, and the alignment of the last two.
 const ZFS_LABEL: u64 = 256 << 10;
-/// Where a label has the description of its device, and where its ring of uberblocks.
+/// The offsets of the configuration and of the uberblock ring within a label.
 const ZFS_CONFIG: u64 = 16 << 10;
 const ZFS_RING: u64 = 128 << 10;
 
-/// The description begins with the format of a list in which there is a device's id; an
-/// uberblock with a constant. Either tells a label.
+/// Detects a ZFS label by either its configuration (an nvlist with a GUID) or an uberblock's magic.
 fn is_zfs(ends: &HeadAndTail, label: u64) -> bool {
     let config = ends.get(label + ZFS_CONFIG, 4096).unwrap_or_default();
     // XDR, from a machine of either byte order.

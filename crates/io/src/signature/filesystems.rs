@@ -94,7 +94,7 @@ pub(super) const TABLE: &[Magic] = &[
     suspended(64),
 ];
 
-/// Swap space is known by the last bytes of its first page, which may have these KiB.
+/// The swap signature, which ends the first page, for a page size of `kib` KiB.
 const fn swap(kib: u64) -> Magic {
     let magic = Magic::at("swap", Swap, (kib << 10) - 10, &[]);
     magic.when(|ends, at| ends.has(at, b"SWAPSPACE2") || ends.has(at, b"SWAP-SPACE"))
@@ -107,13 +107,13 @@ const fn suspended(kib: u64) -> Magic {
     })
 }
 
-/// Whether the first sector is a file system's boot sector, which ends as a disk's does.
+/// Returns whether sector 0 is a file system's boot sector, which has the same signature as an MBR.
 pub(super) fn has_boot_sector(ends: &HeadAndTail) -> bool {
     let names: [&[u8]; 3] = [b"NTFS    ", b"EXFAT   ", b"-FVE-FS-"];
     is_fat(ends) || names.into_iter().any(|name| ends.has(3, name))
 }
 
-/// FAT has no constant that all its writers set: the sizes in its boot sector must fit.
+/// FAT has no reliable magic number, so the fields of its boot sector must be plausible.
 fn is_fat(ends: &HeadAndTail) -> bool {
     let named = [b"MSWIN", b"FAT32"].iter().any(|name| ends.has(0x52, *name))
         || [b"MSDOS", b"FAT16", b"FAT12", b"FAT  "].iter().any(|name| ends.has(0x36, *name));
@@ -143,12 +143,12 @@ const fn ext(name: &'static str) -> Magic {
     Magic::at(name, FileSystem, 1024 + 56, &[0x53, 0xef])
 }
 
-/// By what its superblock says that it takes to write, and to read, the file system.
+/// Determines the ext variant from the superblock's feature flags.
 fn ext_kind(ends: &HeadAndTail) -> ExtVariant {
     let feature = |field: u64| ends.le32(1024 + field);
     let (compatible, to_read, to_write) = (feature(92), feature(96), feature(100));
-    // What ext3 understands: file types, a journal to replay, groups of descriptors; few
-    // superblocks, large files, directories as trees.
+    // ext3 supports the incompatible features FILETYPE, RECOVER and META_BG, and the read-only
+    // features SPARSE_SUPER, LARGE_FILE and BTREE_DIR.
     let newer = to_read & !0x16 != 0 || to_write & !0x7 != 0;
     match () {
         () if to_read & 0x8 != 0 => ExtVariant::Journal,
@@ -158,8 +158,8 @@ fn ext_kind(ends: &HeadAndTail) -> ExtVariant {
     }
 }
 
-/// A log of its own has, in one of its first sectors, the header of a record. The log within a
-/// file system is behind its superblock.
+/// An external XFS log has a record header in its first sectors. If a superblock comes first, the
+/// log is internal.
 fn is_xfs_log(ends: &HeadAndTail, _: u64) -> bool {
     let known = |at: &u64| ends.has(*at, &[0xfe, 0xed, 0xba, 0xbe]) || ends.has(*at, b"XFSB");
     let first = (0..256 << 10).step_by(512).find(known);
@@ -183,7 +183,7 @@ fn descriptors(ends: &HeadAndTail) -> impl Iterator<Item = u64> + '_ {
         .flat_map(move |step| (0..64).map(move |number| first + number * step).take_while(known))
 }
 
-/// Two bytes are known by chance as well: the size in the superblock must fit the device's.
+/// The two-byte magic can occur by chance, so the superblock's size must also fit the device.
 fn is_nilfs(ends: &HeadAndTail, at: u64) -> bool {
     let start = at - 6;
     let bytes = ends.le64(start + 32);
@@ -206,8 +206,8 @@ const fn sysv(kib: u64) -> Magic {
         .when(|ends, at| ends.le32(at) == 0xfd18_7e20 || ends.be32(at) == 0xfd18_7e20)
 }
 
-/// Versions 1 and 2 have their constant in one place, version 3 in another. Two bytes of
-/// ext and erofs can look like it.
+/// Minix versions 1 and 2 have their magic at one offset, and version 3 at another. Fields of ext
+/// and erofs can resemble it.
 fn is_minix(ends: &HeadAndTail, at: u64) -> bool {
     let old = [ends.le16(at + 16), ends.be16(at + 16)];
     let new = [ends.le16(at + 24), ends.be16(at + 24)];

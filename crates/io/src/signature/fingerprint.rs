@@ -1,19 +1,19 @@
-//! A number that stands for what a device holds, so that leave to destroy it is leave to
-//! destroy that, and nothing else that has the same device name one day.
+//! Fingerprints of device contents. Consent to wipe names a fingerprint, so it cannot apply to
+//! other data that later appears under the same device name.
 
 use super::{DeviceInstance, HeadAndTail};
 use std::{fmt, str::FromStr};
 
-/// Stands for what a device holds, and for the device until the machine stops.
+/// Identifies a device together with its contents, until the next reboot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint(u128);
 
-/// Leave to destroy what a device holds.
+/// The operator's consent to wipe a device.
 #[derive(Clone, Debug, Default)]
 pub struct WipeConsent {
-    /// The device.
+    /// The device that would be wiped.
     pub device: DeviceInstance,
-    /// What it may hold.
+    /// The fingerprints that the operator has approved for wiping.
     pub given: Vec<Fingerprint>,
 }
 
@@ -21,7 +21,7 @@ pub struct WipeConsent {
 const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
 const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
-/// FNV-1a by words instead of bytes. Chance is to be met here, not malice.
+/// FNV-1a over 64-bit words instead of bytes. It guards against accidents, not attacks.
 pub(super) fn hash(words: impl IntoIterator<Item = u64>, bytes: &[u8]) -> u128 {
     let step = |hash: u128, word: u64| (hash ^ u128::from(word)).wrapping_mul(PRIME);
     let hash = words.into_iter().fold(BASIS, step);
@@ -34,15 +34,15 @@ pub(super) fn hash(words: impl IntoIterator<Item = u64>, bytes: &[u8]) -> u128 {
 }
 
 impl Fingerprint {
-    /// Of a device's size and both its ends: any two disks that were ever used differ in them,
-    /// but for copies, and so does a disk from what it was before it was used.
+    /// Hashes a device's size, head and tail. These differ between any two used disks that are not
+    /// copies, and change when a disk is put to use.
     #[must_use]
     pub fn of(ends: &HeadAndTail, device: DeviceInstance) -> Self {
         let [head, tail] = ends.parts().map(|part| hash([ends.size()], part));
         Self::new(device, [head, tail])
     }
 
-    /// Of a device whose ends change while it is used, by an id that it has.
+    /// Derives the fingerprint from an id, for a device whose head and tail change while in use.
     #[must_use]
     pub fn of_id(id: [u8; 16], device: DeviceInstance) -> Self {
         Self::new(device, [u128::from_be_bytes(id), 0])
@@ -53,13 +53,13 @@ impl Fingerprint {
         Self(hash(words.flat_map(|word| [word as u64, (word >> 64) as u64]), &[]))
     }
 
-    /// The one with this stored form.
+    /// Decodes a stored fingerprint.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }
 
-    /// The stored form.
+    /// Encodes the fingerprint for storage.
     #[must_use]
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
@@ -67,7 +67,7 @@ impl Fingerprint {
 }
 
 impl fmt::Display for Fingerprint {
-    /// Like the id of a disk.
+    /// Uses the UUID format, like a disk id.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = format!("{:032x}", self.0);
         let (a, b, c, d, e) =

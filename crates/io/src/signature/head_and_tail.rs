@@ -1,10 +1,10 @@
 //! The two ends of a device, in memory.
 
-/// Bytes at the start of a device in which others look for their data: the last of them
-/// (a second LUKS2 header) at 4 MiB.
+/// The length of the region at the start of a device that can hold signatures. The farthest is a
+/// secondary LUKS2 header at 4 MiB.
 pub const HEAD_BYTES: u64 = 5 << 20;
-/// Bytes at the end of a device in which others look for their data: the first of them
-/// (the RAID of a Promise controller) 1.5 MiB before it.
+/// The length of the region at the end of a device that can hold signatures. The farthest is
+/// Promise RAID metadata, 1.5 MiB before the end.
 pub const TAIL_BYTES: u64 = 2 << 20;
 
 /// Devices are read in multiples of this.
@@ -20,8 +20,8 @@ pub struct HeadAndTail {
 }
 
 impl HeadAndTail {
-    /// Reads both ends of a device of `size` bytes. `read` is given an offset and a number of
-    /// bytes, multiples of 4096; what it answers beyond the device's end is not looked at.
+    /// Reads the head and tail of a device of `size` bytes. `read` receives an offset and a length
+    /// that are multiples of 4096. Any bytes that it returns beyond the device's end are ignored.
     ///
     /// # Errors
     /// Those of `read`.
@@ -39,7 +39,7 @@ impl HeadAndTail {
         Ok(Self { size, head, tail: part(tail_at, size)?, tail_at })
     }
 
-    /// Where the part begins in which others look before the end of a device.
+    /// Returns the block-aligned offset at which the tail of a device of `size` bytes starts.
     #[must_use]
     pub fn tail_at(size: u64) -> u64 {
         let at = size.saturating_sub(TAIL_BYTES);
@@ -57,7 +57,7 @@ impl HeadAndTail {
         [&self.head, &self.tail]
     }
 
-    /// `len` bytes at `offset`; none if they are in neither end.
+    /// Returns `len` bytes at `offset`, or `None` if they are outside the head and tail.
     pub(super) fn get(&self, offset: u64, len: usize) -> Option<&[u8]> {
         let within = |part: &'_ [u8], at: u64| {
             let from = usize::try_from(offset.checked_sub(at)?).ok()?;
@@ -75,7 +75,7 @@ impl HeadAndTail {
         found.unwrap_or([0; N])
     }
 
-    /// A little-endian number; 0 outside of both ends. So are the others.
+    /// Reads a little-endian number. All these accessors return 0 outside the head and tail.
     pub(super) fn le16(&self, offset: u64) -> u16 {
         u16::from_le_bytes(self.array(offset))
     }
@@ -101,7 +101,7 @@ impl HeadAndTail {
         byte
     }
 
-    /// Whether `bytes` are there.
+    /// Returns whether the data at `offset` equals `bytes`.
     pub(super) fn has(&self, offset: u64, bytes: &[u8]) -> bool {
         self.get(offset, bytes.len()) == Some(bytes)
     }

@@ -5,7 +5,7 @@ use super::{HeadAndTail, Magic, SignatureUsage::Partitions, filesystems};
 const GPT: &[u8] = b"EFI PART";
 
 pub(super) const TABLE: &[Magic] = &[
-    // At the second sector and at the last, whatever a sector is.
+    // GPT headers are in the second and the last sector, for either sector size.
     Magic::at("gpt", Partitions, 512, GPT),
     Magic::at("gpt", Partitions, 4096, GPT),
     Magic::at_end("gpt", Partitions, (512, 512), GPT),
@@ -13,7 +13,7 @@ pub(super) const TABLE: &[Magic] = &[
     Magic::at("PMBR", Partitions, 510, &[0x55, 0xaa]).when(is_protective),
     Magic::at("dos", Partitions, 510, &[0x55, 0xaa]).when(is_mbr),
     Magic::at("aix", Partitions, 0, &[0xc9, 0xc2, 0xd4, 0xc1]),
-    // A disk label of BSD, in the sector that its machine has it.
+    // The offset of a BSD disk label depends on the architecture.
     Magic::at("bsd", Partitions, 512, &[0x57, 0x45, 0x56, 0x82]),
     Magic::at("bsd", Partitions, 64, &[0x57, 0x45, 0x56, 0x82]),
     Magic::at("bsd", Partitions, 128, &[0x57, 0x45, 0x56, 0x82]),
@@ -42,23 +42,23 @@ const fn dasd(label: u64) -> Magic {
     })
 }
 
-/// The four entries of a boot sector's partition table: whether it is active, and its type.
+/// Returns the boot flag and the type of each of the four MBR partition entries.
 fn entries(ends: &HeadAndTail) -> [(u8, u8); 4] {
     [446, 462, 478, 494].map(|entry| (ends.byte(entry), ends.byte(entry + 4)))
 }
 
-/// Whether the boot sector only says that the disk has another table.
+/// Returns whether the boot sector is a GPT's protective MBR.
 fn is_protective(ends: &HeadAndTail, _: u64) -> bool {
     entries(ends).iter().any(|(_, kind)| *kind == 0xee)
 }
 
-/// Boot sectors of file systems end as those of disks do.
+/// Distinguishes an MBR from a file system's boot sector, which has the same signature.
 fn is_mbr(ends: &HeadAndTail, at: u64) -> bool {
     let plausible = entries(ends).iter().all(|(active, _)| matches!(active, 0 | 0x80));
     plausible && !is_protective(ends, at) && !filesystems::has_boot_sector(ends)
 }
 
-/// There is no constant: four partitions with names of three letters within the disk's size.
+/// Atari has no magic number, so look for an entry with a three-character id that fits the disk.
 fn is_atari(ends: &HeadAndTail, _: u64) -> bool {
     let sectors = ends.size() / 512;
     let fits = |number: u32| number > 0 && u64::from(number) <= sectors;

@@ -1,9 +1,9 @@
-//! Members of RAIDs: Linux' own, and those of controllers and their firmware, which keep
-//! what they know in a disk's last sectors.
+//! Signatures of RAID members: Linux md, and firmware RAID, which mostly keeps its metadata in a
+//! disk's last sectors.
 
 use super::{HeadAndTail, Magic, SignatureUsage::Member};
 
-/// 0xa92b4efc, little-endian; version 0.90 has it as the machine has it.
+/// The md magic 0xa92b4efc in little-endian order. Version 0.90 uses the host's byte order.
 const MD: &[u8] = &[0xfc, 0x4e, 0x2b, 0xa9];
 const MD_SWAPPED: &[u8] = &[0xa9, 0x2b, 0x4e, 0xfc];
 const MD_NAME: &str = "linux_raid_member";
@@ -54,12 +54,12 @@ const fn promise(sectors: u64) -> Magic {
     Magic::at_end(PROMISE, Member, (512, sectors * 512), b"Promise Technology, Inc.")
 }
 
-/// Version 0 says that it is version 0.
+/// Checks that the superblock's major version is 0.
 fn md_0(ends: &HeadAndTail, at: u64) -> bool {
     ends.get(at + 4, 4) == Some(&[0; 4])
 }
 
-/// Version 1 says where it is, in sectors.
+/// Checks that the major version is 1, and that the superblock records its own sector.
 fn md_1(ends: &HeadAndTail, at: u64) -> bool {
     ends.le32(at + 4) == 1 && ends.le64(at + 144) == at / 512
 }

@@ -1,18 +1,18 @@
-//! Each kind of data is found where its own tools put it, and nothing where there is none.
+//! Tests that each signature is detected at its documented offset, without false positives.
 //!
-//! [`SAMPLES`] repeats places and constants on purpose, from the formats' descriptions: a
-//! mistake in a table must not hide behind itself. What real tools write is looked at in
-//! `crates/io/tests/signatures.rs`.
+//! [`SAMPLES`] deliberately repeats the offsets and magic numbers from the formats' documentation,
+//! so that it catches mistakes in the tables. `crates/io/tests/signatures.rs` tests the output of
+//! real tools.
 
 use super::*;
 use std::convert::Infallible;
 
 const SIZE: usize = 64 << 20;
 
-/// Where bytes are: from the start, or less than zero, from the end.
+/// Bytes and their offset. A negative offset counts from the end of the device.
 type Piece = (i64, &'static [u8]);
 
-/// The least that makes a device recognisable.
+/// The minimal contents by which each format is recognised.
 const SAMPLES: &[(&str, &[Piece])] = &[
     ("gpt", &[(512, b"EFI PART")]),
     ("gpt", &[(4096, b"EFI PART")]),
@@ -131,7 +131,7 @@ fn clear(device: &mut [u8], pieces: &[Piece]) {
 
 #[test]
 fn each_kind_of_data_is_found_by_name() {
-    // The second size is no multiple of 4096, as that of many a partition is none.
+    // Like that of many partitions, the second size is not a multiple of 4096.
     for size in [SIZE, SIZE + 3 * 512] {
         let mut device = vec![0; size];
         assert_eq!(look(&device), [""; 0], "nothing on an empty device");
@@ -149,7 +149,7 @@ fn each_kind_of_data_is_found_by_name() {
 }
 
 #[test]
-fn what_lies_at_a_rounded_place_before_the_end_is_found_there() {
+fn aligned_tail_signatures_are_found_on_unaligned_devices() {
     let mut device = vec![0; SIZE + 5 * 512];
     for (name, at, bytes) in [
         ("linux_raid_member", SIZE - 65536, &[0xfc, 0x4e, 0x2b, 0xa9, 0, 0, 0, 0, 90][..]),
@@ -167,7 +167,7 @@ fn what_lies_at_a_rounded_place_before_the_end_is_found_there() {
 }
 
 #[test]
-fn all_that_is_there_is_named() {
+fn multiple_signatures_are_each_reported_once() {
     let mut device = vec![0; SIZE];
     put(&mut device, &[(65600, b"_BHRfS_M"), (-512, b"EFI PART"), (512, b"EFI PART")]);
     assert_eq!(look(&device), ["gpt", "btrfs"]);
@@ -181,9 +181,9 @@ fn devices_of_any_size_can_be_looked_at() {
     }
 }
 
-/// Nobody looks where [`HeadAndTail`] has nothing.
+/// Every signature lies within the regions that [`HeadAndTail`] reads.
 #[test]
-fn every_place_is_within_the_ends() {
+fn every_signature_lies_within_the_head_or_tail() {
     let size = 1 << 40;
     let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, filesystems::TABLE];
     for magic in tables.into_iter().flatten() {
@@ -194,7 +194,7 @@ fn every_place_is_within_the_ends() {
 }
 
 #[test]
-fn a_fingerprint_is_of_what_is_there() {
+fn a_fingerprint_depends_on_size_contents_and_device() {
     let mut device = vec![0; SIZE];
     let of = |device: &[u8]| {
         let read = |at: u64, len| Ok::<_, Infallible>(device[at as usize..][..len].to_vec());

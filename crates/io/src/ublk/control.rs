@@ -43,7 +43,7 @@ const DISCARD_BYTES_MAX: u64 = 1 << 30;
 /// The interval at which a removal is checked.
 const REMOVAL_POLL: Duration = Duration::from_millis(5);
 
-/// What a new device looks like.
+/// The parameters of a new device.
 #[derive(Clone, Copy, Debug)]
 pub struct Params {
     /// The size, a multiple of `block_bytes`.

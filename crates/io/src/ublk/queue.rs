@@ -52,9 +52,9 @@ pub enum Op {
 pub struct Request {
     /// Names the request and its buffer.
     pub tag: u16,
-    /// The operation.
+    /// The operation to perform on the range.
     pub op: Op,
-    /// The first byte.
+    /// The byte offset on the device.
     pub offset: u64,
     /// The length in bytes.
     pub len: u64,
@@ -74,7 +74,7 @@ pub struct Queue {
     _thread: PhantomData<*const ()>,
 }
 
-/// What the kernel uses.
+/// The resources that are shared with the kernel.
 struct Shared {
     ring: IoUring,
     channel: File,

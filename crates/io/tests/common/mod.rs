@@ -9,7 +9,7 @@ use std::path::Path;
 
 pub(crate) const BLOCK: usize = 4096;
 
-/// The three that a test runs on.
+/// The backends that each test runs on.
 pub(crate) const BACKENDS: [BackendChoice; 3] =
     [BackendChoice::Uring, BackendChoice::UringUnregistered, BackendChoice::Threads];
 

@@ -1,4 +1,4 @@
-//! Who is at the other end, refusals, and cuts.
+//! Tests of peer identity, refused handshakes and forced shutdown.
 
 use crate::peers::{Party, cause, name, plain, secure};
 use rustls::Error;
@@ -38,7 +38,7 @@ async fn a_refused_server_hears_why() {
 }
 
 #[tokio::test]
-async fn what_is_not_tls_is_told_apart_and_refused_at_once() {
+async fn plaintext_is_detected_and_refused_immediately() {
     let party = Party::new();
     for first in [b"HF\x01\x01\x40", b"GET /"] {
         let (mut client, mut server) = plain().await;
@@ -57,7 +57,7 @@ async fn a_handshake_that_is_given_up_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn a_cut_wakes_both_ends_and_a_cutter_keeps_nothing_open() {
+async fn a_shutdown_handle_wakes_both_ends_and_does_not_keep_the_socket_open() {
     for (mut client, server) in [plain().await, secure().await] {
         let cutter = server.cutter();
         let mut server = server.detach().attach().unwrap();

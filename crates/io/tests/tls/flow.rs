@@ -1,4 +1,4 @@
-//! What users of a stream count on holds with TLS too.
+//! Tests that a stream's read, write and wake-up guarantees also hold with TLS.
 
 use crate::peers::{Party, name, pattern, secure};
 use holdfast_io::net::tls::MemoryEndpoint;
@@ -27,11 +27,11 @@ async fn what_is_written_arrives_without_a_flush() {
     }
 }
 
-/// As a shard does it: after every short read or write it waits for the kernel.
+/// Like a shard, both sides wait for a readiness event after every short read or write.
 #[tokio::test]
 async fn short_reads_and_writes_lose_no_wake_up() {
     let all = pattern(4 << 20);
-    for room_bytes in [100, 4096, 16_384, 1 << 20] {
+    for buffer_bytes in [100, 4096, 16_384, 1 << 20] {
         let (client, server) = secure().await;
         let send = async {
             let mut rest = &all[..];
@@ -46,15 +46,15 @@ async fn short_reads_and_writes_lose_no_wake_up() {
             }
         };
         let receive = async {
-            let (mut read, mut room) = (Vec::new(), vec![0; room_bytes]);
+            let (mut read, mut buffer) = (Vec::new(), vec![0; buffer_bytes]);
             while read.len() < all.len() {
                 poll_fn(|cx| server.poll_readable(cx)).await.unwrap();
-                let (head, tail) = room.split_at_mut(16);
+                let (head, tail) = buffer.split_at_mut(16);
                 let got = server.read_vectored(&mut [head, tail].map(IoSliceMut::new)).unwrap_or(0);
-                if got < room_bytes {
+                if got < buffer_bytes {
                     server.forget_readable();
                 }
-                read.extend_from_slice(&room[..got]);
+                read.extend_from_slice(&buffer[..got]);
             }
             assert!(read == all);
         };
@@ -63,7 +63,7 @@ async fn short_reads_and_writes_lose_no_wake_up() {
 }
 
 #[tokio::test]
-async fn what_is_decrypted_moves_to_another_thread_and_is_ready_there() {
+async fn buffered_plaintext_stays_readable_after_moving_to_another_thread() {
     let (mut client, mut server) = secure().await;
     client.write_all(b"hello, shard").await.unwrap();
     server.read_exact(&mut [0; 7]).await.unwrap();
@@ -71,11 +71,11 @@ async fn what_is_decrypted_moves_to_another_thread_and_is_ready_there() {
     let serve = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let _entered = runtime.enter();
-        let (server, mut room) = (detached.attach().unwrap(), [0; 9]);
+        let (server, mut buffer) = (detached.attach().unwrap(), [0; 9]);
         let mut cx = Context::from_waker(Waker::noop());
         assert!(server.poll_readable(&mut cx).is_ready());
-        let read = server.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap();
-        assert_eq!(&room[..read], b"shard");
+        let read = server.read_vectored(&mut [IoSliceMut::new(&mut buffer)]).unwrap();
+        assert_eq!(&buffer[..read], b"shard");
         assert!(server.poll_readable(&mut cx).is_pending());
     };
     std::thread::spawn(serve).join().unwrap();
@@ -88,8 +88,8 @@ async fn a_write_that_waits_for_room_is_not_complete() {
     while let Ok(bytes) = client.write_vectored(&[IoSlice::new(b"a")]) {
         written += bytes;
     }
-    let mut room = vec![0; written + 9];
-    let mut read = || server.read_vectored(&mut [IoSliceMut::new(&mut room)]).unwrap();
+    let mut buffer = vec![0; written + 9];
+    let mut read = || server.read_vectored(&mut [IoSliceMut::new(&mut buffer)]).unwrap();
     assert_eq!(read(), written);
     let other = client.write_vectored(&[IoSlice::new(b"b")]);
     assert_eq!(other.unwrap_err().kind(), ErrorKind::InvalidInput);
@@ -100,16 +100,16 @@ async fn a_write_that_waits_for_room_is_not_complete() {
 #[tokio::test]
 async fn buffers_stay_bounded_under_backpressure_and_are_released_afterwards() {
     let (client, server) = secure().await;
-    let (data, mut room) = (pattern(8 << 20), vec![0; 8 << 20]);
+    let (data, mut buffer) = (pattern(8 << 20), vec![0; 8 << 20]);
     let taken = allocation_counter::measure(|| {
         let (mut sent, mut read) = (0, 0);
         while read < data.len() {
             sent += client.write_vectored(&[IoSlice::new(&data[sent..])]).unwrap_or(0);
             let end = data.len().min(read + 5000);
-            read += server.read_vectored(&mut [IoSliceMut::new(&mut room[read..end])]).unwrap();
+            read += server.read_vectored(&mut [IoSliceMut::new(&mut buffer[read..end])]).unwrap();
         }
     });
-    assert!(room == data);
+    assert!(buffer == data);
     // The peak is one batch in each direction. The thread keeps the receive buffer as a spare.
     assert!(taken.bytes_max < 500 << 10 && taken.bytes_current < 330 << 10, "{taken:?}");
 }

@@ -10,7 +10,7 @@ use rustls::{
 };
 use std::{io, os::unix::net::UnixStream, sync::Arc};
 
-/// Somebody with a certificate that vouches for itself.
+/// A peer with a self-signed certificate.
 pub(crate) struct Party(pub(crate) Arc<CertifiedKey>);
 
 impl Party {
@@ -58,7 +58,7 @@ pub(crate) fn unix(socket: UnixStream) -> Stream {
     Stream::unix(tokio::net::UnixStream::from_std(socket).unwrap()).unwrap()
 }
 
-/// Client and server over a unix socket, where what is written has arrived.
+/// Returns a TLS client and server on a Unix socket, where written data is readable immediately.
 pub(crate) async fn secure() -> (Stream, Stream) {
     let (client, server) = UnixStream::pair().unwrap();
     let (mut client, mut server) = (unix(client), unix(server));
@@ -72,7 +72,7 @@ pub(crate) async fn secure() -> (Stream, Stream) {
     (client, server)
 }
 
-/// A client that is rustls's throughout, and our server.
+/// Connects a plain rustls client to a server `Stream`.
 pub(crate) async fn foreign(
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,

@@ -26,7 +26,7 @@ fn counting_client(party: &Party) -> Arc<ClientConfig> {
     config
 }
 
-/// With one cipher, and otherwise as rustls likes it: it sends tickets.
+/// Builds a server with one cipher suite and rustls's defaults, which include session tickets.
 fn server_with(party: &Party, suite: SupportedCipherSuite) -> ServerConfig {
     let provider = CryptoProvider { cipher_suites: vec![suite], ..(*provider()).clone() };
     ServerConfig::builder_with_provider(Arc::new(provider))
@@ -89,7 +89,7 @@ async fn a_server_may_cut_its_messages_small_and_send_tickets() {
 }
 
 #[tokio::test]
-async fn only_nbd_speaks_the_older_version() {
+async fn only_nbd_accepts_tls_1_2() {
     let (party, data) = (Party::new(), pattern(40_000));
     let nbd = nbd_server_config(Arc::new(NoClientAuth), party.0.clone());
     let old = ClientConfig::builder_with_provider(nbd.crypto_provider().clone())
@@ -135,11 +135,11 @@ async fn unsent(contents: &[&[u8]]) -> (Stream, Peer, Vec<Vec<u8>>) {
 #[tokio::test]
 async fn records_may_arrive_byte_by_byte_and_close_notify_ends_the_stream() {
     let (mut ours, mut theirs, records) = unsent(&[b"one", b"two"]).await;
-    let (mut read, mut room) = (Vec::new(), [0; 9]);
+    let (mut read, mut buffer) = (Vec::new(), [0; 9]);
     for byte in records.concat() {
         theirs.sock.write_all(&[byte]).unwrap();
-        match ours.read_vectored(&mut [IoSliceMut::new(&mut room)]) {
-            Ok(bytes) => read.extend_from_slice(&room[..bytes]),
+        match ours.read_vectored(&mut [IoSliceMut::new(&mut buffer)]) {
+            Ok(bytes) => read.extend_from_slice(&buffer[..bytes]),
             Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
         }
     }
@@ -147,7 +147,7 @@ async fn records_may_arrive_byte_by_byte_and_close_notify_ends_the_stream() {
     theirs.conn.send_close_notify();
     theirs.flush().unwrap();
     theirs.sock.write_all(&records[0].repeat(1000)).unwrap();
-    assert_eq!((ours.read(&mut room).await.unwrap(), ours.hangup()), (0, Hangup::Half));
+    assert_eq!((ours.read(&mut buffer).await.unwrap(), ours.hangup()), (0, Hangup::Half));
 }
 
 #[tokio::test]
