@@ -16,7 +16,7 @@ const CRASHES: usize = 12;
 /// Steps between two crashes at most; the longest fill the ring more than once.
 const STEPS_MAX: [usize; 4] = [30, 100, 300, 1500];
 
-/// Something that was appended and not discarded.
+/// An entry that was appended and not discarded.
 #[derive(Clone, Debug)]
 struct Item {
     meta: Vec<u8>,
@@ -47,7 +47,8 @@ struct Scenario {
     eager: u32,
     checkpoints: u32,
     fulls: u32,
-    /// Rotten frames that their segment's index had, and those that were noticed.
+    /// The corrupted frames that a segment index recovered. `damaged` counts those reported
+    /// instead.
     indexed: u32,
     damaged: u32,
 }
@@ -115,7 +116,7 @@ impl Scenario {
             payload: (blocks > 0).then_some(payload),
             external,
         };
-        // Now and then a checkpoint is slow to come, and what may do so goes on.
+        // Sometimes the checkpoint is late, and appends continue in the reserved space.
         let taken = match self.carries {
             true => self.rig.wal.append_reserved(entry),
             false => self.rig.wal.append(entry),
@@ -244,9 +245,8 @@ impl Scenario {
         self.rig.disk.power_cut(cut, &mut self.rng);
     }
 
-    /// The external entries whose data recovery would not find: below a recorded
-    /// mark the place may already hold later data, and what was not released may
-    /// be lost.
+    /// Picks external entries whose data recovery will not find. Below a recorded mark, the data
+    /// may have been overwritten, and unreleased data may be lost.
     fn missing(&mut self, acked: usize, recorded: Position) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
         let (mut overwritten, mut lost) = (Vec::new(), Vec::new());
         for (index, item) in self.items.iter().enumerate() {
@@ -265,7 +265,8 @@ impl Scenario {
         (overwritten, lost)
     }
 
-    /// Whatever rots below a recorded mark is noticed, or the segment's index has it.
+    /// Corrupts a frame below the recorded mark. Recovery must report damage or use the index's
+    /// copy.
     fn rot(&mut self) {
         let recorded = self.rig.wal.recorded_mark();
         let below: BTreeMap<_, _> = self

@@ -244,7 +244,7 @@ fn fields_of(ring: &Ring, position: Position, bytes: &[u8], len: usize) -> Optio
         payload_blocks: get32(bytes, PAYLOAD_BLOCKS_AT),
         entries: get32(bytes, ENTRIES_AT),
     };
-    let room = ring.config.next_segment(position).since(position);
+    let segment_rest = ring.config.next_segment(position).since(position);
     let empty = header.entries == 0
         && header.payload_blocks == 0
         && header.header_bytes as usize == BLOCK_BYTES;
@@ -254,7 +254,7 @@ fn fields_of(ring: &Ring, position: Position, bytes: &[u8], len: usize) -> Optio
     };
     let sound = shaped
         && header.header_bytes as usize == len
-        && header.frame_bytes() <= room
+        && header.frame_bytes() <= segment_rest
         && bytes[KIND_END..FIXED_BYTES].iter().all(|byte| *byte == 0)
         && entries_add_up(&header, bytes);
     sound.then_some(header)

@@ -195,8 +195,8 @@ impl Ring {
 
     /// Byte offset in [`Self::file`] of the index of the segment that `position` lies in.
     pub(crate) const fn index_offset(&self, position: Position) -> u64 {
-        let place = position.get() % self.config.ring_bytes() / self.config.segment();
-        self.base + self.config.ring_bytes() + place * self.config.index_bytes()
+        let slot = position.get() % self.config.ring_bytes() / self.config.segment();
+        self.base + self.config.ring_bytes() + slot * self.config.index_bytes()
     }
 
     /// Returns the byte offset of `position` in [`Self::file`]. The stream is contiguous in the

@@ -48,9 +48,9 @@ impl RingSpace {
     /// limit, allowing for unused space at the end of each segment.
     pub(crate) fn usable(&self, head: Position) -> u64 {
         let segment = self.config.segment();
-        let room = self.limit().since(head);
-        let current = room % segment;
-        current.saturating_sub(ENTRY_FRAME_MAX) + room / segment * (segment - ENTRY_FRAME_MAX)
+        let free = self.limit().since(head);
+        let current = free % segment;
+        current.saturating_sub(ENTRY_FRAME_MAX) + free / segment * (segment - ENTRY_FRAME_MAX)
     }
 }
 

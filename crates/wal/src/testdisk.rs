@@ -22,11 +22,11 @@ pub(crate) enum Cut {
     Lost,
     /// All of it is there.
     Kept,
-    /// Each sector on its own.
+    /// Each sector survives or is lost independently.
     Sectors,
-    /// Each block on its own.
+    /// Each block survives or is lost independently.
     Blocks,
-    /// In every block, the sectors whose bit is set.
+    /// In every block, only the sectors whose bit is set survive.
     Mask(u8),
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct TestDisk {
     /// What each sector was written with since it was last flushed.
     unflushed: BTreeMap<usize, Vec<Sector>>,
     in_flight: Vec<(Token, Op)>,
-    /// Writes and syncs that still succeed.
+    /// The number of writes and syncs that succeed before all further ones fail.
     pub(crate) fuse: Option<u32>,
     pub(crate) bytes_read: u64,
 }
@@ -135,7 +135,7 @@ impl TestDisk {
         }
     }
 
-    /// The power goes: of what was in flight or not flushed, `cut` decides.
+    /// Simulates a power loss. `cut` decides which unflushed and in-flight data survives.
     pub(crate) fn power_cut(&mut self, cut: Cut, rng: &mut impl RngCore) {
         for (_, op) in std::mem::take(&mut self.in_flight) {
             self.note_unflushed(&op);
@@ -162,8 +162,7 @@ impl TestDisk {
         self.fuse = None;
     }
 
-    /// The process dies, the machine goes on: what was in flight reaches the
-    /// device's cache in part, and is not flushed.
+    /// Simulates a process crash. Writes in flight partly reach the device's cache, unflushed.
     pub(crate) fn kill(&mut self, rng: &mut impl RngCore) {
         for (_, op) in std::mem::take(&mut self.in_flight) {
             let Op::Write { offset, bufs, .. } = op else { continue };
@@ -178,7 +177,7 @@ impl TestDisk {
         self.fuse = None;
     }
 
-    /// A bit rots on the medium.
+    /// Flips one bit on the medium.
     pub(crate) fn flip(&mut self, offset: u64) {
         self.live[offset as usize] ^= 1;
         self.durable[offset as usize] ^= 1;
@@ -236,7 +235,7 @@ impl Disk for TestDisk {
     fn poll(&mut self, _done: &mut Vec<Completion>) {}
 
     fn wait(&mut self, done: &mut Vec<Completion>) {
-        // Last first: nobody may count on an order.
+        // Complete in reverse order, because callers must not rely on ordering.
         while !self.in_flight.is_empty() {
             done.push(self.end(self.in_flight.len() - 1));
         }
@@ -257,7 +256,7 @@ impl Disk for TestDisk {
 
 pub(crate) const SEGMENT: u64 = crate::SEGMENT_BYTES_MIN as u64;
 
-/// A ring behind `base` bytes that belong to someone else.
+/// Returns a ring that starts at a non-zero offset in its file.
 pub(crate) fn ring(segments: u32) -> Ring {
     Ring {
         file: FileId(0),

@@ -165,7 +165,7 @@ fn sound_at(
     ring: Ring,
     position: Position,
 ) -> Result<bool, RecoverError> {
-    // Most that are not reached show it in their first block.
+    // The first block usually suffices to rule out a segment that the log has not reached.
     let first = position.plus(BLOCK);
     if frame::claimed_header_bytes(
         RingReader::new(disk, pool, ring, position, first).block(position)?,
@@ -200,7 +200,7 @@ fn scan_segment(
                 position.plus(u64::from(header.header_bytes))
             }
             HeaderValidity::Newer(version) => return Err(newer(position, version)),
-            // The blocks of a claimed header were read; look at each of them.
+            // An invalid header's length cannot be trusted, so advance by only one block.
             HeaderValidity::Stale(_) | HeaderValidity::Bad(_) => position.plus(BLOCK),
         };
     }

@@ -61,8 +61,8 @@ fn frames_of_format_1_are_read() {
     let mut at = base;
     let mut line = Vec::new();
     for text in GOLDEN.lines() {
-        if let Some((_, place)) = text.split_once(" at ") {
-            at = base + place.parse::<usize>().unwrap();
+        if let Some((_, position_text)) = text.split_once(" at ") {
+            at = base + position_text.parse::<usize>().unwrap();
             line = vec![0; 32];
             continue;
         }
@@ -156,7 +156,7 @@ fn every_flipped_bit_of_a_header_is_noticed() {
 }
 
 #[test]
-fn a_sound_frame_passes_only_in_its_place_life_and_stream() {
+fn a_frame_is_valid_only_at_its_position_life_and_stream() {
     let ring = ring(4);
     let position = Position::new(3 * 4096);
     let good = sample(position);
@@ -169,7 +169,7 @@ fn a_sound_frame_passes_only_in_its_place_life_and_stream() {
 }
 
 #[test]
-fn sealed_nonsense_is_not_a_frame() {
+fn inconsistent_fields_are_rejected_despite_a_valid_checksum() {
     let ring = ring(4);
     let position = Position::new(4096);
     let base = Header::empty(FrameKind::Entries, position);

@@ -1,4 +1,4 @@
-//! What a restart reads, and that it finds the same whatever becomes of an index.
+//! Tests that indexes reduce recovery's reads, and that a damaged index does not change its result.
 
 use super::*;
 use crate::{
@@ -19,7 +19,7 @@ fn written() -> Rig {
     rig
 }
 
-fn place(rig: &Rig, segment: u64) -> u64 {
+fn index_at(rig: &Rig, segment: u64) -> u64 {
     rig.ring.index_offset(Position::new(segment * SEGMENT))
 }
 
@@ -33,7 +33,7 @@ fn a_restart_reads_indexes_in_place_of_segments() {
     assert!(end.log_bytes > 3 * SEGMENT, "all of it was there");
 
     for segment in 0..3 {
-        rig.disk.write_durable(place(&rig, segment) as usize, &[0; 512]);
+        rig.disk.write_durable(index_at(&rig, segment) as usize, &[0; 512]);
     }
     rig.disk.bytes_read = 0;
     let (frame_by_frame, _) = rig.recover().unwrap();
@@ -44,22 +44,22 @@ fn a_restart_reads_indexes_in_place_of_segments() {
 }
 
 #[test]
-fn an_index_that_is_torn_or_of_another_life_is_none() {
+fn a_torn_or_stale_index_is_ignored() {
     let mut rig = written();
     let (seen, _) = rig.recover().unwrap();
-    let torn = place(&rig, 1) + 600;
+    let torn = index_at(&rig, 1) + 600;
     rig.disk.flip(torn);
     assert_eq!(rig.recover().unwrap().0.metas, seen.metas);
     rig.disk.flip(torn);
     // The second segment's index in the place of the first's.
-    let (from, to) = (place(&rig, 1) as usize, place(&rig, 0) as usize);
+    let (from, to) = (index_at(&rig, 1) as usize, index_at(&rig, 0) as usize);
     let bytes = rig.disk.live[from..from + rig.ring.config.index_bytes() as usize].to_vec();
     rig.disk.write_durable(to, &bytes);
     assert_eq!(rig.recover().unwrap().0.metas, seen.metas);
 }
 
 #[test]
-fn damage_that_was_met_is_met_again_by_the_next_restart() {
+fn invalidating_an_index_makes_recovery_detect_payload_damage() {
     let mut rig = written();
     let (seen, _) = rig.recover().unwrap();
     let offset = rig.offset(seen.payloads[3].0);
@@ -73,7 +73,7 @@ fn damage_that_was_met_is_met_again_by_the_next_restart() {
 }
 
 #[test]
-fn a_log_goes_on_in_another_ring() {
+fn the_log_can_move_to_another_ring() {
     let mut rig = written();
     rig.checkpoint();
     let last = rig.append(b"before", 1);

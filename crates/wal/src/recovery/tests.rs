@@ -6,7 +6,7 @@ use crate::{
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-/// A log of five frames with an entry each; the third is the one to be spoilt.
+/// A log of five single-entry frames, of which tests corrupt the third.
 struct Five {
     rig: Rig,
     frames: Vec<Position>,
@@ -49,7 +49,7 @@ impl Five {
         self.frames[SPOILT]
     }
 
-    /// Rewrites the fields of the frame to be spoilt and seals it again.
+    /// Changes the fields of the third frame and recomputes its checksum.
     fn reseal(&mut self, change: impl FnOnce(&mut Header, &mut Ring)) {
         self.reseal_at(self.at(), change);
     }
@@ -67,7 +67,7 @@ impl Five {
         self.rig.disk.write_durable(offset, &bytes);
     }
 
-    /// Makes recovery find `finding` there.
+    /// Corrupts the third frame so that recovery reports `finding` for it.
     fn spoil(&mut self, finding: Finding) -> Seen {
         let offset = self.rig.offset(self.at());
         match finding {
@@ -78,7 +78,7 @@ impl Five {
                 self.reseal(|_, ring| ring.stream = crate::StreamId::from_bytes([1; 16]));
             }
             Finding::StaleLife => {
-                // As the ring's first life left it, seen from its second.
+                // Make the frame belong to a different pass through the ring.
                 self.reseal(|header, ring| {
                     header.position = header.position.plus(ring.config.ring_bytes());
                 });
@@ -115,7 +115,7 @@ fn a_bad_frame_above_every_mark_ends_the_log() {
         assert_eq!((end.finding, end.end, end.position), (finding, LogEndKind::Tail, five.at()));
         assert_eq!(seen.metas, [[0], [1]], "{finding:?}");
         assert!(end.frames_behind >= 2, "{finding:?}: {end}");
-        // The log goes on there, and what lay behind never comes back.
+        // The log continues at that position, and the discarded tail never reappears.
         five.rig.append(b"new", 1);
         five.rig.settle();
         let (seen, end) = five.rig.recover().unwrap();
@@ -142,7 +142,7 @@ fn a_bad_frame_below_a_mark_is_damage() {
 }
 
 #[test]
-fn a_damaged_log_takes_nothing_more() {
+fn a_damaged_log_rejects_appends() {
     let mut five = Five::marked();
     five.spoil(Finding::NeverWritten);
     five.rig.recover().unwrap();
@@ -195,7 +195,7 @@ fn a_mark_behind_a_hole_covers_external_data_before_it() {
 
 #[test]
 fn the_superblock_alone_is_evidence() {
-    // The log is gone from the last frame on; the superblock promised that frame, or not.
+    // The last frame is lost. That is damage only if the superblock's mark covers it.
     for (promised, verdict) in [(true, LogEndKind::Damage), (false, LogEndKind::Tail)] {
         let mut five = Five::marked();
         let last = five.frames[4];
@@ -246,7 +246,7 @@ fn a_full_ring_ends_the_walk_at_its_own_start() {
     };
     assert!(matches!(error, RecoverError::NoRoom));
     assert_eq!(restarts, rig.ring.config.ring_bytes() / 4096 - 1);
-    // A mark beyond the ring cannot be kept.
+    // A mark beyond the end of the ring implies lost frames.
     rig.start.mark = rig.ring.limit(rig.start.position).plus(4096);
     let (_, end) = rig.recover().unwrap();
     assert_eq!((end.finding, end.end), (Finding::RingEnd, LogEndKind::Damage));
@@ -279,7 +279,7 @@ fn an_incarnation_is_never_used_twice() {
 }
 
 #[test]
-fn incarnations_seen_behind_the_end_are_over_too() {
+fn the_new_incarnation_exceeds_those_in_the_discarded_tail() {
     let mut five = Five::unmarked();
     five.rig.disk.flip(five.rig.offset(five.frames[0]));
     five.reseal(|header, _| header.incarnation = 9);
@@ -360,7 +360,7 @@ fn entries_come_back_with_everything_that_was_appended() {
     assert_eq!(rig.append(b"next", 0), EntryId(41));
 }
 
-/// A liveness bound only; the figure is for whoever runs it in release mode.
+/// The time limit checks only liveness. The printed time is meaningful in release builds.
 #[test]
 fn recovery_reads_a_large_log_in_little_time() {
     let config = RingConfig { segment_bytes: 16 << 20, segments: 6 };
@@ -383,14 +383,14 @@ fn recovery_reads_a_large_log_in_little_time() {
 }
 
 #[test]
-fn two_lost_segments_do_not_hide_what_later_ones_tell() {
+fn marks_in_later_segments_reveal_two_lost_segments() {
     let mut rig = Rig::new(12);
     let segment = rig.ring.config.segment();
     while rig.wal.cut().position.get() < 2 * segment + segment / 2 {
         rig.append(b"x", 8);
         rig.settle();
     }
-    // From inside the first segment on, all of it and of the second is gone.
+    // Erase the rest of the first segment and all of the second.
     let hole = rig.placed[3].frame;
     let offset = rig.offset(hole) as usize;
     let lost = (2 * segment - hole.get()) as usize;

@@ -12,7 +12,7 @@ fn writes(rig: &Rig) -> Vec<(u64, usize, usize)> {
 }
 
 #[test]
-fn all_that_waits_goes_out_as_one_durable_write_without_copying_payload() {
+fn queued_entries_form_one_durable_write_without_copying_payload() {
     let mut rig = Rig::new(4);
     let (payload, crcs) = rig.payload(2, 9);
     let address = payload.as_ptr();
@@ -248,13 +248,14 @@ fn an_append_that_does_not_fit_is_refused_and_headroom_is_kept() {
 }
 
 #[test]
-fn entries_taken_always_find_room_whatever_their_sizes() {
+fn accepted_entries_of_any_size_always_fit() {
     use rand::{Rng as _, SeedableRng as _};
     for seed in 0..20 {
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
         let mut rig = Rig::new(4);
         for _ in 0..20 {
-            // All are taken first and framed later: the worst case of the account.
+            // Appending everything before building any frame is the worst case for space
+            // accounting.
             while rig.wal.free_bytes() >= Entry::ring_bytes(64 * 4096) {
                 let blocks = [1, 33, 63, 64][rng.random_range(0..4)];
                 rig.append(&[1], blocks);
