@@ -1,5 +1,5 @@
-//! Which nodes this one speaks with, and whether by TLS: every connection between nodes is opened or let in here, and
-//! is cut from here when its key counts no longer.
+//! Access control and TLS for connections between nodes. Every such connection is dialled or
+//! admitted here, and is closed from here when its peer's key is no longer trusted.
 
 pub mod admission;
 mod connections;
@@ -23,16 +23,16 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// A certificate is made anew when the clock has moved so far, either way.
+/// The node reissues its certificate when the wall clock has moved this far in either direction.
 const RENEW_S: u64 = 600;
-/// A node that joins waits for the metadata group, which may have to elect first.
+/// The timeout for a join request, which allows for an election in the metadata group.
 const APPLY_MAX: Duration = Duration::from_secs(20);
-/// The log has each refusal once in so long,
-const SAID_SPAN_S: u64 = 60;
-/// and no more than so many,
-const SAID_MAX: usize = 256;
-/// of which one peer has no more than these: it chooses the words.
-const SAID_OF_ONE_MAX: usize = 8;
+/// The interval within which each distinct refusal is logged only once.
+const REFUSAL_LOG_SPAN_S: u64 = 60;
+/// The limit on logged refusals per interval.
+const REFUSALS_MAX: usize = 256;
+/// The limit per peer and interval, because a peer can vary the text of its refusals.
+const PEER_REFUSALS_MAX: usize = 8;
 const NOT_PLAIN: &str = "this cluster is secure, and its nodes speak TLS only; a new node needs a token (holdfast token create, --join-token-file)";
 
 /// Opens and admits all connections between nodes, and closes those whose key is no longer trusted.
@@ -43,13 +43,13 @@ pub struct PeerGate(Arc<Mutex<GateState>>);
 #[derive(Debug)]
 struct GateState {
     key_store: Arc<KeyStore>,
-    /// No plain connections, whatever the roll says.
+    /// Plaintext connections are refused, regardless of the trust store.
     closed: bool,
     hosts: Vec<String>,
     shown: Option<OwnCertificate>,
     open: OpenConnections,
-    /// Since when, and what.
-    said: (u64, BTreeSet<[String; 3]>),
+    /// The start of the current logging interval, and the refusals logged in it.
+    logged: (u64, BTreeSet<[String; 3]>),
     met_stranger: bool,
     /// The lowest protocol version that a dialled node may speak.
     version_min: u16,
@@ -65,12 +65,12 @@ struct OwnCertificate {
     nbd: Arc<ServerConfig>,
 }
 
-/// Who has connected.
+/// The peer of an admitted connection.
 #[derive(Debug)]
 pub enum InboundPeer {
-    /// A node that may, and waits for a welcome.
+    /// An admitted node that is waiting for its `Welcome`.
     Node(Hello),
-    /// Somebody with this key, who asks for the cluster's keys and waits for a [`AdmissionReply`].
+    /// A peer with this key that requests the cluster's keys, and waits for an [`AdmissionReply`].
     Applicant(Fingerprint, Option<Box<Applicant>>),
 }
 
@@ -81,10 +81,11 @@ impl From<TrustError> for GreetingError {
 }
 
 impl PeerGate {
-    /// `hosts` are what clients know this node by. One that is `closed` speaks no plain TCP even before it has a cluster.
+    /// Creates a gate. `hosts` are the names by which clients reach this node. A `closed` gate
+    /// refuses plain TCP even before the node has joined a cluster.
     #[must_use]
     pub fn new(key_store: KeyStore, hosts: Vec<String>, closed: bool) -> Self {
-        let (key_store, open, said) =
+        let (key_store, open, logged) =
             (Arc::new(key_store), OpenConnections::default(), Default::default());
         Self(Arc::new(Mutex::new(GateState {
             key_store,
@@ -92,7 +93,7 @@ impl PeerGate {
             hosts,
             shown: None,
             open,
-            said,
+            logged,
             met_stranger: false,
             version_min: 1,
         })))
@@ -102,33 +103,35 @@ impl PeerGate {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What it goes by.
+    /// Returns the current key store.
     #[must_use]
     pub fn key_store(&self) -> Arc<KeyStore> {
         self.state().key_store.clone()
     }
 
-    /// Goes by another from now on, and cuts the connections that this would not let in.
+    /// Replaces the key store, and closes the connections that the new one does not trust.
     pub fn set_key_store(&self, key_store: KeyStore) {
         let mut state = self.state();
         state.open.cut(|connection| !connection.is_trusted(key_store.trust_store()));
         (state.key_store, state.shown) = (Arc::new(key_store), None);
     }
 
-    /// Whether nobody is let in without a key or a token.
+    /// Returns whether every peer must authenticate with a key or a token.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         let state = self.state();
         state.closed || state.key_store.trust_store().is_secure()
     }
 
-    /// Whether a certificate was refused since the last call: this node's roll may be old.
+    /// Returns whether a certificate was refused since the last call, which may mean that this
+    /// node's trust store is stale.
     #[must_use]
     pub fn has_met_stranger(&self) -> bool {
         std::mem::take(&mut self.state().met_stranger)
     }
 
-    /// Cuts what node `me` has opened to `peer` with other keys than the next generation's. Whether there was any.
+    /// Closes the connections that `me` dialled to `peer` without the next generation's keys.
+    /// Returns whether there were any.
     #[must_use]
     pub fn move_on(&self, me: NodeId, peer: NodeId) -> bool {
         let mut state = self.state();
@@ -140,18 +143,18 @@ impl PeerGate {
         state.open.cut(|it| it.dialled && it.peer == peer && it.keys != next)
     }
 
-    /// For clients of NBD. Their certificates are the caller's to judge.
+    /// Returns the TLS configuration for NBD clients. The caller must validate their certificates.
     ///
     /// # Errors
-    /// No certificate can be made.
+    /// The node's certificate could not be issued.
     pub fn nbd_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         self.shown().map(|shown| shown.nbd)
     }
 
-    /// For clients of the API.
+    /// Returns the TLS configuration for API clients.
     ///
     /// # Errors
-    /// No certificate can be made.
+    /// The node's certificate could not be issued.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         self.shown().map(|shown| shown.server)
     }
@@ -253,10 +256,10 @@ impl PeerGate {
         timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
     }
 
-    /// Asks for the roll and the authority's key: as a node that is listed, or with a token.
+    /// Requests the trust store and the authority's key, as an enrolled node or with a join token.
     ///
     /// # Errors
-    /// No node of that cluster answers there.
+    /// No node of the expected cluster answers at `address`.
     pub async fn apply(
         &self,
         address: &str,
@@ -275,7 +278,8 @@ impl PeerGate {
         Ok(timeout(APPLY_MAX, admission::reply(&mut stream)).await.map_err(io::Error::from)??)
     }
 
-    /// Begins TLS with a node that is listed, or with any of `authority`. Returns this node's key and that one's.
+    /// Starts TLS with an enrolled node, or with any node certified by `authority` if it is given.
+    /// Returns this node's key and the peer's.
     async fn call(
         &self,
         stream: &mut Stream,
@@ -291,24 +295,24 @@ impl PeerGate {
         };
         if let Err(TrustError(cause)) = judged {
             let refused = self.refuse(address, &cause);
-            // Whoever does not wait for the reason does not get it; so below.
+            // Sending the reason is best effort, here and in `admit`.
             let _ = admission::send(stream, &AdmissionRequest::Refusal(cause)).await;
             return Err(refused);
         }
         Ok((shown.key, key_of(stream.peer_certificates())?))
     }
 
-    /// Finds out who has connected `from` that address.
+    /// Authenticates an inbound connection from the address `from`.
     ///
     /// # Errors
-    /// Nobody who may; it was told why.
+    /// The connection failed or was refused. A refused peer is sent the reason.
     pub async fn admit(
         &self,
         stream: &mut Stream,
         from: &str,
     ) -> Result<InboundPeer, GreetingError> {
         self.check_joined()?;
-        // Each try comes from another port.
+        // Strip the port, which changes with each attempt, so that log entries deduplicate.
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
         let admitted = async {
             let mut keys = None;
@@ -352,7 +356,8 @@ impl PeerGate {
         timeout(GREETING_MAX, admitted).await.unwrap_or(Err(GreetingError::TimedOut))
     }
 
-    /// A node that is about to join knows nobody yet; that is no refusal for any log.
+    /// Fails if this node has yet to join its secure cluster. That is expected, so it is not
+    /// logged.
     fn check_joined(&self) -> Result<(), TrustError> {
         match self.is_secure() && !self.key_store().trust_store().is_secure() {
             true => Err(TrustError("this node has not joined yet".to_owned())),
@@ -375,11 +380,12 @@ impl PeerGate {
         }
     }
 
-    /// The last word, under the lock: a roll that came during the handshake has not cut this connection.
+    /// Rechecks and registers a connection under the lock. A trust store that arrived during the
+    /// handshake could not close it, because it was not tracked yet.
     fn keep(&self, connection: TrackedConnection) -> Result<(), String> {
         let mut state = self.state();
         match (connection.keys, connection.is_trusted(state.key_store.trust_store())) {
-            (None, counts) if state.closed || !counts => Err(NOT_PLAIN.to_owned()),
+            (None, trusted) if state.closed || !trusted => Err(NOT_PLAIN.to_owned()),
             (Some((_, key)), false) => Err(format!(
                 "the certificate's key {key} does not belong to node {}",
                 connection.peer
@@ -392,24 +398,24 @@ impl PeerGate {
     }
 
     fn refuse(&self, peer: &str, cause: &str) -> GreetingError {
-        self.say("refused a connection with another node", peer, cause);
+        self.log_refusal("refused a connection with another node", peer, cause);
         GreetingError::Refused(cause.to_owned())
     }
 
     fn was_refused(&self, peer: &str, cause: String) -> GreetingError {
-        self.say("another node refused this node's connection", peer, &cause);
+        self.log_refusal("another node refused this node's connection", peer, &cause);
         GreetingError::Refused(cause)
     }
 
-    fn say(&self, what: &str, peer: &str, cause: &str) {
+    fn log_refusal(&self, what: &str, peer: &str, cause: &str) {
         let (mut state, now_s) = (self.state(), now_s());
-        if state.said.0.abs_diff(now_s) >= SAID_SPAN_S {
-            state.said = (now_s, BTreeSet::new());
+        if state.logged.0.abs_diff(now_s) >= REFUSAL_LOG_SPAN_S {
+            state.logged = (now_s, BTreeSet::new());
         }
-        let said = &mut state.said.1;
-        let has_room = said.len() < SAID_MAX
-            && said.iter().filter(|[of, ..]| of == peer).count() < SAID_OF_ONE_MAX;
-        let is_news = has_room && said.insert([peer, what, cause].map(str::to_owned));
+        let logged = &mut state.logged.1;
+        let has_room = logged.len() < REFUSALS_MAX
+            && logged.iter().filter(|[of, ..]| of == peer).count() < PEER_REFUSALS_MAX;
+        let is_news = has_room && logged.insert([peer, what, cause].map(str::to_owned));
         drop(state);
         if is_news {
             tracing::warn!(peer, cause, "{what}");

@@ -1,9 +1,8 @@
 //! The greeting that opens every connection between two nodes, on either side of it.
 //!
-//! The one who connects sends a [`Hello`] and then waits; the other answers with a
-//! [`Welcome`], and only then does what the connection is for begin. Nothing
-//! follows a greeting before it is answered, so that a socket can move
-//! to another thread between the two frames with nothing read ahead.
+//! The dialling node sends a [`Hello`] and waits for the [`Welcome`] before it sends anything else.
+//! No data is therefore read ahead, and the socket can move to another thread between the two
+//! frames.
 
 use holdfast_io::net::Stream;
 use holdfast_types::{ClusterId, NodeId};
@@ -18,35 +17,35 @@ use tokio::{
     time::timeout,
 };
 
-/// A connection and its greeting take no longer than this: many round trips of any
-/// network that a quorum is worth waiting for on, less than what a lost node is given.
+/// The timeout for connecting and greeting. It allows many round trips on any network that suits
+/// replication, and is shorter than the timeout for a lost node.
 pub const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// Every release begins its refusal of an unknown version with these words and its own version.
 /// Version negotiation parses them, so they must never change.
 const SPEAKS: &str = "this node speaks version ";
 
-/// Why there is no connection.
+/// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetingError {
     /// The other node cannot be reached, or has closed the connection.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// What came is no frame, or not the right one.
+    /// The peer sent a malformed or unexpected frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The other node does not want it: cause and remedy.
+    /// One side refused the connection. The text gives the cause and the remedy.
     #[error("refused: {0}")]
     Refused(String),
-    /// Somebody else answered.
+    /// A different node answered at the address.
     #[error("node {found} answered where node {wanted} should be; its address may have moved")]
     Other {
-        /// Who it should be.
+        /// The node that was dialled.
         wanted: NodeId,
-        /// Who it is.
+        /// The node that answered.
         found: NodeId,
     },
-    /// Nobody answered in time.
+    /// The peer did not answer in time.
     #[error("no answer within {} s", GREETING_MAX.as_secs())]
     TimedOut,
 }
@@ -80,7 +79,7 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
         (Some(theirs), Some(ours)) if theirs != ours => Err(format!(
             "this node is in cluster {ours}, not in {theirs}; check the peers' addresses"
         )),
-        // Who is in no cluster may ask to join one; everything else is between members.
+        // A node outside a cluster may connect only to the metadata service, in order to join.
         (Some(_), Some(_)) => Ok(()),
         _ if hello.purpose == HelloPurpose::Meta => Ok(()),
         (None, _) => Err("the connecting node must join the cluster first".to_owned()),
@@ -88,11 +87,11 @@ pub fn check(hello: &Hello, me: NodeId, cluster: Option<ClusterId>) -> Result<()
     }
 }
 
-/// Connects to `address` (`host:port`) by plain TCP and greets. The stream carries what `hello` says from
-/// here on; also says who answered.
+/// Connects to `address` (`host:port`) over plain TCP and sends `hello`. Returns the stream, ready
+/// for the purpose that `hello` names, and the id of the node that answered.
 ///
 /// # Errors
-/// No connection, or a refusal.
+/// The connection failed or was refused.
 pub async fn dial(address: &str, hello: &Hello) -> Result<(Stream, NodeId), GreetingError> {
     let greeted = async {
         let mut stream = Stream::dial(address).await?;
@@ -102,7 +101,7 @@ pub async fn dial(address: &str, hello: &Hello) -> Result<(Stream, NodeId), Gree
     timeout(GREETING_MAX, greeted).await.unwrap_or(Err(GreetingError::TimedOut))
 }
 
-/// Greets, and says who answered.
+/// Sends `hello`, and returns the id of the node that accepted it.
 pub(crate) async fn greet(stream: &mut Stream, hello: &Hello) -> Result<NodeId, GreetingError> {
     let sent = send(stream, &Frame::Hello(hello.clone()));
     sent.await?;
@@ -116,10 +115,10 @@ pub(crate) async fn greet(stream: &mut Stream, hello: &Hello) -> Result<NodeId, 
     }
 }
 
-/// Receives the greeting of whoever connected.
+/// Receives the `Hello` on an inbound connection.
 ///
 /// # Errors
-/// None came, or something else did.
+/// No valid `Hello` arrived in time.
 pub async fn hello(stream: &mut Stream) -> Result<Hello, GreetingError> {
     let received = async {
         match receive(stream, KindSet::HELLO).await? {
@@ -143,7 +142,7 @@ pub async fn welcome(stream: &mut Stream, answer: Welcome) -> Result<(), Greetin
 /// therefore move between threads.
 ///
 /// # Errors
-/// Those of the stream; the message is larger than a frame of its kind may be.
+/// Fails on an I/O error, or if the message is too large for its frame kind.
 pub fn send<'a, S: AsyncWrite + Unpin>(
     stream: &'a mut S,
     frame: &Frame,
@@ -174,7 +173,7 @@ pub async fn send_with(
 /// a stream of which half a frame was read is of no more use.
 ///
 /// # Errors
-/// Those of the stream; what came is no such frame.
+/// Fails on an I/O error, or if the data is not a valid frame of the given kinds.
 pub async fn receive(
     stream: &mut (impl AsyncRead + Unpin),
     kinds: KindSet,
@@ -195,7 +194,7 @@ pub async fn receive_with(
     let mut header = [0; plain::HEADER_BYTES];
     stream.read_exact(&mut header).await?;
     let body_bytes = plain::body_bytes(&header, kinds)?;
-    // Grows as bytes come: a length alone gets no memory.
+    // Grow the buffer as data arrives, so that a claimed length alone allocates nothing.
     body.clear();
     stream.take(body_bytes as u64).read_to_end(body).await?;
     if body.len() < body_bytes {

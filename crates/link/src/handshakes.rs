@@ -1,6 +1,6 @@
-//! Bounds the handshakes under way. A client takes milliseconds for one; when there
-//! are too many, the oldest is the one that dawdles, and gives its place to the newest.
-//! Who waits for this node dawdles not, and steps aside meanwhile.
+//! Limits concurrent handshakes. A healthy client needs only milliseconds, so at the limit the
+//! oldest handshake is presumed stalled and is evicted. A handshake that is waiting for this node
+//! can be suspended, which exempts it from the limit and from eviction.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +11,10 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Handshakes at a time. Each may hold one option, 64 KiB, and a descriptor.
+/// The limit on concurrent handshakes. Each holds a descriptor and up to 64 KiB of option data.
 const HANDSHAKES_MAX: usize = 256;
 
-/// The handshakes under way. Clones share them.
+/// The set of handshakes in progress. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct HandshakeLimiter {
     shared: Arc<Mutex<HandshakeSlots>>,
@@ -23,26 +23,26 @@ pub struct HandshakeLimiter {
 #[derive(Debug, Default)]
 struct HandshakeSlots {
     entered: u64,
-    /// In the order of arrival. Dropping one takes it away.
+    /// The occupied slots in arrival order. Dropping a sender evicts its handshake.
     held: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
-/// A handshake's place; free again when dropped.
+/// The slot of one handshake. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct HandshakeSlot {
     ticket: HandshakeTicket,
     taken: oneshot::Receiver<()>,
 }
 
-/// Names a place. Clones name the same.
+/// A handle to a slot. Clones refer to the same slot.
 #[derive(Clone, Debug)]
 pub struct HandshakeTicket {
     number: Arc<AtomicU64>,
     all: HandshakeLimiter,
 }
 
-/// A handshake that counts for none and loses no place; as the newest it goes on when this
-/// is dropped.
+/// A guard that exempts a handshake from the limit and from eviction. When it is dropped, the
+/// handshake resumes as the newest.
 #[derive(Debug)]
 pub struct SuspendedHandshake {
     ticket: HandshakeTicket,
@@ -50,14 +50,14 @@ pub struct SuspendedHandshake {
 }
 
 impl HandshakeLimiter {
-    /// A place, if need be that of the oldest.
+    /// Allocates a slot, evicting the oldest handshake if necessary.
     pub fn enter(&self) -> HandshakeSlot {
         let (keep, taken) = oneshot::channel();
-        let mut places = self.slots();
-        while places.held.len() >= HANDSHAKES_MAX {
-            places.held.pop_first();
+        let mut slots = self.slots();
+        while slots.held.len() >= HANDSHAKES_MAX {
+            slots.held.pop_first();
         }
-        let number = Arc::new(AtomicU64::new(places.insert(keep)));
+        let number = Arc::new(AtomicU64::new(slots.insert(keep)));
         HandshakeSlot { ticket: HandshakeTicket { number, all: self.clone() }, taken }
     }
 
@@ -67,7 +67,7 @@ impl HandshakeLimiter {
 }
 
 impl HandshakeSlots {
-    /// As the newest; its number.
+    /// Adds a slot as the newest, and returns its number.
     fn insert(&mut self, keep: oneshot::Sender<()>) -> u64 {
         let number = self.entered;
         self.entered += 1;
@@ -77,23 +77,23 @@ impl HandshakeSlots {
 }
 
 impl HandshakeTicket {
-    /// Lets others have the place while this node keeps the client waiting. Whoever
-    /// calls bounds how many there are.
+    /// Frees the slot while this node keeps the client waiting. The caller must limit the number of
+    /// suspended handshakes.
     pub fn step_aside(&self) -> SuspendedHandshake {
         // The number changes only under the lock.
-        let mut places = self.all.slots();
-        let keep = places.held.remove(&self.number.load(Ordering::Relaxed));
-        drop(places);
+        let mut slots = self.all.slots();
+        let keep = slots.held.remove(&self.number.load(Ordering::Relaxed));
+        drop(slots);
         SuspendedHandshake { ticket: self.clone(), keep }
     }
 }
 
 impl Drop for SuspendedHandshake {
     fn drop(&mut self) {
-        // None if it had lost its place before; closed if the handshake is over.
+        // The sender is absent if the handshake was already evicted, and closed if it has ended.
         if let Some(keep) = self.keep.take().filter(|keep| !keep.is_closed()) {
-            let mut places = self.ticket.all.slots();
-            self.ticket.number.store(places.insert(keep), Ordering::Relaxed);
+            let mut slots = self.ticket.all.slots();
+            self.ticket.number.store(slots.insert(keep), Ordering::Relaxed);
         }
     }
 }
@@ -104,7 +104,7 @@ impl HandshakeSlot {
         self.ticket.clone()
     }
 
-    /// Resolves when a newer handshake has taken the place.
+    /// Resolves when a newer handshake has evicted this one.
     pub async fn lost(&mut self) {
         // Nothing is ever sent.
         let _ = (&mut self.taken).await;
@@ -113,10 +113,10 @@ impl HandshakeSlot {
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
-        // Before the number is looked at: one that comes back finds it closed.
+        // Close first, so that a suspended handshake that resumes later does not take a new slot.
         self.taken.close();
-        let mut places = self.ticket.all.slots();
-        places.held.remove(&self.ticket.number.load(Ordering::Relaxed));
+        let mut slots = self.ticket.all.slots();
+        slots.held.remove(&self.ticket.number.load(Ordering::Relaxed));
     }
 }
 
@@ -125,28 +125,28 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    async fn is_lost(place: &mut HandshakeSlot) -> bool {
-        tokio::time::timeout(Duration::from_millis(1), place.lost()).await.is_ok()
+    async fn is_lost(slot: &mut HandshakeSlot) -> bool {
+        tokio::time::timeout(Duration::from_millis(1), slot.lost()).await.is_ok()
     }
 
     #[tokio::test]
-    async fn the_oldest_gives_its_place_to_the_newest() {
+    async fn the_oldest_handshake_is_evicted_at_the_limit() {
         let handshakes = HandshakeLimiter::default();
-        let mut places: Vec<HandshakeSlot> =
+        let mut slots: Vec<HandshakeSlot> =
             (0..HANDSHAKES_MAX).map(|_| handshakes.enter()).collect();
-        assert!(!is_lost(&mut places[0]).await, "there was room");
-        drop(places.remove(7));
+        assert!(!is_lost(&mut slots[0]).await, "there was room");
+        drop(slots.remove(7));
         let _seventh = handshakes.enter();
-        assert!(!is_lost(&mut places[0]).await, "one had left");
+        assert!(!is_lost(&mut slots[0]).await, "one had left");
         let _newest = handshakes.enter();
-        assert!(is_lost(&mut places[0]).await);
-        assert!(!is_lost(&mut places[1]).await);
-        drop(places);
+        assert!(is_lost(&mut slots[0]).await);
+        assert!(!is_lost(&mut slots[1]).await);
+        drop(slots);
         assert_eq!(handshakes.slots().held.len(), 2);
     }
 
     #[tokio::test]
-    async fn who_waits_for_the_node_loses_nothing_to_those_who_come() {
+    async fn a_suspended_handshake_is_not_evicted() {
         let handshakes = HandshakeLimiter::default();
         let (mut waits, mut dawdles) = (handshakes.enter(), handshakes.enter());
         let aside = waits.ticket().step_aside();

@@ -268,10 +268,10 @@ impl Link {
     /// Reads once from the socket, and delivers the frames that are now complete.
     fn receive(&self, take: &mut impl FnMut(Frame) -> Result<(), String>) -> Result<(), String> {
         let mut decoder = self.decoder.borrow_mut();
-        let mut room = decoder.read_slices();
-        let wanted: usize = room.iter().map(|place| place.len()).sum();
-        let outcome = self.stream.read_vectored(&mut room);
-        drop(room);
+        let mut buffers = decoder.read_slices();
+        let wanted: usize = buffers.iter().map(|buffer| buffer.len()).sum();
+        let outcome = self.stream.read_vectored(&mut buffers);
+        drop(buffers);
         let got = match outcome {
             Ok(0) => return Err("the other side closed the connection".to_owned()),
             Ok(got) => got,

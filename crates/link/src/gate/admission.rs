@@ -1,5 +1,5 @@
-//! What is said between the handshake of TLS and the greeting: `length u32 | body`, little-endian, the body serde's
-//! through [`holdfast_types::codec`]. Variants are appended.
+//! The admission messages between the TLS handshake and the greeting. Each is a little-endian `u32`
+//! length and a body encoded with [`holdfast_types::codec`]. New variants must be appended.
 
 use holdfast_trust::{PrivateKey, Token, TrustStore};
 use holdfast_types::{ClusterId, NodeId, codec};
@@ -7,54 +7,54 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// All that a stranger can have this node read.
+/// The limit on a request, which an unauthenticated peer may send.
 const OPENING_BYTES_MAX: usize = 2048;
-/// Several times what the roll of the largest cluster takes.
+/// The limit on a reply, several times the trust store of the largest cluster.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// From the one who connects.
+/// The first message from the dialling side.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum AdmissionRequest {
-    /// It is this node, and wants to greet.
+    /// The sender claims this node id, and wants to proceed to the greeting.
     Node(NodeId),
-    /// Why it does not take the other's certificate.
+    /// The sender rejects the receiver's certificate for this reason.
     Refusal(String),
-    /// It wants the cluster's keys: to join, or as a node that is listed.
+    /// The sender requests the cluster's keys, in order to join or as an enrolled node.
     Application(Option<Box<Applicant>>),
 }
 
 /// A node that wants to join.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Why it may.
+    /// The join token that authorises the request.
     pub token: Token,
     /// The cluster that it is bound to, if any.
     pub cluster: Option<ClusterId>,
-    /// Its id.
+    /// The id of the joining node.
     pub node: NodeId,
-    /// Its name.
+    /// The name of the joining node.
     pub name: String,
     /// Where other nodes reach it.
     pub address: String,
 }
 
-/// The answer.
+/// The reply to an admission request.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum AdmissionReply {
-    /// Go on with the greeting.
+    /// The peer may proceed to the greeting.
     Yes,
-    /// Cause and remedy.
+    /// The request is refused. The text gives the cause and the remedy.
     No(String),
-    /// Why the application has to be made again.
+    /// The applicant should retry later, for this reason.
     Later(String),
-    /// The roll, and the keys of its authorities.
+    /// The trust store and the private keys of its authorities.
     Keys(Box<TrustStore>, Vec<PrivateKey>),
 }
 
-/// Sends either.
+/// Sends an admission request or reply.
 ///
 /// # Errors
-/// Those of the stream.
+/// Writing to the stream failed.
 pub async fn send(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
@@ -63,11 +63,11 @@ pub async fn send(
     stream.write_all(&[&(body.len() as u32).to_le_bytes(), &body[..]].concat()).await
 }
 
-/// Receives an opening.
+/// Receives an admission request.
 ///
 /// # Errors
 ///
-/// Fails on an I/O error, or if the message is too long or is not an opening.
+/// Fails on an I/O error, or if the message is too long or is not a request.
 pub async fn opening(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<AdmissionRequest> {
     receive::<_, OPENING_BYTES_MAX>(stream).await
 }

@@ -7,16 +7,16 @@ use holdfast_types::NodeId;
 #[derive(Debug)]
 pub(super) struct TrackedConnection {
     pub(super) cutter: ShutdownHandle,
-    /// This node has opened it.
+    /// This node initiated the connection.
     pub(super) dialled: bool,
     pub(super) peer: NodeId,
-    /// This node's and the peer's; none on plain TCP.
+    /// This node's key and the peer's, or `None` on plain TCP.
     pub(super) keys: Option<(Fingerprint, Fingerprint)>,
 }
 
 impl TrackedConnection {
-    pub(super) fn is_trusted(&self, roll: &TrustStore) -> bool {
-        self.keys.map_or(!roll.is_secure(), |(_, key)| roll.lists(self.peer, key))
+    pub(super) fn is_trusted(&self, trust_store: &TrustStore) -> bool {
+        self.keys.map_or(!trust_store.is_secure(), |(_, key)| trust_store.lists(self.peer, key))
     }
 }
 
@@ -24,7 +24,7 @@ impl TrackedConnection {
 pub(super) struct OpenConnections(Vec<TrackedConnection>);
 
 impl OpenConnections {
-    /// The list grows only when all in it are open.
+    /// Adds a connection. Closed ones are pruned whenever the list would otherwise reallocate.
     pub(super) fn add(&mut self, connection: TrackedConnection) {
         if self.0.len() == self.0.capacity() {
             self.0.retain(|it| !it.cutter.is_gone());
@@ -32,7 +32,7 @@ impl OpenConnections {
         self.0.push(connection);
     }
 
-    /// Whether there was any.
+    /// Closes the connections that match `which`, and returns whether there were any.
     pub(super) fn cut(&mut self, which: impl Fn(&TrackedConnection) -> bool) -> bool {
         self.0.retain(|it| !it.cutter.is_gone());
         let before = self.0.len();
