@@ -1,12 +1,12 @@
 //! Limits late writes from clients that do not identify their connections.
 //!
-//! Standard NBD and iSCSI clients have no [`Identity`](crate::Identity), so the server can only
-//! tell that a connection was abandoned by seeing it closed. Before a connection's first write,
-//! every other connection of the device is polled ([`PeerProbe`]), and those whose peer has hung up are
-//! closed, which drops their unread and unsequenced requests. A connection that sees the hang-up
-//! later is closed by the next write on any other connection. A connection that waited for the
-//! volume and joins after a newer one has written is closed at once if its peer has hung up.
-//! Requests before an orderly disconnect are always carried out.
+//! Standard NBD and iSCSI clients have no `ClientIdentity`, so the server can only tell that a
+//! connection was abandoned by seeing it closed. Before a connection's first write, every other
+//! connection of the device is polled ([`PeerProbe`]), and those whose peer has hung up are closed,
+//! which drops their unread and unsequenced requests. A connection that sees the hang-up later is
+//! closed by the next write on any other connection. A connection that waited for the volume and
+//! joins after a newer one has written is closed at once if its peer has hung up. Requests before
+//! an orderly disconnect are always carried out.
 //!
 //! This cannot fence a connection whose close has not reached the server yet.
 //! [`SessionGenerations`](crate::SessionGenerations) does that for the clients that identify themselves.
@@ -51,7 +51,7 @@ impl ArrivalOrder {
     #[must_use]
     pub fn next() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        // Nothing but the order of the numbers matters.
+        // Relaxed ordering suffices, because the counter synchronises no other data.
         Self(LAST.fetch_add(1, Ordering::Relaxed))
     }
 }
@@ -65,7 +65,7 @@ pub struct Writers {
 
 #[derive(Default)]
 struct WritersState {
-    members: RefCell<Vec<Rc<WriterEntry>>>,
+    entries: RefCell<Vec<Rc<WriterEntry>>>,
     /// The newest connection that has written, even if it has since closed.
     newest_writer: Cell<Option<ArrivalOrder>>,
     /// The number of registered connections whose peer hung up without an orderly disconnect.
@@ -84,7 +84,7 @@ struct WriterEntry {
 /// One connection's entry in `Writers`. Dropping it closes the connection's session.
 pub struct Writer {
     shared: Rc<WritersState>,
-    member: Rc<WriterEntry>,
+    entry: Rc<WriterEntry>,
 }
 
 impl Writers {
@@ -100,7 +100,7 @@ impl Writers {
         if self.shared.newest_writer.get() > Some(arrival) && peer.hangup() != Hangup::No {
             session.close();
         }
-        let member = Rc::new(WriterEntry {
+        let entry = Rc::new(WriterEntry {
             arrival,
             peer,
             session,
@@ -108,8 +108,8 @@ impl Writers {
             disconnected_cleanly: Cell::new(false),
             hung_up: Cell::new(false),
         });
-        self.shared.members.borrow_mut().push(member.clone());
-        Writer { shared: self.shared.clone(), member }
+        self.shared.entries.borrow_mut().push(entry.clone());
+        Writer { shared: self.shared.clone(), entry }
     }
 }
 
@@ -117,20 +117,20 @@ impl Writer {
     /// Returns the connection's arrival order.
     #[must_use]
     pub fn arrival(&self) -> ArrivalOrder {
-        self.member.arrival
+        self.entry.arrival
     }
 
     /// Closes the sessions of abandoned connections. Call it before submitting each request that
     /// modifies data.
     pub fn before_write(&self) {
-        let first = !self.member.wrote.replace(true);
+        let first = !self.entry.wrote.replace(true);
         if !first && self.shared.hung_up.get() == 0 {
             return;
         }
-        let newest = self.shared.newest_writer.get().max(Some(self.member.arrival));
+        let newest = self.shared.newest_writer.get().max(Some(self.entry.arrival));
         self.shared.newest_writer.set(newest);
-        for other in self.shared.members.borrow().iter() {
-            if Rc::ptr_eq(other, &self.member) || other.disconnected_cleanly.get() {
+        for other in self.shared.entries.borrow().iter() {
+            if Rc::ptr_eq(other, &self.entry) || other.disconnected_cleanly.get() {
                 continue;
             }
             if other.hung_up.get() || (first && other.peer.hangup() != Hangup::No) {
@@ -141,12 +141,12 @@ impl Writer {
 
     /// Records an orderly disconnect, which exempts the connection's requests from fencing.
     pub fn mark_clean_disconnect(&self) {
-        self.member.disconnected_cleanly.set(true);
+        self.entry.disconnected_cleanly.set(true);
     }
 
     /// Records that the peer hung up without an orderly disconnect.
     pub fn hang_up(&self) {
-        if !self.member.hung_up.replace(true) {
+        if !self.entry.hung_up.replace(true) {
             self.shared.hung_up.set(self.shared.hung_up.get() + 1);
         }
     }
@@ -154,16 +154,16 @@ impl Writer {
     /// Whether [`Self::hang_up`] was called.
     #[must_use]
     pub fn has_hung_up(&self) -> bool {
-        self.member.hung_up.get()
+        self.entry.hung_up.get()
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.member.session.close();
-        if self.member.hung_up.get() {
+        self.entry.session.close();
+        if self.entry.hung_up.get() {
             self.shared.hung_up.set(self.shared.hung_up.get() - 1);
         }
-        self.shared.members.borrow_mut().retain(|member| !Rc::ptr_eq(member, &self.member));
+        self.shared.entries.borrow_mut().retain(|entry| !Rc::ptr_eq(entry, &self.entry));
     }
 }

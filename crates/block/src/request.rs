@@ -24,7 +24,7 @@ pub enum Op {
     Write {
         /// First byte.
         offset: u64,
-        /// The data.
+        /// The data to write, laid out for `offset`.
         data: Payload,
     },
     /// Writes `data` only if the current contents equal `compare`. No other change to the range can
@@ -34,7 +34,7 @@ pub enum Op {
         offset: u64,
         /// The expected contents, of the same length as `data`.
         compare: Segments,
-        /// The data.
+        /// The data to write if the comparison succeeds.
         data: Payload,
     },
     /// Completes when all previously completed writes are durable. Acknowledged writes already are,
@@ -88,7 +88,7 @@ pub struct Request {
     pub tag: u64,
     /// The arrival time and timeout.
     pub context: Context,
-    /// What to do.
+    /// The operation to perform.
     pub op: Op,
 }
 
