@@ -1,4 +1,4 @@
-//! Makes certificates: of an authority, a node, a client.
+//! Issues the certificates of authorities, nodes and clients.
 
 use crate::{Fingerprint, PrivateKey, TrustError};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -12,31 +12,33 @@ use std::time::Duration;
 
 /// Every node's certificate has this name, beside those of its addresses.
 pub const SERVER_NAME: &str = "holdfast";
-/// A node's certificate holds for so long before and after it is made, so clocks may differ by nearly as much.
+/// A node's certificate is valid for this long before and after it is issued, which tolerates
+/// almost as much clock skew.
 pub const SKEW_MAX_S: u64 = 12 * 3600;
 /// The end of the year 9999, which stands for never (RFC 5280 §4.1.2.5).
 const NEVER_S: u64 = 253_402_300_799;
 
-/// What may be known of a cluster's authority.
+/// The public part of a cluster's certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// Its key.
+    /// The fingerprint of the authority's public key.
     pub key: Fingerprint,
-    /// Its certificate, signed by itself (DER).
+    /// The self-signed certificate (DER).
     pub root: Vec<u8>,
-    /// The same, signed by the authority before it, if any: for clients that know only that one.
+    /// The certificate cross-signed by the previous authority, for clients that trust only that
+    /// one. It equals `root` for the first authority.
     pub bridge: Vec<u8>,
 }
 
-/// What a client of NBD needs, as PEM.
+/// The credentials of an NBD client, in PEM format.
 pub struct ClientFiles {
-    /// What its grant names.
+    /// The fingerprint of the client's key, which its grant refers to.
     pub fingerprint: Fingerprint,
     /// The authority's certificate.
     pub authority: String,
-    /// Its own.
+    /// The client's certificate.
     pub certificate: String,
-    /// Its private key.
+    /// The client's private key.
     pub key: String,
 }
 
@@ -48,7 +50,7 @@ impl Authority {
         Ok(Self { key: key.fingerprint(), root, bridge })
     }
 
-    /// Its certificate, as other programs read it.
+    /// Returns the self-signed certificate in PEM format.
     #[must_use]
     pub fn pem(&self) -> String {
         pem(&self.root)
@@ -91,7 +93,7 @@ fn sign(
     Ok(params.signed_by(&key.pair()?, &issuer)?.into())
 }
 
-/// Of `hosts` those are named that can be.
+/// Issues a node certificate. Entries of `hosts` that are not valid server names are skipped.
 pub(crate) fn for_node(
     key: &PrivateKey,
     by: &PrivateKey,
@@ -106,13 +108,14 @@ pub(crate) fn for_node(
     let mut params = of_leaf(&name, now_s, now_s.saturating_add(SKEW_MAX_S));
     params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
     params.extended_key_usages.push(Usage::ServerAuth);
-    // A key has many certificates, and no two of an issuer may have one number.
+    // A key gets many certificates, and serial numbers must be unique per issuer.
     let serial = [&key.fingerprint().0[..8], &now_s.to_be_bytes()].concat();
     params.serial_number = Some(serial.into());
     sign(&params, key, by)
 }
 
-/// With a new key. It is good for no server, and its name is that of no host.
+/// Generates a client key and certificate. The certificate is not valid for server authentication,
+/// and its common name cannot be mistaken for a host name.
 pub(crate) fn for_client(
     name: &str,
     (authority, by): (&Authority, &PrivateKey),

@@ -1,27 +1,28 @@
-//! What tokens and clients' certificates are good for. What is not listed is good for nothing.
+//! The permissions of tokens and client certificates. A credential without a grant has none.
 
 use crate::{Clocks, Fingerprint, Token, TrustError};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each request is compared with all of them.
+/// The limit on grants, since each request is compared with all of them.
 const GRANTS_MAX: usize = 4096;
-/// Volumes of one client.
+/// The limit on volumes per client certificate.
 const VOLUMES_MAX: usize = 256;
-/// A name has as many characters as a volume's.
+/// The longest grant name, the same as for a volume.
 const NAME_BYTES_MAX: usize = 63;
-/// One that has expired is kept for so long, so that its owner is told that.
+/// How long an expired grant is kept, so that its holder gets an "expired" error.
 const EXPIRED_KEPT_S: u64 = 30 * 86_400;
 
-/// What somebody may do. Volumes are meant by id: a later one of that name is another.
+/// The permission that a grant confers. It names volumes by id, so it does not extend to a later
+/// volume of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Right {
-    /// Become a node.
+    /// Join the cluster as a node.
     Join,
-    /// Everything that the API has.
+    /// Full access to the management API.
     Admin,
-    /// Look after volumes, and where they are.
+    /// Manage volumes and their attachments.
     Operator,
     /// Read-only access to the management API.
     Viewer,
@@ -31,48 +32,48 @@ pub enum Right {
     Open {
         /// The volumes that may be opened.
         volumes: BTreeSet<VolumeId>,
-        /// Without writing.
+        /// Whether writes are forbidden.
         read_only: bool,
     },
 }
 
-/// A right, and how it is claimed.
+/// A permission and the credential that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Of the token's secret, or of the certificate's key.
+    /// The fingerprint of the token's secret or of the certificate's key.
     pub proof: Fingerprint,
-    /// What it is good for.
+    /// The granted permission.
     pub right: Right,
     /// When it was made, or earlier: see [`Grants::safe_made_s`].
     pub made_s: u64,
-    /// When it ends; `u64::MAX` is never.
+    /// The expiry time, or `u64::MAX` for none.
     pub until_s: u64,
-    /// Of the keys that the cluster had then: its owner trusts that authority.
+    /// The key generation at creation, whose authority the holder trusts.
     pub generation: u64,
 }
 
 impl Grant {
-    /// Whether it is a certificate's.
+    /// Returns whether the grant belongs to a client certificate rather than a token.
     #[must_use]
     pub fn is_client(&self) -> bool {
         matches!(self.right, Right::Open { .. })
     }
 }
 
-/// All of them, by name.
+/// The cluster's grants, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grants(BTreeMap<String, Grant>);
 
 impl Grants {
-    /// In the order of their names.
+    /// Iterates over the grants in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Grant)> {
         self.0.iter().map(|(name, grant)| (name.as_str(), grant))
     }
 
-    /// Whether a grant can be called so.
+    /// Validates the name of a grant.
     ///
     /// # Errors
-    /// It cannot. The name is not repeated: it may be a secret in the wrong place.
+    /// The name is invalid. The error does not quote it, because it may be a misplaced secret.
     pub fn check_name(name: &str) -> Result<(), TrustError> {
         let plain = |c: char| c.is_ascii_alphanumeric();
         let fits = name.starts_with(plain) && name.chars().all(|c| plain(c) || "-_.@".contains(c));
@@ -97,10 +98,11 @@ impl Grants {
         pruned_after.chain(namesake.map(|held| held.until_s - 1)).fold(clocks.now_s, u64::min)
     }
 
-    /// Adds one, and forgets those that expired long before.
+    /// Adds a grant, and prunes those that expired long before its creation.
     ///
     /// # Errors
-    /// The name cannot be or is taken; there are too many.
+    /// The name is invalid or taken, there are too many grants, or the volume count is out of
+    /// range.
     pub fn add(&mut self, name: &str, grant: &Grant) -> Result<(), TrustError> {
         Self::check_name(name)?;
         let stays = |held: &Grant| held.until_s.saturating_add(EXPIRED_KEPT_S) >= grant.made_s;
@@ -123,20 +125,20 @@ impl Grants {
         Ok(())
     }
 
-    /// Takes one away, if it is there.
+    /// Removes the grant called `name`, if it exists.
     pub fn revoke(&mut self, name: &str) {
         self.0.remove(name);
     }
 
-    /// Takes away all by which a node could join.
+    /// Removes the grants of all join tokens.
     pub fn revoke_joins(&mut self) {
         self.0.retain(|_, held| held.right != Right::Join);
     }
 
-    /// That of a token, and its name.
+    /// Returns the name and grant of a token.
     ///
     /// # Errors
-    /// There is none, or it has expired.
+    /// There is no such grant, or it has expired.
     pub fn of_token(&self, token: &Token, now_s: u64) -> Result<(&str, &Grant), TrustError> {
         self.find(token.fingerprint(), false, now_s)
     }
@@ -156,7 +158,7 @@ impl Grants {
         now_s: u64,
     ) -> Result<(&str, &Grant), TrustError> {
         let (what, command) = if client { ("certificate", "client") } else { ("token", "token") };
-        // To the end, wherever it is.
+        // Scan all grants, so that the timing does not reveal which one matched.
         let found = self.iter().fold(None, |found, held| {
             if held.1.proof == proof && held.1.is_client() == client { Some(held) } else { found }
         });

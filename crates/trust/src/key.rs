@@ -26,7 +26,7 @@ impl PartialEq for Fingerprint {
     }
 }
 
-/// The first eight bytes: enough for people.
+/// Prints the first eight bytes in hex, which suffices for telling keys apart in messages.
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(&self.0[..8]))
@@ -39,7 +39,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// ECDSA on P-256, which every client of NBD and HTTP knows. Stored as PKCS #8.
+/// An ECDSA P-256 key, which all NBD and HTTP clients support. It is stored as PKCS #8.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct PrivateKey {
@@ -48,15 +48,15 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// A new one.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     pub fn generate() -> Result<Self, TrustError> {
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der().try_into()
     }
 
-    /// That of its public half.
+    /// Returns the fingerprint of the public key.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.public

@@ -11,9 +11,10 @@ use rustls::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// Begins the stored form, and ends with its version. SHA-256 of the body follows, then the body.
+/// The prefix of the stored form, whose last byte is the version. The body's SHA-256 and the body
+/// follow.
 const MAGIC: &[u8] = b"HFkeys\0\x01";
-/// Several times what the roll of the largest cluster takes.
+/// The limit on the stored form, several times the trust store of the largest cluster.
 const BYTES_MAX: usize = 1 << 20;
 
 /// A node's key store: its private keys and the latest trust store (`TrustStore`) that it has seen.
@@ -21,52 +22,55 @@ const BYTES_MAX: usize = 1 << 20;
 pub struct KeyStore {
     trust_store: TrustStore,
     own: PrivateKey,
-    /// Its own of the next generation.
+    /// This node's key for the next generation.
     next: Option<PrivateKey>,
     authorities: Vec<PrivateKey>,
 }
 
 impl KeyStore {
-    /// With a key that nobody knows yet.
+    /// Creates a key store with a new, unenrolled key.
     ///
     /// # Errors
-    /// No key can be made; so with all that makes keys or certificates here.
+    /// Key generation failed. Every method that creates keys or certificates can fail this way.
     pub fn generate() -> Result<Self, TrustError> {
         let own = PrivateKey::generate()?;
         Ok(Self { trust_store: TrustStore::default(), own, next: None, authorities: Vec::new() })
     }
 
-    /// That of the only node of a cluster whose keys are lost.
+    /// Creates new keys and a new authority for the sole node of a cluster whose keys were lost.
     pub fn recreate(lost: &TrustStore, me: NodeId) -> Result<Self, TrustError> {
         let (own, authority) = (PrivateKey::generate()?, PrivateKey::generate()?);
-        let roll =
+        let trust_store =
             TrustStore::recreate(lost, Authority::new(&authority, None)?, me, own.fingerprint());
-        Ok(Self { trust_store: roll, own, next: None, authorities: vec![authority] })
+        Ok(Self { trust_store, own, next: None, authorities: vec![authority] })
     }
 
-    /// The roll.
+    /// Returns the latest trust store that this node has seen.
     #[must_use]
     pub fn trust_store(&self) -> &TrustStore {
         &self.trust_store
     }
 
-    /// Goes by this roll. The keys of a generation that is over are forgotten.
-    pub fn follow(&mut self, me: NodeId, roll: &TrustStore) {
-        if let Some(next) = self.next.take_if(|next| roll.key(me) == Some(next.fingerprint())) {
+    /// Adopts `trust_store`, and discards the private keys of a generation that has ended.
+    pub fn follow(&mut self, me: NodeId, trust_store: &TrustStore) {
+        if let Some(next) =
+            self.next.take_if(|next| trust_store.key(me) == Some(next.fingerprint()))
+        {
             self.own = next;
-            let current = roll.authority().map(|authority| authority.key);
+            let current = trust_store.authority().map(|authority| authority.key);
             self.authorities.retain(|key| current == Some(key.fingerprint()));
         }
-        self.trust_store = roll.clone();
+        self.trust_store = trust_store.clone();
     }
 
-    /// Whether it has what a node of a secure cluster needs.
+    /// Returns whether this node's key is enrolled and it holds the authority's private key.
     #[must_use]
     pub fn is_enrolled(&self, me: NodeId) -> bool {
         self.trust_store.key(me) == Some(self.own.fingerprint()) && self.authority().is_ok()
     }
 
-    /// Makes another key if its own is listed for another node: that is who this one was before it lost its id.
+    /// Generates a new key if the current one is enrolled for another node id, which happens when
+    /// this node has lost its former id.
     pub fn replace_conflicting_key(&mut self, me: NodeId) -> Result<(), TrustError> {
         if self.trust_store.owner(self.own.fingerprint()).is_some_and(|owner| owner != me) {
             (self.own, self.next) = (PrivateKey::generate()?, None);
@@ -74,13 +78,14 @@ impl KeyStore {
         Ok(())
     }
 
-    /// Its key of the next generation, which is made if there is none.
+    /// Returns this node's key for the next generation, and generates it if necessary.
     pub fn next_key(&mut self) -> Result<Fingerprint, TrustError> {
         let key = self.next.take().map_or_else(PrivateKey::generate, Ok)?;
         Ok(self.next.insert(key).fingerprint())
     }
 
-    /// Makes the next authority. The key store is to be durable before the change is proposed.
+    /// Generates the next authority, and returns the change that starts the rotation. The caller
+    /// must persist the key store before it proposes the change.
     pub fn renew(&mut self, me: NodeId) -> Result<TrustStoreChange, TrustError> {
         let key = PrivateKey::generate()?;
         let before = self.trust_store.is_secure().then(|| self.authority()).transpose()?;
@@ -95,7 +100,7 @@ impl KeyStore {
         self.authorities.iter().find(|key| key.fingerprint() == authority.key)
     }
 
-    /// What another node of the cluster needs of them.
+    /// Returns the authorities' private keys, which the cluster's other nodes need.
     #[must_use]
     pub fn shared_keys(&self) -> Vec<PrivateKey> {
         self.trust_store
@@ -105,7 +110,7 @@ impl KeyStore {
             .collect()
     }
 
-    /// Keeps those of another node's [`Self::shared_keys`] that the roll names.
+    /// Imports those of another node's [`Self::shared_keys`] that the trust store lists.
     pub fn take_keys(&mut self, keys: Vec<PrivateKey>) {
         for key in keys {
             let lacks = |it: &Authority| it.key == key.fingerprint() && self.key_of(it).is_none();
@@ -122,8 +127,9 @@ impl KeyStore {
         })
     }
 
-    /// What this node shows for the next hours. Without an authority it signs that itself, which is good for asking to
-    /// be let in, and for being told why not.
+    /// Issues this node's certificate chain for the next hours. Without an authority, the
+    /// certificate is self-signed, which suffices to request admission and to learn the reason for
+    /// a refusal.
     pub fn certify(&self, hosts: &[String], now_s: u64) -> Result<CertifiedKey, TrustError> {
         let (key, authority) = match &self.next {
             Some(next)
@@ -142,7 +148,7 @@ impl KeyStore {
         Ok(CertifiedKey::new(chain, signs))
     }
 
-    /// Key and certificate for a client. They are good for nothing without a grant.
+    /// Issues a key and a certificate for a client. They give no access without a grant.
     pub fn certify_client(
         &self,
         name: &str,
@@ -152,17 +158,17 @@ impl KeyStore {
         certificate::for_client(name, self.authority()?, now_s, until_s)
     }
 
-    /// As it is stored.
+    /// Encodes the key store for storage, with a checksum.
     #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         let body = Zeroizing::new(codec::encode(self));
         Zeroizing::new([MAGIC, &Fingerprint::of(&body).0, &body].concat())
     }
 
-    /// Reads one.
+    /// Decodes a stored key store.
     ///
     /// # Errors
-    /// It is damaged, or of a later release.
+    /// The data is corrupt or was written by a later release.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, TrustError> {
         let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
         let whole = parts.filter(|(sum, body)| Fingerprint::of(body) == Fingerprint(**sum));

@@ -1,8 +1,8 @@
-//! Who belongs to a cluster, and how that is shown (ADR 0033).
+//! Cluster membership and authentication (ADR 0033).
 //!
-//! The catalogue holds what may be known: the [`TrustStore`] of nodes' keys, and the [`Grants`] of [`Token`]s and clients'
-//! certificates. Each node holds what may not, in its [`KeyStore`]. Nothing here has a socket or a file, and the time is
-//! an argument, in seconds since 1970.
+//! The catalogue holds the public data: the [`TrustStore`] of node keys, and the [`Grants`] of
+//! [`Token`]s and client certificates. Each node keeps its secrets in its [`KeyStore`]. This crate
+//! uses no sockets or files, and takes the time as an argument, in seconds since 1970.
 
 mod certificate;
 mod clocks;
@@ -24,7 +24,7 @@ pub use token::{Token, redact};
 pub use trust_store::{RotationStep, TrustStore, TrustStoreChange};
 pub use verify::{KeyPossessionVerifier, check_issuer, key_of};
 
-/// Why somebody is not let in, or something is not done: cause and remedy, and no secret.
+/// A refusal or failure. The message gives the cause and the remedy, and never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TrustError(pub String);
@@ -47,7 +47,7 @@ impl From<rcgen::Error> for TrustError {
     }
 }
 
-/// What certificates and tokens go by.
+/// Returns the wall-clock time in seconds since 1970, for validating certificates and tokens.
 #[must_use]
 pub fn now_s() -> u64 {
     std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()

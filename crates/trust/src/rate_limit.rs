@@ -6,13 +6,13 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-/// So many tries of an address may fail within [`FAILURES_SPAN_S`].
+/// The limit on failed attempts per address within [`FAILURES_SPAN_S`].
 pub const FAILURES_MAX: u32 = 10;
-/// From the first of them on.
+/// The length of the rate-limit window, which starts at the first failure.
 pub const FAILURES_SPAN_S: u64 = 60;
-/// Addresses that are remembered; the one that was seen longest ago makes room.
+/// The limit on tracked addresses. The least recently seen one is evicted.
 const ADDRESSES_MAX: usize = 4096;
-/// Good tokens that are remembered of each.
+/// The number of accepted tokens that are remembered per address.
 const GOOD_MAX: usize = 16;
 
 /// Rate-limits token attempts per address. A token that was accepted from an address remains usable
@@ -29,10 +29,12 @@ struct AddressAttempts {
 }
 
 impl TokenRateLimiter {
-    /// Counts a try, with the token if that is good. False: the address has had too many, and is not to learn which it was.
+    /// Records an attempt. `good` is the token's fingerprint if it is valid. Returns false if the
+    /// address is rate-limited, in which case the caller must not reveal whether the token was
+    /// valid.
     pub fn count(&mut self, from: IpAddr, good: Option<Fingerprint>, now_s: u64) -> bool {
         let from = match from.to_canonical() {
-            // Whoever has one address of a /64 has them all.
+            // Track IPv6 by /64 prefix, because one host can use all of its addresses.
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
             ip => ip,
         };

@@ -1,4 +1,4 @@
-//! Tokens: a secret, and the authority of the cluster that it may be shown to.
+//! Bearer tokens, their text form, and their redaction from messages.
 
 use crate::{Fingerprint, TrustError};
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 use zeroize::{Zeroize as _, Zeroizing};
 
-/// Says what it is, and in which form.
+/// The prefix that identifies a token and its format version.
 const PREFIX: &str = "hf1_";
 
 /// A bearer token: a secret, and the fingerprint of the cluster authority that it may be sent to.
@@ -19,10 +19,10 @@ pub struct Token {
 }
 
 impl Token {
-    /// A new one.
+    /// Generates a random token for the cluster with this authority.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     pub fn generate(authority: Fingerprint) -> Result<Self, TrustError> {
         let mut token = Self { authority, secret: [0; 32] };
         let drawn = SystemRandom::new().fill(&mut token.secret);
@@ -31,19 +31,19 @@ impl Token {
             .map_err(|_| TrustError::new("cannot get random bytes from the system"))
     }
 
-    /// Whose nodes may see it.
+    /// Returns the authority that must have certified a node before the token is sent to it.
     #[must_use]
     pub fn authority(&self) -> Fingerprint {
         self.authority
     }
 
-    /// What the catalogue has of it. 256 random bits need no slow hash.
+    /// Returns the hash that the catalogue stores. A secret of 256 random bits needs no slow hash.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.secret)
     }
 
-    /// As people hold it.
+    /// Returns the text form, which includes the secret.
     #[must_use]
     pub fn reveal(&self) -> String {
         let bytes = Zeroizing::new([self.authority.0, self.secret].concat());
@@ -54,7 +54,7 @@ impl Token {
 impl FromStr for Token {
     type Err = TrustError;
 
-    /// Also with what editors put around it.
+    /// Parses a token, ignoring a byte order mark and surrounding whitespace.
     fn from_str(text: &str) -> Result<Self, TrustError> {
         let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX);
         let bytes = text.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
@@ -82,10 +82,10 @@ impl Drop for Token {
     }
 }
 
-/// `text` without the tokens in it: people type them where names belong.
+/// Redacts all tokens in `text`, since users sometimes paste one where a name belongs.
 #[must_use]
 pub fn redact(text: &str) -> String {
-    /// The secret begins behind so many characters.
+    /// The number of characters after the prefix that encode only the public authority.
     const HARMLESS: usize = 42;
     let (mut clean, mut rest) = (String::new(), text);
     while let Some((before, behind)) = rest.split_once(PREFIX) {

@@ -1,8 +1,10 @@
-//! Which key is which node's, and how all of them become others while the cluster runs.
+//! The trust store, which maps nodes to keys, and the protocol for online key rotation.
 //!
-//! Keys come in *generations*, each with an authority of its own; generation 0 is plain TCP. A *renewal* leads from
-//! one to the next, so securing a cluster and rotating its keys are one thing. No node takes a [`RotationStep`] before all have
-//! taken the one before, and has that on its disk when it says so: what any node shows, every other one accepts.
+//! Keys belong to *generations*, each with its own authority. Generation 0 is plain TCP. A
+//! *rotation* (or renewal) leads to the next generation, so securing a cluster and rotating its
+//! keys are the same operation. A node takes a [`RotationStep`] only after all nodes have taken the
+//! previous one, and persists it before reporting it. Every node therefore accepts whatever
+//! certificate another one presents.
 
 use crate::{Authority, Fingerprint, TrustError, check_issuer, key_of};
 use holdfast_types::NodeId;
@@ -10,28 +12,29 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Authorities that clients may still know the cluster by; webpki follows no longer chain.
+/// The number of authorities that are kept for clients that trust an older one. webpki accepts no
+/// longer chain.
 pub(crate) const AUTHORITIES_MAX: usize = 6;
-/// Several times what one of ours has.
+/// The limit on an authority's certificate, several times its normal size.
 const CERTIFICATE_BYTES_MAX: usize = 2048;
 
-/// How far a node is in a renewal.
+/// A node's progress in a key rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RotationStep {
-    /// Its new key is listed.
+    /// The node's new key is in the trust store.
     Listed,
-    /// It knows all new keys, and has that of the new authority.
+    /// The node knows all new public keys, and holds the new authority's private key.
     Ready,
-    /// It shows its new key.
+    /// The node presents its new key.
     Showing,
-    /// It has ended the connections that it had opened before.
+    /// The node has closed the connections that it had dialled with old keys.
     Moved,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KeyRotation {
     authority: Authority,
-    /// Who has that authority's key from the start.
+    /// The node that generated the authority, and initially the only holder of its private key.
     maker: NodeId,
     nodes: BTreeMap<NodeId, Option<(Fingerprint, RotationStep)>>,
 }
@@ -41,41 +44,42 @@ struct KeyRotation {
 pub struct TrustStore {
     version: u64,
     generation: u64,
-    /// The present one last.
+    /// The retained authorities, ending with the current one.
     authorities: Vec<Authority>,
     nodes: BTreeMap<NodeId, Fingerprint>,
     rotation: Option<KeyRotation>,
 }
 
-/// What the metadata group is asked to do with it. Variants are appended.
+/// A change to the trust store that is proposed to the metadata group. New variants must be
+/// appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrustStoreChange {
-    /// Begins a renewal, unless one has begun from that generation.
+    /// Starts a rotation, unless one has already started from that generation.
     Renew {
         /// The generation that the proposer believes to be in force.
         from: u64,
-        /// That of the next.
+        /// The authority of the next generation.
         authority: Authority,
-        /// Who has its key.
+        /// The node that holds the new authority's private key.
         maker: NodeId,
     },
-    /// A node has taken a step; the last of the last node ends the renewal.
+    /// Records a node's step. The rotation ends when every node has taken the final step.
     Advance {
-        /// Names the renewal.
+        /// The new authority's key, which identifies the rotation.
         authority: Fingerprint,
         /// The node that reports its progress.
         node: NodeId,
-        /// Its new key.
+        /// The node's new key.
         key: Fingerprint,
-        /// How far it is.
+        /// The step that the node has completed.
         step: RotationStep,
     },
-    /// A node that was removed is shut out.
+    /// Revokes the keys of a node that was removed from the cluster.
     RemoveNode(NodeId),
 }
 
 impl TrustStore {
-    /// That of one node, in the place of `lost`.
+    /// Creates a single-node trust store that succeeds `lost`.
     pub(crate) fn recreate(
         lost: &Self,
         authority: Authority,
@@ -92,44 +96,44 @@ impl TrustStore {
         }
     }
 
-    /// Grows with each change.
+    /// Returns a counter that increases with every change.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Has the next change count as later than any of a lost metadata group.
+    /// Raises the version, so that the next change supersedes all those of a lost metadata group.
     pub fn skip_lost_versions(&mut self, version: u64) {
         if self.version > 0 {
             self.version = self.version.max(version);
         }
     }
 
-    /// That which is in force.
+    /// Returns the current key generation.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Whether nobody is let in without a key or a token.
+    /// Returns whether every peer must authenticate with a key or a token.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.generation > 0
     }
 
-    /// That of the generation in force.
+    /// Returns the authority of the current generation.
     #[must_use]
     pub fn authority(&self) -> Option<&Authority> {
         self.authorities.last()
     }
 
-    /// That of a renewal under way.
+    /// Returns the new authority of the rotation in progress, if any.
     #[must_use]
     pub fn next_authority(&self) -> Option<&Authority> {
         self.rotation.as_ref().map(|renewal| &renewal.authority)
     }
 
-    /// The latest first, and that of a renewal before it.
+    /// Iterates over the authorities, newest first, including that of a rotation in progress.
     pub(crate) fn authorities(&self) -> impl Iterator<Item = &Authority> {
         self.next_authority().into_iter().chain(self.authorities.iter().rev())
     }
@@ -169,18 +173,18 @@ impl TrustStore {
         self.next(node).map(|(_, step)| step)
     }
 
-    /// The last step that all have taken.
+    /// Returns the latest step that all nodes have completed.
     fn reached(&self) -> Option<RotationStep> {
         self.rotation.as_ref()?.nodes.keys().map(|node| self.step(*node)).min()?
     }
 
-    /// Whether nodes show their keys of the next generation.
+    /// Returns whether nodes present their keys of the next generation.
     #[must_use]
     pub fn presents_next_keys(&self) -> bool {
         self.reached() >= Some(RotationStep::Ready)
     }
 
-    /// The step of a node that a renewal waits for.
+    /// Returns the step that `node` must take now for the rotation to proceed, if any.
     #[must_use]
     pub fn due(&self, node: NodeId) -> Option<RotationStep> {
         self.rotation.as_ref()?.nodes.get(&node)?;
@@ -202,22 +206,22 @@ impl TrustStore {
         self.nodes().into_iter().filter(holds).collect()
     }
 
-    /// Whether this is a key of that node.
+    /// Returns whether `key` is the current or the next key of `node`.
     #[must_use]
     pub fn lists(&self, node: NodeId, key: Fingerprint) -> bool {
         self.key(node) == Some(key) || self.next_key(node) == Some(key)
     }
 
-    /// Whose key it is.
+    /// Returns the node that `key` belongs to.
     #[must_use]
     pub fn owner(&self, key: Fingerprint) -> Option<NodeId> {
         self.nodes().into_iter().find(|node| self.lists(*node, key))
     }
 
-    /// Which node has shown these certificates.
+    /// Validates a certificate chain, and returns the node that it identifies.
     ///
     /// # Errors
-    /// None of this cluster.
+    /// The chain is invalid or does not belong to a node of this cluster.
     pub fn identify(&self, chain: &[CertificateDer<'_>], now_s: u64) -> Result<NodeId, TrustError> {
         let authorities: Vec<_> = self.authorities().map(|authority| authority.key).collect();
         check_issuer(chain, &authorities, now_s)?;
@@ -230,10 +234,10 @@ impl TrustStore {
         })
     }
 
-    /// Lists the key of a node that joins.
+    /// Adds the key of a joining node. The call is idempotent.
     ///
     /// # Errors
-    /// Id or key is another node's; this is not the time.
+    /// The id or key is already enrolled, a rotation is in progress, or the cluster is not secure.
     pub fn enrol(&mut self, node: NodeId, key: Fingerprint) -> Result<(), TrustError> {
         if self.lists(node, key) {
             return Ok(());
@@ -252,11 +256,11 @@ impl TrustStore {
         Ok(())
     }
 
-    /// Carries a change out, or changes nothing. `members` are the nodes of the cluster. What is done already, or is of a
-    /// renewal that is over, is accepted.
+    /// Applies a change atomically. `members` are the nodes of the cluster. A change that was
+    /// already applied, or that belongs to a finished rotation, succeeds without effect.
     ///
     /// # Errors
-    /// It makes no sense.
+    /// The change is inconsistent with the trust store or the membership.
     pub fn apply(
         &mut self,
         change: &TrustStoreChange,
@@ -309,7 +313,7 @@ impl TrustStore {
         Ok(())
     }
 
-    /// Ends a renewal that is done, or never can be.
+    /// Completes a finished rotation, or abandons one whose authority key no node holds any more.
     fn settle(&mut self) {
         let is_done = self.reached() == Some(RotationStep::Moved);
         if let Some(KeyRotation { authority, nodes, .. }) = self.rotation.take_if(|_| is_done) {

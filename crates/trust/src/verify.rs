@@ -1,5 +1,6 @@
-//! Checks certificates. A handshake proves only that the other side has the key of its certificate; whose that is, is
-//! judged right after it, before anything is sent or believed. So a refusal can say why, which no alert of TLS does.
+//! Certificate validation. The TLS handshake proves only that the peer holds its certificate's key.
+//! The peer's identity is checked right afterwards, before any data is sent or trusted. A refusal
+//! can therefore explain its cause, which a TLS alert cannot.
 
 use crate::{Fingerprint, SKEW_MAX_S, TrustError};
 use rustls::{
@@ -15,13 +16,13 @@ use webpki::{EndEntityCert, KeyUsage};
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| holdfast_io::net::tls::provider().signature_verification_algorithms);
 
-/// A node's certificate and those of its authorities: no chain is longer.
+/// The longest chain: a node's certificate, the retained authorities, and that of a rotation.
 const CHAIN_MAX: usize = crate::trust_store::AUTHORITIES_MAX + 2;
 
 /// The key of the first certificate.
 ///
 /// # Errors
-/// There is none, or it cannot be read.
+/// The chain is empty, or its first certificate cannot be parsed.
 pub fn key_of(chain: &[CertificateDer<'_>]) -> Result<Fingerprint, TrustError> {
     Ok(Fingerprint::of(&first(chain)?.subject_public_key_info()))
 }
@@ -32,10 +33,10 @@ fn first<'a>(chain: &'a [CertificateDer<'a>]) -> Result<EndEntityCert<'a>, Trust
     first.try_into().map_err(|error| TrustError(format!("the certificate cannot be read: {error}")))
 }
 
-/// Whether `chain` is a node's, holds now, and leads to an authority with one of these keys.
+/// Checks that `chain` is a currently valid node certificate from one of these authorities.
 ///
 /// # Errors
-/// Which of that it does not.
+/// The error names the check that failed.
 pub fn check_issuer(
     chain: &[CertificateDer<'_>],
     authorities: &[Fingerprint],
@@ -43,7 +44,8 @@ pub fn check_issuer(
 ) -> Result<(), TrustError> {
     let own = first(chain)?;
     let others = &chain[1..chain.len().min(CHAIN_MAX)];
-    // Anybody can put an authority's key into a certificate, and still cannot sign with it.
+    // Taking anchors from the peer's chain is safe: anyone can put an authority's public key into a
+    // certificate, but cannot sign with it.
     let is_trusted = |der: &&CertificateDer<'_>| {
         key_of(std::slice::from_ref(der)).is_ok_and(|key| authorities.contains(&key))
     };
@@ -83,7 +85,7 @@ pub fn check_issuer(
 #[derive(Clone, Copy, Debug)]
 pub struct KeyPossessionVerifier;
 
-/// What both of rustls's traits ask about signatures.
+/// Implements the signature checks that rustls's client and server verifier traits share.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(

@@ -11,7 +11,7 @@ fn token() -> Token {
 }
 
 #[test]
-fn a_token_is_read_as_editors_save_it_and_is_shown_nowhere() {
+fn tokens_parse_despite_editor_artifacts_and_are_redacted() {
     let (token, parse) = (token(), str::parse::<Token>);
     let text = token.reveal();
     assert_eq!(parse(&format!("\u{feff}{text}\r\n")).unwrap().reveal(), text);
@@ -65,7 +65,7 @@ fn one_wrong_clock_neither_prunes_nor_replaces_a_grant() {
 }
 
 #[test]
-fn who_fails_too_often_waits_and_its_neighbours_do_not() {
+fn repeated_failures_block_an_address_except_for_its_known_tokens() {
     let mut tries = TokenRateLimiter::default();
     let mut count = |from: &str, good: Option<u8>, now_s| {
         tries.count(from.parse().unwrap(), good.map(|it| Fingerprint([it; 32])), now_s)

@@ -1,4 +1,4 @@
-//! Certificates are public. All that is judged by one rests on the proof of its key.
+//! Certificates are public, so all authentication rests on the proof of key possession.
 
 use crate::NOW;
 use holdfast_io::net::tls;

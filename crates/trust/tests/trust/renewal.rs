@@ -1,4 +1,5 @@
-//! Nodes that hear of the roll at different times, and lose all but their key store's file.
+//! Tests of key rotation with nodes that learn of the trust store at different times, and that keep
+//! only their stored key store between steps.
 
 use crate::NOW;
 use holdfast_trust::{
@@ -12,13 +13,16 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 const IDS: [NodeId; 3] = [NodeId::from_u128(0), NodeId::from_u128(1), NodeId::from_u128(2)];
 
 struct Cluster {
-    roll: TrustStore,
+    trust_store: TrustStore,
     key_stores: [KeyStore; 3],
 }
 
 impl Cluster {
     fn plain() -> Self {
-        Self { roll: TrustStore::default(), key_stores: IDS.map(|_| KeyStore::generate().unwrap()) }
+        Self {
+            trust_store: TrustStore::default(),
+            key_stores: IDS.map(|_| KeyStore::generate().unwrap()),
+        }
     }
 
     fn secure() -> Self {
@@ -34,26 +38,28 @@ impl Cluster {
 
     fn hear(&mut self, at: usize) {
         self.key_stores[at] = KeyStore::from_bytes(&self.key_stores[at].to_bytes()).unwrap();
-        self.key_stores[at].follow(IDS[at], &self.roll);
+        self.key_stores[at].follow(IDS[at], &self.trust_store);
     }
 
     fn begin(&mut self, at: usize) {
         self.hear(at);
-        self.roll.apply(&self.key_stores[at].renew(IDS[at]).unwrap(), &IDS).unwrap();
+        self.trust_store.apply(&self.key_stores[at].renew(IDS[at]).unwrap(), &IDS).unwrap();
     }
 
     fn turn(&mut self, at: usize) {
         self.hear(at);
-        let Some(step) = self.roll.due(IDS[at]) else { return };
+        let Some(step) = self.trust_store.due(IDS[at]) else { return };
         if step == RotationStep::Ready {
-            let holder = IDS.iter().position(|id| *id == self.roll.holders()[0]).unwrap();
+            let holder = IDS.iter().position(|id| *id == self.trust_store.holders()[0]).unwrap();
             self.hear(holder);
             let keys = self.key_stores[holder].shared_keys();
             self.key_stores[at].take_keys(keys);
         }
-        let (authority, key) =
-            (self.roll.next_authority().unwrap().key, self.key_stores[at].next_key().unwrap());
-        self.roll
+        let (authority, key) = (
+            self.trust_store.next_authority().unwrap().key,
+            self.key_stores[at].next_key().unwrap(),
+        );
+        self.trust_store
             .apply(&TrustStoreChange::Advance { authority, node: IDS[at], key, step }, &IDS)
             .unwrap();
     }
@@ -74,7 +80,7 @@ impl Cluster {
     }
 
     fn refusal(&self, chain: &[CertificateDer<'_>], now_s: u64) -> String {
-        self.roll.identify(chain, now_s).unwrap_err().0
+        self.trust_store.identify(chain, now_s).unwrap_err().0
     }
 }
 
@@ -82,7 +88,7 @@ impl Cluster {
 fn every_node_reaches_every_other_at_each_moment_of_a_renewal() {
     for seed in 0..8 {
         let (mut random, mut cluster) = (ChaCha8Rng::seed_from_u64(seed), Cluster::plain());
-        while cluster.roll.generation() < 3 {
+        while cluster.trust_store.generation() < 3 {
             let at = random.random_range(0..3);
             match random.random_range(0..6) {
                 0 => cluster.begin(at),
@@ -100,25 +106,28 @@ fn every_node_reaches_every_other_at_each_moment_of_a_renewal() {
 fn a_removed_node_is_out_although_it_has_the_key_of_the_authority() {
     let mut cluster = Cluster::secure();
     assert!(
-        cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS).is_err(),
+        cluster.trust_store.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS).is_err(),
         "it is a member"
     );
-    cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
+    cluster.trust_store.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
     assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"));
     cluster.key_stores[2].replace_conflicting_key(IDS[0]).unwrap();
     assert!(cluster.refusal(&cluster.shows(2), NOW).contains("not listed"), "nor with a new key");
-    assert!(cluster.roll.enrol(IDS[0], Fingerprint([7; 32])).is_err(), "nor under another's id");
+    assert!(
+        cluster.trust_store.enrol(IDS[0], Fingerprint([7; 32])).is_err(),
+        "nor under another's id"
+    );
 }
 
 #[test]
-fn a_renewal_whose_authority_left_with_its_maker_ends() {
+fn a_rotation_is_abandoned_when_no_node_holds_its_authority_key() {
     let mut cluster = Cluster::secure();
     cluster.begin(2);
     (0..3).for_each(|at| cluster.turn(at));
-    cluster.roll.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
-    assert_eq!((cluster.roll.next_authority(), cluster.roll.generation()), (None, 1));
+    cluster.trust_store.apply(&TrustStoreChange::RemoveNode(IDS[2]), &IDS[..2]).unwrap();
+    assert_eq!((cluster.trust_store.next_authority(), cluster.trust_store.generation()), (None, 1));
     cluster.renew();
-    assert_eq!(cluster.roll.generation(), 2);
+    assert_eq!(cluster.trust_store.generation(), 2);
     cluster.assert_connects(0, 1);
 }
 
@@ -144,14 +153,14 @@ fn each_wrong_certificate_is_refused_for_its_cause() {
 }
 
 #[test]
-fn old_keys_count_no_more_and_old_clients_know_the_cluster_through_five_rotations() {
+fn rotation_revokes_old_keys_and_old_clients_survive_five_rotations() {
     let mut cluster = Cluster::secure();
-    let (first, old) = (cluster.roll.authority().unwrap().clone(), cluster.shows(1));
+    let (first, old) = (cluster.trust_store.authority().unwrap().clone(), cluster.shows(1));
     for rotation in 1..=6 {
         cluster.renew();
         assert_eq!(check_issuer(&cluster.shows(1), &[first.key], NOW).is_ok(), rotation <= 5);
-        assert!(cluster.roll.identify(&old, NOW).is_err());
-        assert!(check_issuer(&old, &[cluster.roll.authority().unwrap().key], NOW).is_err());
+        assert!(cluster.trust_store.identify(&old, NOW).is_err());
+        assert!(check_issuer(&old, &[cluster.trust_store.authority().unwrap().key], NOW).is_err());
         assert!(cluster.key_stores.iter().all(|key_store| key_store.key_of(&first).is_none()));
     }
 }
