@@ -1,6 +1,6 @@
 //! Why a key was not wrapped or unwrapped.
 
-/// Why a key was not made, wrapped or unwrapped. None holds a secret.
+/// The reason why a key could not be generated, wrapped or unwrapped. No variant holds a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The keyring is empty.
@@ -21,15 +21,15 @@ pub enum KeyError {
         "the volume's key is wrapped by {wanted}, which this node lacks; add that key to --wrapping-key"
     )]
     Missing {
-        /// As [`crate::wrapped_by`] names it.
+        /// The missing wrapping key, as [`crate::wrapped_by`] names it.
         wanted: String,
     },
-    /// The wrapping key is the right one, and what it is to unwrap is not.
+    /// The wrapping key matches, but the wrapped key was modified or belongs to another volume.
     #[error(
         "the wrapped key was modified or belongs to another volume; restore it from an export of the catalogue"
     )]
     Changed,
-    /// The text is no wrapped key of a version known here.
+    /// The text is not a wrapped key of a known version.
     #[error("the wrapped key is damaged or of a newer version; upgrade this node")]
     Malformed,
     /// The kernel gave no random bytes.

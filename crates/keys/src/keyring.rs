@@ -1,4 +1,4 @@
-//! The sources of a node, and which of them is asked.
+//! A node's list of wrapping key sources.
 
 use crate::secret_input::Environment;
 use crate::source::SourceKind;
@@ -17,13 +17,13 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Reads nothing yet.
+    /// Creates a keyring. The sources are not read until they are used.
     #[must_use]
     pub fn new(sources: Vec<KeySource>) -> Keyring {
         Keyring::with_environment(sources, |name| std::env::var(name).ok())
     }
 
-    /// As [`Keyring::new`], with other variables than those of the process.
+    /// Like [`Keyring::new`], but looks up environment variables through `variable`.
     pub fn with_environment(
         sources: Vec<KeySource>,
         variable: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
@@ -35,13 +35,13 @@ impl Keyring {
     /// [`crate::WRAPPED_BYTES_MAX`] bytes, which is of no use for another volume.
     ///
     /// # Errors
-    /// When the first source fails. No other takes its place: they may be on their way out.
+    /// The first source failed. There is no fallback, because the others may hold retired keys.
     pub async fn wrap(&self, volume: u128, key: &[u8; KEY_BYTES]) -> Result<String, KeyError> {
         let source = self.sources.first().ok_or(KeyError::NoSource)?;
         let failed = |why| source.failed(why);
         match &source.0 {
-            SourceKind::Local(place) => {
-                local::keys(place, &self.environment).await.map_err(failed)?[0].wrap(volume, key)
+            SourceKind::Local(location) => {
+                local::keys(location, &self.environment).await.map_err(failed)?[0].wrap(volume, key)
             }
             SourceKind::Vault(transit) => {
                 transit.wrap(&self.environment, volume, key).await.map_err(failed)
@@ -52,7 +52,7 @@ impl Keyring {
     /// The key that [`Keyring::wrap`] wrapped for this volume.
     ///
     /// # Errors
-    /// When no source unwraps it; then that of the first that might have.
+    /// No source can unwrap the key. The error comes from the first source that might have had it.
     pub async fn unwrap(
         &self,
         volume: u128,
@@ -82,8 +82,8 @@ impl Keyring {
     ) -> Result<Option<Zeroizing<[u8; KEY_BYTES]>>, KeyError> {
         let failed = |why| source.failed(why);
         let opened = match (&source.0, wrapped) {
-            (SourceKind::Local(place), WrappedKey::Local { id, sealed }) => {
-                let keys = local::keys(place, &self.environment).await.map_err(failed)?;
+            (SourceKind::Local(location), WrappedKey::Local { id, sealed }) => {
+                let keys = local::keys(location, &self.environment).await.map_err(failed)?;
                 let Some(key) = keys.iter().find(|key| key.id() == id) else { return Ok(None) };
                 key.open(volume, sealed)
             }

@@ -1,8 +1,8 @@
 //! Keys that wrap the keys of volumes.
 //!
-//! An encrypted volume has one key, from [`generate`]. The catalogue holds it only wrapped, and
-//! what unwraps it lies outside the cluster, at a [`KeySource`]. A [`Keyring`] goes to its sources
-//! at each use and keeps nothing, so that they may change while a node runs.
+//! An encrypted volume has one key, from [`generate`]. The catalogue stores it only in wrapped
+//! form, and the wrapping key is kept outside the cluster, in a [`KeySource`]. A [`Keyring`] reads
+//! its sources on every use and caches nothing, so they can change while a node runs.
 
 mod error;
 mod keyring;

@@ -15,17 +15,19 @@ use zeroize::Zeroizing;
 
 const MAKE: &str = "`head -c 32 /dev/urandom | base64` makes a key";
 
-/// Of 32 random bytes, fewer than this many differ less than once in 10¹⁸ times.
+/// The minimum number of distinct values in a key. 32 random bytes have fewer with a probability
+/// below 10⁻¹⁸.
 const DIFFERENT_MIN: usize = 12;
 
 pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);
 
-/// The keys at a place, at least one; the first wraps. The error is cause and remedy.
+/// Reads a source's keys. There is at least one, and the first is used for wrapping. An error gives
+/// the cause and the remedy.
 pub(crate) async fn keys(
-    place: &LocalSource,
+    location: &LocalSource,
     environment: &Environment,
 ) -> Result<Vec<WrappingKey>, String> {
-    let text = match place {
+    let text = match location {
         LocalSource::File(path) => secret_input::read(path).await.map_err(|error| {
             format!("{error}; it must be text that the node's user may read, and {MAKE}")
         })?,
@@ -51,7 +53,8 @@ pub fn single_key(text: &str) -> Result<Zeroizing<[u8; KEY_BYTES]>, String> {
 
 fn parse(text: &str) -> Result<Vec<WrappingKey>, String> {
     let mut keys = Vec::with_capacity(text.lines().count());
-    // One bad line refuses all: else a slip in a new first line would let the old key wrap on.
+    // Reject the whole text for one bad line. Otherwise a typo in a new first line would silently
+    // keep the old key in use.
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -78,7 +81,8 @@ pub(crate) fn decode(line: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     (BASE64_STANDARD.decode_slice(line, &mut *key) == Ok(KEY_BYTES)).then_some(key)
 }
 
-/// Notices what people make up: text, repetition, counting. It cannot prove that a key is random.
+/// Detects made-up keys, such as text, repetition and counting. It cannot prove that a key is
+/// random.
 fn is_weak(key: &[u8; KEY_BYTES]) -> bool {
     let steps: BTreeSet<u8> = key.windows(2).map(|pair| pair[1].wrapping_sub(pair[0])).collect();
     key.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace())
@@ -87,7 +91,7 @@ fn is_weak(key: &[u8; KEY_BYTES]) -> bool {
 }
 
 impl WrappingKey {
-    /// Tells keys apart, and nothing about them.
+    /// Returns an identifier that reveals nothing about the key.
     pub(crate) fn id(&self) -> u64 {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &*self.0), b"holdfast key id 1");
         tag.as_ref()[..8].iter().fold(0, |id, &byte| id << 8 | u64::from(byte))
@@ -107,7 +111,7 @@ impl WrappingKey {
         Ok(WrappedKey::Local { id: self.id(), sealed: &sealed }.to_string())
     }
 
-    /// `None` unless this key sealed it, for this volume.
+    /// Unwraps a key. Returns `None` unless this wrapping key sealed it for this volume.
     pub(crate) fn open(&self, volume: u128, sealed: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
         let mut bytes = Zeroizing::new(BASE64_STANDARD.decode(sealed).ok()?);
         let (nonce, body) = bytes.split_first_chunk_mut()?;

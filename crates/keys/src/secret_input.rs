@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Room for a system's whole bundle of authorities; more is a wrong path.
+/// The limit fits a system's entire CA bundle. A larger file indicates a wrong path.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// A file on a share that hangs must not hold up whoever asked.
+/// The read timeout, so that a hung network file system does not block the caller.
 const READ_TIME: Duration = Duration::from_secs(5);
 
 type Lookup = dyn Fn(&str) -> Option<String> + Send + Sync;

@@ -22,7 +22,7 @@ pub(crate) enum SourceKind {
     Vault(Transit),
 }
 
-/// A place whose keys this process gets to see.
+/// A source whose wrapping keys this process reads itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LocalSource {
     File(PathBuf),
@@ -36,11 +36,11 @@ impl KeySource {
 }
 
 impl FromStr for KeySource {
-    /// Never repeats the text, which may be a key that was given by mistake.
+    /// The error never quotes the input, which may be a key that was given by mistake.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let place = match text.split_once(':') {
+        let kind = match text.split_once(':') {
             Some((_, rest)) if rest.lines().any(|line| local::decode(line.trim()).is_some()) => {
                 return Err(
                     "the value looks like a key itself; specify the file or variable that holds it"
@@ -60,7 +60,7 @@ impl FromStr for KeySource {
                 );
             }
         };
-        Ok(KeySource(place))
+        Ok(KeySource(kind))
     }
 }
 

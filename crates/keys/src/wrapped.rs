@@ -8,7 +8,7 @@
 use crate::vault;
 use std::fmt;
 
-/// No wrapped key is longer.
+/// The maximum length of a wrapped key's text.
 pub const WRAPPED_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy)]
@@ -18,7 +18,7 @@ pub(crate) enum WrappedKey<'a> {
 }
 
 impl<'a> WrappedKey<'a> {
-    /// Takes only the one spelling that `Display` writes.
+    /// Parses a wrapped key. It accepts only the canonical form that `Display` writes.
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
         if text.len() > WRAPPED_BYTES_MAX {
             return None;
@@ -58,8 +58,8 @@ impl fmt::Display for WrappedKey<'_> {
     }
 }
 
-/// A name of the key that wrapped this one, fit to be shown: `key:1f0c…` for one from a file or
-/// variable, `vault:NAME:v3` for one in Vault, `unknown` for what is no wrapped key.
+/// Returns a displayable name of the wrapping key: `key:1f0c…` for a file or variable,
+/// `vault:NAME:v3` for Vault, and `unknown` if the text is not a wrapped key.
 #[must_use]
 pub fn wrapped_by(wrapped: &str) -> String {
     match WrappedKey::parse(wrapped) {

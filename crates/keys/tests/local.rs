@@ -1,4 +1,4 @@
-//! Sources, and keys from files and variables. Vault is tried in `tests/tests/secure/vault.rs`.
+//! Tests of source parsing and local keys. `tests/tests/secure/vault.rs` tests Vault.
 #![cfg(test)]
 
 use holdfast_keys::{KeyError, KeySource, Keyring, generate, wrapped_by};
@@ -10,7 +10,7 @@ const NEW: &str = "PiPoFgA5WUoziU9lZOGxNIu9egCI1CxKy3PurtWcAJ0=";
 const GOLDEN: &str = "hf1:key:2401d39b98e8921b:\
     AQEBAQEBAQEBAQEBkn8AQ7kciSW/sHZBFmP9Lm1YKcbZ3/cbG2/NtzxOX5fD7yzBPsDNXw6ReIiy5TBh";
 
-/// With `text` in the variable `KEYS`.
+/// Creates a keyring whose environment has `text` in the variable `KEYS`.
 fn keyring(sources: &[&str], text: &str) -> Keyring {
     let text = text.to_owned();
     let sources = sources.iter().map(|source| source.parse().unwrap()).collect();
@@ -75,7 +75,7 @@ async fn a_source_that_fails_stops_wrapping_and_not_unwrapping() {
 }
 
 #[tokio::test]
-async fn weak_keys_are_refused_and_not_repeated() {
+async fn weak_keys_are_refused_without_quoting_them() {
     let counting = hex::encode(Vec::from_iter(0..32));
     let text = "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5IHN0YXBsZSAxMjM=";
     for weak in ["hunter2", &OLD[4..], &"deadbeef".repeat(8), &"ä".repeat(32), &counting, text] {
@@ -101,7 +101,7 @@ fn sources_are_shown_as_written() {
 }
 
 #[test]
-fn what_is_no_source_is_refused_and_not_repeated() {
+fn invalid_sources_are_refused_without_quoting_them() {
     for text in [
         "hunter2",
         "file:",

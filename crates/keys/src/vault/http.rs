@@ -13,14 +13,15 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-/// From looking up the name to the last byte. Vault needs milliseconds, and a volume waits.
+/// The timeout for a whole request, including the name lookup. It is short, because Vault needs
+/// only milliseconds and a volume is waiting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An answer has a few hundred bytes.
+/// The limit on a response, which normally has a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 type HttpResponse = (StatusCode, Bytes);
 
-/// The error is cause and remedy.
+/// Posts `body` to the transit operation `verb`. An error gives the cause and the remedy.
 pub(super) async fn post(
     to: &Transit,
     environment: &Environment,
@@ -31,7 +32,7 @@ pub(super) async fn post(
     let mut request = Request::post(format!("/v1/{}", to.path(verb)))
         .header("host", &to.authority)
         .header("content-type", "application/json")
-        // Vault's agent and proxy may insist on it.
+        // Vault Agent and Vault Proxy may require this header.
         .header("x-vault-request", "true")
         .header("x-vault-token", token);
     if let Some(namespace) = environment.get("VAULT_NAMESPACE") {

@@ -1,8 +1,8 @@
 //! The transit engine of Vault and OpenBao, which encrypts with a key that it never gives out:
 //! <https://developer.hashicorp.com/vault/api-docs/secret/transit>.
 //!
-//! The volume's id is encrypted in front of its key. Sent as `associated_data`, it would be
-//! passed over by a server that does not know that field.
+//! The volume's id is prepended to its key before encryption. It is not sent as `associated_data`,
+//! because a server that does not know that field would silently ignore it.
 
 mod http;
 mod url;
@@ -18,7 +18,7 @@ use serde::Deserialize;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// So much of what the server says of a refusal goes into our error.
+/// The limit on how much of the server's error text is quoted.
 const WORDS_CHARS_MAX: usize = 200;
 
 #[derive(Default, Deserialize)]
@@ -34,7 +34,7 @@ struct VaultResponseData {
     text: String,
 }
 
-/// Errors are cause and remedy.
+/// All errors give the cause and the remedy.
 impl Transit {
     pub(crate) async fn wrap(
         &self,
@@ -50,7 +50,7 @@ impl Transit {
         })
     }
 
-    /// `None` if what comes out is not a key of this volume.
+    /// Unwraps a key. Returns `None` if the plaintext is not a key of this volume.
     pub(crate) async fn open(
         &self,
         environment: &Environment,
@@ -65,7 +65,7 @@ impl Transit {
         Ok(key.and_then(|key| key.try_into().ok()).map(Zeroizing::new))
     }
 
-    /// Sends one field, whose value needs no escapes, and returns the answer's one.
+    /// Posts one JSON field, whose value must need no escaping, and returns the resulting text.
     async fn call(
         &self,
         environment: &Environment,
@@ -80,7 +80,7 @@ impl Transit {
         if let (StatusCode::OK, Some(data)) = (status, answer.data) {
             return Ok(Zeroizing::new(data.text));
         }
-        // A server, or a proxy before it, may repeat what it was sent.
+        // Redact the secrets, because a server or proxy may echo the request.
         let words = answer.errors.unwrap_or_default().join(" ");
         let words = words.replace(token.trim(), "…").replace(value, "…");
         let words = words.split_whitespace().flat_map(|word| " ".chars().chain(word.chars()));
@@ -90,7 +90,7 @@ impl Transit {
 
     fn remedy(&self, status: StatusCode, verb: &str) -> String {
         match status.as_u16() {
-            // Not followed: the token would go wherever the answer says.
+            // Redirects are not followed, because they could send the token to any host.
             300..=399 => "name the active server, or let standbys forward requests".into(),
             400 => "the key must exist, must not be derived, and must still have the version that \
                  wrapped the volume's key"
@@ -105,7 +105,7 @@ impl Transit {
     }
 }
 
-/// The file comes first: an agent renews what it holds.
+/// Returns the Vault token. The file takes precedence, because an agent can renew it.
 async fn token(environment: &Environment) -> Result<Zeroizing<String>, String> {
     let token = match environment.get("VAULT_TOKEN_FILE") {
         Some(path) => Some(secret_input::read(Path::new(&*path)).await.map_err(|error| {

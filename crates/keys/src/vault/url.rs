@@ -8,20 +8,20 @@ use std::str::FromStr;
 /// The name is part of a wrapped key, whose length is limited.
 const NAME_BYTES_MAX: usize = 100;
 
-/// `https://HOST:PORT/v1/MOUNT/keys/NAME`, where Vault itself describes the key.
+/// The URL of a transit key in Vault's API: `https://HOST:PORT/v1/MOUNT/keys/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Transit {
     pub(super) tls: bool,
     /// Host and port as they were written.
     pub(super) authority: String,
-    /// Without the brackets of IPv6.
+    /// The host, without the brackets of an IPv6 address.
     pub(super) host: String,
     pub(super) port: u16,
     mount: String,
     name: String,
 }
 
-/// Whether a key, or a step on the path to its engine, may be called so.
+/// Returns whether `name` is a valid key name or segment of a mount path.
 pub(crate) fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first| first != '.')
