@@ -1,18 +1,17 @@
-//! A disk in memory: what it is asked to do is done at once, and a copy of what it holds
-//! costs little.
+//! An in-memory disk whose operations take effect on submission and whose contents are cheap to
+//! copy.
 
 use holdfast_io::{
     Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult, OpenMode,
 };
 use std::{collections::BTreeMap, io, os::fd::BorrowedFd, sync::Arc};
 
-/// What is read and written.
+/// The unit of reads and writes, in bytes.
 pub const BLOCK: usize = 4096;
-/// Bytes that files may take together: a hostile length gets no memory.
+/// The maximum total size of all files, so that a forged length cannot exhaust memory.
 const CAPACITY_BYTES: u64 = 256 << 20;
 
-/// What a disk holds: files by name. A block that is not there is zero; blocks are shared between
-/// copies until one is written.
+/// The files of a disk. Absent blocks read as zeroes, and clones share blocks by copy-on-write.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Image {
     files: Vec<File>,
@@ -32,7 +31,7 @@ impl Image {
         Self { files: vec![File { name: name.to_owned(), ..File::default() }] }
     }
 
-    /// The file of that name; an id stays what it is.
+    /// Looks up a file by name. A file's id never changes.
     #[must_use]
     pub fn file(&self, name: &str) -> Option<FileId> {
         let at = self.files.iter().position(|file| file.name == name)?;
@@ -44,7 +43,7 @@ impl Image {
         self.files[file.0 as usize].blocks.keys().copied()
     }
 
-    /// A block's bytes.
+    /// Reads a block, which is all zeroes if it was never written.
     #[must_use]
     pub fn block(&self, file: FileId, block: u64) -> [u8; BLOCK] {
         let found = self.files[file.0 as usize].blocks.get(&block);
@@ -66,22 +65,23 @@ impl Image {
     }
 }
 
-/// A disk with an image.
+/// A `Disk` that executes its operations on an `Image`.
 #[derive(Default)]
 pub struct MemDisk {
-    /// What it holds.
+    /// The current contents of the disk.
     pub image: Image,
     done: Vec<Completion>,
 }
 
 impl MemDisk {
-    /// A disk that holds this.
+    /// Creates an idle disk with the contents of `image`.
     #[must_use]
     pub fn new(image: Image) -> Self {
         Self { image, done: Vec::new() }
     }
 
-    /// Carries an operation out. Of a write, only the first `sectors` of 512 bytes.
+    /// Simulates a torn write by storing only its first `sectors` of 512 bytes. Other operations
+    /// are ignored.
     pub fn torn(&mut self, op: &Op, sectors: usize) {
         let Op::Write { file, offset, bufs, .. } = op else { return };
         let bytes: Vec<u8> = bufs.iter().flat_map(|buf| buf.iter().copied()).collect();
@@ -93,10 +93,10 @@ impl MemDisk {
         }
     }
 
-    /// Carries an operation out.
+    /// Executes an operation immediately.
     ///
     /// # Errors
-    /// As the system would: a place that cannot be, no room.
+    /// The range is misaligned or exceeds the largest file offset, or the disk is full.
     pub fn execute(&mut self, op: Op) -> Result<OpResult, DiskError> {
         match op {
             Op::Read { file, offset, mut buf } => {
@@ -135,7 +135,7 @@ impl MemDisk {
         }
     }
 
-    /// The end of a range, if it is one that a file could have.
+    /// Returns the end of a range, or an error if the range is misaligned or overflows.
     fn checked_range_end(
         &self,
         op: &'static str,

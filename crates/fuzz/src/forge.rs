@@ -1,11 +1,11 @@
-//! Making damaged things look intact: checksums put right by what the format pages say,
-//! not by the code that checks them.
+//! Recomputes the checksums of corrupted structures so that they pass validation. This module
+//! follows the format documentation and shares no code with the parsers under test.
 
 pub mod frames;
 pub mod log;
 pub mod store;
 
-/// CRC-32 of `bytes` with the four at `at` taken as zero.
+/// Computes the CRC-32 of `bytes`, treating the four bytes at offset `at` as zero.
 #[must_use]
 pub fn crc_without(bytes: &[u8], at: usize) -> u32 {
     let mut crc = crc32fast::Hasher::new();

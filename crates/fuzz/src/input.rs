@@ -1,20 +1,20 @@
-//! An input as a description: numbers and bytes, taken one after the other.
+//! Reads a fuzz input as a sequence of numbers and byte strings.
 
-/// What is left of an input. Where nothing is left, numbers are zero and bytes are none, so that
-/// every input describes something and its front part describes the front part of it.
+/// A cursor over a fuzz input. Past the end it yields zeroes and empty slices, so every input
+/// describes a test case, and a prefix of the input describes a prefix of that case.
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Input<'a> {
-    /// All of an input.
+    /// Starts reading at the first byte.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Whether nothing is left.
+    /// Whether all bytes have been consumed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
@@ -27,7 +27,7 @@ impl<'a> Input<'a> {
         taken
     }
 
-    /// All that is left.
+    /// Consumes all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         self.bytes(usize::MAX)
     }
@@ -64,7 +64,7 @@ impl<'a> Input<'a> {
     /// One of `choices`, by the next byte.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `choices` is empty.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_input_that_is_used_up_goes_on_with_zeroes() {
+    fn an_exhausted_input_yields_zeroes() {
         let mut input = Input::new(&[1, 2, 0, 3, 4, 5]);
         assert_eq!((input.u8(), input.u16(), input.bytes(2)), (1, 2, &[3, 4][..]));
         assert!(!input.is_empty());

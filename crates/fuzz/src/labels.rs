@@ -1,14 +1,15 @@
-//! What runs came to, by name: the coverage that any compiler can measure.
+//! Names the outcomes of fuzz runs, as a measure of coverage that needs no compiler
+//! instrumentation.
 
 use std::{
     collections::BTreeSet,
     fmt::{self, Write as _},
 };
 
-/// Bytes of a label at most: a label names an outcome, it does not describe the input.
+/// The maximum length of a label, which should name an outcome and not quote the input.
 const LABEL_BYTES_MAX: usize = 120;
 
-/// The outcomes seen.
+/// The set of outcomes that runs have reached.
 #[derive(Debug, Default)]
 pub struct Labels {
     seen: Option<BTreeSet<String>>,
@@ -16,22 +17,23 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Collects them.
+    /// Creates a set that records labels.
     #[must_use]
     pub fn collecting() -> Self {
         Self { seen: Some(BTreeSet::new()), line: String::new() }
     }
 
-    /// Does not: for a fuzzer, which has better means.
+    /// Creates a set that discards labels, for libFuzzer, which measures coverage itself.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Notes an outcome. Digits become `#`, so that a message can be a label.
+    /// Records an outcome. Each run of digits becomes `#`, so that messages that differ only in
+    /// numbers give the same label.
     ///
     /// # Panics
-    /// If it is too long for a name.
+    /// If the label is longer than `LABEL_BYTES_MAX`.
     pub fn see(&mut self, label: fmt::Arguments<'_>) {
         let Self { seen: Some(seen), line } = self else { return };
         allocation_counter::opt_out(|| {
@@ -51,7 +53,7 @@ impl Labels {
         });
     }
 
-    /// All of them, in order.
+    /// Returns the recorded labels in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         self.seen.iter().flatten().map(String::as_str)
     }

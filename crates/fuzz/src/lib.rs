@@ -1,15 +1,15 @@
-//! What hostile bytes are thrown at, as plain functions.
+//! Fuzz targets as plain functions.
 //!
-//! A [`Target`] takes any bytes and drives shipping code with them: it must not panic,
-//! must not take more memory than the target declares, and has to keep the properties that
-//! the target checks. Two drivers call them: libFuzzer (`fuzz/`, a workspace of its own,
-//! which needs `cargo fuzz`), which looks for new inputs, and this crate's tests, which replay the
-//! corpora that it found (`fuzz/corpus/`, `fuzz/regressions/`) with any compiler.
+//! A [`Target`] drives production code with arbitrary bytes. The code must not panic, exceed the
+//! target's memory limit, or violate a property that the target checks. There are two drivers.
+//! libFuzzer (`fuzz/`, a separate workspace that needs `cargo fuzz`) searches for new inputs. This
+//! crate's tests replay the inputs that it found (`fuzz/corpus/`, `fuzz/regressions/`) with any
+//! compiler.
 //!
-//! Bytes alone would die at the first checksum, so most targets take them as a description
-//! (see [`Input`]) of something intact and of what to damage in it, with the checksums
-//! put right afterwards ([`forge`]). What a run came to is told by [`Labels`];
-//! those that a corpus must reach stand in `fuzz/labels/`.
+//! Random bytes would fail the first checksum, so most targets read their [`Input`] as a
+//! description of a valid structure and of how to corrupt it, and then recompute the checksums
+//! ([`forge`]). A run reports its outcomes as [`Labels`], and `fuzz/labels/` lists the outcomes
+//! that each corpus must reach.
 
 pub mod disk;
 pub mod forge;

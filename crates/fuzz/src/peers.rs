@@ -17,7 +17,7 @@ pub(crate) const NODE: NodeId = NodeId::from_u128(1);
 
 /// The only node of a secure cluster.
 pub(crate) static MEMBER: LazyLock<TlsPeer> = LazyLock::new(TlsPeer::new);
-/// That of another.
+/// The only node of a different cluster.
 pub(crate) static STRANGER: LazyLock<TlsPeer> = LazyLock::new(TlsPeer::new);
 
 pub(crate) struct TlsPeer {
@@ -36,7 +36,7 @@ impl TlsPeer {
     }
 }
 
-/// For what no input may make fail.
+/// Unwraps a result that must be `Ok` for every fuzz input.
 #[track_caller]
 pub(crate) fn sure<T>(result: Result<T, impl Debug>) -> T {
     match result {
@@ -52,9 +52,10 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     RUNTIME.with(|runtime| runtime.block_on(work))
 }
 
-/// Within [`block_on`].
+/// Creates a connected pair of streams. This must be called within [`block_on`].
 pub(crate) fn connection() -> (Stream, Stream) {
-    // Under libFuzzer's `main` nobody ignores it. The handler outlasts what is returned.
+    // Unlike Rust's `main`, libFuzzer's does not ignore SIGPIPE. The handler stays installed after
+    // the listener is dropped.
     drop(sure(signal(SignalKind::pipe())));
     let (near, far) = sure(UnixStream::pair());
     (sure(Stream::unix(near)), sure(Stream::unix(far)))

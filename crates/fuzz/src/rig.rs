@@ -1,4 +1,4 @@
-//! A replica disk store on a disk in memory, with calls that wait for their answers.
+//! Runs a disk store on an in-memory disk, behind synchronous calls.
 
 use crate::{
     disk::{BLOCK, Image, MemDisk},
@@ -15,7 +15,8 @@ use holdfast_types::{
 };
 use holdfast_wire::{Append, Fence, Promise, Record, RecordOp, Refusal, StreamSession};
 
-/// Turns after which a disk store that is still busy hangs: each disk operation takes one.
+/// A disk store that is still busy after this many turns is considered hung. Each disk operation
+/// takes one turn.
 const TURNS_MAX: usize = 20_000;
 
 /// The history of every volume.
@@ -23,7 +24,7 @@ pub(crate) fn history() -> HistoryId {
     HistoryId::from_u128(0x77)
 }
 
-/// How a disk is run: small, so that little is a lot.
+/// The limits are small, so that a small workload reaches them.
 fn options() -> DiskStoreOptions {
     DiskStoreOptions {
         unapplied_bytes_max: 1 << 20,
@@ -44,7 +45,7 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Lays a disk out and opens it.
+    /// Formats a new disk and opens it.
     pub(crate) fn format() -> Self {
         let mut disk = MemDisk::new(Image::default());
         let format =
@@ -58,7 +59,6 @@ impl Rig {
         }
     }
 
-    /// Opens a disk.
     pub(crate) fn open(mut disk: MemDisk) -> Result<(Self, RecoveryReport), DiskStoreError> {
         match DiskStore::open(&mut disk, shared_pool(), options()) {
             Ok((disk_store, report)) => {
@@ -75,7 +75,7 @@ impl Rig {
         Tag(self.next_tag)
     }
 
-    /// One turn: what has ended, then what can start.
+    /// Delivers completions to the disk store, submits its new operations and collects its events.
     pub(crate) fn turn(&mut self) {
         let mut done = Vec::new();
         self.disk.poll(&mut done);
@@ -87,7 +87,7 @@ impl Rig {
         self.disk_store.drain_events(&mut self.events);
     }
 
-    /// Turns until nothing is in flight.
+    /// Runs turns until no disk operation is in flight.
     pub(crate) fn settle(&mut self) {
         for _ in 0..TURNS_MAX {
             self.turn();
@@ -98,7 +98,8 @@ impl Rig {
         panic!("never quiet");
     }
 
-    /// The first event that fits, taken out; turns until there is one, or nothing goes on.
+    /// Runs turns until `pick` accepts an event, and removes that event. Returns `None` if the disk
+    /// store becomes idle first.
     pub(crate) fn wait<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> Option<T> {
         for _ in 0..TURNS_MAX {
             if let Some(at) = self.events.iter().position(|event| pick(event).is_some()) {
@@ -112,7 +113,7 @@ impl Rig {
         panic!("never quiet")
     }
 
-    /// Applies and checkpoints what is committed; whether that came to an end.
+    /// Applies and checkpoints all committed records. Returns whether the drain completed.
     pub(crate) fn drain(&mut self) -> bool {
         self.disk_store.drain();
         self.settle();
@@ -144,7 +145,7 @@ impl Rig {
         })
     }
 
-    /// The bytes of a range, each block's first, if each block is filled with one.
+    /// Reads a range and returns each block's fill byte. Panics if a block is not uniformly filled.
     pub(crate) fn read(
         &mut self,
         volume: VolumeId,
@@ -170,7 +171,7 @@ impl Rig {
         })
     }
 
-    /// Sends records under epoch 1 behind `prev`, all before them committed.
+    /// Appends records in epoch 1 after the LSN `prev`, which also becomes the commit LSN.
     pub(crate) fn append(&mut self, volume: VolumeId, prev: u64, ops: Vec<RecordOp>) {
         let epoch = Epoch::new(1);
         let records = (prev + 1..)

@@ -3,28 +3,28 @@
 use crate::Labels;
 use holdfast_io::BufPool;
 
-/// Bytes of an input at most; longer ones are cut. `fuzz/run` gives libFuzzer the same limit.
+/// Longer inputs are truncated to this length. `fuzz/run` gives libFuzzer the same limit.
 pub const INPUT_BYTES_MAX: usize = 64 << 10;
 
-/// Something to throw bytes at.
+/// A fuzz target with its memory limit and seed inputs.
 pub struct Target {
-    /// Its name: of its module, of its binary in `fuzz/`, of its corpus.
+    /// The name of the target's binary and corpus in `fuzz/`.
     pub name: &'static str,
     /// What is fuzzed.
     pub about: &'static str,
-    /// Takes an input, says what became of it, and panics when something is wrong.
+    /// Runs one input, records its outcomes, and panics if a property is violated.
     pub run: fn(&[u8], &mut Labels),
-    /// Heap that a run may hold at any moment, in bytes. What a target builds once, for all inputs,
-    /// does not count.
+    /// The limit on a run's peak heap usage. Fixtures that are built once for all inputs do not
+    /// count.
     pub heap_bytes_max: u64,
-    /// Inputs to begin with: a valid one of each kind.
+    /// Returns the initial corpus, which has a valid input of each kind.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// What a run took.
+/// The resources that a run used.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunCost {
-    /// Heap held at most, in bytes.
+    /// The peak heap usage.
     pub heap_bytes: u64,
 }
 
@@ -49,11 +49,11 @@ impl Target {
     }
 }
 
-/// Bytes of [`shared_pool`].
+/// The capacity of [`shared_pool`].
 const POOL_BYTES: usize = 4 << 20;
 
-/// Buffers that all runs of a thread share, so that a run need not have the heap clear them. What
-/// does not fit any more comes from the heap, and counts.
+/// Returns the buffer pool that all runs on this thread share, which saves each run from allocating
+/// zeroed memory. Buffers beyond its capacity come from the heap and count towards the run's limit.
 pub(crate) fn shared_pool() -> BufPool {
     thread_local! {
         static POOL: BufPool = uncounted(|| BufPool::new(POOL_BYTES));
@@ -61,7 +61,8 @@ pub(crate) fn shared_pool() -> BufPool {
     POOL.with(BufPool::clone)
 }
 
-/// What `build` makes, not counted as taken by the run at hand: for what is made once, for all inputs.
+/// Calls `build` without charging its allocations to the current run. This is for fixtures that all
+/// inputs share.
 pub(crate) fn uncounted<T>(build: impl FnOnce() -> T) -> T {
     let mut built = None;
     allocation_counter::opt_out(|| built = Some(build()));
@@ -88,14 +89,14 @@ mod tests {
     };
 
     #[test]
-    fn what_a_run_holds_is_measured() {
+    fn peak_heap_usage_is_measured() {
         let taken = GREEDY.check(&[100], &mut Labels::none());
         assert_eq!(taken.heap_bytes, 100 << 10);
     }
 
     #[test]
     #[should_panic(expected = "103424 bytes of heap for an input of 1; the bound is 102400")]
-    fn a_run_that_takes_more_than_declared_fails() {
+    fn a_run_that_exceeds_its_heap_limit_fails() {
         GREEDY.check(&[101], &mut Labels::none());
     }
 }

@@ -31,10 +31,10 @@ pub static TARGETS: [Target; 12] = [
     backup::TARGET,
 ];
 
-/// The target of this name.
+/// Looks up a target.
 ///
 /// # Panics
-/// If there is none.
+/// If no target has this name.
 #[must_use]
 pub fn by_name(name: &str) -> &'static Target {
     let target = TARGETS.iter().find(|target| target.name == name);

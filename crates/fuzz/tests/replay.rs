@@ -1,7 +1,7 @@
-//! Runs every input that fuzzing kept, and measures what they reach.
+//! Replays every stored fuzz input, and checks which outcomes the inputs reach.
 //!
-//! The corpora must go on reaching the outcomes in `fuzz/labels/`; with `HOLDFAST_FUZZ_LABELS=write`
-//! the list is written anew, to be looked at and committed.
+//! Each corpus must reach all outcomes listed in `fuzz/labels/`. With `HOLDFAST_FUZZ_LABELS=write`,
+//! the test rewrites those lists, which should then be reviewed and committed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
@@ -25,14 +25,14 @@ fn fuzz() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
 }
 
-/// Files of a directory of inputs, by name; none where there is no directory.
+/// Reads the files of a directory, sorted by path. A missing directory counts as empty.
 fn inputs(directory: &Path) -> Vec<(String, Vec<u8>)> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let paths: BTreeSet<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.iter().map(|path| (path.display().to_string(), fs::read(path).unwrap())).collect()
 }
 
-/// Says which input it was.
+/// Prints the name of the current input if the test panics.
 struct Named<'a>(&'a str);
 
 impl Drop for Named<'_> {

@@ -6,7 +6,7 @@ use std::{collections::HashMap, sync::OnceLock};
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 16;
 
-/// A frame's header, its checksum right.
+/// Builds a frame header with a valid checksum.
 #[must_use]
 pub fn header(kind: u8, body: &[u8], payload_bytes: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
@@ -28,8 +28,8 @@ pub fn fill_crc(fill: u8) -> u32 {
     fill_crcs().0[usize::from(fill)]
 }
 
-/// Finds the checksums of filled blocks in a body, so that a payload can be made that matches
-/// it: the fills, in order, at most `max`.
+/// Scans a frame body for checksums of blocks that repeat one byte, so that the caller can build a
+/// matching payload. Returns up to `max` of those fill bytes, in order.
 pub fn announced_fills(body: &[u8], max: usize) -> Vec<u8> {
     let by_crc = &fill_crcs().1;
     let mut fills = Vec::new();

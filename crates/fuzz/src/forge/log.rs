@@ -12,15 +12,15 @@ const PREVIOUS_AT: usize = 64;
 const HEADER_BYTES_AT: usize = 68;
 const PAYLOAD_BLOCKS_AT: usize = 72;
 const KIND_AT: usize = 80;
-/// Kind of the frame behind which the next segment begins.
+/// The kind of frame that ends a segment.
 const SEAL: u32 = 2;
-/// Frames that are followed at most.
+/// The maximum number of frames that `rechain` follows.
 const FRAMES_MAX: usize = 256;
-/// Bytes of header blocks at most.
+/// The maximum size of a frame's header blocks.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// Seals whatever header blocks start at `block` of the ring: the checksum for the stream and the
-/// life that stand in them. `false` if nothing there is like a frame.
+/// Recomputes the checksum of the frame header at `block` of the ring, using the stream id and
+/// segment life stored in that header. Returns `false` if no plausible header starts there.
 pub fn reseal(image: &mut Image, ring: &Ring, block: u64) -> bool {
     let first_block = ring.base / BLOCK as u64;
     let blocks = ring.config.ring_bytes() / BLOCK as u64;
@@ -55,9 +55,8 @@ pub fn reseal(image: &mut Image, ring: &Ring, block: u64) -> bool {
     true
 }
 
-/// Seals the frames of the chain that starts at `position` one after the other, each with its
-/// predecessor's checksum: a log that was changed looks as if it had been written so. The blocks
-/// at which frames start.
+/// Reseals each frame from `position` onwards and links it to its predecessor's new checksum, so
+/// that a modified log passes validation. Returns the first block of each frame.
 pub fn rechain(image: &mut Image, ring: &Ring, position: u64, chain: u32) -> Vec<u64> {
     let (mut position, mut chain) = (position, chain);
     let mut frames = Vec::new();

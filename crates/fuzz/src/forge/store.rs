@@ -1,5 +1,5 @@
-//! Superblocks and metadata pages (`docs/format/store.md`): finds them, and puts their
-//! checksums right from the leaves up to the superblock.
+//! Finds superblocks and metadata pages (`docs/format/store.md`), and recomputes their checksums
+//! from the leaves up to the superblock.
 
 use super::crc_without;
 use crate::disk::{BLOCK, Image};
@@ -10,7 +10,8 @@ const DATA_BASE_AT: usize = 56;
 const CATALOGUE_AT: usize = 104;
 const STATES_AT: usize = 128;
 const FROZEN_PAGES_AT: usize = 192;
-/// The log's start: position, mark, incarnation, chain.
+/// The offset in the superblock of the log's recovery start: position, durable mark, incarnation
+/// and chain checksum.
 pub const WAL_START_AT: usize = 160;
 const PAGE_CRC_AT: usize = 40;
 const BODY_AT: usize = 48;
@@ -18,12 +19,12 @@ const MAP_ROOT_AT: usize = 120;
 const MAP_HEIGHT_AT: usize = 116;
 const CHILD_BYTES: usize = 20;
 const FANOUT: usize = 200;
-/// Levels that are followed: more than any tree has.
+/// The maximum tree height to follow. No valid tree is this tall.
 const HEIGHT_MAX: u32 = 8;
-/// Pages that are looked at: a page that names itself would never end.
+/// The maximum number of pages to visit, because forged references may form a cycle.
 const PAGES_MAX: usize = 256;
 
-/// Where the two areas with metadata are.
+/// The two files that contain metadata.
 #[derive(Clone, Copy)]
 pub struct Files {
     /// The two superblocks.
@@ -37,7 +38,7 @@ struct Walk<'a> {
     image: &'a mut Image,
     data: FileId,
     base: u64,
-    /// Pages in the order in which they were first met.
+    /// The visited pages, in the order of their first visit.
     met: Vec<u64>,
     seal: bool,
 }
@@ -49,7 +50,8 @@ pub fn pages(image: &Image, files: Files, copy: u64) -> Vec<u64> {
     walk(&mut image, files, copy, false)
 }
 
-/// Puts the checksums of everything that copy `copy` reaches right, its own last.
+/// Recomputes the checksums of all pages reachable from superblock `copy`, and then that of the
+/// superblock itself.
 pub fn reseal(image: &mut Image, files: Files, copy: u64) {
     walk(image, files, copy, true);
 }
@@ -76,20 +78,21 @@ fn walk(image: &mut Image, files: Files, copy: u64, seal: bool) -> Vec<u64> {
 /// What the leaves of a tree hold.
 #[derive(Clone, Copy)]
 enum Leaf {
-    /// A map's root.
+    /// Each leaf refers to the root of a block map.
     Volume,
-    /// No reference.
+    /// The leaves refer to no other page.
     Plain,
 }
 
 impl Walk<'_> {
-    /// Follows the reference at `at` of `page`, to a page of that level, and puts its checksum there.
+    /// Follows the reference at offset `at` of `page` to a child at `level`. When sealing, it also
+    /// stores the child's new checksum in the reference.
     fn child(&mut self, page: &mut [u8; BLOCK], at: usize, level: u32, leaf: Leaf) {
-        let (place, generation) = (number::<8>(page, at), number::<8>(page, at + 8));
+        let (page_no, generation) = (number::<8>(page, at), number::<8>(page, at + 8));
         if generation == 0 || level > HEIGHT_MAX || self.met.len() >= PAGES_MAX {
             return;
         }
-        let Some(block) = self.base.checked_add(place).filter(|block| *block < 1 << 20) else {
+        let Some(block) = self.base.checked_add(page_no).filter(|block| *block < 1 << 20) else {
             return;
         };
         let first_visit = !self.met.contains(&block);

@@ -1,8 +1,8 @@
-//! The management API: bytes of a connection, through HTTP and the real router, to a
-//! daemon that keeps a catalogue.
+//! Fuzzes the management API. The bytes of a connection pass through the HTTP server and the
+//! production router to a fake daemon that keeps a catalogue.
 //!
-//! Checked: a whole request is answered, in the API's form, with a status that the API knows; what was
-//! taken apart says the same when it is written down again.
+//! A complete request must get a well-formed response with a known status code, and every parsed
+//! request body must survive a serialisation round trip.
 
 mod daemon;
 
@@ -25,7 +25,7 @@ pub(super) const TARGET: Target = Target {
     seeds,
 };
 
-/// The input's bytes are the connection's.
+/// In this mode, the rest of the input is sent to the connection unchanged.
 const RAW: u8 = 1;
 const METHODS: [&str; 7] = ["GET", "POST", "DELETE", "PUT", "HEAD", "OPTIONS", "PATCH"];
 const PATHS: [&str; 17] = [
@@ -48,7 +48,7 @@ const PATHS: [&str; 17] = [
     "/v1/{}",
 ];
 const QUERIES: [&str; 5] = ["", "?", "?force=true", "?force=false", "?{}"];
-/// What the API, and HTTP below it, answers with.
+/// The status codes that the API or the HTTP server may return, with their labels.
 const STATUSES: [(&str, &str); 14] = [
     ("100", "go on"),
     ("200", "done"),
@@ -65,11 +65,11 @@ const STATUSES: [(&str, &str); 14] = [
     ("503", "unavailable"),
     ("504", "timeout"),
 ];
-/// Bytes of a name in a path at most, before they are escaped.
+/// The limit on the length of a name in a path, before percent-encoding.
 const NAME_MAX: usize = 80;
-/// Requests on one connection at most.
+/// The maximum number of requests on one connection.
 const REQUESTS_MAX: usize = 8;
-/// Turns of the runtime in which a connection's requests are answered: each takes a few.
+/// How often the client yields to the server before it closes. Each request needs a few turns.
 const TURNS: usize = 500;
 /// Bytes that the connection holds in each direction.
 const PIPE_BYTES: usize = 64 << 10;
@@ -84,7 +84,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     let answers = RUNTIME.with(|runtime| runtime.block_on(exchange(daemon.clone(), &stream)));
     let statuses = judge(&answers, labels);
     if let Some(requests) = requests {
-        // A connection is closed behind a request whose body was not wanted.
+        // The server closes the connection after a request whose body it did not read.
         assert!((1..=requests).contains(&statuses), "{statuses} answers to {requests} requests");
     }
     daemon.labels(labels);
@@ -99,7 +99,7 @@ thread_local! {
     });
 }
 
-/// Requests that are whole, and how many they are.
+/// Builds complete HTTP requests from the input, and returns their bytes and their number.
 fn described(input: &mut Input<'_>) -> (Vec<u8>, Option<usize>) {
     let (mut stream, mut count) = (Vec::new(), 0);
     while count < REQUESTS_MAX && (count == 0 || !input.is_empty()) {
@@ -119,7 +119,7 @@ fn described(input: &mut Input<'_>) -> (Vec<u8>, Option<usize>) {
             &if query.contains("{}") { query.replace("{}", &text()) } else { query.to_owned() };
         let len = usize::from(input.u16());
         let body = input.bytes(len);
-        // The last one says so: then the connection ends by itself.
+        // The last request asks the server to close the connection.
         let close = if input.is_empty() || count == REQUESTS_MAX { "close" } else { "keep-alive" };
         stream.extend_from_slice(
             format!(
@@ -134,7 +134,7 @@ fn described(input: &mut Input<'_>) -> (Vec<u8>, Option<usize>) {
     (stream, Some(count))
 }
 
-/// As it may stand in a path: letters, digits and dashes as they are, the rest in hex.
+/// Percent-encodes `bytes` for use in a path or query.
 fn escaped(bytes: &[u8]) -> String {
     let mut out = String::new();
     for byte in bytes {
@@ -148,7 +148,7 @@ fn escaped(bytes: &[u8]) -> String {
     out
 }
 
-/// Serves one connection, until the client has said all and heard all.
+/// Sends `stream` on one connection, and returns everything that the server sends back.
 async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     let (mut client, server) = duplex(PIPE_BYTES);
     let serve = async {
@@ -166,9 +166,9 @@ async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
         let (mut from, mut to) = tokio::io::split(&mut client);
         let mut answers = Vec::new();
         let send = async {
-            // It may be refused before it was all sent.
+            // The server may close the connection before it has read everything.
             let _ = to.write_all(stream).await;
-            // A connection whose client has said its last is closed unanswered.
+            // The server does not answer on a half-closed connection, so the shutdown is delayed.
             for _ in 0..TURNS {
                 yield_now().await;
             }
@@ -187,15 +187,15 @@ async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Looks at the answers, and counts them. An answer to HEAD has no body although it says how long it is, so
-/// answers are found by their first line.
+/// Validates and counts the responses. They are delimited by their status lines, because a response
+/// to HEAD has a content length but no body.
 fn judge(answers: &[u8], labels: &mut Labels) -> usize {
     const FIRST: &[u8] = b"HTTP/1.";
     const STATUS_AT: usize = "HTTP/1.1 ".len();
     let starts: Vec<usize> = answers
         .windows(FIRST.len())
         .enumerate()
-        // Not within a text of an answer's body.
+        // Skip matches inside a string in a response body.
         .filter(|(at, window)| {
             *window == FIRST && (*at == 0 || b"}]\nl".contains(&answers[at - 1]))
         })
@@ -225,7 +225,7 @@ fn judge(answers: &[u8], labels: &mut Labels) -> usize {
     starts.len()
 }
 
-/// Every method on every path, and bodies that are right, nearly right and wrong.
+/// Covers the common methods on every path, with valid, almost valid and invalid bodies.
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     let mut add = |method: u8, path: u8, query: u8, name: &str, body: &str| {

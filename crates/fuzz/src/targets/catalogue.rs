@@ -1,8 +1,10 @@
-//! The metadata group's state: commands, snapshots, messages between its members.
+//! Fuzzes the metadata group's commands, Raft snapshots and messages. The target checks that:
 //!
-//! Checked: two nodes with the same log say and hold the same; a refused command changes nothing; an
-//! epoch is given out once and a replica set changes by one member at most; a snapshot comes back as it
-//! was, and what a hostile one holds can be worked with; messages come back as they were.
+//! - two nodes that apply the same log return the same results and reach the same state;
+//! - a rejected command changes nothing;
+//! - each epoch is granted once, and a replica set changes by at most one member at a time;
+//! - snapshots and messages survive an encoding round trip;
+//! - commands do not panic on the state loaded from a forged snapshot.
 
 use crate::{Input, Labels, Target};
 use holdfast_meta::{
@@ -19,18 +21,19 @@ pub(super) const TARGET: Target = Target {
     name: "catalogue",
     about: "the metadata group: commands, snapshots, messages between its members",
     run,
-    // What 64 KiB decode to, four of them at a time: two machines, the snapshot and its copy.
+    // This covers four decoded copies of a 64 KiB input: two state machines, the snapshot and its
+    // copy.
     heap_bytes_max: 8 << 20,
     seeds,
 };
 
-/// How the rest of an input is taken.
+/// The first byte of an input selects how the rest is interpreted.
 mod mode {
-    /// Commands out of few ids, so that they meet.
+    /// Commands over a small set of ids, so that they often affect the same objects.
     pub(super) const COMMANDS: u8 = 0;
-    /// A snapshot's body, its header put right.
+    /// A snapshot body, to which the target adds a valid header.
     pub(super) const SNAPSHOT: u8 = 1;
-    /// A snapshot.
+    /// A snapshot including its header.
     pub(super) const RAW: u8 = 2;
     /// A request between members.
     pub(super) const REQUEST: u8 = 3;
@@ -41,15 +44,16 @@ mod mode {
     pub(super) const COUNT: u8 = 6;
 }
 
-/// Commands of an input at most.
+/// The maximum number of commands in one input.
 const COMMANDS_MAX: usize = 400;
 /// Bytes before the body of a snapshot.
 const HEADER_BYTES: usize = 20;
 /// A body is read as each of these: the first and the last positional format, and the tagged one.
 const BODY_VERSIONS: [u32; 3] = [2, 11, 12];
-/// Of an entry behind a snapshot.
+/// The log index of the first entry that is applied after loading a snapshot.
 const INDEX: u64 = 1 << 40;
-/// Entries between a proposal and its repetition, at most: more than answers are kept for.
+/// The limit on log entries between a proposal and its retry. It exceeds the window in which the
+/// state machine keeps results for deduplication.
 const LATE_MAX: u64 = 1100;
 
 fn run(input: &[u8], labels: &mut Labels) {
@@ -86,7 +90,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     }
 }
 
-/// The message behind the version that is understood.
+/// Prefixes a message body with the supported version.
 fn versioned(body: &[u8]) -> Vec<u8> {
     let mut message = vec![1];
     message.extend_from_slice(body);
@@ -119,7 +123,7 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
         let back = FuzzStateMachine::load(&again);
         assert!(back.is_ok_and(|back| back.catalogue() == machine.catalogue()), "nothing is lost");
     }
-    // What it holds is worked with: every command, with the ids that it knows.
+    // Exercise the loaded state with each basic kind of command, using ids from the snapshot.
     let known = KnownIds::of(machine.catalogue());
     let mut machine = machine;
     for kind in 0..KINDS {
@@ -163,7 +167,7 @@ impl KnownIds {
         }
     }
 
-    /// Those of a catalogue, and one that it does not know.
+    /// Returns up to four ids of each kind from `catalogue`, followed by the default ids.
     fn of(catalogue: &Catalogue) -> Self {
         let mut known = Self::few();
         let front = |known: usize| known.min(4);
@@ -180,9 +184,10 @@ impl KnownIds {
     }
 }
 
-/// Kinds of commands that are made.
+/// The number of basic command kinds.
 const KINDS: u8 = 14;
-/// From this first byte on they are those that came later: so inputs that were kept mean what they did.
+/// Kind bytes from this value upwards select `repair_command`. The separate range preserves the
+/// meaning of existing corpus inputs.
 const LATER: u8 = 240;
 
 fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
@@ -270,7 +275,7 @@ fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
     }
 }
 
-/// What keeps volumes whole.
+/// Generates a command for repair, replica placement or attachment changes.
 fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &KnownIds) -> Command {
     let generation = Generation::new(input.u8().into());
     let replica = input.pick(&known.replicas);
@@ -286,12 +291,12 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
             Command::MaintenanceAttach { volume, epoch: Epoch::new(generation.get()), node }
         }
         3 => {
-            let duties =
+            let states =
                 [SchedulingState::Full, SchedulingState::Cordoned, SchedulingState::Draining];
-            let duty = duties[usize::from(input.u8()) % duties.len()];
-            Command::SetSchedulingState { node: input.pick(&known.nodes), state: duty }
+            let scheduling_state = states[usize::from(input.u8()) % states.len()];
+            Command::SetSchedulingState { node: input.pick(&known.nodes), state: scheduling_state }
         }
-        // Numbers of replicas that nobody wants stand for what came later still.
+        // Implausible replica counts select further commands.
         _ => match (input.u8(), input.u8()) {
             (u8::MAX, epoch) => Command::RecoverVolume {
                 volume,
@@ -351,8 +356,8 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
     }
 }
 
-/// A log of proposals, some of them repeated, on two nodes; the second starts over from a
-/// snapshot now and then.
+/// Applies a log of proposals, including retries, to two state machines. The second one is
+/// occasionally reloaded from its snapshot.
 fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Labels) {
     let known = KnownIds::few();
     let mut second = first.clone();
@@ -379,7 +384,7 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
         match &said {
             ProposalResult::Done(result) => {
                 see(&command, result, labels);
-                // The answer of a repetition is old.
+                // A successful retry returns the cached result of an earlier change.
                 if repeated.is_none() || result.is_err() {
                     judge(&before, &command, result, first.catalogue());
                 }
@@ -401,7 +406,7 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
     }
 }
 
-/// What one command may change.
+/// Asserts that one command made only legal changes to the catalogue.
 fn judge(
     before: &Catalogue,
     command: &Command,
@@ -418,7 +423,8 @@ fn judge(
         let recovered = old.history != new.history;
         let asked = matches!(command, Command::RecoverVolume { volume, .. } if *volume == new.id);
         assert!(asked || !recovered, "a history begins by a command of its own");
-        // An engine that counts on a replica where it was is over.
+        // Moving a member to another node advances the epoch, which fences the engine that expects
+        // it on the old node.
         let moved = |copy: &ReplicaMember| {
             new.set.all().any(|now| now.replica == copy.replica && now.node != copy.node)
         };
@@ -447,7 +453,7 @@ fn are_apart(volume: &Volume) -> bool {
     volume.phase != holdfast_meta::LifecyclePhase::Active || nodes.len() == volume.set.all().count()
 }
 
-/// Any majority of the old members meets any of the new ones.
+/// Asserts that at most one member changed, so that every old majority intersects every new one.
 fn one_member(old: &Volume, new: &Volume) {
     if old.phase != holdfast_meta::LifecyclePhase::Active || new.phase != old.phase {
         return;
@@ -475,7 +481,7 @@ fn see(command: &Command, result: &Result<CommandOutcome, Rejected>, labels: &mu
     }
 }
 
-/// A life of a cluster, its snapshot, and the beginnings of messages.
+/// Covers a cluster's life cycle, snapshots, stored commands and messages.
 fn seeds() -> Vec<Vec<u8>> {
     let mut life = vec![mode::COMMANDS];
     let mut step = |bytes: &[u8]| {
@@ -501,7 +507,8 @@ fn seeds() -> Vec<Vec<u8>> {
     step(&[11, 0, 1, 0]);
     step(&[12, 0, 1, 1, 3, 0]);
     step(&[12, 0, 1, 2, 7, 0]);
-    // A replica comes and goes; its volume is tended; a node is drained.
+    // Add and drop a replica, attach a volume for maintenance, and change a node's scheduling
+    // state.
     for generation in 2..5 {
         step(&[240, 0, generation, 7, 3, 0]);
         step(&[241, 0, generation, 7]);
@@ -513,7 +520,7 @@ fn seeds() -> Vec<Vec<u8>> {
     step(&[243, 0, 0, 0, 2, 1]);
     step(&[244, 0, 0, 0, 2, 1]);
     step(&[244, 0, 0, 0, 0, 1]);
-    // An engine goes elsewhere, and nodes relay.
+    // Move an engine, and add and remove a relay.
     step(&[244, 0, 2, 0, 253, 3]);
     step(&[244, 0, 0, 0, 253, 2]);
     for at in 0..32 {
@@ -523,12 +530,12 @@ fn seeds() -> Vec<Vec<u8>> {
     // A reader is added, and from here on snapshots are tagged.
     step(&[244, 0, 0, 0, 251, 4]);
     step(&[244, 0, 0, 0, 251, 0]);
-    // A disk is brought elsewhere, back, and there again by one who has not heard of that.
+    // Move a disk between nodes several times, including requests that name a stale source node.
     for to in [4, 0, 4, 4] {
         step(&[244, 0, 1, 0, 254, to, 0]);
     }
     step(&[13, 0, 30]);
-    // Data is declared lost, with an epoch that is not in force and with one that is.
+    // Recover a volume from data loss, first with a wrong epoch and then with the current one.
     step(&[244, 1, 3, 3, 255, 9]);
     for generation in 1..6 {
         step(&[244, 1, generation, 3, 255, 0]);
@@ -578,7 +585,7 @@ fn seeds() -> Vec<Vec<u8>> {
     }
     for (line, bytes) in golden(include_str!("../../../meta/golden/messages-v1.hex")).enumerate() {
         let mut seed = vec![if line < REQUESTS { mode::REQUEST } else { mode::ANSWER }];
-        // Without its version.
+        // Strip the version byte, which `versioned` adds again.
         seed.extend_from_slice(&bytes[1..]);
         seeds.push(seed);
     }
@@ -594,10 +601,10 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Of the pinned messages, the first are requests.
+/// The number of requests at the start of the golden message file. The other lines are answers.
 const REQUESTS: usize = 15;
 
-/// The lines of a pinned file, as bytes.
+/// Decodes each line of a golden hex file.
 fn golden(hex: &str) -> impl Iterator<Item = Vec<u8>> {
     hex.lines().map(|line| {
         let digits = line.as_bytes().chunks_exact(2).map(|pair| std::str::from_utf8(pair).ok());

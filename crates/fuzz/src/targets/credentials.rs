@@ -1,8 +1,9 @@
-//! What claims a right or holds a key: certificates, tokens, wrapped keys and their sources.
+//! Fuzzes certificates, tokens, wrapped keys and key sources. The target checks that:
 //!
-//! Checked: a node's certificate or a wrapped key that was changed is good for nothing, and so is
-//! a certificate out of its time; tokens and sources come back as they were; no text around a
-//! token keeps it from being blanked out.
+//! - a modified node certificate or wrapped key is rejected;
+//! - a certificate is rejected outside its validity period;
+//! - tokens and key sources survive a round trip through their text form;
+//! - a token is redacted whatever text surrounds it.
 
 use crate::peers::{MEMBER, NODE, STRANGER, block_on, sure};
 use crate::{Input, Labels, Target};
@@ -21,10 +22,10 @@ pub(super) const TARGET: Target = Target {
 
 /// The first byte says what the rest is.
 const KINDS: [fn(&[u8], &mut Labels); 5] = [chain, token, wrapped, wrapping_keys, source];
-/// More than a chain may have.
+/// This exceeds the length of any valid certificate chain.
 const CERTIFICATES_MAX: usize = 12;
 const WRAPPING_KEY: &str = "ypeBEsobvcr6wjGzmiPcTaeG7/gUfE5yuYB3ha/uSLs=";
-/// By that key, for [`VOLUME`].
+/// The key of [`VOLUME`], wrapped with `WRAPPING_KEY`.
 const WRAPPED: &str = "hf1:key:2401d39b98e8921b:\
     AQEBAQEBAQEBAQEBkn8AQ7kciSW/sHZBFmP9Lm1YKcbZ3/cbG2/NtzxOX5fD7yzBPsDNXw6ReIiy5TBh";
 const VOLUME: u128 = 7;
@@ -34,7 +35,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     input.pick(&KINDS)(input.rest(), labels);
 }
 
-/// Out of the certificates of two clusters, each with a stretch replaced.
+/// Verifies a chain built from the certificates of two clusters, each with one byte range replaced.
 fn chain(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let now_s = MEMBER.made_s.wrapping_add(input.u64());
@@ -48,10 +49,10 @@ fn chain(input: &[u8], labels: &mut Labels) {
         der.splice(from..to, input.bytes(len).iter().copied());
         chain.push(CertificateDer::from(der));
     }
-    let roll = MEMBER.key_store.trust_store();
-    let authority = roll.authority().map(|authority| authority.key);
+    let trust_store = MEMBER.key_store.trust_store();
+    let authority = trust_store.authority().map(|authority| authority.key);
     let is_good = check_issuer(&chain, authority.as_slice(), now_s).is_ok();
-    assert_eq!(roll.identify(&chain, now_s).ok(), is_good.then_some(NODE));
+    assert_eq!(trust_store.identify(&chain, now_s).ok(), is_good.then_some(NODE));
     if is_good {
         assert!(chain[0] == *real[0], "a certificate that the authority did not sign");
         assert!(now_s.abs_diff(MEMBER.made_s) <= SKEW_MAX_S, "a certificate out of its time");
@@ -101,7 +102,7 @@ fn wrapping_keys(input: &[u8], labels: &mut Labels) {
     labels.see(format_args!("wrapping keys: taken"));
 }
 
-/// Only parsed: nothing is read or called.
+/// Parses a key source without reading or contacting it.
 fn source(input: &[u8], labels: &mut Labels) {
     let Ok(source) = String::from_utf8_lossy(input).parse::<KeySource>() else {
         return labels.see(format_args!("source: refused"));

@@ -1,8 +1,8 @@
-//! The port for nodes of a secure cluster: plain bytes, and any behind a handshake with a listed
-//! key, a stranger's, or none. That takes in the request to join. Also the answer to one.
+//! Fuzzes the peer port of a secure cluster, including join requests and their replies. The input
+//! is sent in plaintext, or over TLS with a trusted key, an unknown key or no client key.
 //!
-//! Checked: only the listed key is let in, and only under its own name; an applicant is known by
-//! the key that it showed.
+//! The gate must admit only the trusted key, and only with its own node id. It must identify an
+//! applicant by the key that the applicant presented.
 
 use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, say, sure};
 use crate::{Input, Labels, Target};
@@ -31,7 +31,7 @@ enum PeerIdentity {
     Nameless,
     Stranger,
     Member,
-    /// The node that was asked.
+    /// The input is a node's reply to an admission request.
     Answerer,
 }
 
@@ -80,12 +80,13 @@ fn run(input: &[u8], labels: &mut Labels) {
     labels.see(format_args!("{who:?}: {outcome}"));
 }
 
-/// Whatever roll and keys it brings, a node can go by them.
+/// Parses an admission reply, and checks that a node can still issue its certificate after it
+/// adopts the trust store and keys in the reply.
 fn reply(mut said: &[u8], labels: &mut Labels) {
     match block_on(admission::reply(&mut said)) {
-        Ok(AdmissionReply::Keys(roll, keys)) => {
+        Ok(AdmissionReply::Keys(trust_store, keys)) => {
             let mut key_store = STRANGER.key_store.clone();
-            key_store.follow(NODE, &roll);
+            key_store.follow(NODE, &trust_store);
             key_store.take_keys(keys);
             sure(key_store.certify(&[], STRANGER.made_s));
             labels.see(format_args!("reply: keys"));

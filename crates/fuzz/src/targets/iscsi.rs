@@ -1,8 +1,10 @@
-//! An iSCSI session: an initiator's bytes, through the login and the session, to a device in memory that
-//! answers when it likes.
+//! Fuzzes an iSCSI login and session, backed by an in-memory device that delays and reorders
+//! completions. The target checks that:
 //!
-//! Checked: what the target says is well-formed, in order, and no answer to something that nobody asked; each
-//! command has one end at most, and the window never closes for good; whoever ends leaves nothing behind.
+//! - responses are well-formed, are numbered in order, and belong to outstanding tasks;
+//! - each command completes at most once;
+//! - the command window never moves backwards;
+//! - a session that ends unregisters its connection.
 
 mod pdu_generator;
 mod response_checker;
@@ -30,18 +32,18 @@ pub(super) const TARGET: Target = Target {
     name: "iscsi",
     about: "an iSCSI initiator: login and session, before a device in memory",
     run,
-    // What a session's commands may hold, and the receive buffer.
+    // This covers the data of a session's outstanding commands, and the receive buffer.
     heap_bytes_max: 48 << 20,
     seeds: samples::seeds,
 };
 
 const NAME: &str = "iqn.x:one";
-/// For those logins that have to show it.
+/// The CHAP secrets for runs that require authentication.
 const SECRETS: &str = "initiator me secretsecret1\ntarget it secretsecret2";
 
-/// The input's bytes are the initiator's, from the first one on.
+/// In this mode, the input is the initiator's raw byte stream, including the login.
 const RAW: u8 = 1;
-/// They are so behind a login that succeeds.
+/// In this mode, the input is sent unchanged after a generated login.
 const RAW_REQUESTS: u8 = 2;
 
 struct SingleExport {
@@ -77,12 +79,12 @@ fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let mode = input.u8();
     let traits = input.u8();
-    let habits = TransportBehavior {
+    let behavior = TransportBehavior {
         piece: 1 + usize::from(input.u8()) * 97,
         held: usize::from(traits >> 4) * 8,
         newest_first: traits & 1 != 0,
         fails_every: if traits & 2 != 0 { 5 } else { 0 },
-        deaf: false,
+        defers_reads: false,
     };
     let targets = SingleExport { has_secrets: traits & 4 != 0 };
     let mut said = Vec::new();
@@ -91,15 +93,16 @@ fn run(input: &[u8], labels: &mut Labels) {
     } else {
         pdu_generator::login(&mut input, &mut said);
     }
-    let Some(negotiated) = log_in(&said, habits.piece, &targets, labels) else { return };
+    let Some(negotiated) = log_in(&said, behavior.piece, &targets, labels) else { return };
     let rest = match mode {
         RAW | RAW_REQUESTS => PduGenerator::raw(input.rest()),
         _ => PduGenerator::new(input, &negotiated),
     };
-    converse(*negotiated, rest, habits, labels);
+    run_session(*negotiated, rest, behavior, labels);
 }
 
-/// What was agreed on. All that was said behind it is left over.
+/// Runs the login and returns the negotiated session, whose `leftover` holds the bytes that
+/// followed the login.
 fn log_in(
     said: &[u8],
     piece: usize,
@@ -149,46 +152,46 @@ fn log_in(
     }
 }
 
-/// The session, and what must be true of it.
-fn converse(
+/// Runs the full feature phase and checks the target's responses.
+fn run_session(
     mut negotiated: NegotiatedSession,
-    mut mouth: PduGenerator<'_>,
-    habits: TransportBehavior,
+    mut generator: PduGenerator<'_>,
+    behavior: TransportBehavior,
     labels: &mut Labels,
 ) {
     let pool = BufPool::new(0);
-    let device = Rc::new(MemoryDevice::new(geometry(false), pool.clone(), habits));
+    let device = Rc::new(MemoryDevice::new(geometry(false), pool.clone(), behavior));
     let identity = UnitIdentity {
         volume: VolumeId::from_u128(1),
         target: NAME.into(),
         port: 1,
         removable: true,
     };
-    let door = TargetContext {
+    let context = TargetContext {
         unit: Unit::new(identity, pool.clone()),
         device: device.clone() as Rc<dyn BlockDevice>,
         connections: Connections::new(),
         sessions: Sessions::default(),
     };
-    let mut ear = ResponseChecker::new(&negotiated);
-    // What came early is said first, as a socket would bring it.
+    let mut checker = ResponseChecker::new(&negotiated);
+    // Bytes that arrived with the login are delivered first, as if read from the socket.
     let early = std::mem::take(&mut negotiated.leftover);
     let mut session =
-        IscsiSession::new(negotiated, &door, Rc::new(FuzzPeer(Cell::new(Hangup::No))), pool);
-    let end = drive(&mut session, &device, &early, &mut mouth, habits, &mut ear);
+        IscsiSession::new(negotiated, &context, Rc::new(FuzzPeer(Cell::new(Hangup::No))), pool);
+    let end = drive(&mut session, &device, &early, &mut generator, behavior, &mut checker);
     labels.see(format_args!("end: {end}"));
-    ear.labels(labels);
+    checker.labels(labels);
     drop(session);
-    assert!(door.connections.is_empty(), "it has left");
+    assert!(context.connections.is_empty(), "it has left");
 }
 
 fn drive(
     session: &mut IscsiSession,
     device: &MemoryDevice,
     early: &[u8],
-    mouth: &mut PduGenerator<'_>,
-    habits: TransportBehavior,
-    ear: &mut ResponseChecker,
+    generator: &mut PduGenerator<'_>,
+    behavior: TransportBehavior,
+    checker: &mut ResponseChecker,
 ) -> SessionEnd {
     let now = Instant::now();
     let mut said = early.to_vec();
@@ -197,14 +200,14 @@ fn drive(
         session.complete();
         while session.has_output() {
             let (pieces, total) = session.gather();
-            let mut sent = habits.piece.min(total);
+            let mut sent = behavior.piece.min(total);
             for piece in &pieces {
                 let heard = &piece[..sent.min(piece.len())];
-                ear.hear(heard);
+                checker.receive(heard);
                 sent -= heard.len();
             }
             drop(pieces);
-            session.sent(habits.piece.min(total));
+            session.sent(behavior.piece.min(total));
         }
         if let Some(end) = session.ended() {
             return end;
@@ -221,8 +224,8 @@ fn drive(
         if at == said.len() {
             said.clear();
             at = 0;
-            if !mouth.speak(ear, &mut said) {
-                // What is under way comes to its end first.
+            if !generator.generate(checker, &mut said) {
+                // Complete the requests in flight before ending the session.
                 if device.held() > 0 {
                     device.release();
                     continue;
@@ -230,7 +233,7 @@ fn drive(
                 return SessionEnd::Lost;
             }
         }
-        let mut piece = &said[at..(at + habits.piece).min(said.len())];
+        let mut piece = &said[at..(at + behavior.piece).min(said.len())];
         let received = piece.read_vectored(&mut session.read_buffers()).unwrap_or_default();
         session.received(received);
         at += received;

@@ -1,9 +1,11 @@
-//! An NBD session: a client's bytes, through the handshake and the transmission, to a device in
-//! memory that answers when it likes.
+//! Fuzzes the NBD handshake and transmission phase, backed by an in-memory device that delays and
+//! reorders completions. The target checks that:
 //!
-//! Checked: what the server says is well-formed; every request that arrived whole has exactly one
-//! answer; what is right succeeds and what is wrong fails; what is read, and what the device holds in
-//! the end, is what a plain array holds that did what was answered with success.
+//! - the server's output is well-formed;
+//! - every complete request gets exactly one reply;
+//! - valid requests succeed and invalid ones fail;
+//! - reads and the final device contents match a byte array to which the successful requests were
+//!   applied.
 
 mod client;
 pub(super) mod device;
@@ -31,8 +33,8 @@ pub(super) const TARGET: Target = Target {
     name: "nbd",
     about: "an NBD client: handshake and transmission, before a device in memory",
     run,
-    // As many requests as may be under way, each with the largest data there is (16 MiB); the
-    // receive buffer, the device, the array, and a description of each request.
+    // This covers the maximum number of requests in flight at their largest size (16 MiB in total),
+    // the receive buffer, the device, the reference array and a record of each request.
     heap_bytes_max: 20 << 20,
     seeds: samples::seeds,
 };
@@ -40,20 +42,20 @@ pub(super) const TARGET: Target = Target {
 /// Bytes of the export, and of the largest request.
 pub(super) const SIZE_BYTES: usize = 128 << 10;
 const REQUEST_BYTES_MAX: u32 = 64 << 10;
-/// Options that a client may send.
+/// The maximum number of options that the server accepts in a handshake.
 const OPTIONS_MAX: u32 = 40;
 /// The volumes that are offered.
 const NAMES: [&str; 2] = ["one", "two"];
-/// What an option is answered with: a listing of all exports, or a text.
+/// The maximum payload of an option reply, such as an export listing or an error message.
 const ANSWERS_BYTES_MAX: usize = 4096;
-/// Bytes that follow the reply to `NBD_OPT_EXPORT_NAME`, short and long.
+/// The length of the reply to `NBD_OPT_EXPORT_NAME`, without and with padding.
 const EXPORT_REPLY_BYTES: [usize; 2] = [10, 134];
 
-/// The input's bytes are the client's, from the first one on.
+/// In this mode, the input is the client's raw byte stream, including the handshake.
 const RAW: u8 = 1;
-/// They are so behind a handshake that succeeds.
+/// In this mode, the input is sent unchanged after a generated handshake.
 const RAW_REQUESTS: u8 = 2;
-/// They are a handshake with a server that has TLS.
+/// In this mode, the input is a handshake with a server that supports TLS.
 const STARTTLS: u8 = 22;
 
 pub(super) fn geometry(read_only: bool) -> Geometry {
@@ -89,18 +91,18 @@ impl PeerProbe for FuzzPeer {
     }
 }
 
-/// How the bytes travel, and how the device answers.
+/// Controls how the byte stream is fragmented and how the device completes requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TransportBehavior {
-    /// Bytes that arrive, or leave, at once.
+    /// The maximum number of bytes in one socket read or write.
     pub(super) piece: usize,
-    /// Requests that the device keeps to itself; it answers the newest first.
+    /// The number of completions that the device holds back.
     pub(super) held: usize,
     pub(super) newest_first: bool,
-    /// Every so manieth request fails; zero: none.
+    /// Every nth request fails. Zero disables failures.
     pub(super) fails_every: u64,
-    /// The client reads nothing before it has said all.
-    pub(super) deaf: bool,
+    /// The client reads replies only when the server applies backpressure or is closing.
+    pub(super) defers_reads: bool,
 }
 
 fn run(input: &[u8], labels: &mut Labels) {
@@ -110,12 +112,12 @@ fn run(input: &[u8], labels: &mut Labels) {
         return starttls::run(input, labels);
     }
     let traits = input.u8();
-    let habits = TransportBehavior {
+    let behavior = TransportBehavior {
         piece: 1 + usize::from(input.u8()) * 97,
         held: usize::from(traits >> 4) * 24,
         newest_first: traits & 1 != 0,
         fails_every: if traits & 2 != 0 { 5 } else { 0 },
-        deaf: traits & 4 != 0,
+        defers_reads: traits & 4 != 0,
     };
     let exports = FuzzExports { read_only: traits & 8 != 0 };
     let mut said = Vec::new();
@@ -129,13 +131,13 @@ fn run(input: &[u8], labels: &mut Labels) {
             client::requests(&mut input, mode, &mut said);
         }
     }
-    let Some((negotiated, used)) = run_handshake(&said, habits.piece, &exports, labels) else {
+    let Some((negotiated, used)) = run_handshake(&said, behavior.piece, &exports, labels) else {
         return;
     };
-    converse(&negotiated, &said[used..], habits, &exports, labels);
+    run_session(&negotiated, &said[used..], behavior, &exports, labels);
 }
 
-/// What a handshake will agree on.
+/// Predicts the reply mode that this handshake negotiates.
 fn agreed_mode(said: &[u8], exports: &FuzzExports) -> Mode {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
     negotiation.received(said);
@@ -148,7 +150,7 @@ fn agreed_mode(said: &[u8], exports: &FuzzExports) -> Mode {
     }
 }
 
-/// What was agreed on, and how many bytes that took of the client's.
+/// Runs the handshake, and returns its result and the number of client bytes that it consumed.
 fn run_handshake(
     said: &[u8],
     piece: usize,
@@ -201,7 +203,7 @@ fn run_handshake(
     }
 }
 
-/// Walks through what the server said in a handshake.
+/// Validates the server's greeting and option replies.
 fn look_at_answers(told: &[u8], agreed: bool, labels: &mut Labels) {
     let number = |at: usize| u64::from_be_bytes(array(&told[at..]));
     assert_eq!((number(0), number(8)), (INIT_MAGIC, OPTION_MAGIC), "the greeting");
@@ -226,7 +228,7 @@ fn look_at_answers(told: &[u8], agreed: bool, labels: &mut Labels) {
     }
 }
 
-/// Letters for an option, since digits make no difference between labels.
+/// Names an option, because labels do not distinguish numbers.
 fn option_name(option: u32) -> &'static str {
     const OPTIONS: [&str; 13] = [
         "none",
@@ -264,22 +266,22 @@ fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     array
 }
 
-/// The transmission, and what must be true of it.
-fn converse(
+/// Runs the transmission phase, and checks the replies and the final device contents.
+fn run_session(
     negotiated: &Negotiated,
     said: &[u8],
-    habits: TransportBehavior,
+    behavior: TransportBehavior,
     exports: &FuzzExports,
     labels: &mut Labels,
 ) {
     let asked = ClientScript::of(negotiated.mode, said);
     let pool = BufPool::new(0);
-    let device = Rc::new(MemoryDevice::new(geometry(exports.read_only), pool.clone(), habits));
+    let device = Rc::new(MemoryDevice::new(geometry(exports.read_only), pool.clone(), behavior));
     let far = Rc::new(FuzzPeer(Cell::new(Hangup::No)));
     let connections = Connections::new();
     let mut server = Transmission::new(negotiated, device.clone(), &connections, far, pool);
     let mut listener = ReplyChecker::new(negotiated.mode, &asked);
-    let end = drive(&mut server, &device, &asked.bytes, habits, &mut listener);
+    let end = drive(&mut server, &device, &asked.bytes, behavior, &mut listener);
     drop(server);
     assert!(connections.is_empty(), "it has left");
     let (ending, name) = match end {
@@ -301,34 +303,34 @@ fn converse(
         assert_eq!(listener.replies.missing(), 0, "answers are missing");
         assert!(listener.replies.is_drained(), "something is left over");
     }
-    let contents = asked.check(&listener.outcomes, negotiated, habits, labels);
+    let contents = asked.check(&listener.outcomes, negotiated, behavior, labels);
     if let Some(contents) = contents {
         assert!(device.holds(&contents), "the device holds something else");
     }
 }
 
-/// Moves bytes between a client that says `said` and the server, until the end.
+/// Feeds `said` to the server and passes its replies to `listener` until the connection ends.
 fn drive(
     server: &mut Transmission,
     device: &MemoryDevice,
     mut said: &[u8],
-    habits: TransportBehavior,
+    behavior: TransportBehavior,
     listener: &mut ReplyChecker,
 ) -> ConnectionEnd {
     let now = Instant::now();
     loop {
         server.complete();
-        if !habits.deaf || server.is_full() || server.leaving().is_some() {
+        if !behavior.defers_reads || server.is_full() || server.leaving().is_some() {
             while server.has_output() {
                 let (pieces, total) = server.gather();
-                let mut sent = habits.piece.min(total);
+                let mut sent = behavior.piece.min(total);
                 for piece in &pieces {
                     let heard = &piece[..sent.min(piece.len())];
-                    listener.hear(heard);
+                    listener.receive(heard);
                     sent -= heard.len();
                 }
                 drop(pieces);
-                server.sent(habits.piece.min(total));
+                server.sent(behavior.piece.min(total));
             }
         }
         if let Some(end) = server.ended() {
@@ -345,7 +347,7 @@ fn drive(
             server.hang_up();
             server.leave(ConnectionEnd::Closed);
         } else {
-            let mut piece = &said[..habits.piece.min(said.len())];
+            let mut piece = &said[..behavior.piece.min(said.len())];
             let received = piece.read_vectored(&mut server.read_buffers()).unwrap_or_default();
             server.received(received);
             said = &said[received..];
@@ -356,10 +358,10 @@ fn drive(
     }
 }
 
-/// The client's ear.
+/// Parses and validates the server's replies.
 struct ReplyChecker {
     replies: Replies,
-    /// By request: what it was answered.
+    /// The reply to each request, indexed by cookie.
     outcomes: Vec<Option<ReplySummary>>,
 }
 
@@ -372,7 +374,7 @@ impl ReplyChecker {
         Self { replies, outcomes: vec![None; asked.requests.len()] }
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn receive(&mut self, bytes: &[u8]) {
         self.replies.received(bytes);
         loop {
             match self.replies.take() {

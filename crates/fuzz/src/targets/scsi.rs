@@ -1,9 +1,10 @@
-//! Initiators of a SCSI logical unit: descriptor blocks and parameter lists as they come, tasks side by side,
-//! task management, reservations that are decided at once.
+//! Fuzzes a SCSI logical unit with two initiators: arbitrary CDBs and parameter lists, concurrent
+//! tasks, task management and reservations. The target checks that:
 //!
-//! Checked: every task and every function ends exactly once; an answer has sense data when its status says
-//! so, and no more data than the initiator expects; what is read and written alone is what the
-//! device holds.
+//! - every task and task management function completes exactly once;
+//! - a response has sense data if and only if its status is CHECK CONDITION;
+//! - a command requests no more data than the initiator offered;
+//! - a read or write that runs alone agrees with the device contents.
 
 use super::nbd::{SIZE_BYTES, TransportBehavior, device::MemoryDevice, geometry};
 use crate::{Input, Labels, Target, target::shared_pool};
@@ -28,18 +29,18 @@ pub(super) const TARGET: Target = Target {
     name: "scsi",
     about: "SCSI initiators: commands with their parameter lists, and task management",
     run,
-    // The device, and what eight tasks hold of it: data, what it is compared with, and what is read.
+    // This covers the device, and the write, compare and read buffers of eight tasks.
     heap_bytes_max: 8 << 20,
     seeds,
 };
 
-/// Things that happen in one input.
+/// The maximum number of steps in one input.
 const STEPS_MAX: usize = 256;
-/// Tasks of an initiator at a time.
+/// The maximum number of concurrent tasks of one initiator.
 const TASKS: usize = 8;
 const SECTOR_BYTES: usize = 512;
 
-/// Decides at once.
+/// A reservation registry that applies each change synchronously.
 struct Table {
     unit: Weak<Unit>,
     table: RefCell<Reservations>,
@@ -63,27 +64,27 @@ impl ReservationRegistry for Table {
     }
 }
 
-/// An initiator's session, and what it waits for.
+/// An initiator's session, with its outstanding tasks and task management functions.
 struct Session {
     nexus: Nexus,
     tasks: BTreeSet<u16>,
     functions: BTreeSet<u32>,
-    /// The task that runs alone, what it expects, and what has to be read then.
+    /// The tag and expected data of a read that started with no other task in flight.
     alone: Option<(u16, Vec<u8>)>,
 }
 
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
     let traits = input.u8();
-    let habits = TransportBehavior {
+    let behavior = TransportBehavior {
         piece: 0,
         held: usize::from(traits >> 5),
         newest_first: traits & 1 != 0,
         fails_every: if traits & 2 != 0 { 5 } else { 0 },
-        deaf: false,
+        defers_reads: false,
     };
     let pool = shared_pool();
-    let device = Rc::new(MemoryDevice::new(geometry(traits & 4 != 0), pool.clone(), habits));
+    let device = Rc::new(MemoryDevice::new(geometry(traits & 4 != 0), pool.clone(), behavior));
     let identity = UnitIdentity {
         volume: VolumeId::from_u128(7),
         target: "iqn.2026-01.test:v".to_owned(),
@@ -125,7 +126,7 @@ fn run(input: &[u8], labels: &mut Labels) {
         device.release();
         sessions.iter_mut().for_each(|session| session.listen(labels));
     }
-    // One may have waited for the other.
+    // Poll again, because one session may have been waiting for the other.
     sessions.iter_mut().for_each(|session| session.listen(labels));
     for session in &sessions {
         let over = session.tasks.is_empty() && session.functions.is_empty();
@@ -133,7 +134,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     }
 }
 
-/// Bytes of a descriptor block (SPC-4, 4.3.5.1: the operation code's group).
+/// The length of a CDB, from the group of its operation code (SPC-4, 4.3.5.1).
 fn cdb_bytes(opcode: u8) -> usize {
     match opcode >> 5 {
         0 => 6,
@@ -269,16 +270,16 @@ fn clamp_block_range(cdb: &mut [u8], lba: u8, count: u8) {
     (cdb[fields.0.end - 1], cdb[fields.1.end - 1]) = (lba, count);
 }
 
-/// A sense code in letters, since digits make no difference between labels.
+/// Encodes a sense code as letters, because labels do not distinguish numbers.
 fn letters((code, qualifier): (u8, u8)) -> String {
     let letter = |nibble: u8| char::from(b'a' + nibble);
     let bytes = [code >> 4, code & 15, qualifier >> 4, qualifier & 15];
     format!("sense {}", bytes.map(letter).iter().collect::<String>())
 }
 
-/// One of every command, behind what a new session hears of first.
+/// Covers each command, after a TEST UNIT READY that clears the new session's unit attention.
 fn seeds() -> Vec<Vec<u8>> {
-    /// Not the first choices of [`run`]: a command of the first initiator.
+    /// The step byte with which [`run`] issues a command from the first initiator.
     const COMMAND: u8 = 10;
     const IN: u8 = 2;
     const OUT: u8 = 4;

@@ -1,8 +1,8 @@
-//! A whole disk: superblocks, metadata pages, the log's records, data; damaged, then opened.
+//! Corrupts a disk's superblocks, metadata pages, log records and data, and then opens it.
 //!
-//! Checked: damage that no checksum covers up never makes a wrong block (I9), and a log that lost
-//! something that was committed does not answer for it; looking at a disk changes nothing.
-//! What a forged disk says may be wrong, but it is refused or served, and nothing breaks.
+//! Unless checksums were forged, a read must never return wrong data (I9), even if the log has lost
+//! committed records. Inspection must not modify the disk. A disk with forged checksums may be
+//! rejected or return wrong data, but must not cause a panic.
 
 mod base;
 
@@ -26,14 +26,14 @@ pub(super) const TARGET: Target = Target {
     seeds: base::seeds,
 };
 
-/// Pieces of damage at most.
+/// The maximum number of corruptions in one input.
 const DAMAGE_MAX: usize = 16;
-/// Bytes of a piece of damage at most.
+/// The limit on the bytes that one corruption overwrites.
 const BYTES_MAX: usize = 64;
-/// Blocks of a read.
+/// The size of each verifying read.
 const READ_BLOCKS: u64 = 64;
 
-/// What is changed.
+/// The kinds of corruption.
 mod damage {
     /// Bytes of one superblock or both.
     pub(super) const SUPERBLOCK: u8 = 0;
@@ -50,7 +50,7 @@ mod damage {
     pub(super) const COUNT: u8 = 6;
 }
 
-/// The checksums are put right afterwards.
+/// If this bit of the first byte is set, checksums are recomputed after the corruption.
 const FORGE: u8 = 1;
 /// With or without `FORGE`, this first byte selects the disk with snapshots.
 const SNAPSHOTS: u8 = 0x5a;
@@ -79,7 +79,8 @@ fn damage_once(input: &mut Input<'_>, base: &BaseImage, image: &mut Image) {
             let copies = input.u8();
             let (from, bytes) = change(input);
             for copy in [0, 1] {
-                // Neither is the same as both: a change of one alone is healed by the other.
+                // Selecting neither copy corrupts both, because one intact copy masks damage to the
+                // other.
                 if copies.is_multiple_of(4) || copies >> copy & 1 == 1 {
                     put(image, base.files.superblock, copy, from, bytes);
                 }
@@ -115,7 +116,7 @@ fn damage_once(input: &mut Input<'_>, base: &BaseImage, image: &mut Image) {
     }
 }
 
-/// Where in a block, and the bytes that stand there from now on.
+/// Takes an offset within a block, and the bytes to write there, from the input.
 fn change<'a>(input: &mut Input<'a>) -> (usize, &'a [u8]) {
     let from = usize::from(input.u16()) % BLOCK;
     let len = usize::from(input.u8()) % BYTES_MAX;
@@ -141,7 +142,7 @@ fn reseal(base: &BaseImage, image: &mut Image) {
     log::rechain(image, &base.ring, u64::from_le_bytes(position), u32::from_le_bytes(chain));
 }
 
-/// The offline tools.
+/// Runs the offline inspection, and asserts that it leaves the disk unchanged.
 fn look(image: &Image, labels: &mut Labels) {
     let mut disk = MemDisk::new(image.clone());
     match inspect::inspect(&mut disk, true) {
@@ -182,7 +183,7 @@ fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
     }
 }
 
-/// Reads a volume in pieces, as of what was committed.
+/// Reads a whole volume at its commit LSN, and verifies the data unless checksums were forged.
 fn read(
     base: &BaseImage,
     rig: &mut Rig,
@@ -223,7 +224,7 @@ fn see(error: &StoreError, what: &str, labels: &mut Labels) {
     }
 }
 
-/// What is damaged: the first words say it, before numbers and ids follow.
+/// Labels a corruption error by its first words, which precede any numbers and ids.
 fn damaged(what: &str, why: &str, labels: &mut Labels) {
     let words: Vec<&str> = why.split(' ').take(4).collect();
     let why = words.join(" ");
@@ -231,7 +232,7 @@ fn damaged(what: &str, why: &str, labels: &mut Labels) {
     labels.see(format_args!("{what}: damaged: {}", why.trim()));
 }
 
-/// The variant's name, of how an error shows itself.
+/// Extracts the variant name from an error's `Debug` output.
 fn name_of(debug: &str) -> &str {
     debug.split(|char: char| !char.is_alphanumeric()).next().unwrap_or_default()
 }

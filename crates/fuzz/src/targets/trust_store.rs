@@ -1,9 +1,11 @@
-//! The catalogue's commands for nodes' keys, tokens and wrapped keys, among those that add and
-//! remove nodes and volumes.
+//! Fuzzes the catalogue's commands for node keys, tokens and wrapped keys, interleaved with
+//! commands that add and remove nodes and volumes. The target checks that:
 //!
-//! Checked: a refused command changes nothing; a secure cluster stays so; every node of one has
-//! a key, and no key has two nodes; a renewal always waits for somebody; a wrapped key lasts as
-//! long as its volume and no longer; a snapshot holds all of it.
+//! - a rejected command changes nothing;
+//! - a secure cluster stays secure, each of its nodes has a key, and no two nodes share one;
+//! - an unfinished key rotation always has a node that can take the next step;
+//! - a wrapped key exists exactly as long as its volume is active;
+//! - a Raft snapshot preserves all of this state.
 
 use crate::peers::sure;
 use crate::{Input, Labels, Target};
@@ -21,14 +23,14 @@ pub(super) const TARGET: Target = Target {
     name: "roll",
     about: "the catalogue's commands for keys and tokens",
     run,
-    // A few catalogues, and the answers that they keep.
+    // This covers a few catalogues and their cached proposal results.
     heap_bytes_max: 4 << 20,
     seeds,
 };
 
-/// Commands of an input at most. Each is a byte for its kind, and three arguments.
+/// The maximum number of commands in one input. Each has one kind byte and three argument bytes.
 const COMMANDS_MAX: usize = 300;
-/// Of nodes and volumes there are so few that commands meet.
+/// The number of node and volume ids. It is small, so that commands often affect the same objects.
 const IDS: u8 = 4;
 const STEPS: [RotationStep; 4] =
     [RotationStep::Listed, RotationStep::Ready, RotationStep::Showing, RotationStep::Moved];
@@ -165,21 +167,24 @@ fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
 }
 
 fn judge(before: &Catalogue, after: &Catalogue) {
-    let (old, roll) = (before.trust_store(), after.trust_store());
-    assert!(roll == old || roll.version() > old.version(), "a change that nodes would not follow");
-    assert!((old.generation()..=old.generation() + 1).contains(&roll.generation()));
-    assert_eq!(roll.is_secure(), roll.authority().is_some());
+    let (old, trust_store) = (before.trust_store(), after.trust_store());
     assert!(
-        after.nodes().all(|node| roll.key(node.id).is_some() == roll.is_secure()),
+        trust_store == old || trust_store.version() > old.version(),
+        "a change that nodes would not follow"
+    );
+    assert!((old.generation()..=old.generation() + 1).contains(&trust_store.generation()));
+    assert_eq!(trust_store.is_secure(), trust_store.authority().is_some());
+    assert!(
+        after.nodes().all(|node| trust_store.key(node.id).is_some() == trust_store.is_secure()),
         "a node without a key"
     );
-    for node in roll.nodes() {
-        for key in roll.key(node).into_iter().chain(roll.next_key(node)) {
-            assert_eq!(roll.owner(key), Some(node), "a key of two nodes");
+    for node in trust_store.nodes() {
+        for key in trust_store.key(node).into_iter().chain(trust_store.next_key(node)) {
+            assert_eq!(trust_store.owner(key), Some(node), "a key of two nodes");
         }
     }
-    let is_due = roll.nodes().into_iter().any(|node| roll.due(node).is_some());
-    assert_eq!(is_due, roll.next_authority().is_some(), "a renewal that never ends");
+    let is_due = trust_store.nodes().into_iter().any(|node| trust_store.due(node).is_some());
+    assert_eq!(is_due, trust_store.next_authority().is_some(), "a renewal that never ends");
     for id in (0..IDS.into()).map(VolumeId::from_u128) {
         let is_there =
             after.volume(id).is_some_and(|volume| volume.phase == LifecyclePhase::Active);
@@ -187,7 +192,7 @@ fn judge(before: &Catalogue, after: &Catalogue) {
     }
 }
 
-/// A cluster's life, and its beginnings.
+/// Returns a secure cluster's life cycle, and two prefixes of it.
 fn seeds() -> Vec<Vec<u8>> {
     let mut life =
         vec![(Kind::PutNode, [0, 0, 1]), (Kind::PutNode, [1, 0, 2]), (Kind::PutDisk, [0, 0, 1])];

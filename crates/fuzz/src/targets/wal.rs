@@ -1,8 +1,10 @@
-//! The write-ahead log: a history of appends, crashes and restarts, damage, recovery.
+//! Runs a history of appends, crashes and restarts on a write-ahead log, corrupts the log, and
+//! recovers it. The target checks that:
 //!
-//! Checked: a crash without damage is never taken for damage and keeps all that was durable;
-//! damage that no checksum covers up never brings an entry that was not logged, in another order
-//! or twice; a dump changes nothing; what recovery sealed off stays off, and the log goes on behind it.
+//! - a crash alone is never reported as damage, and loses no durable entry;
+//! - unless checksums were forged, recovery returns a prefix of the appended entries;
+//! - a dump does not modify the disk;
+//! - a tail that recovery discarded never reappears, and new entries follow the recovered ones.
 
 use crate::{
     Input, Labels, Target,
@@ -21,8 +23,8 @@ pub(super) const TARGET: Target = Target {
     name: "wal",
     about: "the write-ahead log: recovery and dump of a ring that was damaged",
     run,
-    // The ring of 2 MiB twice, before and after, the frames' headers while they are held back,
-    // and what is read ahead.
+    // This covers two copies of the 2 MiB ring, the frame headers that recovery buffers, and the
+    // read-ahead.
     heap_bytes_max: 10 << 20,
     seeds,
 };
@@ -34,11 +36,11 @@ const RING: Ring = Ring {
     stream: StreamId::from_bytes(*b"a log to damage!"),
     indexed: true,
 };
-/// Steps of a history at most.
+/// The limit on the steps in a history.
 const STEPS_MAX: usize = 64;
-/// Pieces of damage at most.
+/// The maximum number of corruptions in one input.
 const DAMAGE_MAX: usize = 24;
-/// Bytes of a piece of damage at most.
+/// The limit on the bytes that one corruption overwrites.
 const DAMAGE_BYTES_MAX: usize = 64;
 
 /// The steps of a history.
@@ -54,15 +56,15 @@ mod step {
     pub(super) const COUNT: u8 = 8;
 }
 
-/// What is done to the ring afterwards.
+/// The kinds of corruption that are applied after the history.
 mod damage {
-    /// Bytes of a block.
+    /// Overwrites bytes in a block.
     pub(super) const BYTES: u8 = 0;
-    /// The same, and the frame's checksum put right.
+    /// Overwrites bytes in a block, and recomputes the frame's checksum.
     pub(super) const FORGED: u8 = 1;
-    /// A block copied to another place.
+    /// Copies a block over another.
     pub(super) const MOVED: u8 = 2;
-    /// A block wiped.
+    /// Zeroes a block.
     pub(super) const WIPED: u8 = 3;
     pub(super) const COUNT: u8 = 4;
 }
@@ -88,7 +90,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     rig.judge(harmless, forged, missing, labels);
 }
 
-/// An empty log, laid out once.
+/// Returns an empty log, which is formatted once for all runs.
 fn blank() -> &'static (Image, RecoveryStart) {
     static BLANK: OnceLock<(Image, RecoveryStart)> = OnceLock::new();
     BLANK.get_or_init(|| {
@@ -100,7 +102,7 @@ fn blank() -> &'static (Image, RecoveryStart) {
     })
 }
 
-/// A log, and what is known of it.
+/// A log, and a model of its expected contents.
 struct Rig {
     disk: MemDisk,
     pool: BufPool,
@@ -108,16 +110,16 @@ struct Rig {
     start: RecoveryStart,
     queue: IoQueue,
     in_flight: Vec<(Token, Op)>,
-    /// The metas of all entries that the log has from its start on.
+    /// The id and metadata of every entry since the recovery start.
     metas: Vec<(EntryId, Vec<u8>)>,
-    /// Of them, those that wait for their data.
+    /// The entries with external payloads that have not been released yet.
     external: Vec<EntryId>,
-    /// Entries below the start.
+    /// The number of entries before the recovery start.
     dropped: u64,
     count: u32,
 }
 
-/// What recovery shows.
+/// Collects the entries that recovery returns.
 struct RecoveredEntries {
     metas: Vec<Vec<u8>>,
     ends: Vec<EntryId>,
@@ -251,7 +253,7 @@ impl Rig {
         self.metas.clear();
     }
 
-    /// The process ends; of each write in flight some of the front is there.
+    /// Simulates a crash in which a prefix of each write in flight reaches the disk.
     fn crash(&mut self, input: &mut Input<'_>) {
         self.flush();
         for (_, op) in std::mem::take(&mut self.in_flight) {
@@ -264,7 +266,7 @@ impl Rig {
         self.external.clear();
     }
 
-    /// Opens the log again; nothing was damaged.
+    /// Recovers an uncorrupted log, and checks that all durable entries survived.
     fn restart(&mut self, labels: &mut Labels) {
         let durable = self.wal.durable();
         let (wal, seen, end) = match recover(&mut self.disk, &self.pool, self.start, None) {
@@ -279,7 +281,7 @@ impl Rig {
         assert_eq!(end.end, LogEndKind::Tail, "a crash is no damage: {end}");
         let kept = self.metas.iter().take_while(|(id, _)| *id <= durable).count();
         assert!(seen.metas.len() >= kept, "{} of {kept} durable entries", seen.metas.len());
-        self.is_front(&seen);
+        self.assert_prefix(&seen);
         let found = seen.metas.len();
         self.metas.truncate(found);
         for (number, (id, _)) in (1..).zip(&mut self.metas) {
@@ -288,14 +290,14 @@ impl Rig {
         self.wal = wal;
     }
 
-    /// What was shown is the front of what was logged.
-    fn is_front(&self, seen: &RecoveredEntries) {
+    /// Asserts that the recovered entries are a prefix of the appended ones.
+    fn assert_prefix(&self, seen: &RecoveredEntries) {
         let logged = self.metas.iter().map(|(_, meta)| meta);
         assert!(seen.metas.len() <= self.metas.len(), "more than was logged");
         assert!(seen.metas.iter().zip(logged).all(|(a, b)| a == b), "not what was logged");
     }
 
-    /// One piece of damage; whether a checksum covers it up.
+    /// Applies one corruption, and returns whether a forged checksum hides it.
     fn damage(&mut self, input: &mut Input<'_>, labels: &mut Labels) -> bool {
         let kind = input.u8() % damage::COUNT;
         let blocks = RING.config.ring_bytes() / BLOCK as u64;
@@ -350,13 +352,14 @@ impl Rig {
             assert!(self.disk.image == before, "a damaged log is left as it is");
         }
         if !forged {
-            self.is_front(&seen);
+            self.assert_prefix(&seen);
         }
-        self.goes_on(wal, &seen, &end, missing);
+        self.assert_appendable(wal, &seen, &end, missing);
     }
 
-    /// A log that was recovered takes an entry, which comes back behind the others.
-    fn goes_on(
+    /// Checks that a recovered log accepts a new entry unless it is damaged or full, and that a
+    /// second recovery returns this entry directly after the earlier ones.
+    fn assert_appendable(
         &mut self,
         wal: Wal,
         seen: &RecoveredEntries,
@@ -408,7 +411,7 @@ fn see(error: &RecoverError, labels: &mut Labels) {
     }
 }
 
-/// Histories that end in each finding, above a mark and below one.
+/// Covers each finding of recovery, both above and below a durable mark.
 fn seeds() -> Vec<Vec<u8>> {
     let append = |fill: u8| vec![step::APPEND, 2, fill, b'm', 2, 1, 2];
     let history = |steps: &[Vec<u8>]| {
@@ -439,7 +442,7 @@ fn seeds() -> Vec<Vec<u8>> {
         laps.extend([vec![step::SETTLE], vec![step::CHECKPOINT]]);
     }
     seeds.push(history(&laps));
-    // Each field of a frame's fixed part, in the first frames, with and without its checksum.
+    // Corrupt each fixed header field in the first frames, with and without forging the checksum.
     for kind in [damage::BYTES, damage::FORGED] {
         for block in 0..12u16 {
             for field in [0u16, 8, 16, 32, 40, 48, 56, 64, 68, 72, 76, 80, 100, 128, 130, 132, 134]

@@ -1,7 +1,7 @@
-//! Frames between nodes: greetings, leases, streams, catch-up.
+//! Fuzzes the frames between nodes: greetings, leases, streams and catch-up.
 //!
-//! Checked: the streaming decoder and the one for frames in one piece agree; what was decoded can
-//! be encoded, and decodes again to the same bytes; a refusal stays one however the bytes are cut.
+//! The streaming and single-frame decoders must agree, a decoded frame must survive an encoding
+//! round trip, and the result must not depend on how the stream is fragmented.
 
 mod samples;
 
@@ -23,7 +23,7 @@ pub(super) const TARGET: Target = Target {
     seeds: samples::seeds,
 };
 
-/// What the ends of connections take.
+/// The frame kinds that each type of connection endpoint accepts.
 const SIDES: [KindSet; 10] = [
     KindSet::of(Kind::ALL),
     KindSet::HELLO,
@@ -36,18 +36,18 @@ const SIDES: [KindSet; 10] = [
     KindSet::QUESTION,
     KindSet::ANSWER,
 ];
-/// Blocks of payload made for a frame at most.
+/// The maximum number of payload blocks generated for one frame.
 const FILLS_MAX: usize = 64;
-/// Bytes that a stream is put together from at most.
+/// No further frame is generated once the stream has this length.
 const STREAM_BYTES_MAX: usize = 1 << 20;
 
-/// The input's bytes are the connection's.
+/// In this mode, the rest of the input is passed to the decoder unchanged.
 const RAW: u8 = 1;
 /// A block of the payload is changed.
 const DAMAGE_PAYLOAD: u8 = 1;
 /// The payload is one block short.
 const SHORT_PAYLOAD: u8 = 2;
-/// The header is changed after it was sealed.
+/// The header is changed after its checksum was computed.
 const DAMAGE_HEADER: u8 = 3;
 
 fn run(input: &[u8], labels: &mut Labels) {
@@ -61,7 +61,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     assert_eq!(whole, cut, "what came does not depend on how it was cut");
 }
 
-/// Frames whose checksums are right, but for the damage that the input asks for.
+/// Builds frames with valid checksums, and applies the corruption that the input selects.
 fn frames(input: &mut Input<'_>, labels: &mut Labels) -> Vec<u8> {
     let mut stream = Vec::new();
     while !input.is_empty() && stream.len() < STREAM_BYTES_MAX {
@@ -90,7 +90,7 @@ fn frames(input: &mut Input<'_>, labels: &mut Labels) -> Vec<u8> {
     stream
 }
 
-/// A frame without payload is decoded by two ways in.
+/// Asserts that both decoders give the same result for a frame without payload.
 fn plain_and_stream_agree(
     header: &[u8; plain::HEADER_BYTES],
     body: &[u8],
@@ -117,16 +117,17 @@ fn plain_and_stream_agree(
             assert_eq!(again.as_ref().map(Vec::as_slice), Ok(&encoded(&plain)[..]));
             labels.see(format_args!("plain {kind:?}"));
         }
-        // A payload that is announced and not there is said in two ways.
+        // The decoders describe a missing payload differently.
         (Err(FrameError::Malformed { .. }), Err(FrameError::Malformed { .. })) => {}
         (Err(plain), Err(streamed)) => assert_eq!(plain, streamed, "two causes"),
-        // It announces a payload, for which one way waits and which the other never takes.
+        // The body announces a payload. The streaming decoder waits for it, and the single-frame
+        // decoder never accepts one.
         (Err(FrameError::Malformed { .. }), Ok(None)) => {}
         (plain, streamed) => panic!("{kind:?}: {plain:?} and {streamed:?}"),
     }
 }
 
-/// All frames of a stream, encoded again, and why it ended, if not because it was over.
+/// Decodes a stream in chunks. Returns the re-encoded frames, and the error that ended it, if any.
 fn decode(
     mut stream: &[u8],
     chunk: usize,
@@ -158,9 +159,9 @@ fn decode(
 
 fn feed(decoder: &mut Decoder, stream: &mut &[u8], chunk: usize) {
     let mut received = 0;
-    for mut place in decoder.read_slices() {
-        let take = place.len().min(stream.len()).min(chunk - received);
-        place[..take].copy_from_slice(&stream[..take]);
+    for mut slice in decoder.read_slices() {
+        let take = slice.len().min(stream.len()).min(chunk - received);
+        slice[..take].copy_from_slice(&stream[..take]);
         *stream = &stream[take..];
         received += take;
     }
@@ -182,7 +183,8 @@ fn encoded(frame: &Frame) -> Vec<u8> {
     bytes
 }
 
-/// Different bytes may make the same message, but a message makes the same bytes.
+/// Asserts that the encoder's output survives a round trip. The fuzz input need not, because a
+/// message can have several valid encodings.
 fn encodes_to_itself(bytes: &[u8], kinds: KindSet) {
     let mut decoder = Decoder::new(BufPool::new(0), kinds);
     let mut rest = bytes;

@@ -1,4 +1,4 @@
-//! A daemon that keeps a catalogue and no data: what is asked of it becomes commands.
+//! A fake daemon that translates API calls into catalogue commands.
 
 mod guard;
 
@@ -54,7 +54,7 @@ impl Default for Daemon {
 }
 
 impl Daemon {
-    /// What arrived.
+    /// Records a label for each API call that reached the daemon.
     pub(super) fn labels(&self, labels: &mut Labels) {
         for asked in self.asked.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             labels.see(format_args!("asked: {asked}"));
@@ -100,9 +100,9 @@ impl Daemon {
         }
     }
 
-    fn tag(&self, carrier: TagOwner, change: &ChangeTags) -> Result<CommandOutcome, ErrorBody> {
+    fn tag(&self, tag_owner: TagOwner, change: &ChangeTags) -> Result<CommandOutcome, ErrorBody> {
         let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
-        self.apply(&Command::ChangeTags { owner: carrier, add, remove })
+        self.apply(&Command::ChangeTags { owner: tag_owner, add, remove })
     }
 
     fn create(&self, create: &CreateVolume) -> Result<Changed, ErrorBody> {
@@ -188,8 +188,8 @@ fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
         .map_err(|bad| ErrorBody::new(ErrorCode::Invalid, format!("{bad}"), ""))
 }
 
-/// What was taken apart says the same when it is written down.
-fn same_again<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
+/// Asserts that a parsed value survives a JSON round trip.
+fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
     let again = serde_json::to_vec(value).map(|bytes| serde_json::from_slice::<T>(&bytes));
     assert!(matches!(&again, Ok(Ok(again)) if again == value), "{value:?} is now {again:?}");
 }
@@ -254,7 +254,7 @@ impl ClusterApi for Daemon {
 
     fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {
         self.asked("rebalance");
-        same_again(&rebalance);
+        assert_round_trip(&rebalance);
         let volume = rebalance.volume.map(|name| self.named(&name).map(|volume| volume.id));
         let command = |volume| Command::Rebalance { volume, wanted: true };
         let asked = volume.transpose().and_then(|volume| self.apply(&command(volume)));
@@ -275,7 +275,7 @@ impl VolumeApi for Daemon {
 
     fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         self.asked("create");
-        same_again(&create);
+        assert_round_trip(&create);
         answer(self.create(&create))
     }
 
@@ -294,7 +294,7 @@ impl VolumeApi for Daemon {
         resize: ResizeVolume,
     ) -> ServiceFuture<'_, Changed> {
         self.asked("resize");
-        same_again(&resize);
+        assert_round_trip(&resize);
         let size_bytes = resize.size_bytes;
         let volume = self.named(&name);
         answer(volume.and_then(|v| self.change(&Command::Resize { volume: v.id, size_bytes })))
@@ -307,7 +307,7 @@ impl VolumeApi for Daemon {
         attach: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         self.asked("attach");
-        same_again(&attach);
+        assert_round_trip(&attach);
         let node = match attach.node.as_deref() {
             None => Some(NODE),
             Some(name) => self.catalogue().node_by_name(name).map(|node| node.id),
@@ -338,13 +338,13 @@ impl VolumeApi for Daemon {
         expect: Expect,
         from: ReleaseVolume,
     ) -> ServiceFuture<'_, Changed> {
-        same_again(&from);
+        assert_round_trip(&from);
         self.detach_volume(name, expect)
     }
 
     fn move_volume(&self, name: String, wanted: MoveVolume) -> ServiceFuture<'_, Changed> {
         self.asked("move");
-        same_again(&wanted);
+        assert_round_trip(&wanted);
         let to = self.catalogue().node_by_name(&wanted.node).map_or(NODE, |node| node.id);
         let volume = self.named(&name);
         answer(volume.and_then(|v| self.change(&Command::MoveEngine { volume: v.id, to })))
@@ -352,7 +352,7 @@ impl VolumeApi for Daemon {
 
     fn relay_volume(&self, name: String, wanted: RelayVolume) -> ServiceFuture<'_, Changed> {
         self.asked("relay");
-        same_again(&wanted);
+        assert_round_trip(&wanted);
         let node = self.catalogue().node_by_name(&wanted.node).map_or(NODE, |node| node.id);
         let relay = |volume| Command::Relay { volume, node, relays: wanted.relays };
         answer(self.named(&name).and_then(|volume| self.change(&relay(volume.id))))
@@ -360,7 +360,7 @@ impl VolumeApi for Daemon {
 
     fn set_replicas(&self, name: String, set: SetReplicas) -> ServiceFuture<'_, Changed> {
         self.asked("replicas");
-        same_again(&set);
+        assert_round_trip(&set);
         let (replicas, min_replicas) = (set.replicas, set.min_replicas.unwrap_or(1));
         let command = |volume| Command::SetReplicas { volume, replicas, min_replicas };
         answer(self.named(&name).and_then(|volume| self.change(&command(volume.id))))
@@ -368,7 +368,7 @@ impl VolumeApi for Daemon {
 
     fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
         self.asked("placement");
-        same_again(&set);
+        assert_round_trip(&set);
         let rules = tags(&set.tags.unwrap_or_default());
         let rules = rules.map(|tags| PlacementRules { tags, zones: ZonePolicy::Soft });
         let command = |volume, rules| Command::SetPlacementRules { volume, rules };
@@ -385,7 +385,7 @@ impl VolumeApi for Daemon {
 
     fn recover_volume(&self, name: String, recover: RecoverVolume) -> ServiceFuture<'_, Changed> {
         self.asked("recover");
-        same_again(&recover);
+        assert_round_trip(&recover);
         let command = |volume: &Volume| Command::RecoverVolume {
             volume: volume.id,
             epoch: volume.epoch,
@@ -430,13 +430,13 @@ impl NodeApi for Daemon {
 
     fn join(&self, join: JoinCluster) -> ServiceFuture<'_, Vec<NodeStatus>> {
         self.asked("join");
-        same_again(&join);
+        assert_round_trip(&join);
         refuse(ErrorCode::Conflict)
     }
 
     fn set_scheduling_state(&self, _node: String, set: SetDuty) -> ServiceFuture<'_, NodeStatus> {
         self.asked("duty");
-        same_again(&set);
+        assert_round_trip(&set);
         refuse(ErrorCode::NotFound)
     }
 
@@ -449,7 +449,7 @@ impl NodeApi for Daemon {
 
     fn tag_node(&self, _node: String, change: ChangeTags) -> ServiceFuture<'_, NodeStatus> {
         self.asked("tag node");
-        same_again(&change);
+        assert_round_trip(&change);
         let changed = self.tag(TagOwner::Node(NODE), &change);
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
@@ -475,20 +475,20 @@ impl DiskApi for Daemon {
 
     fn add_disk(&self, add: AddDisk) -> ServiceFuture<'_, DiskStatus> {
         self.asked("add disk");
-        same_again(&add);
+        assert_round_trip(&add);
         refuse(ErrorCode::Internal)
     }
 
     fn tag_disk(&self, _disk: String, change: ChangeTags) -> ServiceFuture<'_, DiskStatus> {
         self.asked("tag disk");
-        same_again(&change);
+        assert_round_trip(&change);
         let changed = self.tag(TagOwner::Disk(DISK), &change);
         answer(changed.and(Err(ErrorBody::new(ErrorCode::NotFound, "not here", ""))))
     }
 
     fn set_disk_limits(&self, _disk: String, set: SetDiskLimits) -> ServiceFuture<'_, DiskStatus> {
         self.asked("disk limits");
-        same_again(&set);
+        assert_round_trip(&set);
         let default = FillLimits::default();
         let nearly_full = set.nearly_full.unwrap_or(default.nearly_full);
         let limits = Some(FillLimits { nearly_full, full: set.full.unwrap_or(default.full) });
@@ -509,7 +509,7 @@ impl DiskApi for Daemon {
 
     fn remove_disk(&self, disk: String) -> ServiceFuture<'_, ()> {
         self.asked("remove disk");
-        same_again(&disk);
+        assert_round_trip(&disk);
         answer(self.apply(&Command::RemoveDisk { disk: DISK }).map(|_| ()))
     }
 

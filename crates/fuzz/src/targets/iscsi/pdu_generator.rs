@@ -1,4 +1,4 @@
-//! What the initiator says: units that the input describes, mostly as they should be.
+//! Generates the initiator's PDUs from the fuzz input. Most of them are valid.
 
 use super::{NAME, response_checker::ResponseChecker};
 use crate::Input;
@@ -10,15 +10,15 @@ use holdfast_frontend::iscsi::{
 
 /// The number of the first command.
 const FIRST: u32 = 5;
-/// Commands that are often asked for.
+/// The operation codes of common SCSI commands.
 const COMMANDS: [u8; 24] = [
     0x00, 0x03, 0x08, 0x0a, 0x12, 0x1a, 0x25, 0x28, 0x2a, 0x2e, 0x2f, 0x35, 0x41, 0x42, 0x5e, 0x5f,
     0x88, 0x89, 0x8a, 0x93, 0x9e, 0xa0, 0xa3, 0xa8,
 ];
-/// Bytes of data that a unit of the input may have.
+/// The data segment lengths from which the input chooses.
 const DATA_BYTES: [usize; 8] = [0, 512, 1024, 4096, 24, 8192, 3, 65_536];
 
-/// A login with some of the keys.
+/// Appends a login request with the negotiation keys that the input selects.
 pub(super) fn login(input: &mut Input<'_>, said: &mut Vec<u8>) {
     let (flags, keys) = (input.u8(), input.u8());
     let mut text = TextPairs::default();
@@ -69,9 +69,9 @@ fn unit(header: PduHeader, data: &[u8], digests: (bool, bool), said: &mut Vec<u8
 }
 
 pub(super) enum PduGenerator<'a> {
-    /// Says this, and then nothing.
+    /// Sends these bytes once, unchanged.
     Raw(&'a [u8]),
-    /// Says what the input describes.
+    /// Sends the PDUs that the input describes.
     Fluent { input: Input<'a>, next: SerialNumber, task: u32, digests: (bool, bool) },
 }
 
@@ -85,16 +85,16 @@ impl<'a> PduGenerator<'a> {
         Self::Fluent { input, next: negotiated.cmd_sn, task: 0, digests }
     }
 
-    /// The next unit; false when there is none.
-    pub(super) fn speak(&mut self, ear: &mut ResponseChecker, said: &mut Vec<u8>) -> bool {
+    /// Appends the next PDU. Returns false when the input is exhausted.
+    pub(super) fn generate(&mut self, checker: &mut ResponseChecker, said: &mut Vec<u8>) -> bool {
         let (input, next, task, digests) = match self {
             Self::Raw(bytes) => {
-                // Whatever tag stands there may be answered.
+                // Any four bytes could be parsed as a task tag, so allow responses to all of them.
                 for at in 0..bytes.len().saturating_sub(3) {
                     let tag = [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]];
-                    ear.open.insert(u32::from_be_bytes(tag));
+                    checker.open.insert(u32::from_be_bytes(tag));
                 }
-                ear.open.insert(0);
+                checker.open.insert(0);
                 said.extend_from_slice(std::mem::take(bytes));
                 return !said.is_empty();
             }
@@ -104,9 +104,9 @@ impl<'a> PduGenerator<'a> {
             return false;
         }
         let (kind, flags) = (input.u8(), input.u8());
-        if let (0..=99, Some(wanted)) = (kind, ear.wanted.first().copied()) {
-            // It is asked for data, and mostly sends all of it in one unit.
-            ear.wanted.remove(0);
+        if let (0..=99, Some(wanted)) = (kind, checker.wanted.first().copied()) {
+            // Answer a pending R2T, usually with all requested data in one PDU.
+            checker.wanted.remove(0);
             let len = if flags & 0x0f == 1 { wanted.len / 2 } else { wanted.len }.min(65_536);
             let header = PduHeader::new(request::DATA_OUT, flag::FINAL)
                 .with_u32(at::TASK_TAG, wanted.task)
@@ -123,8 +123,8 @@ impl<'a> PduGenerator<'a> {
             0..=199 => {
                 let mut cdb = [0; 16];
                 cdb[0] = COMMANDS[usize::from(kind) % COMMANDS.len()];
-                for (place, value) in input.bytes(4).iter().enumerate() {
-                    cdb[[1, 5, 8, 13][place]] = *value;
+                for (index, value) in input.bytes(4).iter().enumerate() {
+                    cdb[[1, 5, 8, 13][index]] = *value;
                 }
                 PduHeader::new(request::COMMAND | at_once, flags | flag::FINAL).with(at::CDB, cdb)
             }
@@ -139,7 +139,7 @@ impl<'a> PduGenerator<'a> {
         let len = DATA_BYTES[usize::from(input.u8() % 8)];
         let second = match header.opcode() {
             request::COMMAND => len as u32 * u32::from(1 + flags % 3),
-            // The task before.
+            // The referenced task is the previous one.
             request::TASK_MANAGEMENT => *task - 1,
             _ => NO_TAG,
         };
@@ -154,10 +154,10 @@ impl<'a> PduGenerator<'a> {
             .with_u32(at::SECOND_TAG, second)
             .with_u32(at::CMD_SN, next.0)
             .with_data_bytes(data.len());
-        if at_once == 0 && ear.last.since(*next).is_some() {
+        if at_once == 0 && checker.last.since(*next).is_some() {
             *next = next.plus(1);
         }
-        ear.open.insert(*task);
+        checker.open.insert(*task);
         unit(header, &data, digests, said);
         true
     }

@@ -1,4 +1,4 @@
-//! The initiator's ear: takes what the target says apart, and objects.
+//! Parses the target's responses as an initiator would, and panics on a protocol violation.
 
 use crate::Labels;
 use holdfast_frontend::iscsi::{
@@ -22,12 +22,12 @@ pub(super) struct RequestedTransfer {
 pub(super) struct ResponseChecker {
     heard: Vec<u8>,
     digests: (bool, bool),
-    /// Bytes that the welcome still has: it has no digests.
+    /// The remaining bytes of the final login response, which has no digests and is skipped.
     plain: usize,
     receives: usize,
     next: Option<SerialNumber>,
     pub(super) last: SerialNumber,
-    /// Tasks without an answer.
+    /// The tags of the outstanding tasks.
     pub(super) open: BTreeSet<u32>,
     pub(super) wanted: Vec<RequestedTransfer>,
     seen: BTreeSet<(u8, u8)>,
@@ -49,7 +49,7 @@ impl ResponseChecker {
         }
     }
 
-    pub(super) fn hear(&mut self, bytes: &[u8]) {
+    pub(super) fn receive(&mut self, bytes: &[u8]) {
         let plain = self.plain.min(bytes.len());
         self.plain -= plain;
         self.heard.extend_from_slice(&bytes[plain..]);
@@ -58,7 +58,7 @@ impl ResponseChecker {
         }
     }
 
-    /// Looks at the first unit, if it is there as a whole; its length.
+    /// Checks the first buffered PDU and returns its length, or `None` if it is incomplete.
     fn unit(&mut self) -> Option<usize> {
         let header = PduHeader::parse(&self.heard)?;
         let (bytes, pad) = (header.data_bytes(), padding(header.data_bytes()));
@@ -126,7 +126,7 @@ impl ResponseChecker {
                 response::REJECT => "rejected",
                 _ => "else",
             };
-            // Digits make no difference between labels.
+            // Labels do not distinguish numbers, so the detail is encoded as a letter.
             let detail = char::from(b'a' + detail % 26);
             labels.see(format_args!("heard: {name} {detail}"));
         }

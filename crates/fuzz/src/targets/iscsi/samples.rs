@@ -1,10 +1,10 @@
-//! Sessions to begin with: every way to log in, every kind of unit.
+//! Seed inputs that cover the login variants and every kind of PDU.
 
 use super::{RAW, RAW_REQUESTS};
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    // Each command, with data and without, and the data that is asked for.
+    // Send each command with and without immediate data, and answer the R2Ts.
     let commands: Vec<u8> = (100..148)
         .flat_map(|kind| {
             [[kind, 0x20, 0, 1, 1, 1, 2], [kind, 0x40, 0, 0, 8, 8, 3], [0, 0, 0, 1, 1, 1, 1]]

@@ -1,4 +1,5 @@
-//! What a client says, by an input's description; and what becomes of it, by the specification.
+//! Generates a client's byte stream from the fuzz input, and models the results that the NBD
+//! specification requires.
 
 use super::{NAMES, REQUEST_BYTES_MAX, SIZE_BYTES, TransportBehavior, array, geometry};
 use crate::{Input, Labels};
@@ -13,20 +14,19 @@ use holdfast_sim::nbd::{ExpectedReply, Header, request};
 use holdfast_types::BLOCK_BYTES;
 use std::ops::Range;
 
-/// Options before the last one at most.
+/// The maximum number of options before the one that ends the handshake.
 const OPTIONS_MAX: usize = 48;
-/// Bytes that a client says at most.
+/// No further request is generated once the stream has this length.
 const SAID_BYTES_MAX: usize = 1 << 20;
-/// Payload that any request may announce.
+/// A request that announces a larger payload is a protocol violation.
 const PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 const SECTOR_BYTES: u64 = 512;
 const CONTEXT: &str = "base:allocation";
-/// Instead of an offset: everything about the request comes from the input as it is.
+/// This sector number means that a raw 64-bit offset and length follow in the input.
 const PLAIN_NUMBERS: u8 = 0xff;
-/// The number of an input/output error.
 const EIO: u32 = 5;
 
-/// A handshake.
+/// Appends the client's side of a handshake.
 pub(super) fn greeting(input: &mut Input<'_>, out: &mut Vec<u8>) {
     let flags = match input.u8() {
         0 => 3,
@@ -57,7 +57,8 @@ pub(super) fn greeting(input: &mut Input<'_>, out: &mut Vec<u8>) {
             }
             7 => say(out, option::ABORT, &[]),
             8 => {
-                // Longer than is looked at, or than is read.
+                // These lengths reach beyond the server's limits for parsing and for reading an
+                // option.
                 let len = 60_000 + usize::from(input.u8()) * 512;
                 say(out, u32::from(input.u8()), &vec![0; len]);
             }
@@ -92,21 +93,21 @@ fn name(input: &mut Input<'_>) -> &'static str {
     input.pick(&[NAMES[0], NAMES[1], "", "three"])
 }
 
-/// Requests, one after the other.
+/// Appends requests until the input is exhausted or the stream reaches its size limit.
 pub(super) fn requests(input: &mut Input<'_>, mode: Mode, out: &mut Vec<u8>) {
     while !input.is_empty() && out.len() < SAID_BYTES_MAX {
         let command = match input.u8() {
-            // A command that does not exist, and most of those that do not end it all.
+            // Command 8 is undefined. All other bytes map to the standard commands.
             kind @ 0..=8 => u16::from(kind),
             kind => u16::from(kind % 8),
         };
         let flags = u16::from(input.u8());
-        let place = input.u8();
-        let (offset, len) = match place {
+        let sector = input.u8();
+        let (offset, len) = match sector {
             PLAIN_NUMBERS => (input.u64(), input.u64()),
-            place => (u64::from(place) * SECTOR_BYTES, u64::from(input.u8()) * SECTOR_BYTES),
+            sector => (u64::from(sector) * SECTOR_BYTES, u64::from(input.u8()) * SECTOR_BYTES),
         };
-        let flush = command == command::FLUSH && place != PLAIN_NUMBERS;
+        let flush = command == command::FLUSH && sector != PLAIN_NUMBERS;
         let (offset, len) = if flush { (0, 0) } else { (offset, len) };
         let len = if mode == Mode::Extended { len } else { len & u64::from(u32::MAX) };
         request(mode, Header { flags, command, cookie: 0, offset, len }, out);
@@ -117,7 +118,7 @@ pub(super) fn requests(input: &mut Input<'_>, mode: Mode, out: &mut Vec<u8>) {
     }
 }
 
-/// Bytes that follow a header; `None`: more than may.
+/// Returns the payload length that follows a header, or `None` if it exceeds the limit.
 fn payload_bytes(mode: Mode, command: u16, flags: u16, len: u64) -> Option<u64> {
     let announced = mode == Mode::Extended && flags & command_flag::PAYLOAD_LEN != 0;
     match command == command::WRITE || announced {
@@ -126,7 +127,7 @@ fn payload_bytes(mode: Mode, command: u16, flags: u16, len: u64) -> Option<u64> 
     }
 }
 
-/// How it must end.
+/// The way in which the connection must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpectedEnd {
     Violation,
@@ -134,13 +135,13 @@ pub(super) enum ExpectedEnd {
     Closed,
 }
 
-/// A request that arrives whole.
+/// A request whose header and payload were sent completely.
 pub(super) struct SentRequest {
     pub(super) header: Header,
     payload: Range<usize>,
 }
 
-/// What a request was answered; data as its checksum.
+/// A reply, with read data reduced to its checksum.
 #[derive(Clone, Debug)]
 pub(super) enum ReplySummary {
     Done,
@@ -149,9 +150,9 @@ pub(super) enum ReplySummary {
     Error(u32),
 }
 
-/// All that a client says behind its handshake.
+/// Everything that a client sends after the handshake.
 pub(super) struct ClientScript {
-    /// The bytes, each request named by its number.
+    /// The byte stream, with each request's cookie replaced by its index.
     pub(super) bytes: Vec<u8>,
     pub(super) requests: Vec<SentRequest>,
     pub(super) end: ExpectedEnd,
@@ -202,24 +203,24 @@ impl ClientScript {
         all
     }
 
-    /// Does in an array what was answered with success, and compares; what it holds in the end,
-    /// unless that is not known.
+    /// Replays the successful requests on a byte array, and checks the replies against it. Returns
+    /// the final contents, or `None` if a request was not answered.
     pub(super) fn check(
         &self,
         answers: &[Option<ReplySummary>],
         negotiated: &Negotiated,
-        habits: TransportBehavior,
+        behavior: TransportBehavior,
         labels: &mut Labels,
     ) -> Option<Vec<u8>> {
         let mut bytes = vec![0; SIZE_BYTES];
         for (asked, answer) in self.requests.iter().zip(answers) {
             let header = &asked.header;
-            // It broke off before this was answered.
+            // The connection may have ended before this request was answered.
             let answer = answer.as_ref()?;
             let name = command_name(header.command);
             let right = asked.is_right(negotiated);
             if let ReplySummary::Error(error) = answer {
-                let failed = right && habits.fails_every > 0 && *error == EIO;
+                let failed = right && behavior.fails_every > 0 && *error == EIO;
                 assert!(!right || failed, "{header:?} fails with {error}");
                 labels.see(format_args!("{name}: error {}", error_name(*error)));
                 continue;
@@ -264,7 +265,7 @@ impl ClientScript {
 }
 
 impl SentRequest {
-    /// What may come of it.
+    /// Returns the form of reply that this request gets if it succeeds.
     pub(super) fn expected(&self, mode: Mode) -> ExpectedReply {
         let Header { flags, command, offset, len, .. } = self.header;
         match (command, u32::try_from(len)) {
@@ -278,7 +279,7 @@ impl SentRequest {
         }
     }
 
-    /// Whether the specification wants it carried out.
+    /// Whether the request is valid according to the specification.
     fn is_right(&self, negotiated: &Negotiated) -> bool {
         let Header { flags, command, offset, len, .. } = self.header;
         let (mode, read_only) = (negotiated.mode, negotiated.geometry.read_only);
@@ -318,7 +319,7 @@ fn command_name(command: u16) -> &'static str {
     NAMES.get(usize::from(command)).copied().unwrap_or("unknown command")
 }
 
-/// Letters for a number, since digits make no difference between labels.
+/// Names an error code, because labels do not distinguish numbers.
 fn error_name(error: u32) -> &'static str {
     match error {
         1 => "read-only",

@@ -1,4 +1,5 @@
-//! A device in memory that carries out every request at once and answers when it likes.
+//! An in-memory block device that executes requests immediately, but may delay and reorder their
+//! completions.
 
 use super::{SIZE_BYTES, TransportBehavior};
 use holdfast_block::{
@@ -17,20 +18,20 @@ use std::{
 pub(crate) struct MemoryDevice {
     geometry: Geometry,
     pool: BufPool,
-    habits: TransportBehavior,
+    behavior: TransportBehavior,
     bytes: RefCell<Vec<u8>>,
-    /// By block.
+    /// Whether each block is allocated.
     allocated: RefCell<Vec<bool>>,
     answers: RefCell<VecDeque<(Rc<Session>, Completion)>>,
     taken: Cell<u64>,
 }
 
 impl MemoryDevice {
-    pub(crate) fn new(geometry: Geometry, pool: BufPool, habits: TransportBehavior) -> Self {
+    pub(crate) fn new(geometry: Geometry, pool: BufPool, behavior: TransportBehavior) -> Self {
         Self {
             geometry,
             pool,
-            habits,
+            behavior,
             bytes: RefCell::new(vec![0; SIZE_BYTES]),
             allocated: RefCell::new(vec![false; SIZE_BYTES / BLOCK_BYTES]),
             answers: RefCell::default(),
@@ -47,15 +48,15 @@ impl MemoryDevice {
         self.bytes.borrow()[..] == *contents
     }
 
-    /// Answers that wait.
+    /// The number of completions that are being held back.
     pub(crate) fn held(&self) -> usize {
         self.answers.borrow().len()
     }
 
-    /// Answers a request that was carried out.
+    /// Delivers one held completion, and panics if there is none.
     pub(crate) fn release(&self) {
         let mut answers = self.answers.borrow_mut();
-        let next = match self.habits.newest_first {
+        let next = match self.behavior.newest_first {
             true => answers.pop_back(),
             false => answers.pop_front(),
         };
@@ -118,7 +119,7 @@ impl MemoryDevice {
         Ok(Reply::Done)
     }
 
-    /// Data block by block, and what is not allocated as zeroes that all share.
+    /// Returns one segment for each block. Unallocated blocks use the shared zero buffer.
     fn segments(&self, bytes: &[u8], allocated: &[bool], range: Range<usize>) -> Segments {
         let mut segments = Segments::new();
         let mut at = range.start;
@@ -144,7 +145,7 @@ fn range(offset: u64, len: u64) -> Range<usize> {
     offset as usize..(offset + len) as usize
 }
 
-/// The blocks that hold a part of it.
+/// Returns the blocks that overlap a byte range.
 fn touched(range: &Range<usize>) -> Range<usize> {
     range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)
 }
@@ -177,14 +178,14 @@ impl BlockDevice for MemoryDevice {
 
     fn submit(&self, session: &Rc<Session>, request: Request) {
         self.taken.set(self.taken.get() + 1);
-        let every = self.habits.fails_every;
+        let every = self.behavior.fails_every;
         let result = match every > 0 && self.taken.get().is_multiple_of(every) {
             true => Err(BlockError::Io),
             false => self.carry_out(request.op),
         };
         let completion = Completion { tag: request.tag, result };
         self.answers.borrow_mut().push_back((session.clone(), completion));
-        if self.answers.borrow().len() > self.habits.held {
+        if self.answers.borrow().len() > self.behavior.held {
             self.release();
         }
     }

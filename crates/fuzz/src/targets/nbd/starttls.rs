@@ -1,7 +1,7 @@
-//! A handshake in which TLS is offered or required. The `tls` target has TLS itself.
+//! Fuzzes NBD handshakes in which TLS is offered or required. TLS itself does not run here.
 //!
-//! Checked: where it is required, the exports are not so much as looked at before it; it begins once;
-//! and from then on the server behaves as if nothing had been said in the clear.
+//! If TLS is required, the server must not access the exports before it starts. TLS may start only
+//! once, and the server must then forget everything that was negotiated in plaintext.
 
 use super::{FuzzExports, OPTIONS_MAX, STARTTLS};
 use crate::{Input, Labels};
@@ -20,7 +20,7 @@ impl Exports for HiddenExports {
     }
 }
 
-/// The input is what arrives at once, again and again, each time behind its length.
+/// After the TLS policy, the input is a series of length-prefixed chunks, one for each socket read.
 pub(super) fn run(mut input: Input<'_>, labels: &mut Labels) {
     let (tls, exports) = input
         .pick::<(_, &dyn Exports)>(&[(Tls::Required, &HiddenExports), (Tls::Offered, &OFFERED)]);

@@ -1,5 +1,5 @@
-//! The disk that is damaged, made once: two volumes with every kind of record below the
-//! checkpoint and above it. A second disk has the same content, and also snapshots and reverts.
+//! Builds the base disk image once. It has two volumes with every kind of record before and after
+//! the checkpoint. A second image has the same content, and also snapshots and reverts.
 
 use super::{FORGE, SNAPSHOTS, damage};
 use crate::{
@@ -13,7 +13,7 @@ use holdfast_wal::{Ring, RingConfig, StreamId};
 use holdfast_wire::{RecordOp, snapshot::SnapshotOp};
 use std::{collections::BTreeMap, sync::OnceLock};
 
-/// The epoch in force.
+/// The current epoch of both volumes.
 pub(super) const EPOCH: u64 = 1;
 /// Both logs are committed up to here, before any snapshot.
 const COMMITTED: u64 = 12;
@@ -40,7 +40,7 @@ pub(super) struct BaseImage {
 }
 
 impl BaseImage {
-    /// What a block is filled with.
+    /// Returns the byte that a block is expected to be filled with.
     pub(super) fn fill(&self, volume: VolumeId, block: u64) -> u8 {
         self.fills.get(&(volume, block)).copied().unwrap_or(0)
     }
@@ -64,7 +64,7 @@ fn make(snapshots: bool) -> BaseImage {
             }
             write(start, fill, blocks)
         };
-        // Before the checkpoint: a small write, whole slots, slots far away, and the same again.
+        // Before the checkpoint: small writes, whole slots, a distant slot and an overwrite.
         let early = vec![
             RecordOp::EpochStart,
             write_at(3, 1, 2),
@@ -155,7 +155,7 @@ fn describe(mut image: Image, fills: BTreeMap<(VolumeId, u64), u8>, committed: u
     position.copy_from_slice(&superblock[at..at + 8]);
     let mut chain = [0; 4];
     chain.copy_from_slice(&superblock[at + 24..at + 28]);
-    // Nothing of it changes, since it is right.
+    // Resealing an intact image must not change it, which also tests the forging code.
     let before = image.clone();
     let (position, chain) = (u64::from_le_bytes(position), u32::from_le_bytes(chain));
     let frames = log::rechain(&mut image, &ring, position, chain);

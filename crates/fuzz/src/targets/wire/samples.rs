@@ -19,7 +19,7 @@ use holdfast_wire::{
 
 const SNAPSHOT: SnapshotId = SnapshotId::from_u128(6);
 
-/// Each frame by itself, all that one side takes in a row, damaged ones, and raw bytes.
+/// Covers each frame alone, sequences of frames, corrupted frames and raw streams.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let frames = frames();
     let mut seeds: Vec<Vec<u8>> = frames.iter().map(|frame| described(&[frame], 0)).collect();
@@ -30,7 +30,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         seeds.extend(with_payload.map(|frame| described(&[frame], damage)));
     }
     for frame in &frames {
-        // One wrong byte in each body, its checksum put right.
+        // Corrupt one byte of each body. The target computes a matching checksum.
         let mut seed = described(&[frame], 0);
         if let Some(last) = seed.get_mut(7..).and_then(<[u8]>::last_mut) {
             *last ^= 0xff;
@@ -48,7 +48,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The input that makes these frames, read by a side that takes all kinds, in large pieces.
+/// Builds the fuzz input that sends `frames` in large chunks to a decoder that accepts all kinds.
 fn described(frames: &[&Frame], damage: u8) -> Vec<u8> {
     let mut input = vec![0, 0, 255];
     for frame in frames {
@@ -81,8 +81,8 @@ fn write(lsn: u64, start: u64, fills: &[u8]) -> Record {
     record(lsn, op)
 }
 
-/// As of an encrypted volume.
-fn stamped(mut record: Record) -> Record {
+/// Adds the block authentication metadata that a write to an encrypted volume carries.
+fn with_block_auth(mut record: Record) -> Record {
     if let RecordOp::Write { crcs, .. } = &mut record.op {
         *crcs = crcs.clone().with_auth(crcs.iter().map(|_| BlockAuth([5; _])).collect());
     }
@@ -160,7 +160,7 @@ fn to_replica() -> Vec<ToReplica> {
             StreamSession(5),
         ),
         ToReplica::ReadAuth { tag, epoch, at, range },
-        append(vec![stamped(write(7, 10, &[1, 2]))]),
+        append(vec![with_block_auth(write(7, 10, &[1, 2]))]),
         ToReplica::Truncate(Truncate { volume, epoch, last: at }),
         append(Vec::new()),
         append(vec![
