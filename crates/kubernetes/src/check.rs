@@ -6,27 +6,29 @@ use holdfast_api::{
     types::{NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase, VolumeStatus},
 };
 
-/// Volumes that a refusal names.
+/// The maximum number of volumes or snapshots that an error message lists.
 const NAMED_MAX: usize = 5;
 
 /// A condition that must hold before the next step of an upgrade, a drain or an uninstall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// The replicas of the node that is asked hold everything: the next node may restart.
+    /// The queried node's replicas are in sync, so the next node may restart.
     Level,
-    /// The other voters work and their replicas are in sync: the node that is asked may restart.
+    /// The other voters are healthy and the other nodes' replicas are in sync, so the queried node
+    /// may restart.
     Others,
-    /// Every volume has all its replicas, or one on every node, and all voters work: a node may go.
+    /// All voters are healthy, and every volume is healthy or has an in-sync replica on every node,
+    /// so a node may be drained.
     Healthy,
     /// There is no volume and no snapshot.
     Empty,
 }
 
 impl Check {
-    /// Asks a node.
+    /// Evaluates the condition on the status of the node behind `client`.
     ///
     /// # Errors
-    /// It is not so, or that is not known.
+    /// The condition does not hold, or the node cannot report a current status.
     pub async fn ask(self, client: &Client) -> Result<(), Error> {
         client.ready().await?;
         // Snapshots come first, because the status shows their deleted volume only by its id.

@@ -1,4 +1,4 @@
-//! What Holdfast needs of Kubernetes beside its driver; the chart in `deploy/chart` runs all of it.
+//! The Kubernetes integration apart from the CSI driver. The chart in `deploy/chart` runs it.
 //!
 //! - [`prepare()`]: a node's settings, before it starts in its pod.
 //! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
@@ -9,7 +9,7 @@
 //! - [`Restore`]: restores the volumes of claims from a backup target.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
-//! - [`Check`]: what probes and hooks ask.
+//! - [`Check`]: the conditions that probes and hooks test.
 
 mod autoscaler;
 mod check;
@@ -48,19 +48,19 @@ use tokio::time::{sleep, timeout};
 
 /// The name of the CSI driver.
 const DRIVER: &str = "csi.holdfast.internal";
-/// Longest time for one round of work: a server that lost its power never answers.
+/// The timeout for one reconciliation attempt, because a server that has lost power never answers.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why something was not done.
+/// The failure of a controller step or a check.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A node refused it, or did not answer.
+    /// A Holdfast node rejected a request or did not answer.
     #[error(transparent)]
     Holdfast(#[from] ClientError),
-    /// Kubernetes did.
+    /// The Kubernetes API server rejected a request or did not answer.
     #[error("a request to the Kubernetes API failed: {}", with_causes(&**.0))]
     Kubernetes(Box<kube::Error>),
-    /// Anything else, in words.
+    /// Any other failure, as a message for the operator.
     #[error("{0}")]
     Other(String),
 }
@@ -83,10 +83,11 @@ impl From<kube::Error> for Error {
     }
 }
 
-/// Looks after the cluster that this process runs in, or that `KUBECONFIG` names. Several may do so at once.
+/// Runs the controllers for the cluster that this process runs in, or that `KUBECONFIG` names.
+/// Several instances may run concurrently.
 ///
 /// # Errors
-/// There is no configuration of one.
+/// There is no Kubernetes configuration.
 pub async fn control(
     client: &Client,
     lost: Option<FailoverConfig>,
@@ -105,7 +106,7 @@ pub async fn control(
     }
 }
 
-/// Does `round` until it succeeds. The log has each cause once.
+/// Retries `round` until it succeeds. Consecutive failures with the same cause are logged once.
 async fn persist<T>(pause: Duration, mut round: impl AsyncFnMut() -> Result<T, Error>) -> T {
     let mut last = String::new();
     loop {

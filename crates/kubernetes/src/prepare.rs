@@ -30,27 +30,29 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const CATALOGUE_DIR: &str = "catalogue";
 /// The key store, which the data directory of a member has only if its cluster is secure.
 const KEYS_FILE: &str = "keys";
-/// Volumes of this machine wait meanwhile.
+/// The retry interval is short, because this machine's volumes are unavailable until the node
+/// starts.
 const RETRY: Duration = Duration::from_millis(250);
 
 /// The inputs from which a node in a pod determines its zone, devices and seeds at startup.
 #[derive(Clone, Debug)]
 pub struct Prepare {
-    /// What Kubernetes calls this machine.
+    /// The name of the Kubernetes node.
     pub name: String,
     /// The pod's address.
     pub ip: IpAddr,
-    /// Where every node listens for others.
+    /// The port on which every node accepts peer connections.
     pub peer_port: u16,
-    /// And where it has its API.
+    /// The port of the management API.
     pub api_port: u16,
-    /// Labels of all nodes' pods in this namespace.
+    /// The label selector that matches all node pods in this namespace.
     pub selector: String,
-    /// The ConfigMap that says who forms the cluster.
+    /// The ConfigMap that records which node forms the cluster.
     pub config_map: String,
-    /// A file that lasts as long as the node's data.
+    /// The file that stores this node's lot, its random id for choosing the founder. It must
+    /// persist as long as the node's data.
     pub lot: PathBuf,
-    /// Patterns of raw devices; none: a directory.
+    /// Glob patterns for raw block devices. Without any, the node stores its data in a directory.
     pub devices: Vec<String>,
     /// The node's data directory, which shows whether it already belongs to a cluster.
     pub data_dir: Option<PathBuf>,
@@ -62,10 +64,11 @@ pub struct Prepare {
     pub tokens: Option<TokenStore>,
 }
 
-/// The text of the node's configuration file. Waits for Kubernetes as long as that takes.
+/// Returns the text of the node's configuration file. Kubernetes requests are retried indefinitely.
 ///
 /// # Errors
-/// No device fits, the lot cannot be kept, or there is no configuration of a cluster.
+/// No device matches, the lot file cannot be read or written, or there is no Kubernetes
+/// configuration.
 pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
     let lot = lot(&asked.lot, &asked.name);
     let lot = lot.map_err(|error| Error::Other(format!("{}: {error}", asked.lot.display())))?;
@@ -103,7 +106,7 @@ pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
     let zone = node.metadata.labels.unwrap_or_default().remove(ZONE);
     settings.extend(zone.filter(|zone| !zone.is_empty()).map(|zone| ("zone", json!(zone))));
     settings.extend((!disks.is_empty()).then(|| ("disk", json!(disks))));
-    // Texts and lists of them are written in TOML as they are in JSON.
+    // Strings and arrays of strings have the same syntax in TOML and JSON.
     Ok(settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect())
 }
 
@@ -113,7 +116,8 @@ impl Prepare {
         Ok(pods.list(&ListParams::default().labels(&self.selector)).await?.items)
     }
 
-    /// All nodes, once this one is among them: of two that start together, one then knows the other.
+    /// Returns the peer addresses of all node pods. It fails until this pod is listed too, so that
+    /// of two pods that start together, at least one sees the other.
     fn seeds(&self, pods: &[Pod]) -> Result<Vec<SocketAddr>, Error> {
         let ip = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok();
         let ips: Vec<IpAddr> = pods.iter().filter_map(ip).collect();
@@ -183,7 +187,7 @@ impl Prepare {
     }
 }
 
-/// Durable before anybody hears of it.
+/// Reads this node's lot, creating it if necessary. The lot is durable before it is published.
 fn lot(file: &Path, name: &str) -> io::Result<String> {
     if !fs::exists(file)? {
         holdfast_io::crashsafe::atomic_write(
@@ -194,7 +198,8 @@ fn lot(file: &Path, name: &str) -> io::Result<String> {
     fs::read_to_string(file)
 }
 
-/// The block devices that fit a pattern, each by one of its names. The node refuses those that hold anything foreign.
+/// Returns one path for each block device that matches a pattern. The node itself rejects devices
+/// that contain foreign data.
 fn devices(patterns: &[String]) -> Result<Vec<String>, String> {
     let mut found = BTreeMap::new();
     for pattern in patterns {

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// The key of the label.
 pub(crate) const LABEL: &str = "kubernetes-objects";
-/// Leaves a quarter of the room for a volume's labels to the others.
+/// Leaves a quarter of a volume's label size limit for other labels.
 const BYTES_MAX: usize = 3072;
 /// The attribute with which the provisioner marks its own process.
 const PROVISIONER_IDENTITY: &str = "storage.kubernetes.io/csiProvisionerIdentity";

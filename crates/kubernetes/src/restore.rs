@@ -34,7 +34,7 @@ pub struct Restore {
 pub struct RestoredClaim {
     /// `claim NAMESPACE/NAME`, or `volume NAME`.
     pub subject: String,
-    /// The result.
+    /// Whether the volume was restored, or why it was not.
     pub outcome: Outcome,
     /// The Namespace, the PersistentVolume and the claim, if the volume exists now.
     pub objects: Vec<serde_json::Value>,

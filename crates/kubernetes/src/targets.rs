@@ -57,7 +57,8 @@ impl Targets {
         }
     }
 
-    /// Adds the target unless the cluster has it, and `added` is what it should be.
+    /// Adds the target, unless the cluster has it and its settings still equal `added`, the last
+    /// request sent.
     async fn apply(
         &self,
         client: &Client,

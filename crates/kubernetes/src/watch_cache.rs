@@ -1,4 +1,4 @@
-//! A little of every object of a kind, kept up to date by a list and watches.
+//! Caches a value extracted from each Kubernetes object of one kind, using list and watch requests.
 
 use crate::Error;
 use kube::{
@@ -12,14 +12,15 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 
-/// The server ends a watch after so long.
+/// The server-side timeout of a watch, in seconds.
 const WATCH_S: u32 = 60;
-/// One that it has not ended by then is dead.
+/// A watch that the server has not ended within this time is treated as a dead connection.
 const WATCH_MAX: Duration = Duration::from_secs(WATCH_S as u64 + 10);
-/// Between a watch and the next.
+/// The delay between two watches, and before a failed list is retried.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// By name: what matters of an object, and since when it is known to be so. Nothing is known while the server is away.
+/// Maps each object's name to its extracted value and the time when that value was first seen. The
+/// cache is cleared when a list request fails.
 pub(crate) struct WatchCache<T> {
     entries: RefCell<BTreeMap<String, Entry<T>>>,
     selector: &'static str,
@@ -54,7 +55,7 @@ impl<T: Clone + PartialEq> WatchCache<T> {
         self.entries.borrow().keys().cloned().collect()
     }
 
-    /// That an object is so by now; `None`: it is gone, or of no interest.
+    /// Records an object's current value. `None` removes an object that is deleted or irrelevant.
     pub(crate) fn note(&self, name: String, now: Option<T>) {
         let mut all = self.entries.borrow_mut();
         match now {
@@ -89,7 +90,8 @@ impl<T: Clone + PartialEq> WatchCache<T> {
         }
     }
 
-    /// Where the next watch goes on; `None` if this one broke, and a list has to say what there is.
+    /// Runs one watch, and returns the resource version at which to resume. `None` means that the
+    /// watch failed and the caller must list the objects again.
     async fn watch<K>(
         &self,
         api: &Api<K>,

@@ -1,10 +1,12 @@
-//! Has pods leave nodes that are lost, within seconds.
+//! Fails over the pods of a lost node within seconds.
 //!
-//! Kubernetes does not know whether a silent node still writes, and leaves its pods and volumes there. Holdfast need not
-//! know: what a node sends for a volume that was taken from it is refused. A node is *lost* when two witnesses agree:
-//! no node of Holdfast hears it, and its kubelet is late with its lease. Either alone is an upgrade.
+//! Kubernetes cannot tell whether an unreachable node is still writing, so it leaves the node's
+//! pods and volumes in place. Holdfast can move them safely, because it rejects a node's I/O once
+//! the node is fenced. A node is *lost* when no Holdfast node can reach it and its kubelet's lease
+//! renewal is overdue. Either signal alone also occurs during an upgrade.
 //!
-//! How far it has come is in the node's taints ([`plan`]), so another process can go on at any point.
+//! The node's taints record the progress of a failover ([`plan`]), so another controller can resume
+//! it at any point.
 
 mod objects;
 mod plan;
@@ -21,25 +23,29 @@ use plan::{FailoverStep, FailoverTaint, NodeLiveness, plan};
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
-/// Between two looks at what is known already; nobody is asked while all kubelets are on time.
+/// The interval between checks of the watch caches. A check sends no requests unless a node's lease
+/// is overdue or it has the failover taint.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A node that stays away, with nothing to be done, is looked at once in so many.
+/// An unreachable node that needs no further action is reconciled only once in this many checks.
 const LOOK_AGAIN: u32 = 20;
-/// Both witnesses would have spoken by then if the node had lost its power.
+/// A node whose lease has not changed for this long, but which is not lost, is checked less often.
+/// After a power loss, both signals would have fired by then.
 const AWAY: Duration = Duration::from_secs(60);
 
-/// How lost nodes are dealt with.
+/// The settings of the pod failover controller.
 #[derive(Clone, Debug)]
 pub struct FailoverConfig {
-    /// A node of Holdfast to ask.
+    /// The Holdfast node that reports liveness and releases volumes.
     pub client: Client,
-    /// For how long no other has heard of one that is lost.
+    /// How long the other Holdfast nodes must have had no contact with a node before it can be
+    /// lost.
     pub gone_after: Duration,
-    /// How its pods are made to leave.
+    /// How pods are evicted from a lost node.
     pub means: EvictionMethod,
 }
 
-/// A kubelet's last sign of life. Its clock is not ours: only that it changes counts.
+/// A kubelet's last lease renewal. The timestamp comes from another clock, so it is only used to
+/// detect changes.
 #[derive(Clone, PartialEq)]
 struct Renewal {
     at: MicroTime,
@@ -109,7 +115,8 @@ impl Watch<'_> {
         }
     }
 
-    /// One node's trouble keeps no other waiting.
+    /// Reconciles each overdue or tainted node that is not `settled`. An error on one node does not
+    /// block the others.
     async fn look(&self, settled: &mut BTreeSet<String>) -> Result<(), Error> {
         settled.retain(|node| self.is_late(node) == Some(true));
         let late =
@@ -133,7 +140,7 @@ impl Watch<'_> {
     async fn life(&self, node: &str) -> Result<NodeLiveness, Error> {
         let client = &self.lost.client;
         let silence = client.silence_of(node).await?;
-        // A watch may be dead without anybody knowing.
+        // Read the lease directly, because the watch may have stalled unnoticed.
         let lease = self.leases.get_opt(node).await?;
         self.renewals.note(node.to_owned(), lease.as_ref().and_then(renewal));
         Ok(match (self.is_late(node), silence) {
@@ -149,7 +156,8 @@ impl Watch<'_> {
         })
     }
 
-    /// Does what is to be done; whether that was all for a while.
+    /// Executes the node's pending failover steps. Returns true if it can be checked less often
+    /// now.
     async fn reconcile_node(&self, node: &str) -> Result<bool, Error> {
         let life = self.life(node).await?;
         if life != NodeLiveness::Lost && self.marks.get(node).is_none() {

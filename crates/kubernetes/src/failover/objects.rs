@@ -1,4 +1,4 @@
-//! A node, its pods and its volumes as Kubernetes' API has them.
+//! Reads and changes the Kubernetes objects of a node, its pods and its volumes.
 
 use super::{
     plan::{FailoverTaint, ObservedNode},
@@ -19,9 +19,10 @@ use std::{collections::BTreeSet, fmt::Debug};
 
 /// The key of our own taint.
 const LOST: &str = "csi.holdfast.internal/lost";
-/// What a person would put on a node that is off; Kubernetes looks at the key alone.
+/// The taint that an administrator applies to a node that is shut down. Kubernetes ignores its
+/// value.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// Its value when it is ours to take away.
+/// The value that marks an out-of-service taint as Holdfast's, which Holdfast may therefore remove.
 const BY_US: &str = "holdfast";
 
 /// A Kubernetes node, with access to its pods and volumes through the Kubernetes API.
@@ -100,7 +101,7 @@ impl KubeNode {
         self.retaint(|it| it.key == LOST, Some(taint(LOST, word(mark), "NoSchedule"))).await
     }
 
-    /// Unless somebody has.
+    /// Applies the out-of-service taint, unless the node already has one.
     pub(super) async fn put_out_of_service(&mut self) -> Result<()> {
         if taints(&self.node).any(|it| it.key == OUT_OF_SERVICE) {
             return Ok(());
@@ -116,7 +117,8 @@ impl KubeNode {
         self.retaint(|it| it.key == LOST || is_our_out_of_service(it), None).await
     }
 
-    /// Refused when the node has changed since it was read: others have taints, too.
+    /// Removes the taints that match `goes` and adds `comes`. The patch replaces the whole list, so
+    /// it fails if the node has changed since it was read.
     async fn retaint(&mut self, goes: fn(&Taint) -> bool, comes: Option<Taint>) -> Result<()> {
         let all: Vec<&Taint> = taints(&self.node).filter(|it| !goes(it)).chain(&comes).collect();
         let version = self.node.resource_version();
@@ -154,7 +156,8 @@ impl KubeNode {
     }
 }
 
-/// Without waiting for its node, and no later one of its name.
+/// Deletes an object without a grace period. The UID precondition protects a replacement of the
+/// same name.
 async fn delete<K: Resource + Clone + DeserializeOwned + Debug>(api: Api<K>, it: &K) -> Result<()> {
     let only = Preconditions { uid: it.uid(), ..Preconditions::default() };
     let at_once = DeleteParams::default().grace_period(0).preconditions(only);

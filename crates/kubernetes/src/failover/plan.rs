@@ -17,7 +17,7 @@ pub enum EvictionMethod {
     Pods,
 }
 
-/// What Holdfast and the kubelet say of a node.
+/// A node's liveness, combined from Holdfast's view and the kubelet's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeLiveness {
     Alive,
@@ -60,7 +60,7 @@ pub(super) enum FailoverStep {
 }
 
 impl FailoverStep {
-    /// For the log.
+    /// The log message for the completed step.
     pub(super) fn done(self) -> &'static str {
         match self {
             Self::Mark(FailoverTaint::Leaving) => {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_from_a_node_that_may_live_or_may_still_write() {
+    fn failover_starts_only_for_a_lost_node_and_fences_it_first() {
         let used = ObservedNode { has_ours: true, has_pods: true, ..ObservedNode::default() };
         for method in [Method::OutOfService, Method::OutOfServiceAlways, Method::Pods] {
             assert_eq!(plan(&ObservedNode::default(), Lost, method), []);

@@ -47,7 +47,7 @@ const POD_PORTS: Range<u16> = 20000..30000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ShareRecord {
-    /// What is served.
+    /// The volume and export settings that the server uses.
     pub share: Share,
     /// The nodes that have the volume published. A share without any has no server.
     pub nodes: BTreeSet<String>,
