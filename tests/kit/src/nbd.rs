@@ -78,7 +78,7 @@ pub struct Outcome {
     pub data: Vec<u8>,
     /// Types of the chunks, in order; empty for simple replies.
     pub chunks: Vec<u16>,
-    /// (length, flags)
+    /// The length and flags of each block status extent.
     pub extents: Vec<(u64, u64)>,
 }
 
@@ -93,7 +93,7 @@ struct Pending {
 pub struct Client {
     socket: Socket,
     mode: Mode,
-    /// Bytes sent in one call at most, to be cut into many packets.
+    /// The maximum number of bytes in one socket write, for testing fragmented requests.
     pub step: usize,
     next_cookie: u64,
     pending: HashMap<u64, Pending>,
@@ -216,7 +216,8 @@ impl Client {
         sent
     }
 
-    /// Sends what the server takes; it may close at any byte.
+    /// Sends raw bytes and ignores errors, because the server may close the connection at any
+    /// point.
     pub fn send_until_damage(&mut self, bytes: &[u8]) {
         let _ = on_socket!(self, write_all(bytes));
     }
@@ -246,7 +247,8 @@ impl Client {
         on_socket!(self, shutdown(Shutdown::Write)).unwrap();
     }
 
-    /// A header in the format in force, without keeping account of it.
+    /// Encodes a request header in the negotiated format, without registering the request as
+    /// pending.
     pub fn header(&self, command: u16, flags: u16, cookie: u64, offset: u64, len: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let extended = self.mode == Mode::Extended;
@@ -263,7 +265,8 @@ impl Client {
         bytes
     }
 
-    /// A request's bytes; writes get the flag that extended headers ask for.
+    /// Registers a pending request, and returns its cookie and header. With extended headers, a
+    /// write gets the `PAYLOAD_LEN` flag.
     pub fn request(&mut self, command: u16, flags: u16, offset: u64, len: u64) -> (u64, Vec<u8>) {
         let cookie = self.next_cookie;
         self.next_cookie += 1;
@@ -382,7 +385,7 @@ impl Client {
         }
     }
 
-    /// (done, type, cookie, payload)
+    /// Reads a reply chunk, and returns its done flag, type, cookie and payload.
     fn chunk(&mut self) -> (bool, u16, u64, Vec<u8>) {
         let extended = self.mode == Mode::Extended;
         let head = self.receive(if extended { 32 } else { 20 });
@@ -404,7 +407,7 @@ impl Client {
     }
 }
 
-/// Bytes that differ from place to place; none is zero.
+/// Returns pseudorandom non-zero bytes that depend only on `seed` and the position.
 pub fn pattern(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(len + 8);

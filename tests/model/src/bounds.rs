@@ -1,40 +1,41 @@
-//! How far the model goes: what may happen, and how often.
+//! The limits of an exploration: which events can occur, and how often.
 
 use crate::mutant::Mutant;
 
-/// Bounds of one exploration. There are three replicas and two nodes that engines run on, always.
+/// The bounds of one exploration. There are always three replicas and two nodes that run engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Members of the first set; the other replicas are learners.
+    /// The size of the initial replica set. The other replicas are learners.
     pub members: u8,
-    /// Engines, each with an epoch of its own; all but the first replace another one.
+    /// The number of engines. Each has its own epoch and supersedes the previous one.
     pub engines: u8,
-    /// Writes, of all engines together.
+    /// The maximum number of writes across all engines.
     pub writes: u8,
-    /// Restarts of replicas.
+    /// The maximum number of replica restarts.
     pub crashes: u8,
-    /// Set changes that engines propose.
+    /// The maximum number of proposed replica set changes.
     pub changes: u8,
-    /// Logs that are damaged at a restart.
+    /// The maximum number of restarts that find a damaged log.
     pub damages: u8,
-    /// Leases and reads are modelled, with leases of so many ticks; 0: neither.
+    /// The duration of a lease. Zero leaves leases and reads out of the model.
     pub lease_ticks: u8,
-    /// Grants are messages that take time; otherwise they arrive at once.
+    /// Whether lease grants can be delayed in the network, instead of arriving immediately.
     pub grants_travel: bool,
-    /// Records and promises are in memory first and on disk later; otherwise at once.
+    /// Whether records and promises need a separate flush step to become durable.
     pub flushes: bool,
     /// Replicas apply what they know to be committed.
     pub applies: bool,
-    /// An engine that has not written yet may ask everyone again for their logs.
+    /// Whether an engine that has not written yet may collect promises and choose the best log
+    /// again.
     pub chooses_again: bool,
-    /// The two nodes with engines have replicas too: the first two.
+    /// Whether the first two replicas run on the two nodes that run engines.
     pub colocated: bool,
-    /// The rule that is broken.
+    /// The protocol rule to break on purpose, if any.
     pub mutant: Option<Mutant>,
 }
 
 impl Bounds {
-    /// With one rule broken.
+    /// Returns these bounds with `mutant` enabled.
     #[must_use]
     pub fn with(self, mutant: Mutant) -> Self {
         Self { mutant: Some(mutant), ..self }

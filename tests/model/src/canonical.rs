@@ -1,22 +1,23 @@
-//! States that behave alike are one: each is replaced by the one that stands for all.
+//! Reduces the state space by mapping equivalent states to one canonical state.
 
 use crate::model::Protocol;
 use crate::mutant::Mutant;
 use crate::state::{Lease, Link, NODES, Phase, REPLICAS, State};
 
 impl Protocol {
-    /// The state that stands for `state`: what nothing will ever look at again is zero, and replicas
-    /// are sorted.
+    /// Returns the canonical form of `state`. Fields that no later step can read are cleared, and
+    /// the replicas are sorted.
     pub(crate) fn normal(&self, mut state: State) -> State {
         if state.broken.is_none() {
             if !self.bounds.chooses_again {
-                // It needs nothing but what the engine has; its record can wait as well as it.
+                // Starting an epoch is local to the engine, so it happens eagerly. Delaying the
+                // delivery of its record is equivalent to delaying the start.
                 for at in 0..state.granted as usize {
                     state = self.start(&state, at).unwrap_or(state);
                 }
             }
             if self.bounds.flushes && state.crashes == self.bounds.crashes {
-                // Nothing that is in memory can be lost any more.
+                // No further crash can lose unflushed state, so it is flushed eagerly.
                 for r in 0..REPLICAS {
                     state = self.flush(&state, r).unwrap_or(state);
                 }
@@ -28,15 +29,15 @@ impl Protocol {
         state
     }
 
-    /// Whether no engine comes after this one. It needs no lease: a lease keeps later ones
-    /// from serving.
+    /// Whether this is the last engine within the bounds. It needs no lease, because a lease only
+    /// keeps later engines from serving.
     pub(crate) fn is_last(&self, at: usize) -> bool {
         at + 1 == self.bounds.engines as usize
     }
 
-    /// A replica that has promised a newer engine on disk is out of an older one's reach for good;
-    /// what the older one can still use are the promise, while it collects them, the lease
-    /// and the acks.
+    /// Normalises an engine's links to replicas that have durably promised a newer epoch and will
+    /// never accept its requests again. It preserves what the engine can still use: the promise
+    /// during fencing, the lease and earlier acknowledgements.
     fn forget_lost_links(&self, state: &mut State) {
         if self.bounds.damages > 0 || self.bounds.breaks(Mutant::PromiseNotPersisted) {
             return;
@@ -56,8 +57,9 @@ impl Protocol {
         }
     }
 
-    /// Leases, debts and lists that nobody will ever ask for. Once the last engine is there, nobody waits
-    /// for its leases; once it has heard what a replica owes, or serves, nobody asks that replica any more.
+    /// Clears the leases, lease debts and fencing notices that can no longer affect a step. No
+    /// engine waits for the last engine's leases. A replica's debt is irrelevant once the last
+    /// engine has learned it or is serving.
     fn forget_spent_leases(&self, state: &mut State) {
         if !self.bounds.leases() {
             return;
@@ -67,7 +69,8 @@ impl Protocol {
             for replica in &mut state.replicas {
                 let tells = engine.is_some_and(|epoch| epoch < replica.promised);
                 let lease = &mut replica.leases[node];
-                // A replica that forgot its promise lists it when it has one again.
+                // With log damage, the notice is kept: a replica that lost its promise reports it
+                // again once the promise is restored.
                 lease.fenced &= tells || self.bounds.damages > 0;
             }
         }

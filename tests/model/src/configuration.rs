@@ -1,17 +1,17 @@
-//! What is explored: configurations that together cover the protocol, each to its end.
+//! The configurations that together cover the protocol. Each is explored exhaustively.
 
 use crate::bounds::Bounds;
 
-/// Bounds with a name, and what came of them.
+/// Named bounds, with the expected size of their state space.
 #[derive(Clone, Copy, Debug)]
 pub struct Configuration {
     /// Its name on the command line.
     pub name: &'static str,
-    /// How far it goes.
+    /// The limits of the exploration.
     pub bounds: Bounds,
-    /// Different states in all, replicas being interchangeable. The tests compare.
+    /// The number of distinct states, up to permutations of the replicas. The tests check it.
     pub states: usize,
-    /// Too large for every run of the tests.
+    /// Whether the configuration is too large for the regular test run.
     pub is_large: bool,
 }
 
@@ -39,11 +39,11 @@ const fn large(name: &'static str, states: usize, bounds: Bounds) -> Configurati
     Configuration { is_large: true, ..small(name, states, bounds) }
 }
 
-/// All of them.
+/// Every configuration, as listed in `docs/model.md`.
 pub const CONFIGURATIONS: &[Configuration] = &[
-    // What is in memory only is lost by restarts.
+    // Restarts lose unflushed records and promises.
     small("disks", 9_394_806, Bounds { writes: 3, crashes: 2, changes: 1, flushes: true, ..BASE }),
-    // A divergent log of the first engine meets the third.
+    // The third engine finds a divergent log that the first one left.
     small("engines", 1_270_936, Bounds { engines: 3, writes: 1, changes: 1, ..BASE }),
     small(
         "again",
@@ -60,7 +60,7 @@ pub const CONFIGURATIONS: &[Configuration] = &[
         185_296,
         Bounds { members: 2, crashes: 1, lease_ticks: 2, grants_travel: true, ..BASE },
     ),
-    // Three engines with leases: each but the last is waited for.
+    // Each of three engines must wait for the leases of its predecessors.
     small(
         "takeovers",
         79_518,
@@ -76,7 +76,7 @@ pub const CONFIGURATIONS: &[Configuration] = &[
         1_095_760,
         Bounds { crashes: 1, changes: 1, applies: true, flushes: true, ..BASE },
     ),
-    // Of a set of one that becomes two, the newcomer alone may be asked next.
+    // After a set grows from one member to two, the next engine may fence only the new member.
     small("rejoin", 895_064, Bounds { members: 1, writes: 0, damages: 1, changes: 2, ..BASE }),
     small("outcast", 1_877_223, Bounds { damages: 1, changes: 1, ..BASE }),
     small("suspect", 950_937, Bounds { damages: 1, lease_ticks: 1, ..BASE }),

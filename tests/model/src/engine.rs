@@ -7,7 +7,7 @@ use crate::property::Invariant;
 use crate::state::{Change, Engine, Health, Link, Phase, Replica, State, majority};
 
 impl Protocol {
-    /// `GrantEpoch`: a compare-and-swap, so every engine's epoch is its own.
+    /// Models `GrantEpoch`, a compare-and-swap that gives each engine a unique epoch.
     pub(crate) fn grant(&self, state: &State, node: u8) -> Option<State> {
         let mut next = state.clone();
         if let Some(old) = next.engine_of(node) {
@@ -30,7 +30,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// The answer to a fence. Once there are enough, the best log among them is the engine's.
+    /// Delivers a replica's promise to the engine. With enough promises, the engine adopts the best
+    /// log among them.
     pub(crate) fn promise(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let on_disk = replica.promised_on_disk >= engine.epoch
@@ -58,8 +59,8 @@ impl Protocol {
         }
         match engine.phase {
             Phase::Fencing => self.choose_best_log(&mut next, at),
-            // One that comes later is brought in line at once: until then, nothing
-            // could tell its promise from one on its way.
+            // A late replica is truncated in the same step. Until the truncation, its promise would
+            // be indistinguishable from one that is still in flight.
             _ => next = self.truncate(&next, at, r).unwrap_or(next),
         }
         next.note_fenced();
@@ -87,7 +88,7 @@ impl Protocol {
         }
     }
 
-    /// As long as nothing of the epoch is written, the logs may be asked for anew.
+    /// Returns an engine to the fencing phase, which is allowed until it writes its first record.
     pub(crate) fn choose_again(&self, state: &State, at: usize) -> Option<State> {
         if !self.bounds.chooses_again || state.engines[at].phase != Phase::Recovering {
             return None;
@@ -102,7 +103,7 @@ impl Protocol {
         Some(next)
     }
 
-    /// The first record of the epoch, once those that hold all before it are a commit quorum.
+    /// Appends the epoch's first record, once a commit quorum holds all earlier records.
     pub(crate) fn start(&self, state: &State, at: usize) -> Option<State> {
         let engine = &state.engines[at];
         let streams = |replica: &Replica| is_complete(replica, at, engine.base);
@@ -116,8 +117,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// Whether the engine answers requests, as far as leases of earlier engines and the
-    /// first record of its epoch say.
+    /// Whether the engine serves requests: its epoch's first record is committed, and the leases of
+    /// earlier engines have expired.
     pub(crate) fn serves(&self, engine: &Engine) -> bool {
         let committed =
             engine.commit > engine.base || self.bounds.breaks(Mutant::ServesBeforeEpochStart);
@@ -135,8 +136,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// One more record is found committed. Acks arrive one by one, so a quorum that holds
-    /// more may show so later.
+    /// Advances the commit LSN by the smallest possible step. A quorum may already hold more, which
+    /// models acknowledgements that are still in flight.
     pub(crate) fn commit(&self, state: &State, at: usize) -> Option<State> {
         let engine = &state.engines[at];
         let counts_old = self.bounds.breaks(Mutant::OldRecordsCommitByCount);
@@ -191,7 +192,7 @@ impl Protocol {
         }
     }
 
-    /// Whether those that pass `test` have a member in common with every commit quorum.
+    /// Whether the replicas that pass `test` intersect every commit quorum.
     fn meets_every_commit(
         &self,
         state: &State,
@@ -218,7 +219,8 @@ pub(crate) fn is_complete(replica: &Replica, at: usize, lsn: u8) -> bool {
 }
 
 impl State {
-    /// What is broken when the engine finds the record at `lsn` committed.
+    /// Returns the invariant that the engine would violate by committing the record at `lsn`, if
+    /// any.
     fn judge_commit(&self, at: usize, lsn: u8) -> Option<Invariant> {
         let engine = &self.engines[at];
         let record = engine.log.at(lsn);
@@ -231,7 +233,7 @@ impl State {
         if known != Record::default() && known != record {
             return Some(Invariant::I3);
         }
-        // A log that was damaged since did hold it.
+        // A replica whose log has since been damaged is assumed to have held the record.
         let holds = |replica: &Replica| {
             replica.durable >= lsn && replica.log.at(lsn) == record
                 || replica.health != Health::Whole

@@ -1,4 +1,5 @@
-//! What must be seen to happen: an exploration that never comes to these places proves nothing.
+//! Reachability goals. They guard against an exploration that passes only because it never reaches
+//! the interesting states.
 
 use crate::bounds::Bounds;
 use crate::log::{LOG_MAX, Log};
@@ -16,7 +17,7 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
     let leases = bounds.leases() && hands_over;
     let crashes = bounds.crashes > 0;
     let damages = bounds.damages > 0;
-    // Of two, each is in every quorum of recovery's, and the better log is taken over.
+    // The goals about divergent logs apply only to a set of three members.
     let parts = hands_over && bounds.members > 2;
     let all: [(bool, &'static str, Goal); 17] = [
         (parts, "logs part", |m, s| m.first(0, s, logs_part)),
@@ -57,12 +58,12 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
     wanted.map(|(_, name, goal)| Property::sometimes(name, goal)).collect()
 }
 
-/// Engines that have committed the first record of their epoch.
+/// Counts the engines that have committed the first record of their epoch.
 fn leading(state: &State) -> usize {
     state.alive().filter(|(_, engine)| engine.commit > engine.base).count()
 }
 
-/// Whether the engine of the newest epoch is one of them.
+/// Whether the engine of the newest epoch has committed its first record.
 fn newest_leads(state: &State) -> bool {
     state.alive().any(|(_, engine)| engine.epoch == state.epoch && engine.commit > engine.base)
 }
@@ -77,12 +78,12 @@ fn logs_part(state: &State) -> bool {
     })
 }
 
-/// They still do while an engine writes its own records.
+/// Two logs diverge while an engine has started its epoch.
 fn is_led_apart(state: &State) -> bool {
     logs_part(state) && state.engines.iter().any(|engine| engine.phase == Phase::Started)
 }
 
-/// An engine has committed what an earlier one had written, and not found committed.
+/// An engine has committed a write that an earlier engine left uncommitted.
 fn takes_over(state: &State) -> bool {
     (1..=state.committed.len()).any(|lsn| {
         let record = state.committed.at(lsn);
@@ -121,7 +122,7 @@ fn leads_changed_set(state: &State) -> bool {
     state.generation > 0 && state.epoch > 1 && newest_leads(state)
 }
 
-/// It has committed, and does not serve because of what is owed to an older one.
+/// An engine has committed its first record, but must wait for an older engine's leases.
 fn waits(state: &State) -> bool {
     state.alive().any(|(_, engine)| engine.commit > engine.base && engine.wait > 0)
 }

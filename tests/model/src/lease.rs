@@ -6,8 +6,8 @@ use crate::property::Invariant;
 use crate::state::{Change, Lease, Link, NODES, Phase, PromisedTo, Replica, State, majority};
 
 impl Protocol {
-    /// A renewal is received and answered. Of all moments at which it may have been sent, this one
-    /// gives the longest lease; one that is of no use to an engine changes nothing.
+    /// A replica receives and grants a lease renewal. The model assumes that it was sent just now,
+    /// which gives the longest lease. Renewals that no engine can use are skipped.
     pub(crate) fn renew(&self, state: &State, node: u8, r: usize) -> Option<State> {
         let replica = &state.replicas[r];
         let engine = state.engine_of(node)?;
@@ -33,8 +33,8 @@ impl Protocol {
         }
     }
 
-    /// The grant arrives. What it lists comes first: an engine that was fenced off stops, and the
-    /// replica hears of that.
+    /// Delivers a lease grant. If the grant lists the volume as fenced, the superseded engine stops
+    /// before it can use the lease, and the replica receives the confirmation.
     pub(crate) fn granted(&self, state: &State, node: u8, r: usize) -> Option<State> {
         let (age, listed) = state.replicas[r].leases[node as usize].grant?;
         let mut next = state.clone();
@@ -69,7 +69,7 @@ impl Protocol {
                 for left in [&mut lease.held, &mut lease.granted, &mut lease.debt] {
                     *left = left.saturating_sub(1);
                 }
-                // One that is too old gives nothing, unless for what it lists.
+                // An expired grant is dropped, unless it carries a fencing notice.
                 let aged = lease.grant.map(|(age, listed)| ((age + 1).min(ticks), listed));
                 lease.grant = aged.filter(|(age, listed)| *age < ticks || *listed || kept);
             }
@@ -80,8 +80,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// A read at the commit LSN, by a replica that holds all up to it, under leases of a
-    /// commit quorum.
+    /// Reads at the commit LSN from a replica that holds every committed record. The engine needs
+    /// leases from a commit quorum.
     pub(crate) fn read(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let leased =
@@ -110,8 +110,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// A process that starts owes every node a whole lease, and tells all of them what it has
-    /// promised.
+    /// A restarted replica has forgotten its grants. It assumes that every node holds a full lease,
+    /// and notifies all of them of its promise.
     pub(crate) fn forget_leases(&self, replica: &mut Replica) {
         let unfloored = replica.is_suspect() && !self.bounds.breaks(Mutant::SuspectNotFloored);
         let owes =
@@ -132,7 +132,8 @@ impl Protocol {
 }
 
 impl Replica {
-    /// It is about to promise an engine of `node`: what others hold is owed from now on.
+    /// Prepares a promise to an engine on `node`, by recording other nodes' remaining leases as
+    /// debts that this engine must wait out.
     pub(crate) fn owe_before(&mut self, node: u8) {
         let owes = |other: u8| match self.to {
             PromisedTo::Nobody => false,
@@ -151,13 +152,13 @@ impl Replica {
         (own.debt, own.fenced) = (0, false);
     }
 
-    /// For how long an engine of `node` must not serve.
+    /// The number of ticks that an engine on `node` must wait before it serves.
     pub(crate) fn owed_to(&self, node: u8) -> u8 {
         let others = self.leases.iter().enumerate().filter(|(other, _)| *other as u8 != node);
         others.map(|(_, lease)| lease.debt).max().unwrap_or(0).max(self.owes_all)
     }
 
-    /// Every node has to hear of the promise.
+    /// Queues a fencing notice for every remote node.
     pub(crate) fn list_to_all(&mut self) {
         for (node, lease) in self.leases.iter_mut().enumerate() {
             lease.fenced = self.home != Some(node as u8);
@@ -166,7 +167,8 @@ impl Replica {
 }
 
 impl State {
-    /// Whether a commit quorum of members that have promised owes the engine a lease.
+    /// Whether the engine holds leases from a commit quorum of members that have promised its
+    /// epoch.
     #[must_use]
     pub fn is_leased(&self, at: usize) -> bool {
         let engine = &self.engines[at];

@@ -1,11 +1,11 @@
-//! Logs as the model sees them: a few records, each of an epoch.
+//! The model's compact representation of logs and records.
 
 use std::fmt;
 
-/// Records that a log holds at most: the first one of every epoch, and all writes.
+/// The capacity of a log, which must cover all writes and the first record of every epoch.
 pub const LOG_MAX: u8 = 8;
 
-/// A record: its epoch, and which write it is. Two writes are never the same record.
+/// A record, identified by its epoch and write number. Different writes never compare equal.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Record(u8);
 
@@ -44,7 +44,8 @@ impl fmt::Debug for Record {
     }
 }
 
-/// Records 1, 2, 3 … without gaps: a byte each, the first one lowest; bytes beyond the end are zero.
+/// A log of consecutive records from LSN 1, packed one to a byte with the first in the lowest byte.
+/// Unused bytes are zero.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Log(u64);
 
@@ -85,7 +86,7 @@ impl Log {
         self.0 &= u64::MAX.checked_shr(u64::BITS - 8 * u32::from(last)).unwrap_or(0);
     }
 
-    /// All records as one number, a different one for every log.
+    /// The packed representation, which identifies the log uniquely.
     pub(crate) fn bits(&self) -> u64 {
         self.0
     }
@@ -103,7 +104,7 @@ impl Log {
         self.at(self.len()).epoch()
     }
 
-    /// Whether all of `self` is in `other`, at its beginning.
+    /// Whether `other` begins with all records of `self`.
     #[must_use]
     pub fn is_prefix_of(&self, other: &Self) -> bool {
         *self == other.up_to(self.len())
@@ -120,8 +121,8 @@ impl Log {
         (1..=self.len()).rev().find(|lsn| self.at(*lsn).epoch() == epoch).unwrap_or(0)
     }
 
-    /// Up to where two logs are the same, as their epoch histories say: the end, in the shorter
-    /// one, of the highest epoch that both have records of.
+    /// Computes the length of the common prefix from the epoch histories. It takes the highest
+    /// epoch that occurs in both logs, and returns the lower of that epoch's two last LSNs.
     #[must_use]
     pub fn common(&self, other: &Self) -> u8 {
         let shared = (1..=self.last_epoch()).rev();
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_its_records() {
+    fn truncating_a_log_leaves_a_prefix() {
         let full = log(&[1, 1, 1, 2, 2, 3, 3, 3]);
         assert_eq!(
             (full.len(), full.at(4), full.at(0)),
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_part_at_the_end_of_the_last_epoch_they_share() {
+    fn logs_diverge_at_the_end_of_their_last_shared_epoch() {
         let common = |a: &[u8], b: &[u8]| log(a).common(&log(b));
         assert_eq!(common(&[1, 1, 1], &[1, 1, 1]), 3, "equal");
         assert_eq!(common(&[1, 1, 1], &[1, 1]), 2, "shorter");

@@ -1,4 +1,4 @@
-//! Explores configurations of the model and says what was found.
+//! Explores configurations of the model and reports the results.
 
 use clap::Parser;
 use holdfast_model::{CONFIGURATIONS, Configuration, Protocol};
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     if right.fold(true, |all, right| all & right) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether all that must hold held, and all that must be seen was seen.
+/// Returns true if no invariant was violated and every goal was reached.
 fn explore(configuration: &Configuration, args: &Args) -> bool {
     let started = Instant::now();
     let checker = Protocol::new(configuration.bounds).checker();

@@ -1,4 +1,4 @@
-//! The protocol: what may happen next, and what it does.
+//! The protocol's actions and state transitions.
 
 use crate::bounds::Bounds;
 use crate::property;
@@ -9,26 +9,27 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 /// The protocol within bounds.
 #[derive(Debug)]
 pub struct Protocol {
-    /// How far it goes.
+    /// The limits of the exploration.
     pub bounds: Bounds,
-    /// What must be seen and has been, a bit each: the checker would note it down every time.
+    /// One bit for each goal that has been reached, so that the checker does not record it
+    /// repeatedly.
     goals: AtomicU32,
 }
 
-/// One step. Engines are numbered in the order that they came, replicas as they are sorted in
-/// the state before the step.
+/// One step. Engines are indexed in the order of their creation, and replicas by their sorted
+/// position in the state before the step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are named for what they are")]
 pub enum Action {
-    /// The metadata group grants an epoch to an engine on a node. One that ran there is gone.
+    /// The metadata group grants an epoch to a new engine, which replaces any engine on that node.
     Grant { node: u8 },
     /// A replica promises an engine its epoch.
     Fence { engine: usize, replica: usize },
-    /// The engine hears of the promise, and of what the replica's log holds.
+    /// The engine receives the replica's promise and log state.
     Promise { engine: usize, replica: usize },
-    /// The replica's log is cut where it parts from the engine's.
+    /// The replica's log is truncated where it diverges from the engine's.
     Truncate { engine: usize, replica: usize },
-    /// The engine asks everyone again.
+    /// The engine discards its chosen log and collects promises again.
     ChooseAgain { engine: usize },
     /// The engine writes the first record of its epoch.
     Start { engine: usize },
@@ -36,29 +37,30 @@ pub enum Action {
     Write { engine: usize },
     /// A record reaches a replica.
     Append { engine: usize, replica: usize },
-    /// What a replica has in memory is on disk, and is acknowledged.
+    /// A replica makes its buffered records and promise durable, and acknowledges the records.
     Flush { replica: usize },
-    /// The engine finds one more record committed, and answers the client.
+    /// The engine advances its commit LSN and replies to the client.
     Commit { engine: usize },
-    /// A replica hears what is committed, and applies it.
+    /// A replica learns the commit LSN and applies records up to it.
     Apply { engine: usize, replica: usize },
-    /// The engine asks for a set with or without the replica.
+    /// The engine proposes to add the replica to the set, or to remove it.
     Propose { engine: usize, replica: usize },
-    /// The metadata group decides.
+    /// The metadata group accepts or refuses the engine's proposal.
     Decide { engine: usize },
-    /// The engine hears.
+    /// The engine learns the result of its proposal.
     Learn { engine: usize },
     /// A replica's process restarts; what was not on disk is gone.
     Crash { replica: usize },
-    /// And of what was on disk, all records above `last` are gone too, perhaps with the promise.
+    /// A replica restarts and loses all records above `last`, even durable ones. With `forgets`, it
+    /// also loses its promise.
     Damage { replica: usize, last: u8, forgets: bool },
-    /// A damaged replica takes the catalogue's epoch for its promise.
+    /// A damaged replica raises its promise to the catalogue's epoch.
     Floor { replica: usize },
-    /// A damaged replica that is a learner drops what it has not applied, or is done with that.
+    /// A damaged learner becomes usable again. With `drops`, it discards its unapplied records.
     Reset { replica: usize, drops: bool },
-    /// A node's lease of a replica is renewed, or the grant is on its way.
+    /// A replica grants a node's lease renewal. The grant may be delayed.
     Renew { node: u8, replica: usize },
-    /// The grant arrives.
+    /// A delayed lease grant reaches the node.
     Granted { node: u8, replica: usize },
     /// Time passes.
     Tick,
@@ -73,7 +75,7 @@ impl Protocol {
         Self { bounds, goals: AtomicU32::new(0) }
     }
 
-    /// Whether `happens`, and has not before.
+    /// Returns true only for the first state in which `happens` holds for this goal.
     pub(crate) fn first(
         &self,
         goal: u32,
@@ -95,7 +97,7 @@ impl Protocol {
         self.normal(State::new(replicas))
     }
 
-    /// What `action` makes of `state`; `None` when it cannot happen.
+    /// Applies `action` to `state`, or returns `None` if the action is not enabled.
     fn step(&self, state: &State, action: Action) -> Option<State> {
         use Action as A;
         match action {
@@ -143,9 +145,9 @@ impl Model for Protocol {
             let nodes = if state.granted == 0 { 1 } else { NODES as u8 };
             actions.extend((0..nodes).map(|node| Action::Grant { node }));
         }
-        // Of replicas that are the same, one will do.
+        // By symmetry, only one of several identical replicas needs to act.
         let twin = |at: usize| at > 0 && state.replicas[at] == state.replicas[at - 1];
-        // Learners that never come to count are left out.
+        // Learners are skipped if no set change can promote them.
         let counts = |at: usize| state.replicas[at].member || bounds.changes > 0;
         let replicas: [Option<usize>; REPLICAS] =
             std::array::from_fn(|at| (counts(at) && !twin(at)).then_some(at));

@@ -1,9 +1,10 @@
-//! Protocols that are wrong on purpose: each has a counterexample, or the model shows nothing.
+//! Deliberate protocol bugs. The checker must find a counterexample for each, which shows that the
+//! model can detect it.
 
-/// One rule that is broken.
+/// A protocol rule that is broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// The metadata group grants an epoch without comparing: two engines get the same.
+    /// The metadata group skips the compare-and-swap, so two engines get the same epoch.
     EpochGrantedTwice,
     /// A promise is answered before it is on disk, and forgotten by a crash.
     PromiseNotPersisted,
@@ -13,31 +14,31 @@ pub enum Mutant {
     AckBeforeFlush,
     /// A record counts as committed when one member has it.
     AckBeforeQuorum,
-    /// Where logs part is taken from their lengths alone.
+    /// The common prefix of two logs is computed from their lengths alone.
     EpochHistoryIgnored,
     /// Records of older epochs commit by counting holders, without a record of this epoch.
     OldRecordsCommitByCount,
     /// The best log is the longest one, of whatever epoch.
     BestLogByLength,
-    /// Recovery is content with one promise less than it needs.
+    /// Recovery proceeds with one promise too few.
     TooFewPromises,
-    /// While the set changes, only the new one is asked.
+    /// During a set change, a majority of the new set alone can commit.
     NewSetOnly,
-    /// While the set changes, only the old one is asked.
+    /// During a set change, a majority of the old set alone can commit.
     OldSetOnly,
     /// A set is proposed before a quorum of it holds all that is committed.
     SetBeforeComplete,
-    /// The metadata group changes a set whatever the epoch of the one who asks.
+    /// The metadata group changes a set without checking the proposer's epoch.
     SetChangeIgnoresEpoch,
     /// Reads are answered without a lease.
     ReadWithoutLease,
     /// A new engine does not wait for leases that are owed to an older one.
     DebtIgnored,
-    /// A restarted replica owes nothing.
+    /// A restarted replica ignores the leases that it may have granted before.
     LeaseForgotten,
     /// The holder counts its lease from the receipt of the grant.
     LeaseFromReceipt,
-    /// A grant does not say what has been fenced off since.
+    /// A lease grant omits the notice that the engine has been fenced.
     RenewedAfterFence,
     /// The volume is served before the epoch's first record is committed.
     ServesBeforeEpochStart,
@@ -47,13 +48,13 @@ pub enum Mutant {
     ApplyBeforeCommit,
     /// A replica applies up to the engine's commit LSN before its log was compared.
     ApplyBeforeMatch,
-    /// A damaged log counts like any other.
+    /// Recovery trusts a damaged log as if it were intact.
     SuspectLogCounted,
     /// A damaged log is emptied and trusted while the replica is a member of the set.
     ResetAsMember,
-    /// A damaged log is emptied before the engine in force has asked the replica again.
+    /// A damaged log is reset before the current engine has fenced the replica again.
     ResetUnheard,
-    /// A damaged log is emptied while a set with the replica may still be decided.
+    /// A damaged log is reset while a proposal that adds the replica can still be accepted.
     ResetUnsealed,
     /// A replica whose log is damaged promises and grants leases before it has asked the
     /// metadata group for the epoch that it may have promised.

@@ -1,10 +1,10 @@
-//! States as a few numbers, for hashing: most of the checker's time would go into hashing
-//! small fields one by one.
+//! Packs states into a few words for hashing. Hashing each small field separately would take most
+//! of the checker's time.
 
 use crate::state::{Engine, Lease, PromisedTo, Replica, State, View};
 use std::hash::{Hash, Hasher};
 
-/// Takes small numbers, each of its width, side by side.
+/// Concatenates bit fields into one word.
 #[derive(Default)]
 struct Packer {
     bits: u64,
@@ -24,7 +24,8 @@ impl Packer {
     }
 }
 
-/// Widths in bits: what a bound allows, and more would be found by the assertion.
+/// Field widths in bits. They cover the configured bounds, and `Packer::put` panics on a larger
+/// value.
 const LSN: u32 = 4;
 const EPOCH: u32 = 3;
 const TICKS: u32 = 2;

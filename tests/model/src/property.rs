@@ -1,31 +1,31 @@
-//! What must hold always.
+//! The safety properties that must hold in every state.
 
 use crate::goal;
 use crate::model::Protocol;
 use crate::state::{Health, Link, Phase, Replica, State};
 use stateright::Property;
 
-/// The invariants of the design that the model can break.
+/// The invariants of the design that the model checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
-    /// One writer.
+    /// Each epoch has one writer.
     I1,
-    /// Log matching.
+    /// Logs that share an (epoch, LSN) share all earlier records.
     I2,
-    /// Commit is forever.
+    /// A committed record stays committed.
     I3,
-    /// Acked means committed.
+    /// An acknowledged write is durable on a quorum.
     I4,
     /// Reads are linearizable.
     I6,
-    /// Applied is committed.
+    /// Only committed records are applied.
     I7,
-    /// Persist before promise.
+    /// State is persisted before it is promised.
     I8,
 }
 
 impl Invariant {
-    /// Its name.
+    /// The property name in the checker's reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -44,7 +44,7 @@ fn always(which: Invariant, condition: fn(&Protocol, &State) -> bool) -> Propert
     Property::always(which.name(), condition)
 }
 
-/// The properties that fit the bounds.
+/// Returns the invariants, and the goals that are reachable within the bounds.
 pub(crate) fn properties(model: &Protocol) -> Vec<Property<Protocol>> {
     let mut all = vec![
         always(Invariant::I1, |_, s| s.broken != Some(Invariant::I1) && one_engine_an_epoch(s)),
@@ -55,14 +55,15 @@ pub(crate) fn properties(model: &Protocol) -> Vec<Property<Protocol>> {
         always(Invariant::I7, |_, s| applied_is_committed(s)),
         always(Invariant::I8, |_, s| promises_are_on_disk(s)),
     ];
-    // What is to be seen of a right protocol; a wrong one ends where it is found out.
+    // Goals apply only to the correct protocol, because a mutant's search stops at its first
+    // violation.
     if model.bounds.mutant.is_none() {
         all.extend(goal::properties(&model.bounds));
     }
     all
 }
 
-/// I1: of one epoch there is one engine.
+/// I1: each epoch has at most one engine.
 fn one_engine_an_epoch(state: &State) -> bool {
     let of = |epoch| state.alive().filter(move |(_, engine)| engine.epoch == epoch);
     (1..=state.epoch).all(|epoch| of(epoch).count() <= 1)
@@ -94,7 +95,7 @@ fn applied_is_committed(state: &State) -> bool {
     state.replicas.iter().all(|replica| applied(replica).is_prefix_of(&state.committed))
 }
 
-/// I8: what an engine was promised is on disk.
+/// I8: every promise that an engine has received is durable.
 fn promises_are_on_disk(state: &State) -> bool {
     state.alive().all(|(at, engine)| {
         let kept = |replica: &Replica| {

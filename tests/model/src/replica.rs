@@ -5,13 +5,13 @@ use crate::mutant::Mutant;
 use crate::state::{Health, Link, Phase, PromisedTo, Replica, State};
 
 impl Protocol {
-    /// The replica hears no engine of a lower epoch any more.
+    /// The replica promises to reject engines of lower epochs.
     pub(crate) fn fence(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let (epoch, node) = (engine.epoch, engine.node);
         let other = matches!(replica.to, PromisedTo::Node(to) if to != node)
             && !self.bounds.breaks(Mutant::EpochGrantedTwice);
-        // An engine that has noticed the restart asks again.
+        // An engine that has noticed the restart fences the replica again.
         let again = replica.health == Health::Floored && replica.heard < epoch;
         let asked = replica.views[at].link != Link::None && !again;
         let silent =
@@ -20,7 +20,7 @@ impl Protocol {
             return None;
         }
         let mut next = state.clone();
-        // The engine that runs in the replica's own process is stopped with that.
+        // The promise also stops an older engine in the replica's own process.
         if let Some(home) = replica.home.filter(|home| *home != node)
             && let Some(old) = next.engine_of(home)
             && next.engines[old].epoch < epoch
@@ -44,8 +44,7 @@ impl Protocol {
         Some(next)
     }
 
-    /// The tail that the engine's log does not have goes. From here on the replica's log
-    /// is the beginning of the engine's.
+    /// Removes the replica's divergent tail, which makes its log a prefix of the engine's.
     pub(crate) fn truncate(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let compared = replica.views[at].link == Link::Promised
@@ -67,7 +66,7 @@ impl Protocol {
         Some(next)
     }
 
-    /// The next record arrives. The replica takes it behind the record that it names only.
+    /// Delivers the next record. The replica accepts it only if its log contains the predecessor.
     pub(crate) fn append(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let prev = match self.bounds.flushes {
@@ -103,13 +102,14 @@ impl Protocol {
         Some(next)
     }
 
-    /// All that a replica has in memory is on disk, in the order of the log. Acks
-    /// arrive at once: the engine may make use of them later ([`Protocol::commit`]).
+    /// Makes the replica's buffered state durable, in log order. Acknowledgements arrive
+    /// immediately, and [`Protocol::commit`] models their delay.
     pub(crate) fn flush(&self, state: &State, r: usize) -> Option<State> {
         let mut next = state.clone();
         let replica = &mut next.replicas[r];
         replica.durable = replica.log.len();
-        // Records came before the promise that waits with them, from the engine before.
+        // Records that are flushed together with a new promise came from the previous engine, which
+        // therefore gets the acknowledgement.
         let mut from = replica.promised_on_disk;
         match self.bounds.breaks(Mutant::PromiseNotPersisted) {
             true => from = replica.promised,
@@ -124,8 +124,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// Up to the commit LSN of the engine that the replica follows, and no further than
-    /// their logs are known to be the same.
+    /// Applies records up to the engine's commit LSN, but only as far as the two logs are known to
+    /// match.
     pub(crate) fn apply(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let (engine, replica) = (&state.engines[at], &state.replicas[r]);
         let view = &replica.views[at];
@@ -151,12 +151,12 @@ impl Protocol {
         replica.promised = replica.promised_on_disk;
         self.restart(&mut next, r);
         let next = self.normal(next);
-        // One that loses nothing is no event.
+        // A crash that changes nothing is not counted as a step.
         let lost = next != *state;
         lost.then_some(State { crashes: next.crashes + 1, ..next })
     }
 
-    /// What is left is a beginning of the log that has all that was applied.
+    /// Restarts a replica with only a prefix of its log, which still includes all applied records.
     pub(crate) fn damage(&self, state: &State, r: usize, last: u8, forgets: bool) -> Option<State> {
         if last < state.replicas[r].applied || state.replicas[r].health != Health::Whole {
             return None;
@@ -173,7 +173,7 @@ impl Protocol {
         Some(next)
     }
 
-    /// The process starts: it remembers nothing of leases.
+    /// Restarts the replica's process, which ends a colocated engine and loses all lease state.
     fn restart(&self, state: &mut State, r: usize) {
         let home = state.replicas[r].home;
         if let Some(engine) = home.and_then(|node| state.engine_of(node)) {
@@ -185,8 +185,8 @@ impl Protocol {
         }
     }
 
-    /// A suspect replica asks the metadata group for the epoch: whatever it has promised, it
-    /// was not more.
+    /// A suspect replica raises its promise to the catalogue's epoch, an upper bound on any promise
+    /// that it has lost.
     pub(crate) fn floor(&self, state: &State, r: usize) -> Option<State> {
         if state.replicas[r].health != Health::Suspect {
             return None;
@@ -200,8 +200,8 @@ impl Protocol {
         Some(next)
     }
 
-    /// A suspect replica that is a learner, by the metadata group's word, starts over. By then the engine
-    /// in force has asked for its promise again, and a new generation voids what was proposed before.
+    /// Resets a suspect replica that the catalogue lists as a learner. The current engine must have
+    /// fenced it again, and a new generation invalidates earlier proposals.
     pub(crate) fn reset(&self, state: &State, r: usize, drops: bool) -> Option<State> {
         let replica = &state.replicas[r];
         let counts = replica.member && !self.bounds.breaks(Mutant::ResetAsMember);
@@ -217,7 +217,8 @@ impl Protocol {
             replica.log.truncate(replica.applied);
             replica.durable = replica.applied;
         }
-        // An engine that took its log for suspect asks again. One that has not noticed does not.
+        // An engine that saw the suspect log fences the replica again. One that never noticed the
+        // damage does not.
         for view in &mut replica.views {
             if view.link == Link::Doubted {
                 view.link = Link::None;
@@ -228,7 +229,7 @@ impl Protocol {
 }
 
 impl Replica {
-    /// Whether it cannot vouch for its log.
+    /// Whether the log may have lost acknowledged records.
     pub(crate) fn is_suspect(&self) -> bool {
         matches!(self.health, Health::Suspect | Health::Floored)
     }

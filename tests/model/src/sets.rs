@@ -6,8 +6,8 @@ use crate::mutant::Mutant;
 use crate::state::{Change, Link, Phase, Replica, State, majority};
 
 impl Protocol {
-    /// Asks for the set without the replica, or with it. Until the answer is known, quorums
-    /// are of both sets. Any member may be the one that is away.
+    /// Proposes to remove a member or add a learner. Until the engine learns the result, it needs a
+    /// joint quorum of both sets. Any member may be removed, because any may appear unreachable.
     pub(crate) fn propose(&self, state: &State, at: usize, r: usize) -> Option<State> {
         let engine = &state.engines[at];
         let replica = &state.replicas[r];
@@ -20,7 +20,8 @@ impl Protocol {
             true => size > 1,
             false => self.serves(engine) && streams && is_complete(replica, at, engine.base),
         };
-        // One that was replaced is refused in the end, and joint until then it commits less.
+        // A superseded engine's proposal is skipped. It would be refused, and until then the joint
+        // quorum could only restrict what the engine commits.
         let superseded = engine.epoch < state.epoch;
         if state.changes >= self.bounds.changes || superseded || !may_lead || !fits {
             return None;
@@ -61,7 +62,7 @@ impl Protocol {
         Some(next)
     }
 
-    /// The answer.
+    /// Delivers the metadata group's decision to the engine.
     pub(crate) fn learn(&self, state: &State, at: usize) -> Option<State> {
         let change = state.engines[at].change;
         if !matches!(change, Change::Accepted | Change::Refused) {

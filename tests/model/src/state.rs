@@ -1,7 +1,7 @@
 //! The state of the model: replicas, engines, the catalogue, and what only the checker knows.
 //!
-//! All that concerns one replica lies in its [`Replica`], also what each engine thinks of it. So
-//! the state with its replicas sorted stands for all its permutations.
+//! A [`Replica`] contains all state about that replica, including each engine's view of it. Sorting
+//! the replicas therefore gives one representative for all their permutations.
 
 use crate::log::{LOG_MAX, Log};
 use crate::property::Invariant;
@@ -10,60 +10,60 @@ use crate::property::Invariant;
 pub const REPLICAS: usize = 3;
 /// Nodes that engines run on.
 pub const NODES: usize = 2;
-/// Engines at most, over all epochs.
+/// The maximum number of engines across all epochs.
 pub const ENGINES_MAX: usize = 4;
 
-/// Where an engine stands with a replica.
+/// An engine's progress in fencing and synchronising a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Link {
-    /// Has not asked it, or must ask again.
+    /// The engine has not fenced the replica, or must fence it again.
     #[default]
     None,
-    /// The replica has promised; the engine has not heard.
+    /// The replica has promised, but the engine has not received the promise.
     Fenced,
     /// The engine has the promise, and knows that the log may have lost something.
     Doubted,
     /// The engine has the promise.
     Promised,
-    /// The replica's log is the beginning of the engine's and takes appends.
+    /// The replica's log is a prefix of the engine's, and it accepts appends.
     Streaming,
 }
 
 /// What an engine knows of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct View {
-    /// Where it stands.
+    /// The progress of fencing and synchronisation.
     pub link: Link,
     /// The replica holds the engine's log durably up to here.
     pub matched: u8,
-    /// Member of the set in force, as the engine knows it.
+    /// Whether the replica is in the engine's current set.
     pub current: bool,
     /// Member of the set that the engine has proposed.
     pub next: bool,
 }
 
-/// To whom a replica has promised last.
+/// The recipient of a replica's latest promise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PromisedTo {
-    /// To nobody yet.
+    /// The replica has made no promise.
     #[default]
     Nobody,
-    /// It was before the replica's process started.
+    /// The promise predates the replica's last restart.
     Unknown,
-    /// To the engine of this node.
+    /// The promise went to the engine on this node.
     Node(u8),
 }
 
 /// The leases between a replica and a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lease {
-    /// Ticks that the node counts on it for.
+    /// The remaining ticks of the lease, as the node counts them.
     pub held: u8,
-    /// Ticks that the replica owes it for.
+    /// The remaining ticks of the lease, as the replica counts them.
     pub granted: u8,
-    /// Ticks that an engine of another node has to wait for it.
+    /// The ticks that an engine on another node must wait for this lease to expire.
     pub debt: u8,
-    /// The node has yet to hear that it was fenced off.
+    /// Whether a fencing notice for the node is pending.
     pub fenced: bool,
     /// A grant is on its way: age in ticks, and whether it lists the volume as fenced.
     pub grant: Option<(u8, bool)>,
@@ -72,40 +72,40 @@ pub struct Lease {
 /// What is known of a replica's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// It holds all that was acknowledged.
+    /// The log holds every acknowledged record.
     #[default]
     Whole,
-    /// It lost some of that, and perhaps its promise. The replica answers nobody.
+    /// The log may have lost acknowledged records and the promise. The replica answers no requests.
     Suspect,
-    /// It has a promise again that is not below any it made.
+    /// The log is still suspect, but the promise is again at least as high as any earlier one.
     Floored,
-    /// It has been emptied as a learner, and counts as any other. What it once
-    /// acknowledged it need not hold.
+    /// The replica was reset as a learner and is trusted again. It need not hold the records that
+    /// it acknowledged before the damage.
     Reset,
 }
 
 /// A replica, and what each engine and node knows of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replica {
-    /// The node with an engine whose process it lives in.
+    /// The node whose engines share a process with this replica, if any.
     pub home: Option<u8>,
-    /// Member of the set in force.
+    /// Whether the replica is in the catalogue's current set.
     pub member: bool,
-    /// Its log.
+    /// The log, including records that are not durable yet.
     pub log: Log,
-    /// On disk up to here.
+    /// The last durable LSN.
     pub durable: u8,
-    /// In map and data up to here.
+    /// The last LSN applied to the block map and data area.
     pub applied: u8,
-    /// Hears no engine of a lower epoch.
+    /// The promised epoch. The replica rejects lower ones.
     pub promised: u8,
     /// The promise on disk.
     pub promised_on_disk: u8,
-    /// To whom.
+    /// The recipient of the promise.
     pub to: PromisedTo,
-    /// Ticks that it owes to everyone since its start.
+    /// The ticks until all leases that may have been granted before the last restart have expired.
     pub owes_all: u8,
-    /// What is known of its log.
+    /// Whether the log is intact, or how far it has recovered from damage.
     pub health: Health,
     /// The highest epoch whose engine has asked for its promise since its log was damaged.
     pub heard: u8,
@@ -115,10 +115,10 @@ pub struct Replica {
     pub views: [View; ENGINES_MAX],
 }
 
-/// Where an engine stands.
+/// The phases of an engine's life cycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Not there, or not there any more.
+    /// The engine has not been created yet, or has stopped.
     #[default]
     Gone,
     /// Collects promises.
@@ -137,55 +137,55 @@ pub enum Change {
     None,
     /// Not decided yet.
     Proposed,
-    /// The set is changed; the engine has not heard.
+    /// The set has changed, but the engine has not learned this yet.
     Accepted,
-    /// The set stays; the engine has not heard.
+    /// The proposal was refused, but the engine has not learned this yet.
     Refused,
 }
 
-/// An engine. One that crashed is one that does nothing any more.
+/// An engine. A crash needs no action, because it is equivalent to taking no further steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Engine {
-    /// Where it stands.
+    /// The engine's progress through recovery.
     pub phase: Phase,
-    /// Where it runs.
+    /// The index of the node that runs the engine.
     pub node: u8,
-    /// Its epoch.
+    /// The epoch that the metadata group granted.
     pub epoch: u8,
-    /// Its log: while it collects promises, the best so far.
+    /// The engine's log. During fencing, it is the best log reported so far.
     pub log: Log,
-    /// Last record that it took over.
+    /// The last LSN inherited from earlier epochs.
     pub base: u8,
-    /// Committed up to here, as it knows.
+    /// The highest LSN that this engine knows to be committed.
     pub commit: u8,
-    /// Ticks that it must not serve for.
+    /// The ticks until earlier engines' leases have expired.
     pub wait: u8,
     /// The generation of its set.
     pub generation: u8,
-    /// The change that it has asked for.
+    /// The state of the engine's pending set change.
     pub change: Change,
-    /// End of its log when a quorum had promised a higher epoch.
+    /// The engine's last LSN at the moment when a quorum had promised a higher epoch.
     pub fenced_at: Option<u8>,
 }
 
 impl Engine {
-    /// Whether it is there.
+    /// Whether the engine has been created and has not stopped.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.phase != Phase::Gone
     }
 }
 
-/// The state as a whole.
+/// The global state of the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// The replicas, in sorted order.
     pub replicas: [Replica; REPLICAS],
-    /// In the order that they came.
+    /// The engines, in the order of their creation.
     pub engines: [Engine; ENGINES_MAX],
     /// The catalogue: the last epoch granted.
     pub epoch: u8,
-    /// The catalogue: the generation of the set in force.
+    /// The catalogue: the generation of the current set.
     pub generation: u8,
     /// Engines so far.
     pub granted: u8,
@@ -197,18 +197,18 @@ pub struct State {
     pub damages: u8,
     /// Changes proposed so far.
     pub changes: u8,
-    /// For the checker: all that some engine has found committed.
+    /// For the checker: every record that any engine has committed.
     pub committed: Log,
-    /// For the checker: the epoch of the engine that found it first.
+    /// For the checker: the epoch in which each record was first committed.
     pub committed_by: [u8; LOG_MAX as usize],
-    /// For the checker: newest write that a client was told of, by an ack or by a read.
+    /// For the checker: the LSN of the newest write that was acknowledged or read.
     pub seen: u8,
     /// For the checker: the invariant that the last action broke.
     pub broken: Option<Invariant>,
 }
 
 impl State {
-    /// A volume that nothing has happened to.
+    /// The initial state, before any epoch is granted.
     #[must_use]
     pub fn new(replicas: [Replica; REPLICAS]) -> Self {
         Self {
@@ -228,12 +228,12 @@ impl State {
         }
     }
 
-    /// Whether a quorum of the set in force is among those that pass `test`.
+    /// Whether a majority of the catalogue's current set passes `test`.
     pub fn is_quorum(&self, test: impl Fn(&Replica) -> bool) -> bool {
         majority(&self.replicas, |replica| replica.member, test)
     }
 
-    /// Engines that are there, with their places.
+    /// The running engines, with their indices.
     pub fn alive(&self) -> impl Iterator<Item = (usize, &Engine)> {
         self.engines.iter().enumerate().filter(|(_, engine)| engine.is_alive())
     }
@@ -244,7 +244,7 @@ impl State {
         self.alive().find(|(_, engine)| engine.node == node).map(|(at, _)| at)
     }
 
-    /// The engine is no more, and nobody hears of it again: what it had sent arrived before.
+    /// Stops an engine. None of its messages are delivered after this step.
     pub fn end(&mut self, engine: usize) {
         let node = self.engines[engine].node as usize;
         self.engines[engine] = Engine::default();
@@ -255,7 +255,7 @@ impl State {
         }
     }
 
-    /// Notes which engines have been fenced off by a quorum of the set in force by now.
+    /// Sets `fenced_at` for each engine that a quorum of the current set has newly fenced.
     pub fn note_fenced(&mut self) {
         for at in 0..ENGINES_MAX {
             let engine = self.engines[at];
@@ -275,7 +275,7 @@ impl State {
     }
 }
 
-/// Whether most of those in the set pass `test`.
+/// Whether a majority of the replicas in `set` passes `test`.
 pub(crate) fn majority<'a>(
     replicas: impl IntoIterator<Item = &'a Replica>,
     set: impl Fn(&Replica) -> bool,

@@ -1,4 +1,4 @@
-//! The configurations, explored to their ends.
+//! Explores the small configurations exhaustively.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -6,7 +6,7 @@ use holdfast_model::{CONFIGURATIONS, Configuration, Protocol};
 use stateright::{Checker, Model};
 use std::time::Instant;
 
-/// No invariant is broken, every goal is seen, and there are as many states as the page says.
+/// Asserts that all invariants hold, all goals are reached, and the state count is as recorded.
 fn explore(name: &str) {
     let started = Instant::now();
     let configuration = CONFIGURATIONS.iter().find(|c| c.name == name).unwrap();
@@ -26,7 +26,7 @@ fn explore(name: &str) {
     );
 }
 
-/// A test for each, so that a failure says which.
+/// Defines one test for each configuration, so that a failure names it.
 macro_rules! explorations {
     ($($name:ident),* $(,)?) => {
         $(#[test]
@@ -48,7 +48,7 @@ explorations!(
 );
 
 #[test]
-fn the_page_says_what_was_found() {
+fn the_manual_lists_the_bounds_and_state_counts() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/model.md");
     let page = std::fs::read_to_string(page).unwrap();
     for Configuration { name, bounds, states, .. } in CONFIGURATIONS {

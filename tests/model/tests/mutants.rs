@@ -1,12 +1,12 @@
-//! Each broken rule has a counterexample that breaks the invariant named here first; and
-//! the right protocol has none within the same bounds.
+//! Checks that each mutant's shortest counterexample violates the expected invariant, and that the
+//! correct protocol has no counterexample within the same bounds.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use holdfast_model::{Bounds, CONFIGURATIONS, Invariant, Mutant, Protocol};
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// A hunt: what is broken, what that breaks, and where it shows.
+/// A mutant, the invariant that it violates, and bounds within which the violation occurs.
 struct Hunt(Mutant, Invariant, Bounds);
 
 const TWO: Bounds = Bounds {
@@ -64,10 +64,11 @@ const HUNTS: [Hunt; 27] = [
     Hunt(Mutant::SuspectNotFloored, Invariant::I6, Bounds { damages: 1, ..LEASES }),
 ];
 
-/// States that the hunt took and, for the shortest counterexamples, the invariants and the steps.
+/// Returns the number of states explored, the invariants that the shortest counterexamples violate,
+/// and the length of those counterexamples.
 fn counterexample(bounds: Bounds) -> (usize, Vec<&'static str>, usize) {
     let checker = Protocol::new(bounds).checker();
-    // Breadth first on one thread, so that no shorter way is missed.
+    // A single-threaded breadth-first search finds the shortest counterexample.
     let checker = checker.finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     let found = checker.discoveries();
     let steps = |path: stateright::Path<_, _>| path.into_actions().len();
@@ -92,8 +93,8 @@ fn every_broken_rule_has_a_counterexample() {
 }
 
 #[test]
-fn the_right_protocol_has_none_within_the_same_bounds() {
-    // Those of configurations are explored as such.
+fn the_correct_protocol_has_no_counterexample_within_the_same_bounds() {
+    // `exhaustive.rs` already covers the bounds of named configurations.
     let mut done: Vec<Bounds> = CONFIGURATIONS.iter().map(|c| c.bounds).collect();
     for Hunt(mutant, _, bounds) in &HUNTS {
         if done.contains(bounds) {
