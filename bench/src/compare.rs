@@ -1,4 +1,4 @@
-//! The rounds: every job on every server in turn, in an order that alternates.
+//! Runs every job on every server, in rounds that alternate the order of the servers.
 
 use crate::figures::fio::JobLength;
 use crate::figures::{measure, median};
@@ -12,17 +12,17 @@ use holdfast_tests::{Error, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Seconds of the runs that count system calls and time nothing.
+/// The duration of the separate runs that count system calls.
 const COUNT_S: f64 = 2.0;
-/// Volumes are whole multiples of this.
+/// Volume sizes are rounded down to a multiple of this.
 pub(crate) const VOLUME_STEP_BYTES: u64 = 4 << 20;
 
 /// When system calls are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyscallCounting {
-    /// In a short run behind the rounds, so that counting costs the other figures nothing.
+    /// In a short run after the rounds, so that counting does not affect the other figures.
     Apart,
-    /// In the rounds.
+    /// During the timed rounds.
     Meanwhile,
     /// Not at all.
     Never,
@@ -31,7 +31,7 @@ pub enum SyscallCounting {
 /// What to compare.
 #[derive(Clone, Debug)]
 pub struct CompareOptions {
-    /// How long, on how much.
+    /// The rounds, durations and working set size.
     pub plan: Plan,
     /// The systems to compare.
     pub kinds: Vec<SubjectKind>,
@@ -39,19 +39,19 @@ pub struct CompareOptions {
     pub jobs: Vec<Job>,
     /// When system calls are counted.
     pub syscalls: SyscallCounting,
-    /// Whether each server is up alone, even where there is room for all.
+    /// Whether to run one server at a time, even if the disk has space for all.
     pub alone: bool,
     /// Whether to install what is missing.
     pub install: bool,
 }
 
-/// Compares with data below `dir`, which has to be empty and is empty afterwards, and tells
-/// `progress` of every step.
+/// Runs the comparison and reports each step to `progress`. The data goes in `dir`, which must be
+/// empty and is emptied afterwards.
 ///
-/// A server that fails does not end it: the outcome says so.
+/// A server's failure is recorded in the outcome and does not stop the run.
 ///
 /// # Errors
-/// When there is too little room, or files cannot be made or removed.
+/// There is too little free space, or files cannot be created or removed.
 pub fn compare(
     dir: &Path,
     choice: &CompareOptions,
@@ -89,10 +89,10 @@ pub fn compare(
     Ok(Outcome { machine, plan: choice.plan.clone(), blocks, sustained: Vec::new(), scale: None })
 }
 
-/// Room on the disk of `dir`.
+/// Returns the free space on the file system of `dir`.
 ///
 /// # Errors
-/// When the system does not say.
+/// `statvfs` fails.
 pub(crate) fn free_bytes(dir: &Path) -> Result<u64> {
     let free = rustix::fs::statvfs(dir);
     let free = free.map_err(|error| Error::io("look for room")(error.into()))?;
@@ -106,7 +106,7 @@ struct Run<'a> {
     progress: &'a mut dyn FnMut(&str),
 }
 
-/// What became of one server so far: for each job, in the order of the jobs.
+/// One server's results so far, indexed by job.
 struct ServerResults {
     kind: SubjectKind,
     column: Column,
@@ -133,7 +133,7 @@ impl ServerResults {
         self.results[job].failed.get_or_insert_with(|| error.to_string());
     }
 
-    /// Takes the medians; one that has none at all was not there.
+    /// Computes the medians. A server without any successful job is marked as absent.
     fn close(&mut self) {
         for (result, syscalls) in self.results.iter_mut().zip(&self.syscalls) {
             result.median = median(&result.samples);
@@ -170,7 +170,7 @@ impl Run<'_> {
         Ok(Block { title: group.title, interleaved: group.interleaved, columns, jobs })
     }
 
-    /// The jobs on one volume, then those on many, each on storage that is made for them.
+    /// Runs the jobs grouped by their number of volumes, with new storage for each group.
     fn all_jobs(&mut self, entries: &mut [ServerResults]) -> Result<()> {
         let mut volumes: Vec<u32> = self.choice.jobs.iter().map(|job| job.volumes).collect();
         volumes.sort_unstable();
@@ -178,7 +178,7 @@ impl Run<'_> {
         volumes.into_iter().try_for_each(|volumes| self.stage(entries, volumes))
     }
 
-    /// All jobs on so many volumes, on servers that are started for them.
+    /// Starts the servers with this number of volumes, and runs the matching jobs.
     fn stage(&mut self, entries: &mut [ServerResults], volumes: u32) -> Result<()> {
         let jobs = self.choice.jobs.iter().enumerate();
         let jobs: Vec<(usize, &Job)> = jobs.filter(|(_, job)| job.volumes == volumes).collect();
@@ -196,7 +196,7 @@ impl Run<'_> {
         }
         for round in 0..self.choice.plan.rounds {
             for (index, job) in &jobs {
-                // Who goes first alternates.
+                // Reverse the order of the servers in every other round.
                 let turns = running.iter_mut();
                 let turns: Vec<_> =
                     if round % 2 == 0 { turns.collect() } else { turns.rev().collect() };
@@ -236,7 +236,7 @@ impl Run<'_> {
                 }
             }
         }
-        // All end before a directory goes: two may share one.
+        // Stop all servers before removing a directory, because two may share one.
         let ended: Vec<SubjectKind> = running.into_iter().map(|(entry, _)| entry.kind).collect();
         ended.into_iter().try_for_each(|kind| remove(&self.dir_of(kind)))
     }
@@ -245,7 +245,7 @@ impl Run<'_> {
         self.dir.join(kind.dir())
     }
 
-    /// Starts it and writes all of its volumes once.
+    /// Starts a server and fills its volumes.
     fn start(
         &mut self,
         kind: SubjectKind,

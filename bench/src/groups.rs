@@ -1,4 +1,4 @@
-//! Who is measured together: as many side by side as there is room for.
+//! Divides the servers into groups that fit on the disk together.
 
 use crate::subject::SubjectKind;
 
@@ -8,39 +8,39 @@ const RESERVE_BYTES: u64 = 1 << 30;
 /// Servers that are measured together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// For a heading.
+    /// The group's heading in the report.
     pub title: String,
-    /// In the order of the table.
+    /// The servers, in the order of the table's columns.
     pub kinds: Vec<SubjectKind>,
     /// Whether they take turns in every round.
     pub interleaved: bool,
 }
 
-/// Divides `kinds` into groups that find room in `free_bytes` when their jobs touch `area_bytes` and Holdfast's logs
-/// have `log_bytes` each.
+/// Divides `kinds` into groups that fit in `free_bytes`, given a working set of `area_bytes` and
+/// Holdfast logs of `log_bytes` each.
 ///
-/// The first group takes all that fit side by side. Each of the rest, and each that has to be
-/// alone, has a group with rounds of Holdfast and of the baseline of its own, so that its ratios
-/// are of one time.
+/// The first group has all servers that fit together. Each remaining server, including one that
+/// must run alone, gets a group in which Holdfast and the baseline run again. Its ratios therefore
+/// compare measurements from the same period.
 ///
 /// # Errors
-/// In words, when one does not find room even alone.
+/// A server does not fit even alone.
 pub fn divide(
     kinds: &[SubjectKind],
     area_bytes: u64,
     log_bytes: u64,
     free_bytes: u64,
 ) -> Result<Vec<Group>, String> {
-    let room = free_bytes.saturating_sub(RESERVE_BYTES);
+    let usable_bytes = free_bytes.saturating_sub(RESERVE_BYTES);
     let need = |kinds: &[SubjectKind]| -> u64 {
-        // Those with one directory have the same files.
+        // Servers that share a directory share their files, which count once.
         let first = |at: usize| !kinds[..at].iter().any(|kind| kind.dir() == kinds[at].dir());
         let all = (0..kinds.len()).filter(|at| first(*at));
         all.map(|at| kinds[at].required_space_bytes(area_bytes, log_bytes)).sum()
     };
     for kind in kinds {
         let needed = need(&[*kind]);
-        if needed > room {
+        if needed > usable_bytes {
             let mib = |bytes: u64| bytes >> 20;
             return Err(format!(
                 "{} needs {} MiB of disk, and {} are free: choose a smaller --area, another --dir, or other --peers",
@@ -54,7 +54,7 @@ pub fn divide(
     let mut rest = Vec::new();
     for kind in by_importance(kinds) {
         together.push(kind);
-        if kind.is_apart() || need(&together) > room {
+        if kind.is_apart() || need(&together) > usable_bytes {
             together.pop();
             rest.push(kind);
         }
@@ -70,13 +70,13 @@ pub fn divide(
         let mut with: Vec<SubjectKind> = companions.filter(|other| *other != kind).collect();
         with.push(kind);
         with.sort_unstable();
-        let interleaved = !kind.is_apart() && need(&with) <= room;
+        let interleaved = !kind.is_apart() && need(&with) <= usable_bytes;
         groups.push(Group { title: kind.column().title, kinds: with, interleaved });
     }
     Ok(groups)
 }
 
-/// All of them one after another, each with the machine to itself.
+/// Returns one group whose servers run one after another.
 #[must_use]
 pub fn alone(kinds: &[SubjectKind]) -> Vec<Group> {
     if kinds.is_empty() {
@@ -86,8 +86,8 @@ pub fn alone(kinds: &[SubjectKind]) -> Vec<Group> {
     vec![Group { title, kinds: kinds.to_vec(), interleaved: false }]
 }
 
-/// The largest area up to `area_bytes`, in steps of `step_bytes`, for which each of `kinds` finds room in `free_bytes`
-/// while it is alone; none when there is not even room for one step.
+/// Returns the largest multiple of `step_bytes`, up to `area_bytes`, for which each of `kinds`
+/// alone fits in `free_bytes`. Returns `None` if not even one step fits.
 #[must_use]
 pub fn fitting_area(
     kinds: &[SubjectKind],
@@ -96,13 +96,14 @@ pub fn fitting_area(
     log_bytes: u64,
     free_bytes: u64,
 ) -> Option<u64> {
-    let room = free_bytes.saturating_sub(RESERVE_BYTES);
-    let fits =
-        |area: &u64| kinds.iter().all(|kind| kind.required_space_bytes(*area, log_bytes) <= room);
+    let usable_bytes = free_bytes.saturating_sub(RESERVE_BYTES);
+    let fits = |area: &u64| {
+        kinds.iter().all(|kind| kind.required_space_bytes(*area, log_bytes) <= usable_bytes)
+    };
     (1..=area_bytes / step_bytes).rev().map(|steps| steps * step_bytes).find(fits)
 }
 
-/// Those first that the others are compared with.
+/// Sorts the reference systems first, and removes duplicates.
 fn by_importance(kinds: &[SubjectKind]) -> Vec<SubjectKind> {
     let rank = |kind: &SubjectKind| match kind {
         SubjectKind::HoldfastX3 => 0,
@@ -128,7 +129,7 @@ mod tests {
         [SubjectKind::Quorum, SubjectKind::Raw, SubjectKind::QemuNbd, SubjectKind::HoldfastX3];
 
     #[test]
-    fn all_side_by_side_where_there_is_room() {
+    fn all_servers_share_a_group_if_they_fit() {
         let groups = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 100 * GIB).unwrap();
         assert_eq!(groups.len(), 1);
         let order =
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_comes_later_with_rounds_of_holdfast() {
+    fn a_server_that_does_not_fit_gets_a_group_with_the_references() {
         let groups = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 33 * GIB).unwrap();
         assert_eq!(groups.len(), 2);
         assert_eq!(
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_needs_more_than_there_is() {
+    fn the_error_names_a_server_that_does_not_fit_alone() {
         let message = divide(&ALL, AREA, HOLDFAST_LOG_BYTES, 10 * GIB).unwrap_err();
         assert!(message.contains("quorum needs") && message.contains("--area"), "{message}");
     }

@@ -1,5 +1,6 @@
-//! What healing takes: a rebuild beside a raw copy of the same bytes, a client's latency beside a rebuild, and
-//! the time from the loss of a node until the volume is whole. What is compared takes turns within a round.
+//! Measures rebuilds: their rate against a raw copy, their effect on a client's latency, and the
+//! time from a node's loss until the volume is healthy. Each round measures both sides of a
+//! comparison.
 
 use crate::client::Client;
 use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
@@ -10,11 +11,12 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// All else is as it comes. Ten minutes would add nothing but waiting.
+/// The only non-default settings. The default replacement delay of ten minutes would only add
+/// waiting.
 const SETTINGS: [&str; 4] = ["--replace-after", "10s", "--rebalance", "asked"];
-/// What has not come about by then never will.
+/// The timeout for each state change.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// For the space of what was deleted to go back to the file system.
+/// A pause that lets deleted data's space return to the file system.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Requests of 1 MiB that the raw copy has in flight.
 const RAW_DEPTH: u64 = 4;
@@ -34,7 +36,7 @@ pub struct RebuildBench {
 }
 
 impl RebuildBench {
-    /// Sets it up below `dir`, with a volume of so many GiB.
+    /// Starts the cluster in `dir`, and fills a volume of `gib` GiB.
     ///
     /// # Errors
     /// When the cluster does not come up, or `dd` or `nbdcopy` fail.
@@ -48,7 +50,7 @@ impl RebuildBench {
         Ok(healing)
     }
 
-    /// A raw copy and a rebuild, then a client by itself and beside a rebuild.
+    /// Measures a raw copy and a rebuild, and then a client alone and during a rebuild.
     ///
     /// # Errors
     /// When a tool fails.
@@ -58,7 +60,7 @@ impl RebuildBench {
         let began = self.add_replica()?;
         self.wait("three replicas", |volume| is_healthy(volume, 3))?;
         let rebuilt = self.mib as f64 / began.elapsed().as_secs_f64();
-        // Two replicas count in both cases.
+        // The volume has two voting replicas in both client measurements.
         self.drop_replica()?;
         let alone = Client::start(&self.uri(), CLIENT, LOAD_S)?.wait()?;
         self.cluster.wait_applied(0, WAIT_MAX)?;
@@ -85,10 +87,10 @@ impl RebuildBench {
         ])
     }
 
-    /// Kills a node with a replica, and starts it again when the volume is whole without it.
+    /// Kills a node that has a replica, times the repair, and restarts the node.
     ///
     /// # Errors
-    /// When the volume does not become whole.
+    /// The volume does not become healthy.
     pub fn loss(&self) -> Result<Round> {
         let lost = self.cluster.holders(0)?.into_iter().find(|node| *node != 0);
         let lost = lost.ok_or_else(|| Error::Server("no replica on another node".to_owned()))?;
@@ -117,11 +119,11 @@ impl RebuildBench {
         self.settle()
     }
 
-    /// Waits until no more space goes back to the file system: that slows all else on the disk.
+    /// Waits until disk usage is stable, because reclaiming space slows all other I/O.
     fn settle(&self) -> Result<()> {
         let mut before = String::new();
         loop {
-            // It fails for a file that goes while it looks.
+            // du fails if a file is deleted while it runs.
             let taken = self.run("du -s -B16M .").unwrap_or_default();
             if taken == before {
                 return self.run("sync -f .").map(drop);
@@ -131,14 +133,14 @@ impl RebuildBench {
         }
     }
 
-    /// When the third was decided on.
+    /// Requests a third replica, and returns the time at which the volume first listed it.
     fn add_replica(&self) -> Result<Instant> {
         self.cluster.cli(0, &["volume", "replicas", VOLUME, "3"])?;
         self.wait("a new replica", |volume| count(volume, |_| true) == 3)?;
         Ok(Instant::now())
     }
 
-    /// MiB/s, into new files and flushed.
+    /// Copies the data to new files, flushes them, and returns the rate in MiB/s.
     fn raw_copy(&self) -> Result<f64> {
         let (began, each) = (Instant::now(), self.mib / RAW_DEPTH);
         let copy = |part: u64| {
@@ -163,7 +165,7 @@ impl RebuildBench {
         format!("nbd+unix:///{VOLUME}?socket={}/nbd.sock", self.cluster.dir(0).display())
     }
 
-    /// Runs these words in the cluster's directory.
+    /// Runs a whitespace-separated command line in the cluster's directory.
     fn run(&self, line: &str) -> Result<String> {
         let mut words = line.split_whitespace();
         let mut command = Command::new(words.next().unwrap_or_default());
@@ -183,7 +185,7 @@ fn is_healthy(volume: &Value, replicas: usize) -> bool {
     volume["health"]["state"] == "healthy" && count(volume, |_| true) == replicas
 }
 
-/// A line for each figure: its median, and what it was in each round.
+/// Formats one line for each figure, with its median and its value in each round.
 #[must_use]
 pub fn summary(rounds: &[Round]) -> String {
     let line = |(at, (name, _)): (usize, &(&str, f64))| {

@@ -1,39 +1,39 @@
-//! Programs that the bench runs and does not bring: found, or installed where that is possible
-//! and wanted, or said to be missing in words that a column of the report can carry.
+//! Finds the external programs that the benchmarks need, and optionally installs them. The report
+//! shows why a program is missing.
 //!
-//! Only Debian and what is made from it is known, and only root may install.
+//! Installation needs root, and Debian or a derivative.
 
 use holdfast_tests::{command, tools};
 use std::path::Path;
 use std::sync::Mutex;
 
-/// Seconds that apt-get waits for another one to finish, and for a server that does not answer.
+/// apt-get's timeout for the dpkg lock and for network requests.
 const APT_MAX_WAIT_S: u32 = 60;
 
-/// Whether the lists of packages are fresh; held while apt-get runs, which bears no second one.
+/// Whether `apt-get update` has run. The lock also serialises calls to apt-get.
 static LISTS_ARE_FRESH: Mutex<bool> = Mutex::new(false);
 
-/// What is needed for a part of the bench.
+/// The external programs that one part of the benchmarks needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prerequisites {
-    /// Looked for in `PATH`.
+    /// The programs to find in `PATH`.
     pub programs: &'static [&'static str],
-    /// Where Debian has them.
+    /// The Debian packages that provide the programs.
     pub packages: &'static [&'static str],
 }
 
-/// The client.
+/// The load generator.
 pub const FIO: Prerequisites = Prerequisites { programs: &["fio"], packages: &["fio"] };
 /// qemu-nbd, and the drivers in it.
 pub const QEMU: Prerequisites =
     Prerequisites { programs: &["qemu-nbd"], packages: &["qemu-utils"] };
-/// What lets QEMU use iSCSI targets. Its programs do not tell whether it is there; one of another package from the
-/// same library does as well.
+/// QEMU's iSCSI driver. Its package has no program to look for, so a libiscsi tool that is
+/// installed with it serves as the marker.
 pub const QEMU_ISCSI: Prerequisites =
     Prerequisites { programs: &["iscsi-inq"], packages: &["qemu-block-extra", "libiscsi-bin"] };
 /// An iSCSI target in user space.
 pub const TGT: Prerequisites = Prerequisites { programs: &["tgtd", "tgtadm"], packages: &["tgt"] };
-/// What counts system calls.
+/// The tool that counts system calls.
 pub const PERF: Prerequisites = Prerequisites { programs: &["perf"], packages: &["linux-perf"] };
 /// Ceph's daemons and tools; fio's engine for it is in fio.
 pub const CEPH: Prerequisites = Prerequisites {
@@ -51,11 +51,11 @@ impl Prerequisites {
         self.programs.iter().copied().filter(|program| !is_there(program)).collect()
     }
 
-    /// Sees to it that the programs are there. With `install` it installs what is missing, and
-    /// tells `say` before.
+    /// Checks that the programs exist. With `install`, it installs missing ones and announces each
+    /// command through `say`.
     ///
     /// # Errors
-    /// Why they are not there, in a line.
+    /// A program is still missing. The message gives the reason in one line.
     pub fn ensure(&self, install: bool, say: &mut dyn FnMut(&str)) -> Result<(), String> {
         let missing = self.missing();
         if missing.is_empty() {
@@ -89,7 +89,7 @@ fn is_program(path: &Path) -> bool {
 }
 
 fn install_packages(packages: &[&str], say: &mut dyn FnMut(&str)) -> Result<(), String> {
-    // Whoever panicked with it left apt-get as it was.
+    // The flag remains valid after a panic, so poisoning is ignored.
     let mut fresh = LISTS_ARE_FRESH.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if !*fresh {
         say("apt-get update");
@@ -122,7 +122,7 @@ mod tests {
         Prerequisites { programs: &["sh", "no-such-program"], packages: &["nothing"] };
 
     #[test]
-    fn finds_what_is_there_and_names_what_is_not() {
+    fn lists_only_missing_programs() {
         assert_eq!(
             Prerequisites { programs: &["sh"], packages: &[] }.missing(),
             Vec::<&str>::new()

@@ -1,16 +1,16 @@
-//! The jobs: what every server is put under.
+//! The fio workloads that run on every server.
 
 use crate::outcome::Job;
 
-/// Volumes of the job with many.
+/// The number of volumes in the multi-volume job.
 pub const VOLUMES: u32 = 8;
-/// Connections of the job with many.
+/// The number of connections in the multi-connection job.
 const CONNECTIONS: u32 = 4;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// All of them, in the order in which they run. Those on one volume come first.
+/// The standard jobs, in the order in which they run. Single-volume jobs come first.
 #[must_use]
 pub fn all() -> Vec<Job> {
     let random = |rw, depth| job(rw, 4 * KIB, depth);
@@ -33,7 +33,7 @@ pub fn all() -> Vec<Job> {
     .collect()
 }
 
-/// Some in which everything that a job can ask for occurs.
+/// A subset of the standard jobs that exercises each of their options.
 #[must_use]
 pub fn smoke() -> Vec<Job> {
     let is_one = |job: &Job| {
@@ -43,19 +43,19 @@ pub fn smoke() -> Vec<Job> {
     all().into_iter().filter(is_one).collect()
 }
 
-/// Writes all of the area once, so that no later job meets what was never written.
+/// Writes the whole area once, so that no later job touches unallocated blocks.
 #[must_use]
 pub fn fill(volumes: u32) -> Job {
     Job { volumes, ..named(job("write", MIB, 8)) }
 }
 
-/// Small writes all over the area, or mostly to a tenth of it, followed from second to second.
+/// Random 4 KiB writes with per-second rates. With `skewed`, most go to a tenth of the area.
 #[must_use]
 pub fn sustained(skewed: bool) -> Job {
     named(Job { by_second: true, skewed, ..job("randwrite", 4 * KIB, 32) })
 }
 
-/// So many bytes of the same writes.
+/// Random 4 KiB writes that stop after `bytes`.
 #[must_use]
 pub fn burst(bytes: u64) -> Job {
     named(Job { operations: Some(bytes / (4 * KIB)), ..job("randwrite", 4 * KIB, 32) })
@@ -78,7 +78,7 @@ fn job(rw: &str, block_bytes: u64, depth: u32) -> Job {
     }
 }
 
-/// Gives it the names that follow from what it does.
+/// Derives a job's id and title from its parameters.
 fn named(mut job: Job) -> Job {
     let block = match job.block_bytes {
         bytes if bytes >= MIB => format!("{}M", bytes / MIB),

@@ -1,24 +1,24 @@
-//! Benchmarks of Holdfast beside its peers.
+//! Benchmarks that compare Holdfast with other block servers.
 //!
-//! The same fio job runs against one server and then another, round after round,
-//! so that whatever the machine does meanwhile happens to all of them. What comes
-//! out is figures; nothing here says whether they are good.
+//! The same fio job runs on each server in turn, for several rounds, so that variations in the
+//! machine's speed affect all of them. The benchmarks report figures and do not judge them.
 //!
-//! - [`job`]: what fio is asked;
-//! - [`subject`]: the servers, each on storage of its own;
-//! - [`figures`]: one job on one server, measured; [`sampling`]: what its processes used;
-//! - [`groups`]: which servers fit on the disk together; [`compare`]: the rounds; [`sustain`]: one job for long;
-//! - [`ceph`]: Ceph as one of them; [`floor`]: what system calls alone would take;
-//! - [`slices`]: ratios where the machine is not quiet;
+//! - [`job`]: the fio workloads;
+//! - [`subject`]: the servers, each with its own storage;
+//! - [`figures`]: one job's measurement on one server; [`sampling`]: process resource usage;
+//! - [`groups`]: which servers fit on the disk together; [`compare`]: the rounds;
+//! - [`sustain`]: long-running writes;
+//! - [`ceph`]: a local Ceph cluster; [`floor`]: the cost of the system calls alone;
+//! - [`slices`]: time-sliced comparisons for noisy machines;
 //! - [`scale`]: how cost grows with volumes; [`snapshots`]: what snapshots and clones cost;
 //! - [`backups`]: what backups, restores and protection cost;
 //! - [`qos`]: how volumes share a disk, and how well limits hold;
 //! - [`device`]: what applications get from a block device;
 //! - [`shards`]: one shard against two, inside this process;
-//! - [`outcome`]: all that a run found out, as JSON has it;
-//! - [`report`]: what people read of it;
-//! - [`machine`], [`work_dir`]: where it runs;
-//! - [`install`]: programs that the bench runs and does not bring.
+//! - [`outcome`]: the results, as stored in JSON;
+//! - [`report`]: tables and plots;
+//! - [`machine`], [`work_dir`]: the host's description and the data directory;
+//! - [`install`]: the required external programs.
 
 pub mod backups;
 pub mod ceph;

@@ -8,8 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The machine below whose directory `dir` the servers keep their data. What the system
-/// does not say is left empty.
+/// Describes the host and the disk that holds `dir`. Unavailable fields are left empty.
 ///
 /// # Errors
 /// When Holdfast does not build.
@@ -48,7 +47,7 @@ fn first_line(command: &mut Command) -> Option<String> {
     said.out.lines().map(str::trim).find(|line| !line.is_empty()).map(str::to_owned)
 }
 
-/// `ext4 on /dev/vda, 252 GiB, scheduler none`.
+/// Describes the disk of `dir`, such as `ext4 on /dev/vda, 252 GiB, scheduler none`.
 fn disk(dir: &Path) -> String {
     let Ok(said) = tools::run(command!("df", "--output=fstype,source,size", "-B1", "--").arg(dir))
     else {

@@ -20,13 +20,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What may be logged and not yet applied by default, and how often a job that writes fills it.
+/// The default minimum that a write job writes, so that its figures can include apply passes.
 const LOGGED: u64 = 4 * (256 << 20);
-/// The bytes that a sustained job touches, unless there is less room.
+/// The working set of a sustained job, if the disk has enough free space.
 const SUSTAINED_AREA: u64 = 10 * HOLDFAST_LOG_BYTES;
 /// The bytes that jobs touch in a smoke run.
 const SMOKE_AREA: u64 = 64 << 20;
-/// Requests of a job in a smoke run: no machine is too slow for them.
+/// The number of requests in each smoke job, which is small enough for any machine.
 const SMOKE_OPERATIONS: u64 = 200;
 
 /// Benchmarks of Holdfast beside its peers.
@@ -471,7 +471,7 @@ fn select_jobs(wanted: &[String]) -> Result<Vec<Job>, String> {
             return Err(format!("no job begins with {begin:?}; there are: {}", ids.join(", ")));
         }
     }
-    // A whole name means that job alone, also where others begin with it.
+    // An exact id selects only that job, even if it is a prefix of other ids.
     let means = |name: &String, job: &Job| match all.iter().any(|job| job.id == *name) {
         true => job.id == *name,
         false => job.id.starts_with(name),

@@ -1,4 +1,4 @@
-//! All that a run found out, as it goes into `outcome.json`: what the report is made of.
+//! The results of a run, as stored in `outcome.json`. Reports are generated from these types.
 //!
 //! ```text
 //! Outcome ─ machine, plan
@@ -11,22 +11,22 @@
 use crate::figures::middle;
 use serde::{Deserialize, Serialize};
 
-/// Whom every other column is compared with, where it took part: what unreplicated
-/// NBD costs.
+/// The column id of the baseline for ratios, an unreplicated NBD server.
 pub const BASELINE: &str = "qemu-nbd";
-/// Whom they are compared with besides: what the system calls of a replicated durable write cost.
+/// The column id of the second reference, which makes only the system calls of a replicated durable
+/// write.
 pub const FLOOR: &str = "floor";
 
-/// All that a run found out.
+/// The complete results of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Where it ran.
+    /// The host of the run.
     pub machine: Machine,
-    /// What was asked for.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// Those that ran side by side, one after another when there is no room for all at once.
+    /// The results of each group of servers. There are several if not all servers can run together.
     pub blocks: Vec<Block>,
-    /// Jobs that went on for long.
+    /// The results of long-running jobs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sustained: Vec<Sustained>,
     /// How cost grows, when that was measured.
@@ -35,7 +35,8 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Servers that were there and failed, and those that a sustained job lacks for whatever reason, in a line each.
+    /// Returns one line for each failed job, and for each server that is absent from a sustained
+    /// job.
     #[must_use]
     pub fn failures(&self) -> Vec<String> {
         let failures = self.results().filter_map(|(job, result)| {
@@ -50,7 +51,7 @@ impl Outcome {
         failures.chain(lacking).collect()
     }
 
-    /// Figures that every server should have and one has not, in a line each.
+    /// Returns one line for each required figure that is missing or implausible.
     #[must_use]
     pub fn missing_figures(&self) -> Vec<String> {
         let mut missing = Vec::new();
@@ -73,7 +74,7 @@ impl Outcome {
                 lacks("latencies of flushes");
             }
             if figures.processes.is_empty() {
-                // There is no server to have used anything.
+                // A subject without server processes has no resource figures.
                 continue;
             }
             if figures.cpu_us_per_op.is_none() {
@@ -114,67 +115,68 @@ pub struct Machine {
     pub load: [f64; 3],
     /// Seconds since 1970 at the start.
     pub started_unix_s: u64,
-    /// Commit of the Holdfast that was measured, `-dirty` behind it where files had changed.
+    /// The measured Holdfast commit, with the suffix `-dirty` if there were uncommitted changes.
     pub commit: Option<String>,
     /// Programs that took part and their versions: `fio`, `fio-3.33`.
     pub versions: Vec<(String, String)>,
 }
 
-/// What was asked for.
+/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Rounds; medians are over them.
+    /// The number of rounds over which medians are taken.
     pub rounds: u32,
-    /// Seconds of each job in each round, at least.
+    /// The minimum duration of each job in each round.
     pub seconds: f64,
-    /// Bytes that the jobs touch, written once before.
+    /// The size of the working set, which is prefilled.
     pub area_bytes: u64,
-    /// Bytes that a job with writes writes in each round, at least.
+    /// The minimum that a write job writes in each round.
     pub logged_bytes: u64,
-    /// Seconds after which a job ends in any case.
+    /// The maximum duration of a job.
     pub seconds_max: f64,
-    /// Requests after which a job ends, whatever the time: to see that it works.
+    /// A request count that replaces the time limits, for smoke runs.
     #[serde(default)]
     pub operations: Option<u64>,
-    /// Further arguments for every Holdfast node; none is what a user gets.
+    /// Extra arguments for every Holdfast node.
     pub holdfast_args: Vec<String>,
 }
 
 /// Servers that were measured together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Block {
-    /// For a heading.
+    /// The block's heading in the report.
     pub title: String,
-    /// Whether they took turns in every round. If not, each did all of its rounds before the next came up.
+    /// Whether the servers took turns in every round. Otherwise each finished all its rounds before
+    /// the next one started.
     pub interleaved: bool,
-    /// Who took part, in the order of the table.
+    /// The servers, in the order of the table's columns.
     pub columns: Vec<Column>,
-    /// In the order in which they ran.
+    /// The results of each job, in the order in which the jobs ran.
     pub jobs: Vec<JobOutcome>,
 }
 
-/// One job for long, on servers of which each was up alone.
+/// The results of one long-running job, measured on one server at a time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sustained {
-    /// How long, on how much.
+    /// The duration and working set size.
     pub plan: Plan,
-    /// Who took part, and what it came to; the samples have a [`Pace`].
+    /// The servers and their results, whose samples have a [`Pace`].
     pub block: Block,
     /// The bursts before and after it, which the log absorbs.
     #[serde(default)]
     pub bursts: Vec<JobOutcome>,
 }
 
-/// A server that takes part, or why it does not.
+/// Describes a compared server, including one that could not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Column {
-    /// Short, stable, for `--peers` and file names: `holdfast-x3`, `qemu-nbd`.
+    /// A stable id for `--peers` and file names, such as `holdfast-x3`.
     pub id: String,
-    /// For people: `Holdfast, 3 replicas`.
+    /// The display name, such as `Holdfast, 3 replicas`.
     pub title: String,
     /// How many copies of each byte it keeps.
     pub copies: u32,
-    /// Whether what it acknowledges survives a cut of power on its own.
+    /// Whether an acknowledged write survives a power cut without a flush.
     pub durable: bool,
     /// Version of the software, when known.
     pub version: Option<String>,
@@ -189,14 +191,14 @@ pub struct Column {
 /// One job on every server of a block.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobOutcome {
-    /// The job.
+    /// The workload that was measured.
     pub job: Job,
     /// One for each column that is not absent, in their order.
     pub results: Vec<JobResult>,
 }
 
 impl JobOutcome {
-    /// One whose results say how they compare.
+    /// Collects a job's results, and computes their ratios to the baseline and the floor.
     #[must_use]
     pub fn new(job: Job, results: Vec<JobResult>) -> JobOutcome {
         let mut outcome = JobOutcome { job, results };
@@ -209,20 +211,22 @@ impl JobOutcome {
         outcome
     }
 
-    /// What the column `id` reached.
+    /// The result of the column `id`.
     #[must_use]
     pub fn of(&self, id: &str) -> Option<&JobResult> {
         self.results.iter().find(|result| result.column == id)
     }
 
-    /// Operations a second of the column `id` to those of the column `to`: the median of the rounds' ratios, since a
-    /// disk's speed changes less within a round than between them. Where a round is missing, the ratio of the medians.
+    /// The IOPS ratio of column `id` to column `to`. It is the median of the per-round ratios,
+    /// because a disk's speed varies less within a round than between rounds. If a round is
+    /// missing, it is the ratio of the medians.
     #[must_use]
     pub fn ratio(&self, id: &str, to: &str) -> Option<f64> {
         let (own, base) = (self.of(id)?, self.of(to)?);
         let ratio = |own: &Figures, base: &Figures| (base.iops > 0.0).then(|| own.iops / base.iops);
-        let is_whole = |result: &JobResult| result.failed.is_none() && !result.samples.is_empty();
-        if !is_whole(own) || !is_whole(base) || own.samples.len() != base.samples.len() {
+        let is_complete =
+            |result: &JobResult| result.failed.is_none() && !result.samples.is_empty();
+        if !is_complete(own) || !is_complete(base) || own.samples.len() != base.samples.len() {
             return ratio(own.median.as_ref()?, base.median.as_ref()?);
         }
         let rounds = own.samples.iter().zip(&base.samples);
@@ -235,24 +239,24 @@ impl JobOutcome {
 pub struct JobResult {
     /// The column's id.
     pub column: String,
-    /// Of all rounds, each figure by itself; none when no round ended well.
+    /// The median of each figure over the rounds, or `None` if no round succeeded.
     pub median: Option<Figures>,
-    /// Each round.
+    /// The figures of each successful round.
     pub samples: Vec<Figures>,
     /// Why there are fewer samples than rounds.
     pub failed: Option<String>,
-    /// Operations a second to those of [`BASELINE`], where both have some.
+    /// The IOPS ratio to [`BASELINE`], if both have results.
     #[serde(default)]
     pub ratio_to_qemu_nbd: Option<f64>,
-    /// The same to those of the [`FLOOR`].
+    /// The IOPS ratio to [`FLOOR`], if both have results.
     #[serde(default)]
     pub ratio_to_floor: Option<f64>,
 }
 
-/// One kind of load: what fio is asked.
+/// A fio workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Short, stable, for `--jobs` and file names: `4k-randwrite-qd32`.
+    /// A stable id for `--jobs` and file names, such as `4k-randwrite-qd32`.
     pub id: String,
     /// How tables name it: `4k random write QD32`.
     pub title: String,
@@ -264,13 +268,13 @@ pub struct Job {
     pub depth: u32,
     /// Share of reads, in percent, of a job that mixes; fio's `--rwmixread`.
     pub reads_percent: Option<u32>,
-    /// A flush behind every so many writes, fio's `--fsync`; 0 is none.
+    /// The number of writes between flushes, fio's `--fsync`. Zero disables flushes.
     pub fsync_every: u32,
     /// Connections to one volume, each on its part of the area.
     pub connections: u32,
     /// Volumes that the area is divided among, each with one connection.
     pub volumes: u32,
-    /// Whether what completes is followed from second to second: for a job with one connection to one volume.
+    /// Whether to record per-second rates. This needs a job with one connection and one volume.
     #[serde(default)]
     pub by_second: bool,
     /// Whether nine of ten operations go to the first tenth of the area.
@@ -282,17 +286,17 @@ pub struct Job {
 }
 
 impl Job {
-    /// Whether any of it writes.
+    /// Whether the job includes writes.
     #[must_use]
     pub fn writes(&self) -> bool {
         self.rw != "read" && self.rw != "randread"
     }
 }
 
-/// What one job on one server came to, in one round or in the median of all.
+/// The measurements of one job on one server, for one round or as medians over all rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
-    /// Seconds that it took.
+    /// The duration of the job.
     pub seconds: f64,
     /// Operations done, reads and writes.
     pub operations: u64,
@@ -304,23 +308,23 @@ pub struct Figures {
     pub megabytes_per_s: f64,
     /// From submission to completion, reads and writes together.
     pub latency: Latency,
-    /// Of the flushes, where the job asks for them.
+    /// The latency of flushes, if the job has any.
     pub flush: Option<Latency>,
     /// CPU time of all server processes, user and system, per operation, µs; none where there is no server.
     pub cpu_us_per_op: Option<f64>,
-    /// The same of fio itself.
+    /// fio's own CPU time per operation, in µs.
     pub client_cpu_us_per_op: f64,
-    /// System calls of all server processes per operation, from a short run of its own. The
-    /// medians have it, samples do not; [`Column::no_syscalls`] says why it is missing.
+    /// The server processes' system calls per operation. They normally come from a separate short
+    /// run, so only the medians have them. [`Column::no_syscalls`] explains a missing count.
     pub syscalls_per_op: Option<f64>,
-    /// Bytes that all server processes wrote to disks per byte that the client wrote, after what
-    /// was left to do in the background. None for jobs that write nothing.
+    /// Write amplification: the bytes that all server processes wrote to disk per client byte,
+    /// including later background work. It is `None` for read-only jobs.
     pub written_per_byte: Option<f64>,
-    /// Sum over the server processes of the most memory that each had, bytes.
+    /// The sum of the server processes' peak resident memory.
     pub peak_rss_bytes: u64,
     /// The server processes one by one.
     pub processes: Vec<ProcessFigures>,
-    /// From second to second, where the job asks for it. Samples have it, medians do not.
+    /// Per-second rates, if the job records them. Only samples have this, and medians do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pace: Option<Pace>,
 }
@@ -330,9 +334,9 @@ pub struct Figures {
 pub struct Pace {
     /// Operations that completed in each whole second, from the start on.
     pub iops_by_second: Vec<u64>,
-    /// Their median.
+    /// The median of the per-second rates.
     pub median_iops: f64,
-    /// The least of them.
+    /// The lowest per-second rate.
     pub lowest_iops: u64,
     /// The longest time in which nothing completed, ms.
     pub longest_stall_ms: u64,
@@ -347,22 +351,22 @@ pub struct Latency {
     pub mean_us: f64,
     /// The median latency in microseconds.
     pub p50_us: f64,
-    /// 99 %.
+    /// The 99th percentile.
     pub p99_us: f64,
-    /// 99.9 %.
+    /// The 99.9th percentile.
     pub p99_9_us: f64,
 }
 
 /// One process of a server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProcessFigures {
-    /// `node1`, `osd.0`.
+    /// The process's role, such as `node1` or `osd.0`.
     pub name: String,
     /// CPU time per operation of the client, µs.
     pub cpu_us_per_op: f64,
     /// Bytes written to disks per byte that the client wrote.
     pub written_per_byte: Option<f64>,
-    /// The most memory that it had, bytes.
+    /// The peak resident memory.
     pub peak_rss_bytes: u64,
 }
 
@@ -375,44 +379,44 @@ pub struct ScaleOutcome {
     pub curves: Vec<Curve>,
 }
 
-/// A single figure with what it should be.
+/// A single measurement with an optional target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fact {
-    /// `idle CPU of a node, 1,000 volumes`.
+    /// The description, such as `idle CPU of a node, 1,000 volumes`.
     pub title: String,
-    /// In `unit`.
+    /// The measured value, in `unit`.
     pub value: f64,
-    /// `% of one core`.
+    /// The unit's display text, such as `% of one core`.
     pub unit: String,
-    /// What it is meant to stay below, in `unit`.
+    /// The target's upper limit, in `unit`.
     pub below: Option<f64>,
 }
 
 /// A plot: one line for each series.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Short, for the file's name: `idle-cpu-by-volumes`.
+    /// The id in the plot's file name, such as `idle-cpu`.
     pub id: String,
     /// The human-readable title.
     pub title: String,
-    /// What grows, with its unit: `volumes`.
+    /// The label of the x axis, such as `volumes`.
     pub x: String,
-    /// What is paid for it, with its unit: `CPU, % of one core`.
+    /// The label of the y axis, such as `CPU, % of one core`.
     pub y: String,
     /// Whether x is drawn on a logarithmic scale.
     pub x_logarithmic: bool,
     /// The lines.
     pub series: Vec<Series>,
-    /// Whether it is flat, and if not, why.
+    /// A caption that explains the curve's shape.
     pub remark: String,
 }
 
 /// A line of a plot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    /// For the legend.
+    /// The name in the legend.
     pub name: String,
-    /// In ascending x.
+    /// The (x, y) points, in ascending order of x.
     pub points: Vec<(f64, f64)>,
 }
 
@@ -436,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_that_of_the_middle_round_and_not_of_two_different_rounds() {
+    fn a_ratio_is_the_median_of_the_per_round_ratios() {
         let ratio = |own: &[f64]| {
             let results = vec![result("own", own), result(FLOOR, &[100.0, 400.0, 500.0])];
             JobOutcome::new(job::sustained(false), results).results[0].ratio_to_floor

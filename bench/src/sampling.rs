@@ -1,4 +1,4 @@
-//! What the kernel says of a server's processes: CPU time, bytes written, memory.
+//! Reads the CPU time, written bytes and memory of a server's processes from `/proc`.
 
 use holdfast_tests::{Error, Result};
 use std::fs;
@@ -7,14 +7,14 @@ use std::time::Duration;
 /// A process of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// What it is there for: `node1`.
+    /// The process's role, such as `node1`.
     pub name: String,
     /// The process ID.
     pub id: u32,
 }
 
 impl Process {
-    /// One with its name.
+    /// Refers to the running process `id`, which reports will show as `name`.
     #[must_use]
     pub fn new(name: impl Into<String>, id: u32) -> Process {
         Process { name: name.into(), id }
@@ -25,10 +25,10 @@ impl Process {
         fs::read_to_string(&path).map_err(Error::io(format!("{} of {}", path, self.name)))
     }
 
-    /// What it used so far.
+    /// Reads the process's cumulative resource usage.
     ///
     /// # Errors
-    /// When it is gone, or the system does not say.
+    /// The process has exited, or `/proc` lacks a field.
     pub fn sample(&self) -> Result<Sample> {
         Ok(Sample {
             cpu: cpu(&self.read("stat")?, OWN),
@@ -38,16 +38,16 @@ impl Process {
         })
     }
 
-    /// Bytes that it had the disks write so far, proc_pid_io(5).
+    /// The bytes that the process has written to storage, from proc_pid_io(5).
     ///
     /// # Errors
-    /// When it is gone, or the system does not say.
+    /// The process has exited, or `/proc` lacks the field.
     pub fn written_bytes(&self) -> Result<u64> {
         field(&self.read("io")?, "write_bytes:")
     }
 
-    /// Has the peak of its memory start again from what it has now. Where the system does
-    /// not allow that, the peak is that of its life so far.
+    /// Resets the peak resident memory to the current value. If the kernel refuses, the peak
+    /// continues to cover the process's lifetime.
     pub fn forget_peak(&self) {
         /// The value that resets the peak resident set size, see proc_pid_clear_refs(5).
         const RESET_PEAK: &str = "5";
@@ -55,29 +55,28 @@ impl Process {
     }
 }
 
-/// What a process used.
+/// A process's cumulative resource usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// User and system time.
     pub cpu: Duration,
     /// Bytes that went to disks.
     pub written_bytes: u64,
-    /// The most memory it had since the peak was forgotten.
+    /// The peak resident memory since the last `forget_peak`.
     pub peak_rss_bytes: u64,
 }
 
-/// CPU time, user and system, of all children of this process that have ended and were
-/// waited for, and of theirs.
+/// The user and system CPU time of all descendants that have exited and been waited for.
 ///
 /// # Errors
-/// When the system does not say.
+/// `/proc/self/stat` cannot be read.
 pub fn cpu_of_ended_children() -> Result<Duration> {
     let stat = fs::read_to_string("/proc/self/stat").map_err(Error::io("/proc/self/stat"))?;
     Ok(cpu(&stat, CHILDREN))
 }
 
-/// Fields of proc_pid_stat(5) behind the name, which may contain anything but ends in ')':
-/// `utime` is 14.
+/// The index of `utime`, field 14 of proc_pid_stat(5). Indices start after the command name, which
+/// may contain any character but ends in ')'.
 const OWN: usize = 14 - 3;
 /// The index of `cutime`, which is field 16.
 const CHILDREN: usize = 16 - 3;
@@ -100,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn knows_this_process() {
+    fn samples_the_current_process() {
         let process = Process::new("test", std::process::id());
         let sample = process.sample().unwrap();
         assert!(sample.peak_rss_bytes > 1 << 20, "{sample:?}");
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_times_behind_any_name() {
+    fn parses_cpu_times_after_a_name_with_parentheses() {
         let hz = rustix::param::clock_ticks_per_second();
         let stat = format!("7 (a) b) S 1 2 3 4 5 6 7 8 9 10 {hz} {} {} 0 9 9", 2 * hz, 5 * hz);
         assert_eq!(cpu(&stat, OWN), Duration::from_secs(3));

@@ -1,8 +1,9 @@
-//! Ratios on a machine that is not quiet.
+//! Time-sliced comparisons for noisy machines.
 //!
-//! A shared disk or host changes its speed within seconds, so servers that take turns of seconds are measured on
-//! different machines. Here each has its fio at the same time, and all but one are stopped, client and server, for a tenth of a
-//! second in turn. What a server does in the background falls into its own slices. Latencies mean nothing then.
+//! The speed of a shared disk or host changes within seconds, so runs that alternate every few
+//! seconds are not comparable. Here, all servers and their fio clients start together. Each pair
+//! runs for 100 ms in turn while the others are stopped, so a server's background work falls in its
+//! own slices. Only rates are meaningful, because latencies include the pauses.
 
 use crate::compare::VOLUME_STEP_BYTES;
 use crate::figures::{fio, fio::JobLength, measure, middle, rest};
@@ -17,25 +18,26 @@ use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Long beside a request, and short enough that no lease runs out while three others have theirs.
+/// A slice is much longer than a request, but short enough that no lease expires during three other
+/// slices.
 const SLICE: Duration = Duration::from_millis(100);
-/// Servers at most, for that reason.
+/// The maximum number of servers. More could pause a server long enough for its leases to expire.
 pub const SERVERS_MAX: usize = 4;
-/// For what is under way when a client or a server is stopped.
+/// The time for requests in flight to finish after a client or server is stopped.
 const DRAIN: Duration = Duration::from_millis(5);
-/// A fio that has not ended so long after its time gets no answers.
+/// The run fails if fio overruns by this much, which means that a server is not answering.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// What to run.
 #[derive(Clone, Debug)]
 pub struct SliceOptions {
-    /// Who; ratios are to the first.
+    /// The servers to compare. Ratios are relative to the first.
     pub kinds: Vec<SubjectKind>,
     /// The fio jobs to run.
     pub jobs: Vec<Job>,
     /// The number of rounds.
     pub rounds: u32,
-    /// Of each server's own time, for a job in a round.
+    /// The total length of each server's slices, for one job in one round.
     pub seconds: f64,
     /// Bytes that the jobs touch.
     pub area_bytes: u64,
@@ -43,12 +45,12 @@ pub struct SliceOptions {
     pub holdfast_args: Vec<String>,
 }
 
-/// What came of one job.
+/// The results of one job.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    /// The job.
+    /// The workload that was measured.
     pub job: Job,
-    /// For each round, each server's operations in a second of its own time.
+    /// For each round, each server's operations per second of its own slices.
     pub rounds: Vec<Vec<f64>>,
 }
 
@@ -59,7 +61,7 @@ impl Row {
         middle(self.rounds.iter().map(|round| round[server]).collect())
     }
 
-    /// A server's ratios to the first, round by round: the least, the median and the greatest.
+    /// The minimum, median and maximum of a server's per-round ratios to the first server.
     #[must_use]
     pub fn ratios(&self, server: usize) -> [f64; 3] {
         let all = || self.rounds.iter().map(|round| round[server] / round[0]);
@@ -99,7 +101,7 @@ pub fn run(dir: &Path, ask: &SliceOptions, progress: &mut dyn FnMut(&str)) -> Re
     Ok(rows)
 }
 
-/// A server and its fio. When this is dropped the server goes on, and fio does not.
+/// A server and its fio client. Dropping this resumes the server and kills fio.
 struct SlicedServer {
     fio: Child,
     servers: Vec<Pid>,
@@ -112,7 +114,7 @@ impl SlicedServer {
     }
 
     fn signal_fio(&mut self, signal: Signal) -> Result<()> {
-        // The number of one that was waited for may be another's by now.
+        // The pid of a reaped process may have been reused.
         if !self.has_ended()? {
             send(Pid::from_child(&self.fio), signal)?;
         }
@@ -139,7 +141,7 @@ impl SlicedServer {
 
 impl Drop for SlicedServer {
     fn drop(&mut self) {
-        // These fail only for what has ended.
+        // These calls fail only for processes that have exited.
         self.servers.iter().for_each(|server| drop(send(*server, Signal::CONT)));
         let _ = self.fio.kill();
         let _ = self.fio.wait();
@@ -158,7 +160,7 @@ fn in_slices(
     volume_bytes: u64,
     seconds: f64,
 ) -> Result<Vec<f64>> {
-    // Whole cycles: wherever in one a fio begins, it gets the same number of slices.
+    // The duration is a whole number of cycles, so every fio gets the same number of slices.
     let cycles = (seconds / SLICE.as_secs_f64()).ceil();
     let length = (SLICE + 2 * DRAIN).mul_f64(cycles * subjects.len() as f64);
     let said = |nth: usize| dir.join(format!("fio-{nth}.json"));
@@ -190,7 +192,7 @@ fn in_slices(
     subjects.iter().try_for_each(|subject| rest(&**subject, job.writes()))?;
     let rate = |(nth, share): (usize, f64)| {
         let text = fs::read_to_string(said(nth)).map_err(Error::io("read what fio said"))?;
-        // Not fio's own rate: it may notice its end only a cycle later.
+        // fio's own rate is inaccurate, because it may notice its time limit a cycle late.
         Ok(fio::figures_in(&text, job)?.operations as f64 / (length.as_secs_f64() * share))
     };
     shares.into_iter().enumerate().map(rate).collect()

@@ -1,4 +1,5 @@
-//! One job for long: whether a server keeps its pace on an area that is much larger than what it may leave for later.
+//! Measures whether a server sustains its write rate on a working set much larger than its log or
+//! cache.
 
 use crate::compare::{CompareOptions, SyscallCounting, VOLUME_STEP_BYTES, compare, free_bytes};
 use crate::groups::fitting_area;
@@ -24,9 +25,9 @@ pub enum Spread {
 /// What to run.
 #[derive(Clone, Debug)]
 pub struct SustainOptions {
-    /// How long, on each server.
+    /// The duration of each load on each server.
     pub seconds: f64,
-    /// On how much, if the disk has room for it.
+    /// The size of the working set, which is reduced if the disk lacks space.
     pub area_bytes: u64,
     /// The loads, which run one after another.
     pub loads: Vec<Spread>,
@@ -41,10 +42,10 @@ pub struct SustainOptions {
 /// Runs each [`job::sustained`] between two bursts, on one server after another, and tells
 /// `progress` of every step. The data is below `dir`, which has to be empty and is empty afterwards.
 ///
-/// A server that fails does not end it: the outcome says so.
+/// A server's failure is recorded in the outcome and does not stop the run.
 ///
 /// # Errors
-/// When there is too little room, or files cannot be made or removed.
+/// There is too little free space, or files cannot be created or removed.
 pub fn sustain(
     dir: &Path,
     ask: &SustainOptions,

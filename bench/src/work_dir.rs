@@ -5,11 +5,11 @@ use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// Made in the directory that the user names.
+/// The subdirectory that is created in the user's `--dir`.
 const NAME: &str = "holdfast-bench-data";
 
-/// An empty directory that one run has to itself. What an interrupted run left behind is
-/// removed by the next one; what this one leaves, when dropped.
+/// An empty directory that one run holds exclusively. It is removed on drop, or by the next run
+/// after an interruption.
 #[derive(Debug)]
 pub struct WorkDir {
     path: PathBuf,
@@ -18,14 +18,14 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    /// The one in `dir`, which is made if there is none.
+    /// Locks and empties the work directory in `dir`, creating both if necessary.
     ///
     /// # Errors
-    /// When another run has it, or it cannot be made.
+    /// Another run holds the lock, or the directory cannot be created.
     pub fn take(dir: &Path) -> Result<WorkDir> {
         let what = |what: &str| format!("{what} in {}", dir.display());
         fs::create_dir_all(dir).map_err(Error::io(what("make a directory")))?;
-        // Sockets in it are named in other programs' arguments.
+        // The path must be absolute, because other programs receive socket paths below it.
         let dir = dir.canonicalize().map_err(Error::io(what("find the directory")))?;
         let path = dir.join(NAME);
         let lock = File::create(dir.join(format!("{NAME}.lock")));
@@ -39,7 +39,7 @@ impl WorkDir {
         Ok(WorkDir { path, _lock: lock })
     }
 
-    /// Where it is.
+    /// The directory's absolute path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -48,7 +48,7 @@ impl WorkDir {
 
 impl Drop for WorkDir {
     fn drop(&mut self) {
-        // The next run tries again, and says so when it cannot.
+        // The next run retries the removal and reports a failure.
         let _ = fs::remove_dir_all(&self.path);
     }
 }

@@ -1,4 +1,5 @@
-//! The floor does what the product has to do at least, or its figures mean nothing.
+//! Tests that the floor really replicates writes and reads from disk, which makes it a valid
+//! reference.
 #![allow(clippy::unwrap_used)]
 
 use holdfast_bench::floor::{self, Variant};
@@ -17,7 +18,7 @@ fn logs_with(dir: &Path, block: &[u8]) -> usize {
     ["primary", "follower-1", "follower-2"].into_iter().filter(|node| holds(node)).count()
 }
 
-/// For a connection, which lives inside of this.
+/// Runs a future in the `LocalSet` that an NBD connection needs.
 fn block_on(future: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, future);
@@ -45,7 +46,7 @@ async fn write_and_read() {
         while logs_with(dir.path(), &block) < 3 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // Longer than what is moved in one piece.
+        // This read spans several payload buffers.
         let data = connection.read(0, 1 << 20).await.unwrap();
         let file = fs::read(dir.path().join("primary/data")).unwrap();
         assert!(data == file[..1 << 20]);
@@ -55,7 +56,7 @@ async fn write_and_read() {
 }
 
 #[test]
-fn its_processes_end_with_it() {
+fn dropping_the_floor_stops_its_processes() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_holdfast-bench"));
     let floor = floor::start(program, dir.path(), BYTES, 1, Variant::default()).unwrap();

@@ -1,4 +1,4 @@
-//! What is measured of scale comes with all of its figures, and no node outlives who measures.
+//! Tests that the scaling benchmark produces all its curves and leaves no node running.
 
 use holdfast_bench::outcome::Outcome;
 use holdfast_testkit::Wait;
@@ -35,9 +35,9 @@ fn every_curve_has_its_points() {
     assert_eq!(points("volumes-under-load"), [4, 4]);
 }
 
-/// Also when nothing of its own runs any more that could end them.
+/// The nodes must exit even if the benchmark is killed before it can clean up.
 #[test]
-fn its_nodes_end_with_it() {
+fn nodes_exit_when_the_benchmark_is_killed() {
     for signal in [Signal::TERM, Signal::HUP, Signal::KILL] {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let data = dir.path().join("data");

@@ -1,4 +1,4 @@
-//! Servers that run in slices all come through, and are left running. It judges no rates.
+//! Tests that time-sliced servers finish their jobs and are resumed afterwards, at any speed.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
@@ -22,7 +22,7 @@ fn has_rates(peers: &str) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
     bench.args(["ratios", "--seconds", "0.5", "--rounds", "1", "--area", "64MiB"]);
-    // The second finds the servers stopped, unless the first has let them go on.
+    // The second job checks that the first one has resumed the servers.
     bench.args(["--jobs", "4k-randwrite-qd32,1m-read", "--peers", peers]);
     bench.arg("--dir").arg(dir.path()).args(["--", "--wal-segment-mib", "2"]);
     let said = bench.output().unwrap();

@@ -1,4 +1,4 @@
-//! The comparison works with what is installed, and leaves nothing behind. It judges no times.
+//! Tests that a comparison runs with the installed programs and removes its data, at any speed.
 
 use holdfast_bench::outcome::Outcome;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ fn every_server_has_every_figure() {
     let columns = outcome.blocks.iter().flat_map(|block| &block.columns);
     let there: BTreeSet<&str> =
         columns.filter(|column| column.absent.is_none()).map(|column| column.id.as_str()).collect();
-    // What continuous integration installs.
+    // CI installs the programs for these servers.
     for id in ["holdfast-x3", "floor", "raw", "qemu-nbd", "quorum"] {
         assert!(there.contains(id), "{id} is not among {there:?}\n{steps}");
     }

@@ -1,4 +1,4 @@
-//! A sustained job comes with the pace of both servers. It judges no rates.
+//! Tests that a sustained job records per-second rates for both servers, at any speed.
 
 use holdfast_bench::outcome::Outcome;
 use std::process::Command;
@@ -26,7 +26,7 @@ fn every_server_has_a_pace() {
         assert!(bursts.filter(|count| (512..=512 + 32).contains(count)).count() == 2, "{json}");
         let pace = result.samples[0].pace.as_ref().unwrap();
         assert_eq!(pace.iops_by_second.len(), 2, "{pace:?}");
-        // What completed in both of them is what fio counted, but for the last moments.
+        // The two per-second counts add up to fio's total, except for the last few completions.
         let (counted, sum) =
             (result.samples[0].operations, pace.iops_by_second.iter().sum::<u64>());
         assert!(sum <= counted + 2 && sum * 10 >= counted * 9, "{sum} of {counted}");

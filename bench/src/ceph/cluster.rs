@@ -1,4 +1,4 @@
-//! Makes a cluster and waits until it is whole.
+//! Creates a Ceph cluster and waits until it is healthy.
 
 use super::COPIES;
 use super::config::{Config, random_uuid};
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 /// The pool of the images.
 pub(super) const POOL: &str = "rbd";
-/// Placement groups of the pool; some 20 for each OSD and copy are what Ceph advises.
+/// The number of placement groups in the pool. Ceph advises about 20 for each OSD and copy.
 const PLACEMENT_GROUPS: &str = "64";
-/// Between questions, each of which starts a program in Python.
+/// The polling interval. Each query starts a Python program.
 const POLL: Duration = Duration::from_millis(500);
-/// Each step of coming up takes seconds; on a busy machine some more.
+/// The timeout for each startup step, which normally takes seconds.
 const UP_WITHIN: Duration = Duration::from_secs(120);
 /// The monitor's id.
 const MON: &str = "a";
-/// The first bytes of an OSD's file, where BlueStore looks for an earlier one.
+/// The MiB to zero at the start of an OSD's file, where BlueStore looks for an existing label.
 const LABEL_MIB: &str = "8";
 
 /// Makes the monitor, the manager, the OSDs and the pool.
@@ -31,16 +31,16 @@ pub(super) fn make(config: &Config, daemons: &mut Daemons) -> Result<()> {
         make_osd(config, osd)?;
         daemons.start(config, "osd", &osd.to_string())?;
     }
-    // Its modules answer some of what follows, and wait for it without an end.
+    // Manager modules handle some of the following commands, which would block until it is active.
     let active = |answer: serde_json::Value| answer["available"] == true;
     wait("the manager", daemons, || Ok(active(config.ask(&["mgr", "stat"])?)))?;
     let up = |answer: serde_json::Value| answer["num_up_osds"].as_u64() == Some(COPIES.into());
     wait("the OSDs", daemons, || Ok(up(config.ask(&["osd", "stat"])?)))?;
     for settings in [
-        // Not in the way of a measurement.
+        // Disable background work that would disturb a measurement.
         ["balancer", "off"].as_slice(),
         &["device", "monitoring", "off"],
-        // What the warnings and stops of a full cluster are for is not at stake.
+        // A temporary cluster needs little protection against filling up.
         &["osd", "set-nearfull-ratio", "0.92"],
         &["osd", "set-backfillfull-ratio", "0.94"],
         &["osd", "set-full-ratio", "0.96"],
@@ -64,7 +64,7 @@ fn make_monitor(config: &Config) -> Result<()> {
         "ceph-authtool",
         &[&["keyring", "--gen-key", "-n", "client.admin"], all.as_slice()].concat(),
     )?;
-    // Without a least release it speaks the protocols of old ones.
+    // Without a minimum release, the monitor uses the protocols of old releases.
     let release = ["--set-min-mon-release", "pacific"];
     let address = ["--addv", MON, &config.monitor(), "monmap"];
     run(
@@ -79,8 +79,7 @@ fn make_osd(config: &Config, osd: u32) -> Result<()> {
     let (name, id, uuid) = (format!("osd.{osd}"), osd.to_string(), random_uuid()?);
     make_dir(config, &name)?;
     let block = config.dir().join(&name).join("block");
-    // Written once, or the file system would do on the first write of each part what it does
-    // once and not again.
+    // Write the whole file, so that the measurement excludes the file system's first-write cost.
     let mut fill = command!("fio", "--name=fill", "--ioengine=io_uring", "--direct=1");
     fill.args(["--rw=write", "--bs=4m", "--iodepth=4", "--fallocate=posix", "--end_fsync=1"]);
     fill.arg(format!("--size={}", config.osd_bytes()))
@@ -108,7 +107,7 @@ fn wait_clean(config: &Config, daemons: &Daemons) -> Result<()> {
     wait("the placement groups", daemons, || Ok(clean(config.ask(&["pg", "stat"])?)))
 }
 
-/// Waits for `what`, which does not come when a daemon ends.
+/// Polls `is_there` until it returns true. Fails on a timeout, or if a daemon exits.
 fn wait(what: &str, daemons: &Daemons, mut is_there: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + UP_WITHIN;
     while !is_there()? {

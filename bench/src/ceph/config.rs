@@ -6,13 +6,13 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The file, with `{…}` where runs differ.
+/// The configuration template, with `{…}` placeholders.
 const TEMPLATE: &str = include_str!("../../ceph/ceph.conf");
-/// Seconds after which a client gives up on the monitor; it answers at once or is not there.
+/// The timeout for connecting to the monitor, which answers immediately if it is running.
 const CONNECT_WITHIN_S: u32 = 10;
-/// Seconds after which a tool is ended; they take one or two.
+/// The timeout for a Ceph tool, which normally takes one or two seconds.
 const TOOL_WITHIN_S: u32 = 60;
-/// The parts of Ceph that log on the way of an operation.
+/// The Ceph subsystems that log on the I/O path.
 const LOGGING: [&str; 28] = [
     "none",
     "lockdep",
@@ -44,7 +44,7 @@ const LOGGING: [&str; 28] = [
     "mgr",
 ];
 
-/// A configuration, and where its cluster lies.
+/// A cluster's configuration and directory.
 #[derive(Debug)]
 pub(super) struct Config {
     dir: PathBuf,
@@ -54,7 +54,7 @@ pub(super) struct Config {
 }
 
 impl Config {
-    /// Writes it to `dir`/ceph.conf.
+    /// Writes a new configuration to `ceph.conf` in `dir`.
     pub(super) fn write(dir: PathBuf, osd_bytes: u64) -> Result<Config> {
         let fsid = random_uuid()?;
         let config = Config { port: free_port()?, dir, fsid, osd_bytes };
@@ -94,42 +94,42 @@ impl Config {
         self.osd_bytes
     }
 
-    /// What a client needs to find this cluster, whatever the caller's environment says of others.
+    /// The variables that direct a client to this cluster, overriding any inherited Ceph settings.
     pub(super) fn environment(&self) -> [(&'static str, String); 2] {
         [("CEPH_CONF", self.file().display().to_string()), ("CEPH_ARGS", String::new())]
     }
 
-    /// One of Ceph's daemons.
+    /// Builds the command for a Ceph daemon.
     pub(super) fn daemon(&self, name: &str) -> Command {
         let mut daemon = command!(name);
         daemon.envs(self.environment()).current_dir(&self.dir);
         daemon
     }
 
-    /// One of Ceph's tools, which would wait without an end for a cluster that does not answer.
+    /// Builds the command for a Ceph tool, with a timeout because tools wait forever for a dead
+    /// cluster.
     pub(super) fn tool(&self, name: &str) -> Command {
         let mut tool = command!("timeout", TOOL_WITHIN_S.to_string(), name);
         tool.envs(self.environment()).current_dir(&self.dir);
         tool
     }
 
-    /// What the cluster answers to a command.
+    /// Runs a `ceph` command and returns its JSON output.
     pub(super) fn ask(&self, args: &[&str]) -> Result<serde_json::Value> {
         let mut ceph = self.tool("ceph");
         ceph.args(["--connect-timeout", &CONNECT_WITHIN_S.to_string(), "--format", "json"]);
         let out = tools::succeed(ceph.args(args))?;
-        // Some commands have nothing to say.
+        // Some commands print nothing.
         Ok(serde_json::from_str(&out).unwrap_or_default())
     }
 }
 
-/// A port that nobody has now.
+/// Finds a TCP port that is currently unused.
 fn free_port() -> Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(Error::io("find a port"))?;
     Ok(listener.local_addr().map_err(Error::io("find a port"))?.port())
 }
 
-/// A random UUID of the kernel's.
 pub(super) fn random_uuid() -> Result<String> {
     let path = "/proc/sys/kernel/random/uuid";
     Ok(fs::read_to_string(path).map_err(Error::io(path))?.trim().to_owned())
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fills_every_gap() {
+    fn replaces_every_placeholder() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::write(dir.path().to_owned(), 7 << 30).unwrap();
         let text = fs::read_to_string(config.file()).unwrap();

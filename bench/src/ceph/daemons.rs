@@ -1,4 +1,4 @@
-//! The processes of a cluster: started, counted, stopped.
+//! Starts, monitors and stops the Ceph daemons.
 
 use super::config::Config;
 use crate::sampling::Process;
@@ -12,13 +12,14 @@ use std::time::{Duration, Instant};
 
 /// The polling interval.
 const POLL: Duration = Duration::from_millis(100);
-/// An OSD closes RocksDB when it is told to stop; what takes longer is killed, nothing of it is kept.
+/// The time for a clean shutdown, in which an OSD closes RocksDB. A slower daemon is killed,
+/// because its data is discarded anyway.
 const STOP_WITHIN: Duration = Duration::from_secs(20);
-/// For so long they must have written next to nothing to count as quiet.
+/// The period over which writes are sampled to detect that the daemons are idle.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// What the monitor and the logs write in that time anyway.
+/// The allowance for the monitor's and the logs' writes during that period.
 const QUIET_BYTES: u64 = 256 << 10;
-/// RocksDB compacts what a job left for some seconds; what takes longer than this does not end.
+/// The timeout for becoming idle. RocksDB compaction normally ends seconds after a job.
 const QUIET_WITHIN: Duration = Duration::from_secs(60);
 
 /// The daemons in the order in which they were started.
@@ -46,7 +47,7 @@ impl Daemons {
         Ok(())
     }
 
-    /// All of them.
+    /// Returns the daemons' processes, or an error if one has exited.
     pub(super) fn processes(&self) -> Result<Vec<Process>> {
         let process = |(name, child): &(String, Child)| match runs(child.id()) {
             true => Ok(Process::new(name, child.id())),
@@ -64,12 +65,12 @@ impl Daemons {
         self.dir.join(format!("{name}.out"))
     }
 
-    /// Bytes that all of them had written to disks.
+    /// The total bytes that the daemons have written to disk.
     fn written(&self) -> Result<u64> {
         self.processes()?.iter().map(Process::written_bytes).sum()
     }
 
-    /// Waits until they write next to nothing.
+    /// Waits until the daemons have almost stopped writing.
     pub(super) fn wait_quiet(&self) -> Result<()> {
         let deadline = Instant::now() + QUIET_WITHIN;
         let mut last = self.written()?;
@@ -88,10 +89,10 @@ impl Daemons {
 }
 
 impl Drop for Daemons {
-    /// Stops them and waits until they are gone.
+    /// Stops the daemons and waits for them to exit.
     fn drop(&mut self) {
         for (_, child) in &self.running {
-            // Fails only when it is gone already.
+            // This fails only if the process has already exited.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
         let deadline = Instant::now() + STOP_WITHIN;
@@ -99,7 +100,7 @@ impl Drop for Daemons {
             while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
                 std::thread::sleep(POLL);
             }
-            // Both fail only when it is gone already.
+            // Both calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,12 +1,12 @@
-//! What fio writes to: images in the pool.
+//! Creates the RBD images that fio uses.
 
 use super::cluster::POOL;
 use super::config::Config;
 use crate::subject::FioTarget;
 use holdfast_tests::{Result, tools};
 
-/// What an image can do. Without an exclusive lock several connections may write to one image, and
-/// none of them asks for it.
+/// The image features omit the exclusive lock, so several connections can write without acquiring
+/// it.
 const FEATURES: &str = "layering";
 
 /// Makes an image of `bytes`.

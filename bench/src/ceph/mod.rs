@@ -1,14 +1,8 @@
 //! Ceph as a peer: a monitor, a manager and three BlueStore OSDs on this machine, size 3,
 //! min_size 2, reached by fio's `rbd` engine.
 //!
-//! All of it lies below one directory and the daemons are children of the bench; a Ceph that the
-//! machine has otherwise is neither used nor touched. How it differs from a Ceph with defaults, and
-//! why, stands in `bench/ceph/ceph.conf`.
-//!
-//! - `config`: the configuration file of a run;
-//! - `daemons`: its processes;
-//! - `cluster`: makes the cluster, waits for it;
-//! - `image`: what fio writes to.
+//! All files are in one directory, and the daemons are child processes of the benchmark, so any
+//! other Ceph installation is unaffected. `bench/ceph/ceph.conf` explains each non-default setting.
 
 mod cluster;
 mod config;
@@ -23,44 +17,44 @@ use daemons::Daemons;
 use holdfast_tests::{Error, Result, command, tools};
 use std::fs;
 
-/// OSDs, and copies of each byte.
+/// The number of OSDs, which is also the replication factor.
 pub const COPIES: u32 = 3;
-/// What differs from its defaults, in a line.
+/// A summary of the non-default settings, for the report.
 pub const SETUP: &str = "three BlueStore OSDs on written files, size 3, min_size 2; no cephx, debug log, scrubbing, \
      exclusive lock or client cache; 256 MiB of data and 768 MiB of metadata cached by each OSD";
-/// What must be installed; fio's engine for it comes with fio.
+/// The required programs. fio already includes the `rbd` engine.
 pub const NEEDS: install::Prerequisites = install::CEPH;
-/// What BlueStore needs beside the data: RocksDB, its log, and room to allocate in.
+/// BlueStore's overhead for RocksDB, its log and free space for allocation.
 const OSD_BESIDES_BYTES: u64 = 1 << 30;
-/// What the monitor's store and the logs take.
+/// The disk space for the monitor's store and the log files.
 const LOGS_BYTES: u64 = 512 << 20;
 
-/// A Ceph cluster that runs; dropped, it stops.
+/// A running Ceph cluster, which stops when it is dropped.
 #[derive(Debug)]
 pub struct Ceph {
     volumes: Vec<FioTarget>,
     daemons: Daemons,
 }
 
-/// Bytes of disk that it takes for `area_bytes`.
+/// The disk space that a cluster needs for a working set of `area_bytes`.
 #[must_use]
 pub fn required_space_bytes(area_bytes: u64) -> u64 {
     u64::from(COPIES) * osd_bytes(area_bytes) + LOGS_BYTES
 }
 
-/// What the installed one says of its version.
+/// The installed Ceph version, if there is one.
 #[must_use]
 pub fn version() -> Option<String> {
     let said = tools::succeed(&mut command!("ceph", "--version")).ok()?;
-    // `ceph version 16.2.15 (commit) pacific (stable)`.
+    // The output looks like `ceph version 16.2.15 (commit) pacific (stable)`.
     said.split_whitespace().nth(2).map(str::to_owned)
 }
 
 impl Ceph {
-    /// Makes a cluster, brings it up and makes the images.
+    /// Creates and starts a cluster, and creates the images.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// The cluster does not start, or a Ceph command fails.
     pub fn start(layout: &Layout) -> Result<Ceph> {
         fs::create_dir_all(&layout.dir).map_err(Error::io("make Ceph's directory"))?;
         // The daemons change their working directory.
@@ -85,13 +79,12 @@ impl Subject for Ceph {
         self.daemons.processes()
     }
 
-    /// The daemons write next to nothing any more.
     fn settle(&self) -> Result<()> {
         self.daemons.wait_quiet()
     }
 }
 
-/// Room for the area, for what small writes leave behind in it, and for BlueStore's own.
+/// The size of an OSD: the working set, a quarter more for fragmentation, and BlueStore's overhead.
 fn osd_bytes(area_bytes: u64) -> u64 {
     (area_bytes + area_bytes / 4 + OSD_BESIDES_BYTES).next_multiple_of(1 << 20)
 }

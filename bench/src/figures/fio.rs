@@ -1,8 +1,8 @@
 //! Runs fio on a server's volumes and reads what it measured.
 //!
-//! fio ends after a time, or after a number of bytes, but not after both. A job that writes
-//! is therefore started with the longest time that it may take, says every second how far
-//! it is, and is interrupted when it is far enough; fio then answers for what it did.
+//! fio can stop after a time or a number of bytes, but cannot require both. A write job therefore
+//! starts with its maximum duration and reports its progress every second. It is interrupted once
+//! it has reached both minimums, and fio then prints its final report.
 
 use super::pace::Logs;
 use crate::outcome::{Figures, Job, Latency};
@@ -17,31 +17,32 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-/// The first second that fio speaks of is a little shorter.
+/// A tolerance, because fio's first status report covers slightly less than a second.
 const STATUS_SLACK_S: f64 = 0.25;
-/// fio does not bear a signal while it ends, and so close to its end it may be ending.
+/// fio is not interrupted this close to its time limit, because it mishandles a signal while
+/// exiting.
 const ENDING_S: f64 = 1.5;
-/// Lines of fio's that may wait to be read.
+/// The number of fio's output lines that can be buffered.
 const LINES_WAITING: usize = 1 << 10;
-/// A server that does not answer keeps fio from ending; then it is killed.
+/// fio is killed if it overruns by this much, which happens when a server stops answering.
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// What fio answers when it was interrupted and all went well.
+/// fio's exit status after a clean interruption.
 const INTERRUPTED: i32 = 128;
 
-/// How long a job goes on.
+/// The condition that ends a job.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum JobLength {
     /// Once over every volume.
     Once,
-    /// So many requests on every connection, or the volume once.
+    /// This many requests on each connection, but at most one pass over the volume.
     Operations(u64),
-    /// For a time, and until enough was written.
+    /// Until both a minimum time and a minimum number of written bytes are reached.
     Until {
-        /// Seconds, at least.
+        /// The minimum duration.
         seconds: f64,
-        /// Bytes written by the client, at least.
+        /// The minimum that the client must write.
         written_bytes: u64,
-        /// Seconds, at most.
+        /// The maximum duration.
         seconds_max: f64,
     },
 }
@@ -53,12 +54,12 @@ impl JobLength {
         JobLength::Until { seconds, written_bytes: 0, seconds_max: seconds }
     }
 
-    /// Whether fio is to be asked how far it is.
+    /// Whether the job needs periodic status reports from fio.
     fn is_watched(self) -> bool {
         matches!(self, JobLength::Until { written_bytes: 1.., .. })
     }
 
-    /// Whether fio has done enough and would go on.
+    /// Whether fio has reached both minimums and must be interrupted.
     fn is_over(self, job: &Value) -> bool {
         let JobLength::Until { seconds, written_bytes, seconds_max } = self else { return false };
         let ran_s = job["mixed"]["runtime"].as_f64().unwrap_or(0.0) / 1e3;
@@ -90,7 +91,7 @@ pub fn run(
     Ok(figures)
 }
 
-/// A fio for `job`, with `further` arguments for each volume.
+/// Builds the fio command for `job`, with `further` arguments for each volume.
 pub(crate) fn command(
     job: &Job,
     volumes: &[FioTarget],
@@ -111,9 +112,9 @@ pub(crate) fn command(
     fio
 }
 
-/// The figures in all that a [`command`] has printed.
+/// Parses the figures from the complete output of a [`command`].
 pub(crate) fn figures_in(text: &str, job: &Job) -> Result<Figures> {
-    // Before its document fio says what it likes.
+    // fio may print other text before the JSON document.
     let document = text.find("{\n").and_then(|at| serde_json::from_str::<Value>(&text[at..]).ok());
     match document {
         Some(document) if document["jobs"][0]["error"] == 0 => read(&document, job),
@@ -133,7 +134,7 @@ fn arguments(job: &Job, volume_bytes: u64, length: JobLength) -> Vec<String> {
         "--randrepeat=0".to_owned(),
         "--norandommap".to_owned(),
         "--unified_rw_reporting=both".to_owned(),
-        // From submission on: an engine may spend time there.
+        // Measure total latency, because an I/O engine may spend time in submission.
         "--lat_percentiles=1".to_owned(),
         "--clat_percentiles=0".to_owned(),
         "--percentile_list=50:99:99.9".to_owned(),
@@ -158,7 +159,7 @@ fn arguments(job: &Job, volume_bytes: u64, length: JobLength) -> Vec<String> {
     args
 }
 
-/// The last that fio says of itself, having ended it in time.
+/// Runs fio, interrupts it when `length` is reached, and returns its final report.
 fn answer(mut fio: Command, length: JobLength) -> Result<Value> {
     fio.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = fio.spawn().map_err(Error::io("run fio"))?;
@@ -167,19 +168,19 @@ fn answer(mut fio: Command, length: JobLength) -> Result<Value> {
     };
     let errors = std::thread::spawn(move || {
         let mut text = String::new();
-        // What cannot be read is missing from a message.
+        // A read error only shortens the error message.
         let _ = stderr.read_to_string(&mut text);
         text
     });
     let (sender, lines) = sync_channel(LINES_WAITING);
     std::thread::spawn(move || {
         let lines = BufReader::new(stdout).lines().map_while(std::result::Result::ok);
-        // Nobody listens once fio was killed.
+        // The receiver is dropped after fio is killed.
         lines.take_while(|line| sender.send(line.clone()).is_ok()).for_each(drop);
     });
     let last = follow(&child, &lines, length);
     if last.is_err() {
-        // It fails only when it is gone already.
+        // This fails only if fio has already exited.
         let _ = child.kill();
     }
     let status = child.wait().map_err(Error::io("wait for fio"))?;
@@ -194,7 +195,7 @@ fn answer(mut fio: Command, length: JobLength) -> Result<Value> {
     }
 }
 
-/// Reads document after document, and interrupts fio when one says that it has done enough.
+/// Reads fio's JSON reports, interrupts it once `length` is reached, and returns the last report.
 fn follow(child: &Child, lines: &Receiver<String>, length: JobLength) -> Result<Option<Value>> {
     let mut deadline = match length {
         JobLength::Once | JobLength::Operations(_) => None,
@@ -216,7 +217,8 @@ fn follow(child: &Child, lines: &Receiver<String>, length: JobLength) -> Result<
             }
         };
         let Some(line) = line else { return Ok(last) };
-        // Documents begin and end in the first column; between them fio says what it likes.
+        // A document's outer braces are in the first column. fio may print other text between
+        // documents.
         if line == "{" {
             text.clear();
         }
@@ -229,7 +231,7 @@ fn follow(child: &Child, lines: &Receiver<String>, length: JobLength) -> Result<
         if !interrupted && length.is_over(&document["jobs"][0]) {
             interrupted = true;
             deadline = Some(Instant::now() + END_WITHIN);
-            // It may have ended by itself just now.
+            // fio may have just exited.
             let _ = kill_process(Pid::from_child(child), Signal::INT);
         }
         last = Some(document);
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_fio_says() {
+    fn parses_a_fio_report() {
         let jobs = job::all();
         let flushes = jobs.iter().find(|job| job.fsync_every > 0).unwrap();
         let figures = read(&document(), flushes).unwrap();
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_until_both_are_reached() {
+    fn a_job_runs_until_its_minimum_time_and_bytes_are_reached() {
         let job = &document()["jobs"][0];
         let until = |seconds, written_bytes, seconds_max| JobLength::Until {
             seconds,
@@ -310,7 +312,7 @@ mod tests {
         assert!(length(2.0, 8192).is_over(job));
         assert!(!length(2.0, 8193).is_over(job));
         assert!(!length(3.0, 8192).is_over(job));
-        // It ends by itself.
+        // These jobs reach their time limit without an interruption.
         assert!(!until(2.0, 8192, 2.0).is_over(job));
         assert!(!JobLength::seconds(2.0).is_over(job));
     }

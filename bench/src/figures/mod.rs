@@ -1,7 +1,6 @@
-//! One job on one server, measured: what fio says, and what the server's processes used.
+//! Measures one job on one server: fio's results and the resource usage of the server's processes.
 //!
-//! What a server does in the background afterwards is counted with the job, and is over
-//! before the next job starts.
+//! Background work after the job is charged to that job, and finishes before the next one starts.
 
 pub mod fio;
 mod pace;
@@ -15,13 +14,13 @@ use holdfast_tests::{Error, Result};
 use std::time::{Duration, Instant};
 use syscalls::SyscallCounter;
 
-/// Processes that write nothing for so long have written all.
+/// Processes that write nothing for this long are considered idle.
 const QUIET: Duration = Duration::from_millis(200);
-/// Most that is waited for that.
+/// The timeout for becoming idle.
 const QUIET_WITHIN: Duration = Duration::from_secs(60);
 
-/// Runs `job` on `subject`. With `counts`, its system calls are counted meanwhile, and when
-/// that fails, the second value says why.
+/// Runs `job` on `subject`, and counts system calls if `counts` is set. If counting fails, the
+/// second value gives the reason.
 ///
 /// # Errors
 /// When fio or the server fails.
@@ -50,7 +49,7 @@ pub fn measure(
     Ok((figures, why_not))
 }
 
-/// Waits for the end of what a server does in the background.
+/// Waits until a server has finished its background work.
 pub(crate) fn rest(subject: &dyn Subject, has_written: bool) -> Result<()> {
     subject.settle()?;
     if has_written { wait_quiet(&subject.processes()?) } else { Ok(()) }
@@ -78,7 +77,7 @@ fn wait_quiet(processes: &[Process]) -> Result<()> {
     }
 }
 
-/// Adds what the processes used from `before` to `after`.
+/// Records the processes' resource usage between `before` and `after` in `figures`.
 fn account(figures: &mut Figures, processes: &[Process], before: &[Sample], after: &[Sample]) {
     let written_bytes = figures.written_bytes as f64;
     let per_op = |cpu: Duration| cpu.as_secs_f64() * 1e6 / figures.operations as f64;
@@ -100,7 +99,7 @@ fn account(figures: &mut Figures, processes: &[Process], before: &[Sample], afte
     }
 }
 
-/// The median of each figure by itself; none without samples.
+/// Computes the median of each figure independently. Returns `None` without samples.
 #[must_use]
 pub fn median(samples: &[Figures]) -> Option<Figures> {
     let first = samples.first()?;
@@ -140,7 +139,7 @@ pub fn median(samples: &[Figures]) -> Option<Figures> {
     })
 }
 
-/// The median of one value at least.
+/// The median of a non-empty list.
 pub(crate) fn middle(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -185,7 +184,7 @@ mod tests {
         assert_eq!(figures.written_per_byte, Some(5.0));
         assert_eq!(figures.peak_rss_bytes, 10);
         assert_eq!(figures.processes[1].written_per_byte, Some(3.0));
-        // A job that reads says nothing of bytes written.
+        // A read-only job has no write amplification.
         figures.written_bytes = 0;
         account(&mut figures, &processes, &before, &after);
         assert_eq!(figures.written_per_byte, None);

@@ -1,9 +1,10 @@
-//! How evenly operations completed, from two of fio's logs.
+//! Derives per-second rates and stalls from two fio logs.
 //!
-//! That of latencies has a line for each millisecond in which something completed, and none for the others, so the largest
-//! step from one line to the next is the longest stall. That of histograms has a line about every second, with how many
-//! completed since the last. Both are written by the thread that sees them complete, whatever else the machine does; a line
-//! for each operation would be exact, too, and take a gigabyte of memory in ten minutes.
+//! The latency log has a line only for each millisecond with a completion, so its largest gap is
+//! the longest stall. The histogram log has a line about every second, with the number of
+//! completions since the previous line. The thread that reaps completions writes both, so other
+//! load on the machine does not distort them. Logging every operation would also be exact, but
+//! would use a gigabyte of memory in ten minutes.
 
 use super::middle;
 use crate::outcome::{Job, Pace};
@@ -11,12 +12,12 @@ use holdfast_tests::{Error, Result};
 use std::fs;
 use tempfile::TempDir;
 
-/// Nothing completed for longer: that is a stall to be counted.
+/// A longer gap between completions counts as a stall.
 const STALL_MS: u64 = 100;
 const SECOND_MS: u64 = 1000;
-/// What fio puts before the names of its logs.
+/// The prefix of the log file names.
 const PREFIX: &str = "pace";
-/// Time, direction and block size stand before the counts of a histogram.
+/// A histogram line starts with the time, direction and block size.
 const HISTOGRAM_PREFIX_FIELDS: usize = 3;
 
 /// Where fio leaves the logs of one job.
@@ -28,7 +29,7 @@ impl Logs {
         tempfile::tempdir().map(Logs).map_err(Error::io("make a directory for fio's logs"))
     }
 
-    /// What makes fio write them.
+    /// The fio arguments that enable both logs.
     pub(super) fn arguments(&self) -> Vec<String> {
         let prefix = self.0.path().join(PREFIX);
         vec![
@@ -36,16 +37,16 @@ impl Logs {
             "--log_avg_msec=1".to_owned(),
             format!("--write_hist_log={}", prefix.display()),
             format!("--log_hist_msec={SECOND_MS}"),
-            // As few columns as it can.
+            // This gives the fewest histogram bins.
             "--log_hist_coarseness=6".to_owned(),
-            // Histograms are of these.
+            // The histogram log needs completion latency percentiles.
             "--clat_percentiles=1".to_owned(),
-            // Without a number in their names.
+            // This omits the job number from the file names.
             "--per_job_logs=0".to_owned(),
         ]
     }
 
-    /// Reads them, for a job that did so many operations in so many seconds.
+    /// Parses the logs of a job that completed `operations` in `seconds`.
     pub(super) fn read(&self, operations: u64, seconds: f64) -> Result<Pace> {
         let text = |log: &str| {
             let path = self.0.path().join(format!("{PREFIX}_{log}.log"));
@@ -65,7 +66,7 @@ fn moments(log: &str) -> Result<Vec<u64>> {
     log.lines().map(first).collect()
 }
 
-/// Until when, and how many completed since the line before.
+/// Returns each histogram line's time in milliseconds and its number of completions.
 fn counts(log: &str) -> Result<Vec<(u64, u64)>> {
     let count = |line| match numbers(line)?.split_at_checked(HISTOGRAM_PREFIX_FIELDS) {
         Some((before, counts)) if !counts.is_empty() => Ok((before[0], counts.iter().sum())),
@@ -83,16 +84,17 @@ fn bad(line: &str) -> Error {
     Error::Tool(format!("a line of fio's logs that is none: {line:?}"))
 }
 
-/// What they say of the first `seconds`; nothing when that is none.
+/// Computes the stalls, and the rates of the first `seconds`. Returns `None` if `seconds` is zero.
 fn pace(moments: &[u64], counts: &[(u64, u64)], operations: u64, seconds: usize) -> Option<Pace> {
     let mut by_second = vec![0.0; seconds];
-    // What completed behind the last line is known from the sum.
+    // The completions after the last line follow from the total.
     let rest = operations.saturating_sub(counts.iter().map(|(_, count)| count).sum());
     let (mut later, mut waiting) = (moments, 0);
     for (until_ms, count) in counts.iter().copied().chain([(u64::MAX, rest)]) {
         waiting += count;
         let (now, behind) = later.split_at(later.partition_point(|&ms| ms <= until_ms));
-        // Evenly over the milliseconds in which something completed: none goes to a stall.
+        // Spread the count evenly over the milliseconds that had completions, so that a stall gets
+        // none.
         for ms in now {
             if let Some(second) = by_second.get_mut((ms / SECOND_MS) as usize) {
                 *second += waiting as f64 / now.len() as f64;
@@ -153,7 +155,7 @@ mod tests {
             (pace.longest_stall_ms, pace.stalls_over_100_ms)
         };
         assert_eq!(of(&moments), (451, 1));
-        // 100 ms are none yet, and one may come first of all.
+        // A gap of exactly 100 ms is not a stall, and a stall may precede the first completion.
         moments.retain(|ms| !(2001..2100).contains(ms) && *ms >= 101);
         assert_eq!(of(&moments), (451, 2));
         moments.retain(|ms| *ms != 2100);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_without_any_has_none() {
+    fn a_second_without_completions_has_zero_iops() {
         // fio catches up with its lines after a stall, with an operation in each.
         let moments = [500, 3500, 3501, 3999];
         let counts = [(3500, 34), (3500, 1), (3501, 1)];

@@ -1,6 +1,6 @@
 //! Counts system calls of running processes, by `perf` and the kernel's tracepoint.
 //!
-//! Counting costs time in every call, so what is counted is not what is timed.
+//! Counting slows every call, so it normally runs separately from the timed rounds.
 
 use crate::sampling::Process;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,7 +8,7 @@ use std::process::{Child, ChildStderr, ChildStdin, Command, Stdio};
 
 const TRACEPOINT: &str = "raw_syscalls:sys_enter";
 
-/// A count that goes on.
+/// A running `perf stat`.
 #[derive(Debug)]
 pub struct SyscallCounter {
     perf: Child,
@@ -18,10 +18,10 @@ pub struct SyscallCounter {
 }
 
 impl SyscallCounter {
-    /// Starts to count what `processes` call; it has begun when this returns.
+    /// Starts counting the system calls of `processes`, and returns once perf is attached.
     ///
     /// # Errors
-    /// In words for the report, when it cannot be counted here.
+    /// perf cannot count on this host. The message is meant for the report.
     pub fn start(processes: &[Process]) -> Result<SyscallCounter, String> {
         if processes.is_empty() {
             return Err("there is no server process".to_owned());
@@ -43,10 +43,10 @@ impl SyscallCounter {
         if begun { Ok(counting) } else { Err(counting.why()) }
     }
 
-    /// How many there were.
+    /// Stops counting and returns the number of system calls.
     ///
     /// # Errors
-    /// In words for the report, when perf does not say.
+    /// perf printed no count. The message is meant for the report.
     pub fn end(mut self) -> Result<u64, String> {
         self.stdin = None;
         let said = self.said();
@@ -60,7 +60,7 @@ impl SyscallCounter {
 
     fn said(&mut self) -> String {
         let mut said = String::new();
-        // What cannot be read is missing from the text, and the count with it.
+        // A read error shows up later as a missing count.
         let _ = self.stderr.read_to_string(&mut said);
         let _ = self.perf.wait();
         said
@@ -70,7 +70,7 @@ impl SyscallCounter {
 impl Drop for SyscallCounter {
     fn drop(&mut self) {
         self.stdin = None;
-        // Both fail only when it is gone already.
+        // Both calls fail only if perf has already exited.
         let _ = self.perf.kill();
         let _ = self.perf.wait();
     }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_perf_says() {
+    fn parses_perf_output() {
         assert_eq!(count("12,,raw_syscalls:sys_enter,100,100.00,,\n"), Some(12));
         assert_eq!(count("<not counted>,,raw_syscalls:sys_enter,0,100.00,,\n"), Some(0));
         assert_eq!(count("<not supported>,,raw_syscalls:sys_enter,0,100.00,,\n"), None);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn says_why_it_does_not_count() {
+    fn counting_fails_without_a_running_process() {
         assert!(SyscallCounter::start(&[]).unwrap_err().contains("no server"));
         assert!(SyscallCounter::start(&[Process::new("none", u32::MAX)]).is_err());
     }

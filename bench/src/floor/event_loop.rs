@@ -1,4 +1,5 @@
-//! What drives a node: turns, each with all that came from sockets and disk since the last.
+//! The event loop of a floor process. Each turn handles all pending socket and disk events as a
+//! batch.
 
 use super::link::{Link, LinkId, Links, PeerKind};
 use holdfast_io::{Completion, Disk, IoQueue};
@@ -15,9 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What a node does with what comes.
+/// The event handlers of a primary or follower.
 pub(super) trait Node {
-    /// Where clients come in.
+    /// The socket on which the node accepts clients, if any.
     fn listener(&self) -> Option<BorrowedFd<'_>> {
         None
     }
@@ -27,30 +28,30 @@ pub(super) trait Node {
         Ok(())
     }
 
-    /// Whether more is to be read from the socket now. `backlog` bytes wait for the follower
-    /// that is most behind.
+    /// Whether to read from this socket now, or to apply backpressure. `backlog` is the number of
+    /// bytes queued for the slowest follower.
     fn takes(&self, link: &Link, backlog: usize) -> bool;
 
-    /// Something came in the link's inbox. An error is the end of the link.
+    /// Handles new bytes in the link's inbox. An error closes the link.
     fn received(&mut self, link: &mut Link) -> io::Result<()>;
 
-    /// The disk ended something.
+    /// Handles a disk completion.
     fn completed(&mut self, completion: Completion, links: &mut Links) -> io::Result<()>;
 
-    /// All that came was seen: what is to be done about it together.
+    /// Issues the batched work after all events of a turn have been handled.
     fn turn(&mut self, links: &mut Links, queue: &mut IoQueue) -> io::Result<()>;
 }
 
-/// How a node waits and in which order it acts: what the floor is the place to try.
+/// Event loop settings for experiments.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoopOptions {
-    /// Looks again for so long before it sleeps.
+    /// How long to busy poll before sleeping.
     pub(super) spin: Duration,
     /// Writes to the sockets before it submits to the disk.
     pub(super) sockets_first: bool,
 }
 
-/// Events of one wait: more than a node has sockets.
+/// The capacity for events from one wait, which exceeds a node's number of sockets.
 const EVENTS_MAX: usize = 64;
 const DISK: u64 = u64::MAX;
 const LISTENER: u64 = u64::MAX - 1;
@@ -66,12 +67,12 @@ struct Driver<'a> {
     queue: IoQueue,
 }
 
-/// Runs a node until its standard input ends or what it needs is gone.
+/// Runs a node until its standard input closes or it loses its primary or a follower.
 pub(super) fn drive(
     node: &mut dyn Node,
     links: Links,
     disk: &mut dyn Disk,
-    manner: LoopOptions,
+    options: LoopOptions,
 ) -> io::Result<()> {
     let epoll = epoll::create(CreateFlags::CLOEXEC)?;
     let stdin = io::stdin();
@@ -92,12 +93,12 @@ pub(super) fn drive(
         queue: IoQueue::new(),
     };
     driver.register()?;
-    while driver.turn(node, manner)? {}
+    while driver.turn(node, options)? {}
     Ok(())
 }
 
 impl Driver<'_> {
-    /// New sockets become part of what is waited for.
+    /// Adds new sockets to the epoll set.
     fn register(&mut self) -> io::Result<()> {
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::ET;
         for link in self.links.all.iter().filter(|link| link.id.0 > self.registered) {
@@ -107,11 +108,11 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// One turn; whether there is to be another.
-    fn turn(&mut self, node: &mut dyn Node, manner: LoopOptions) -> io::Result<bool> {
+    /// Runs one turn. Returns false if the node should exit.
+    fn turn(&mut self, node: &mut dyn Node, options: LoopOptions) -> io::Result<bool> {
         let backlog = self.links.backlog();
         let more = self.links.all.iter().any(|link| link.readable && node.takes(link, backlog));
-        self.wait(if more { Duration::ZERO } else { manner.spin }, !more)?;
+        self.wait(if more { Duration::ZERO } else { options.spin }, !more)?;
         for event in self.events.drain(..) {
             let (data, flags) = (event.data, event.flags);
             match data.u64() {
@@ -144,7 +145,7 @@ impl Driver<'_> {
             }
         }
         node.turn(&mut self.links, &mut self.queue)?;
-        if !manner.sockets_first {
+        if !options.sockets_first {
             self.disk.submit(&mut self.queue);
         }
         for link in &mut self.links.all {
@@ -152,7 +153,7 @@ impl Driver<'_> {
                 gone = Some((link.id, error));
             }
         }
-        if manner.sockets_first {
+        if options.sockets_first {
             self.disk.submit(&mut self.queue);
         }
         match gone {
@@ -161,7 +162,8 @@ impl Driver<'_> {
         }
     }
 
-    /// A client may go; a follower ends with its primary; a primary without a follower has failed.
+    /// Handles a closed link. Losing a client is harmless, losing the primary ends a follower, and
+    /// losing a follower is an error.
     fn lose(&mut self, id: LinkId, error: io::Error) -> io::Result<bool> {
         let goes_on = match self.links.get(id).map(|link| &link.kind) {
             Some(PeerKind::Follower(_)) => return Err(error),
@@ -172,8 +174,8 @@ impl Driver<'_> {
         Ok(goes_on)
     }
 
-    /// Looks for events and completions until there are some or the time is over, then sleeps
-    /// until there are, if it may.
+    /// Polls for events and completions. With `sleep`, it busy polls for up to `spin` and then
+    /// blocks until one arrives.
     fn wait(&mut self, spin: Duration, sleep: bool) -> io::Result<()> {
         let until = (!spin.is_zero()).then(|| Instant::now() + spin);
         loop {
@@ -182,7 +184,7 @@ impl Driver<'_> {
             self.disk.poll(&mut self.done);
             let timeout = (!block || !self.done.is_empty()).then_some(&zero);
             let buffer = rustix::buffer::spare_capacity(&mut self.events);
-            // A completion of the disk interrupts it: that is news, too.
+            // A disk completion interrupts the wait with EINTR.
             match epoll::wait(&self.epoll, buffer, timeout) {
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),

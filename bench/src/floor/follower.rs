@@ -1,4 +1,4 @@
-//! A node that logs what the primary sends, and says so.
+//! A follower logs the primary's batches and acknowledges them.
 
 use super::{
     event_loop::Node,
@@ -9,11 +9,10 @@ use super::{
 use holdfast_io::{Completion, IoQueue};
 use std::io;
 
-/// A follower.
 pub(super) struct Follower {
     log: Log,
     primary: LinkId,
-    /// The batch that comes has begun.
+    /// Whether a batch's header has been read and its payload is incomplete.
     receiving: bool,
     acknowledged: Serial,
 }

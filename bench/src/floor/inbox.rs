@@ -1,20 +1,20 @@
-//! Bytes from a socket: one read brings many messages; what one read brings of a payload is
-//! copied from here once, the rest is read straight into the buffers that go to disk.
+//! Buffers a socket's input, so that one read can receive many messages. Payload that arrives with
+//! its header is copied once, and the rest is read directly into the buffers for the disk write.
 
 use holdfast_io::{Buf, BufMut, BufPool};
 use smallvec::SmallVec;
 use std::io::IoSliceMut;
 
-/// Size of the receive buffer: as the product's, sixty 4 KiB writes in one system call.
+/// The size of the receive buffer. As in Holdfast, one system call can receive sixty 4 KiB writes.
 const RECEIVE_BYTES: usize = 256 << 10;
-/// A payload of which so much is missing is read with little room behind it, so that the
-/// next payload, too, is read into place.
+/// If at least this much payload is missing, the read-ahead is kept small, so that the next payload
+/// is also read without a copy.
 const LARGE_BYTES: usize = 64 << 10;
-/// Room behind a large payload: for headers, not for data.
+/// The read-ahead after a large payload, which is sized for headers only.
 const BEHIND_LARGE_BYTES: usize = 512;
-/// Longest piece of a payload: what an arena gives in one run.
+/// The maximum size of a payload buffer, which is the arena's largest contiguous allocation.
 pub(super) const PIECE_BYTES_MAX: usize = 256 << 10;
-/// Pieces that one read fills: 4 MiB, more than a socket holds.
+/// The maximum number of payload buffers in one read. Their 4 MiB exceed a socket's buffer.
 const PIECES_MAX: usize = 16;
 
 /// A payload, in pieces.
@@ -29,7 +29,7 @@ pub(super) struct Inbox {
     start: usize,
     end: usize,
     filling: Option<PartialPayload>,
-    /// Bytes of the room last given that belong to a payload.
+    /// How many bytes of the buffers from the last `receive_buffers` call belong to a payload.
     direct: usize,
 }
 
@@ -52,26 +52,26 @@ impl PartialPayload {
 }
 
 impl Inbox {
-    /// One that has `first` already, at most what a handshake reads ahead.
+    /// Creates an inbox that starts with `first`, the bytes that the handshake read ahead.
     pub(super) fn new(pool: BufPool, first: &[u8]) -> Self {
         let mut buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
         buffer[..first.len()].copy_from_slice(first);
         Self { pool, buffer, start: 0, end: first.len(), filling: None, direct: 0 }
     }
 
-    /// The next header, if all of it has come.
+    /// Returns the next header if it is complete.
     pub(super) fn header(&self, bytes: usize) -> Option<&[u8]> {
         let unread = &self.buffer[self.start..self.end];
         if self.filling.is_some() { None } else { unread.get(..bytes) }
     }
 
-    /// Done with a header.
+    /// Discards a parsed header.
     pub(super) fn consume(&mut self, bytes: usize) {
         assert!(bytes <= self.end - self.start, "consuming what has not come");
         self.start += bytes;
     }
 
-    /// What follows is a payload of `len` bytes, a multiple of 4096.
+    /// Starts receiving a payload of `len` bytes, which must be a multiple of 4096.
     pub(super) fn begin(&mut self, len: usize) {
         let mut pieces = SmallVec::new();
         let mut left = len;
@@ -83,7 +83,7 @@ impl Inbox {
         self.filling = Some(PartialPayload { pieces, len, filled: 0 });
     }
 
-    /// The payload, once all of it has come.
+    /// Takes the payload if it is complete.
     pub(super) fn payload(&mut self) -> Option<Payload> {
         let filling = self.filling.as_mut()?;
         let mut at = self.start;
@@ -104,7 +104,8 @@ impl Inbox {
         Some(whole.pieces.into_iter().map(BufMut::freeze).collect())
     }
 
-    /// Room for one read. Never empty, once all that has come was taken.
+    /// Returns the buffers for one vectored read. They have space if all complete messages were
+    /// taken.
     pub(super) fn receive_buffers(&mut self) -> ReceiveBuffers<'_> {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -112,14 +113,14 @@ impl Inbox {
             self.start = 0;
         }
         self.direct = 0;
-        let mut room = ReceiveBuffers::new();
+        let mut buffers = ReceiveBuffers::new();
         let mut behind = RECEIVE_BYTES;
         if let Some(filling) = &mut self.filling {
             let missing = filling.len - filling.filled;
-            room.extend(filling.rest().take(PIECES_MAX).map(IoSliceMut::new));
-            self.direct = room.iter().map(|part| part.len()).sum();
+            buffers.extend(filling.rest().take(PIECES_MAX).map(IoSliceMut::new));
+            self.direct = buffers.iter().map(|part| part.len()).sum();
             if self.direct < missing {
-                return room;
+                return buffers;
             }
             if missing >= LARGE_BYTES {
                 behind = BEHIND_LARGE_BYTES;
@@ -127,11 +128,11 @@ impl Inbox {
         }
         let free = &mut self.buffer[self.end..];
         let behind = behind.min(free.len());
-        room.push(IoSliceMut::new(&mut free[..behind]));
-        room
+        buffers.push(IoSliceMut::new(&mut free[..behind]));
+        buffers
     }
 
-    /// That many bytes were put into the room last given.
+    /// Records that a read stored `bytes` in the buffers from `receive_buffers`.
     pub(super) fn received(&mut self, bytes: usize) {
         let placed = bytes.min(self.direct);
         if let Some(filling) = &mut self.filling {

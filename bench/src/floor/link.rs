@@ -5,15 +5,15 @@ use holdfast_io::net::Outbox;
 use rustix::io::Errno;
 use std::{io, os::fd::OwnedFd};
 
-/// Names a socket for as long as the node runs; never used twice.
+/// Identifies a socket. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkId(pub(super) u64);
 
 /// What is at the other end.
 pub(super) enum PeerKind {
-    /// A client of this number.
+    /// An NBD client, with its connection state.
     Client(super::primary::Client),
-    /// The follower of this place.
+    /// The follower with this index.
     Follower(usize),
     /// The node that sends what is to be logged.
     Primary,
@@ -26,19 +26,19 @@ pub(super) struct Link {
     pub(super) kind: PeerKind,
     pub(super) inbox: Inbox,
     pub(super) outbox: Outbox,
-    /// Reading may yield something.
+    /// Whether the socket may have unread data.
     pub(super) readable: bool,
-    /// The socket may take something.
+    /// Whether the socket may have free send buffer space.
     pub(super) writable: bool,
 }
 
 impl Link {
-    /// One read, if there may be something; whether there was. An error is the end of it.
+    /// Reads once, and returns whether any bytes arrived. An error means that the link is closed.
     pub(super) fn receive(&mut self) -> io::Result<bool> {
-        let mut room = self.inbox.receive_buffers();
-        let wanted: usize = room.iter().map(|place| place.len()).sum();
-        let outcome = rustix::io::readv(&self.fd, &mut room);
-        drop(room);
+        let mut buffers = self.inbox.receive_buffers();
+        let wanted: usize = buffers.iter().map(|slice| slice.len()).sum();
+        let outcome = rustix::io::readv(&self.fd, &mut buffers);
+        drop(buffers);
         let got = match outcome {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(got) => got,
@@ -70,7 +70,7 @@ impl Link {
     }
 }
 
-/// All sockets of a node: few.
+/// A node's sockets, which are few enough for a linear search.
 #[derive(Default)]
 pub(super) struct Links {
     pub(super) all: Vec<Link>,
@@ -78,7 +78,6 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Adds a socket; says which it is.
     pub(super) fn add(&mut self, fd: OwnedFd, kind: PeerKind, inbox: Inbox) -> LinkId {
         self.last += 1;
         let id = LinkId(self.last);
@@ -87,7 +86,7 @@ impl Links {
         id
     }
 
-    /// Bytes that wait for the follower that is most behind.
+    /// The number of bytes queued for the slowest follower.
     pub(super) fn backlog(&self) -> usize {
         let followers = self.all.iter().filter(|link| matches!(link.kind, PeerKind::Follower(_)));
         followers.map(|link| link.outbox.bytes()).max().unwrap_or_default()

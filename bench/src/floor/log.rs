@@ -1,31 +1,30 @@
-//! The log of one node: what waits becomes one frame, a block of header and the payloads,
-//! written durably with one vectored write to a ring that was written before.
+//! A floor node's log. Pending batches form a frame of one header block and their payloads, which
+//! one durable vectored write stores in a prewritten ring.
 
 use super::{Variant, inbox::Payload};
 use holdfast_io::{Buf, BufPool, Completion, Disk, FileId, IoQueue, Op, OpResult, OpenMode, Token};
 use std::{collections::VecDeque, io};
 
-/// Its file.
 const LOG_FILE: &str = "log";
-/// Space of the ring at most. Written over and over, as the product's.
+/// The maximum size of the ring, which is reused like Holdfast's log.
 pub(super) const LOG_BYTES_MAX: u64 = 512 << 20;
-/// Space of the ring at least: many times what may be in flight.
+/// The minimum size of the ring, which is many times the data in flight.
 pub(super) const LOG_BYTES_MIN: u64 = 64 << 20;
-/// Frames in flight, as the product's.
+/// The maximum number of frames in flight, as in Holdfast.
 const WINDOW: usize = 4;
-/// Payload of one frame, as the product's.
+/// The maximum payload of a frame, as in Holdfast.
 const FRAME_PAYLOAD_BYTES_MAX: usize = 2 << 20;
-/// Payload that may wait: beyond it nothing more is taken from sockets.
+/// The node stops reading requests while this much payload is pending.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// A frame's header.
 const HEADER_BYTES: usize = 4096;
-/// Bytes of one write when the file is made.
+/// The size of each write that prefills a new file.
 const FILL_BYTES: usize = 1 << 20;
 
 /// The log's operations have this in the top byte of their tokens.
 pub(super) const LOG_TOKEN: u64 = 0x4c << 56;
 
-/// How many batches there were, from the first.
+/// The sequence number of a batch, starting at 1.
 pub(super) type Serial = u64;
 
 struct InFlightFrame {
@@ -85,7 +84,7 @@ impl Log {
         self.appended
     }
 
-    /// As much waits as may.
+    /// Whether the pending payload has reached its limit.
     pub(super) fn is_full(&self) -> bool {
         self.waiting_bytes >= WAITING_BYTES_MAX
     }
@@ -95,7 +94,7 @@ impl Log {
         self.durable
     }
 
-    /// Makes frames of what waits.
+    /// Packs pending batches into frames and queues their writes.
     pub(super) fn flush(&mut self, queue: &mut IoQueue) {
         while !self.waiting.is_empty() && self.flights.len() < WINDOW {
             let mut bufs = self.spare.pop().unwrap_or_default();
@@ -128,7 +127,7 @@ impl Log {
         }
     }
 
-    /// A write of the log has ended.
+    /// Handles the completion of a frame write, and advances the durable serial in order.
     pub(super) fn completed(&mut self, completion: Completion) -> io::Result<()> {
         if let OpResult::Written(mut bufs) = completion.result.map_err(io::Error::other)? {
             bufs.clear();
@@ -157,7 +156,7 @@ pub(super) fn write_file(
     let run = |disk: &mut dyn Disk, op| disk.run(op).map_err(io::Error::other);
     run(disk, Op::Allocate { file, offset: 0, len: bytes })?;
     let mut pattern = pool.alloc(FILL_BYTES);
-    // Not zeroes: what keeps them for nothing would be read for nothing.
+    // The pattern is non-zero, because a device may store and read zeroes without real I/O.
     for (at, byte) in pattern.iter_mut().enumerate() {
         *byte = (at % 251) as u8;
     }

@@ -10,12 +10,10 @@
 //!                          └───TCP─▶ follower ──▶ log          reply at 2 of 3
 //! ```
 //!
-//! - [`run_node`]: one process; `primary`, `follower`: what it does with what comes;
-//! - `drive`: turns of a node, over epoll and one io_uring for the disk, as the product's;
-//! - `log`: frames in a ring; `inbox`, `link`: sockets.
+//! [`run_node`] runs one process, as a `primary` or a `follower`. Like Holdfast, its `event_loop`
+//! uses epoll for sockets and one io_uring for the disk.
 //!
-//! It is also the cheap place to try an idea about transport before the product is changed:
-//! [`Variant`].
+//! A [`Variant`] is a cheap way to try a transport change before making it in Holdfast.
 
 mod event_loop;
 mod follower;

@@ -19,12 +19,12 @@ use std::{
     time::Duration,
 };
 
-/// Memory for buffers: a few times what any job has under way in one node.
+/// The buffer pool's size, which is several times the data that any job has in flight on one node.
 const ARENA_BYTES: usize = 128 << 20;
-/// The line that says that a primary serves.
+/// The line that a primary prints when it accepts clients.
 pub(super) const READY: &str = "ready";
 
-/// What a process of the floor is told.
+/// The arguments of a floor process.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
     /// An empty directory for its files.
@@ -33,7 +33,7 @@ pub struct NodeArgs {
     /// Serves clients on this socket: it is the primary.
     #[arg(long, requires = "follower")]
     pub(super) socket: Option<PathBuf>,
-    /// Where the followers are, twice.
+    /// The address of a follower. A primary needs two.
     #[arg(long)]
     pub(super) follower: Vec<SocketAddr>,
     /// Size of each export; the log is as large, within bounds.
@@ -42,7 +42,7 @@ pub struct NodeArgs {
     /// How many exports.
     #[arg(long, default_value_t = 1)]
     pub(super) exports: u32,
-    /// How it goes about it.
+    /// Experimental settings.
     #[command(flatten)]
     pub(super) variant: Variant,
 }
@@ -56,7 +56,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let mut disk = open_disk(&args.dir, BackendChoice::Auto, std::slice::from_ref(&pool))?;
     let ring_bytes = args.bytes.clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
     let log = Log::create(disk.as_mut(), &pool, ring_bytes, args.variant)?;
-    let manner = LoopOptions {
+    let options = LoopOptions {
         spin: Duration::from_micros(args.variant.spin_us),
         sockets_first: args.variant.sockets_first,
     };
@@ -66,13 +66,13 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
         say(&listener.local_addr()?.to_string())?;
         let (stream, _) = listener.accept()?;
         let primary = join(&mut links, stream, PeerKind::Primary, &pool)?;
-        return drive(&mut Follower::new(log, primary), links, disk.as_mut(), manner);
+        return drive(&mut Follower::new(log, primary), links, disk.as_mut(), options);
     };
     let data = write_file(disk.as_mut(), &pool, DATA_FILE, args.bytes)?;
     let mut followers = Vec::new();
-    for (place, address) in args.follower.iter().enumerate() {
+    for (index, address) in args.follower.iter().enumerate() {
         let stream = TcpStream::connect(address)?;
-        followers.push(join(&mut links, stream, PeerKind::Follower(place), &pool)?);
+        followers.push(join(&mut links, stream, PeerKind::Follower(index), &pool)?);
     }
     let followers: [_; FOLLOWERS] = followers
         .try_into()
@@ -81,7 +81,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let served = FloorExports { count: args.exports, bytes: args.bytes };
     let mut primary = Primary::new(pool, listener, served, log, data, followers);
     say(READY)?;
-    drive(&mut primary, links, disk.as_mut(), manner)
+    drive(&mut primary, links, disk.as_mut(), options)
 }
 
 fn join(

@@ -1,6 +1,6 @@
-//! The node that clients speak to: a batch of what one turn brought goes to its own log and to
-//! two followers, and is answered when two of the three have it durably. Reads come from
-//! a file. There is no order to keep, nothing to look up and nothing to check.
+//! The primary serves NBD clients. It sends each turn's writes to its own log and to two followers,
+//! and replies when two of the three copies are durable. Reads come from a separate file. There is
+//! no conflict ordering, index lookup or verification.
 
 use super::{
     event_loop::Node,
@@ -32,35 +32,34 @@ use std::{
 
 /// The file that is read.
 pub(super) const DATA_FILE: &str = "data";
-/// Nodes beside this one.
 pub(super) const FOLLOWERS: usize = 2;
-/// Bytes of the message before a batch: its number, its length.
+/// The size of a batch header, which holds the serial and the payload length.
 pub(super) const BATCH_HEADER_BYTES: usize = 16;
 /// Bytes of an acknowledgement: the number of the last batch that is durable.
 pub(super) const ACK_BYTES: usize = 8;
-/// Payload of one batch, so that a follower writes the first part of a large write while the
-/// next is on its way. As a record of the product's.
+/// The maximum payload of a batch, as for a Holdfast record. It lets a follower write the start of
+/// a large request while the rest is still in transit.
 const BATCH_BYTES_MAX: usize = PIECE_BYTES_MAX;
-/// Bytes that may wait for a follower: beyond it no client is read.
+/// The primary stops reading from clients while more than this is queued for a follower.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// Time for each read of a handshake: clients of a benchmark are quick, and it holds up the rest.
+/// The timeout for each read of a handshake, which blocks the event loop.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
-/// Options that a client may send.
+/// The maximum number of options in a handshake.
 const OPTIONS_MAX: u32 = 256;
 /// Largest request: fio's are 1 MiB.
 const REQUEST_BYTES_MAX: u32 = 32 << 20;
-/// What requests must be multiples of.
+/// The required alignment of requests.
 const BLOCK_BYTES: u32 = 4096;
 /// Reads have this in the top byte of their tokens.
 const READ_TOKEN: u64 = 0x52 << 56;
-/// Below it: the place among the reads; below that, the place of the piece.
+/// A read's token has its index in `reads` above this bit, and the index of the piece below it.
 const READ_SHIFT: u32 = 16;
 
 /// The exports, all of them on the one file: `0`, `1`, and so on.
 pub(super) struct FloorExports {
-    /// How many.
+    /// The number of exports.
     pub(super) count: u32,
-    /// Of each.
+    /// The size of each export.
     pub(super) bytes: u64,
 }
 
@@ -82,11 +81,11 @@ impl Exports for FloorExports {
     }
 }
 
-/// A client's side of a connection.
+/// The state of a client connection.
 pub(super) struct Client {
     rules: RequestValidator,
     encoder: Encoder,
-    /// The write of which the payload is coming.
+    /// The write whose payload is being received.
     writing: Option<Echo>,
 }
 
@@ -103,7 +102,6 @@ struct Read {
     missing: usize,
 }
 
-/// The primary.
 pub(super) struct Primary {
     pool: BufPool,
     listener: UnixListener,
@@ -112,7 +110,7 @@ pub(super) struct Primary {
     data: FileId,
     followers: [LinkId; FOLLOWERS],
     acknowledged: [Serial; FOLLOWERS],
-    /// Batches of this turn, the last still open.
+    /// This turn's batches. The last one can still grow.
     batches: VecDeque<Payload>,
     open_bytes: usize,
     /// Batches handed to the log.
@@ -151,7 +149,8 @@ impl Primary {
         }
     }
 
-    /// Puts a whole write into this turn's batches; the number of the last that has some of it.
+    /// Adds a write to this turn's batches, and returns the serial of the last batch that it
+    /// occupies.
     fn batch(&mut self, payload: Payload) -> Serial {
         for piece in payload {
             if self.batches.is_empty() || self.open_bytes + piece.len() > BATCH_BYTES_MAX {
@@ -167,7 +166,7 @@ impl Primary {
     }
 
     fn read(&mut self, link: LinkId, client: &Client, echo: Echo, len: u32) {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.reads.push(None);
             self.reads.len() - 1
         });
@@ -175,31 +174,31 @@ impl Primary {
         let mut at = 0;
         while at < len as usize {
             let bytes = PIECE_BYTES_MAX.min(len as usize - at);
-            let token = READ_TOKEN | (place as u64) << READ_SHIFT | pieces.len() as u64;
+            let token = READ_TOKEN | (index as u64) << READ_SHIFT | pieces.len() as u64;
             let (offset, buf) = (echo.offset + at as u64, self.pool.alloc(bytes));
             self.queue.push(Token(token), Op::Read { file: self.data, offset, buf });
             pieces.push(None);
             at += bytes;
         }
         let (missing, reply) = (pieces.len(), client.encoder.data(echo, len));
-        self.reads[place] = Some(Read { link, reply, pieces, missing });
+        self.reads[index] = Some(Read { link, reply, pieces, missing });
     }
 
     fn read_ended(&mut self, completion: Completion, links: &mut Links) -> io::Result<()> {
         let token = completion.token.0 & !READ_TOKEN;
-        let (place, piece) = ((token >> READ_SHIFT) as usize, token & ((1 << READ_SHIFT) - 1));
+        let (index, piece) = ((token >> READ_SHIFT) as usize, token & ((1 << READ_SHIFT) - 1));
         let OpResult::Read(buf) = completion.result.map_err(io::Error::other)? else {
             return Ok(());
         };
-        let Some(read) = &mut self.reads[place] else { return Ok(()) };
+        let Some(read) = &mut self.reads[index] else { return Ok(()) };
         self.log.variant.look_at(&buf);
         read.pieces[piece as usize] = Some(buf.freeze());
         read.missing -= 1;
         if read.missing > 0 {
             return Ok(());
         }
-        let ended = self.reads[place].take();
-        self.free.push(place);
+        let ended = self.reads[index].take();
+        self.free.push(index);
         if let Some(read) = ended
             && let Some(link) = links.get(read.link)
         {
@@ -209,7 +208,7 @@ impl Primary {
         Ok(())
     }
 
-    /// Answers what two of three have.
+    /// Replies to the writes that are durable on two of the three nodes.
     fn commit(&mut self, links: &mut Links) {
         let mut durable = [self.log.durable(), self.acknowledged[0], self.acknowledged[1]];
         durable.sort_unstable();
@@ -245,11 +244,12 @@ impl Primary {
                 RequestVerdict::Execute(Command::Read { len, .. }) => {
                     self.read(*id, client, echo, len)
                 }
-                // What was acknowledged is durable.
+                // A flush has nothing to do, because acknowledged writes are already durable.
                 RequestVerdict::Execute(Command::Flush | Command::Nothing) => {
                     outbox.push(&client.encoder.done(echo));
                 }
-                // A bridge asks before it reads; the file has no holes.
+                // A qemu-nbd bridge queries the block status before it reads. The file has no
+                // holes.
                 RequestVerdict::Execute(Command::Status { len, one }) => {
                     let (all, mut reply) = ([Extent { len, allocated: true }], Vec::new());
                     outbox.push(client.encoder.status(echo, &all, len, one, &mut reply));
@@ -271,7 +271,7 @@ impl Node for Primary {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(HANDSHAKE_WAIT))?;
         let Ok(negotiated) = handshake(&mut stream, &self.served) else {
-            // Whoever only looked whether someone listens.
+            // Ignore a failed handshake, such as a probe of whether the socket is listening.
             return Ok(());
         };
         stream.set_nonblocking(true)?;
@@ -291,9 +291,9 @@ impl Node for Primary {
     }
 
     fn received(&mut self, link: &mut Link) -> io::Result<()> {
-        let PeerKind::Follower(place) = link.kind else { return self.requests(link) };
+        let PeerKind::Follower(index) = link.kind else { return self.requests(link) };
         while let Some(header) = link.inbox.header(ACK_BYTES) {
-            self.acknowledged[place] = number(header);
+            self.acknowledged[index] = number(header);
             link.inbox.consume(ACK_BYTES);
         }
         Ok(())
@@ -339,7 +339,7 @@ fn handshake(stream: &mut UnixStream, served: &FloorExports) -> Result<Negotiate
             Some(HandshakeProgress::NeedMore) => {
                 let mut chunk = [0; 4096];
                 let got = match stream.read(&mut chunk) {
-                    // Others' writes complete meanwhile, and that interrupts.
+                    // Disk completions for other clients can interrupt the read.
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     got => got?,
                 };

@@ -1,11 +1,11 @@
-//! Messages survive every way to cut their stream into reads and writes.
+//! Tests that messages arrive intact however the stream is fragmented.
 
 use super::*;
 use holdfast_io::net::Outbox;
 
 const HEADER: usize = 8;
 
-/// Takes whole messages out: the header is the payload's length.
+/// Takes all complete messages from the inbox. Each header is the length of its payload.
 fn take(inbox: &mut Inbox, filling: &mut bool, out: &mut Vec<Vec<u8>>) {
     loop {
         if *filling {
@@ -22,7 +22,7 @@ fn take(inbox: &mut Inbox, filling: &mut bool, out: &mut Vec<Vec<u8>>) {
 }
 
 #[test]
-fn any_cuts_of_the_stream_bring_the_same_messages() {
+fn fragmentation_does_not_change_the_messages() {
     let pool = BufPool::new(8 << 20);
     let sizes = [4096, 8192, 300 << 10, 4096, 1 << 20, 4096, 64 << 10];
     let messages: Vec<Vec<u8>> = (0u8..)
@@ -46,9 +46,9 @@ fn any_cuts_of_the_stream_bring_the_same_messages() {
             let stream: Vec<u8> = bytes.take(step).collect();
             let mut moved = 0;
             let mut rest = &stream[..step.min(total)];
-            for place in &mut inbox.receive_buffers() {
-                let len = place.len().min(rest.len());
-                place[..len].copy_from_slice(&rest[..len]);
+            for slice in &mut inbox.receive_buffers() {
+                let len = slice.len().min(rest.len());
+                slice[..len].copy_from_slice(&rest[..len]);
                 rest = &rest[len..];
                 moved += len;
             }

@@ -10,10 +10,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// How a floor goes about it.
+/// Experimental settings of the floor.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct Variant {
-    /// Looks for news for so many µs before it sleeps.
+    /// Busy polls for this many µs before it sleeps.
     #[arg(long, default_value_t = 0)]
     pub spin_us: u64,
     /// Sends to the other nodes before it submits to its own disk.
@@ -25,7 +25,7 @@ pub struct Variant {
 }
 
 impl Variant {
-    /// Does to payload what this variant does.
+    /// Computes and discards the payload's checksums, if this variant enables them.
     pub(super) fn look_at(self, payload: &[u8]) {
         if self.checksums {
             for block in payload.chunks_exact(BLOCK_BYTES) {
@@ -35,7 +35,7 @@ impl Variant {
     }
 }
 
-/// Three processes that serve. They end when this is dropped.
+/// The three running processes, which are killed when this is dropped.
 #[derive(Debug)]
 pub struct Floor {
     socket: PathBuf,
@@ -43,7 +43,7 @@ pub struct Floor {
 }
 
 impl Floor {
-    /// Where export `number` is, counted from 0.
+    /// The NBD URI of export `number`, counted from 0.
     #[must_use]
     pub fn uri(&self, number: u32) -> String {
         format!("nbd+unix:///{number}?socket={}", self.socket.display())
@@ -59,19 +59,20 @@ impl Floor {
 impl Drop for Floor {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // Both fail only when it is gone already.
+            // Both calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// Starts the three below `dir`, which exists, with `exports` exports of `bytes` each (all on one
-/// file, which is written fully first: `dir` takes that and three logs of at most 512 MiB). `program` is this
-/// program's file, whose subcommand `floor-node` is [`run_node`](super::run_node).
+/// Starts the three processes in the existing directory `dir`, with `exports` exports of `bytes`
+/// each. All exports share one prefilled file, and each process has a log of at most 512 MiB.
+/// `program` is the benchmark binary, whose subcommand `floor-node` calls
+/// [`run_node`](super::run_node).
 ///
 /// # Errors
-/// When one of them does not start.
+/// A process does not start.
 pub fn start(
     program: &Path,
     dir: &Path,
@@ -116,7 +117,7 @@ impl Floor {
             command.arg("--sockets-first");
         }
         command.args(variant.checksums.then_some("--checksums"));
-        // It ends when its standard input does, with us at the latest.
+        // The child exits when its standard input closes, so it cannot outlive this process.
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let stdout = child.stdout.take();
         self.children.push(child);

@@ -74,7 +74,7 @@ pub(super) fn processes(block: &Block, job: &JobOutcome) -> Grid {
     grid
 }
 
-/// The least and the most of the rounds.
+/// Formats the lowest and highest IOPS of the rounds.
 fn range(result: &JobResult) -> String {
     let all = || result.samples.iter().map(|figures| figures.iops);
     match (all().reduce(f64::min), all().reduce(f64::max)) {

@@ -1,6 +1,6 @@
 //! A table, as text with aligned columns and as Markdown.
 
-/// Rows of cells; the first column is words and the others are figures.
+/// A table whose leading text columns are left-aligned and whose numeric columns are right-aligned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Grid {
     head: Vec<String>,
@@ -9,17 +9,17 @@ pub(super) struct Grid {
 }
 
 impl Grid {
-    /// An empty one.
+    /// Creates a table with this header and one text column.
     pub(super) fn new<S: Into<String>>(head: impl IntoIterator<Item = S>) -> Grid {
         Grid { head: head.into_iter().map(Into::into).collect(), rows: Vec::new(), words: 1 }
     }
 
-    /// The same with words in the first `columns`.
+    /// Sets the number of leading text columns.
     pub(super) fn words(self, columns: usize) -> Grid {
         Grid { words: columns, ..self }
     }
 
-    /// Adds a row, as long as the head.
+    /// Adds a row, which must have as many cells as the header.
     pub(super) fn row(&mut self, cells: Vec<String>) {
         assert_eq!(cells.len(), self.head.len(), "a row is as long as the head: {cells:?}");
         self.rows.push(cells);
@@ -29,7 +29,7 @@ impl Grid {
         self.rows.is_empty()
     }
 
-    /// For a terminal.
+    /// Renders the table with aligned columns for a terminal.
     pub(super) fn text(&self) -> String {
         let all = || std::iter::once(&self.head).chain(&self.rows);
         let width = |column: usize| all().map(|row| row[column].chars().count()).max().unwrap_or(0);
@@ -49,7 +49,6 @@ impl Grid {
         text
     }
 
-    /// For the report.
     pub(super) fn markdown(&self) -> String {
         let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
         // A bar would end the cell.

@@ -1,11 +1,11 @@
-//! The report.
+//! Renders the Markdown report.
 
 use super::grid::Grid;
 use super::summary::HeaderStyle;
 use super::{details, plots, scale, summary, sustained, units};
 use crate::outcome::{Block, Machine, Outcome, Plan, ScaleOutcome, Sustained};
 
-/// All of it, with the plots by their names.
+/// Renders the complete report, which links to the plots by file name.
 pub(super) fn report(outcome: &Outcome) -> String {
     let title = match outcome.blocks.is_empty() && outcome.sustained.is_empty() {
         true => "How Holdfast scales",
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_who_is_missing_and_what_failed() {
+    fn reports_absent_servers_and_failed_jobs() {
         let text = report(&sample::outcome());
         assert!(text.contains("**Took no part:** not installed: ceph-osd"), "{text}");
         assert!(
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn says_how_even_writes_were() {
+    fn reports_sustained_rates_and_stalls() {
         let text = report(&sample::outcome());
         for words in [
             "## 4k random write QD32, for 600 s",
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_pictures_that_there_are() {
+    fn links_exactly_the_generated_plots() {
         let outcome = sample::outcome();
         let text = report(&outcome);
         let named = text.lines().filter(|line| line.starts_with("!["));

@@ -1,5 +1,4 @@
-//! One report of several runs, for a disk on which not all servers find room, or a day on which not
-//! all of them were up.
+//! Merges the outcomes of several runs, for servers that could not all be measured in one.
 
 use crate::outcome::{Machine, Outcome, ScaleOutcome};
 use holdfast_tests::{Error, Result};
@@ -10,18 +9,17 @@ use std::path::Path;
 /// Reads an `outcome.json`.
 ///
 /// # Errors
-/// When it cannot be read, or is none.
+/// The file cannot be read or parsed.
 pub fn load(path: &Path) -> Result<Outcome> {
     let file = File::open(path).map_err(Error::io(format!("open {}", path.display())))?;
     let outcome = serde_json::from_reader(BufReader::new(file));
     outcome.map_err(|error| Error::Tool(format!("{} is no outcome: {error}", path.display())))
 }
 
-/// Puts `other` behind `outcome`. Machine and plan are those of the first.
+/// Appends `other` to `outcome`, which keeps its machine description.
 ///
 /// # Errors
-/// When they were not measured in the same way: on another machine, with another Holdfast, or by
-/// another plan.
+/// The runs differ in their machine, Holdfast commit or plan.
 pub fn merge(outcome: &mut Outcome, other: Outcome) -> Result<()> {
     let differ = |what: &str| Err(Error::Tool(format!("the runs differ in their {what}")));
     let (ours, theirs) = (&outcome.machine, &other.machine);
@@ -37,7 +35,7 @@ pub fn merge(outcome: &mut Outcome, other: Outcome) -> Result<()> {
         return differ("commit of Holdfast");
     }
     if outcome.blocks.is_empty() {
-        // It ran no jobs, so its plan says nothing.
+        // The first run compared no servers, so its plan is irrelevant.
         outcome.plan = other.plan;
     } else if !other.blocks.is_empty() && outcome.plan != other.plan {
         return differ("plan");
@@ -89,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_not_alike() {
+    fn refuses_runs_with_different_machines_commits_or_plans() {
         let changes: [fn(&mut Outcome); 4] = [
             |other| other.machine.cores += 1,
             |other| other.machine.disk.push('2'),

@@ -1,12 +1,13 @@
-//! What people read of an outcome: a table in the terminal, a report in Markdown, plots as SVG.
+//! Presents an outcome as terminal tables, a Markdown report and SVG plots.
 //!
-//! All of it is made from the [`Outcome`] alone, so it can be made again from `outcome.json`.
+//! These depend only on the [`Outcome`], so they can be regenerated from `outcome.json`.
 //!
-//! - `words`: numbers as text; `grid`: tables as text and as Markdown;
-//! - `summary`: one row a job; `details`: one table a job; `scale`: how cost grows;
-//! - `sustained`: one job for long; [`ratios`]: what ran in slices, which has no outcome;
-//! - `markdown`: the report; `plots`: its pictures;
-//! - [`load`], [`merge`]: outcomes of earlier runs, for one report of them all.
+//! - `units` formats numbers, and `grid` formats tables.
+//! - `summary` has one row for each job, and `details` has one table for each job.
+//! - `scale` and `sustained` present the benchmarks of those names.
+//! - [`ratios`] presents time-sliced runs, which store no outcome.
+//! - `markdown` assembles the report, and `plots` draws its figures.
+//! - [`load`] and [`merge`] combine the outcomes of earlier runs.
 
 mod details;
 mod grid;
@@ -58,7 +59,8 @@ pub fn terminal(outcome: &Outcome) -> String {
     text
 }
 
-/// Writes the report and its plots to `dir`, which there is, and returns their paths, the report first.
+/// Writes the report and its plots to the existing directory `dir`, and returns their paths, the
+/// report's first.
 ///
 /// # Errors
 /// When a plot cannot be drawn or a file cannot be written.
@@ -75,9 +77,13 @@ pub fn save(outcome: &Outcome, dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Whom the others of a block are compared with: [`BASELINE`], or, where it took no part, the
-/// first that is not Holdfast; the [`FLOOR`]; and plain Holdfast, where it also ran with TLS or encryption.
-/// None where there are no others.
+/// Returns the columns to which ratios are shown:
+///
+/// - [`BASELINE`], or the first non-Holdfast column if the baseline is absent;
+/// - the [`FLOOR`];
+/// - plain Holdfast, if it also ran with TLS or encryption.
+///
+/// A block with fewer than two servers has no references.
 fn references(block: &Block) -> Vec<&Column> {
     /// What the ids of Holdfast's columns begin with.
     const OURS: &str = "holdfast";

@@ -1,4 +1,4 @@
-//! An outcome as small as one can be that has all there is.
+//! Minimal test outcomes that exercise every part of the report.
 
 use crate::outcome::*;
 
@@ -46,7 +46,7 @@ pub(super) fn block() -> Block {
     }
 }
 
-/// The same with a floor that did the first job.
+/// The sample block, plus a floor column with a result for the first job.
 pub(super) fn with_floor() -> Block {
     let mut block = block();
     let (id, title) = ("floor".to_owned(), "floor, 3 copies".to_owned());
@@ -75,7 +75,7 @@ pub(super) fn sustained() -> Sustained {
     Sustained { plan: Plan { rounds: 1, seconds: 600.0, ..plan() }, block, bursts: bursts.into() }
 }
 
-/// All of it.
+/// An outcome with every kind of section.
 pub(super) fn outcome() -> Outcome {
     Outcome {
         machine: Machine {

@@ -1,4 +1,4 @@
-//! Servers that ran in slices, as a table.
+//! Formats the results of a time-sliced comparison.
 
 use super::{grid::Grid, units::count};
 use crate::{slices::Row, subject::SubjectKind};

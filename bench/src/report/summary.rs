@@ -4,7 +4,7 @@ use super::grid::Grid;
 use super::{references, units};
 use crate::outcome::{Block, Column, Figures, Job, JobOutcome};
 
-/// From this size on an operation counts by its bytes.
+/// Jobs with at least this block size are reported in MB/s instead of IOPS.
 const LARGE_BYTES: u64 = 1 << 20;
 
 /// How columns are headed.
@@ -16,7 +16,7 @@ pub(super) enum HeaderStyle {
     Long,
 }
 
-/// In which unit a job's rate is told.
+/// The unit in which a job's rate is reported.
 pub(super) fn unit(job: &Job) -> &'static str {
     if job.block_bytes >= LARGE_BYTES { "MB/s" } else { "IOPS" }
 }
@@ -26,12 +26,12 @@ pub(super) fn rate(job: &Job, figures: &Figures) -> f64 {
     if job.block_bytes >= LARGE_BYTES { figures.megabytes_per_s } else { figures.iops }
 }
 
-/// Those that took part.
+/// The columns of the servers that ran.
 pub(super) fn present(block: &Block) -> impl Iterator<Item = &Column> {
     block.columns.iter().filter(|column| column.absent.is_none())
 }
 
-/// The table.
+/// Builds the summary table of a block.
 pub(super) fn grid(block: &Block, names: HeaderStyle) -> Grid {
     let mut head = vec!["job".to_owned(), String::new()];
     head.extend(present(block).map(|column| match names {
@@ -63,7 +63,7 @@ pub(super) fn ratios(block: &Block, job: &JobOutcome, column: &Column) -> Vec<St
     ratios.map(|ratio| ratio.map_or_else(|| units::NONE.to_owned(), units::ratio)).collect()
 }
 
-/// What the numbers in it are.
+/// The caption that explains the summary table.
 pub(super) fn legend(block: &Block) -> String {
     let turns = match block.interleaved {
         true => "servers took turns in every round",
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_how_they_compare() {
+    fn shows_rates_and_ratios_to_the_baseline() {
         let text = grid(&sample::block(), HeaderStyle::Short).text();
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(

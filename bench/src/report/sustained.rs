@@ -1,11 +1,11 @@
-//! One job for long: its pace as a table and as a curve.
+//! Presents a sustained job's rates and stalls as a table and a curve.
 
 use super::grid::Grid;
 use super::summary::{HeaderStyle, present};
 use super::units;
 use crate::outcome::{Column, Curve, FLOOR, Pace, Series, Sustained};
 
-/// What ran, and how long.
+/// The heading, with the job's name and duration.
 pub(super) fn title(sustained: &Sustained) -> String {
     let jobs: Vec<&str> = sustained.block.jobs.iter().map(|job| job.job.title.as_str()).collect();
     format!("{}, for {} s", jobs.join(", "), sustained.plan.seconds)
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn has_a_line_for_who_has_a_pace() {
+    fn plots_only_servers_with_per_second_rates() {
         let sustained = sample::sustained();
         let curve = curve(&sustained);
         let [line] = &curve.series[..] else { panic!("{curve:?}") };
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(line.points, [(0.0, 3_000.0), (1.0, 1_200.0), (2.0, 3_100.0)]);
         let text = grid(&sustained, HeaderStyle::Short).text();
         assert!(text.contains("holdfast-x3") && text.contains("640"), "{text}");
-        // The last two seconds, to the mean of both bursts.
+        // This is the ratio of the last two seconds to the mean of both bursts.
         assert!(text.contains("0.27"), "{text}");
     }
 }

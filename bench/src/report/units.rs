@@ -1,6 +1,6 @@
-//! Numbers as people read them.
+//! Formats numbers for reports.
 
-/// Where there is no figure.
+/// The placeholder for a missing figure.
 pub(super) const NONE: &str = "–";
 
 /// Formats a count with thousands separators, such as `12,345`.
@@ -17,7 +17,7 @@ pub(super) fn count(value: f64) -> String {
     if negative { format!("-{text}") } else { text }
 }
 
-/// Three digits that say something: `1,234`, `123`, `12.3`, `1.23`, `0.123`.
+/// Formats a value with about three significant digits: `1,234`, `123`, `12.3`, `1.23`, `0.123`.
 pub(super) fn figure(value: f64) -> String {
     match value.abs() {
         100.0.. => count(value),
@@ -28,9 +28,9 @@ pub(super) fn figure(value: f64) -> String {
     }
 }
 
-/// As short as an axis wants it: `0.5`, `20`, `40k`, `1.5M`.
+/// Formats a short axis label: `0.5`, `20`, `40k`, `1.5M`.
 pub(super) fn axis(value: f64) -> String {
-    /// Nine digits behind the point are none that a person would see.
+    /// Rounding to nine decimal places removes floating-point noise.
     const CLEAN: f64 = 1e9;
     let (scaled, unit) = match value.abs() {
         1e6.. => (value / 1e6, "M"),
@@ -40,7 +40,7 @@ pub(super) fn axis(value: f64) -> String {
     format!("{}{unit}", (scaled * CLEAN).round() / CLEAN)
 }
 
-/// A figure, or that there is none.
+/// Formats a figure, or the placeholder if it is missing.
 pub(super) fn figure_or_none(value: Option<f64>) -> String {
     value.map_or_else(|| NONE.to_owned(), figure)
 }
@@ -50,7 +50,7 @@ pub(super) fn ratio(value: f64) -> String {
     if value < 10.0 { format!("{value:.2}×") } else { format!("{}×", figure(value)) }
 }
 
-/// `4 GiB`, `1.5 GiB`, `300 MiB`.
+/// Formats a size in binary units, such as `1.5 GiB` or `300 MiB`.
 pub(super) fn size(bytes: u64) -> String {
     let (unit, name) = match bytes {
         0x4000_0000.. => (1u64 << 30, "GiB"),
@@ -63,7 +63,7 @@ pub(super) fn size(bytes: u64) -> String {
     format!("{text} {name}")
 }
 
-/// Universal time: `2026-11-20 21:03`.
+/// Formats a Unix time in UTC, such as `2026-11-20 21:03`.
 pub(super) fn time(unix_s: u64) -> String {
     const MINUTE: u64 = 60;
     const DAY: u64 = 24 * 60 * MINUTE;
@@ -122,8 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn times_know_the_calendar() {
-        // As `date -u -d @…` has them: a leap day, the last of a year, the first of another.
+    fn dates_handle_leap_days_and_year_boundaries() {
+        // The expected values come from `date -u -d @…`, and cover a leap day and both sides of a
+        // new year.
         let texts = [951_782_400, 1_704_067_199, 1_704_067_200, 0].map(time);
         assert_eq!(
             texts,

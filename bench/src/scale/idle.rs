@@ -1,4 +1,4 @@
-//! Volumes that are served and that nobody uses.
+//! Measures the CPU and memory cost of idle attached volumes.
 
 use super::Sizes;
 use crate::outcome::{Curve, Fact, ScaleOutcome, Series};
@@ -11,22 +11,20 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-/// Who makes volumes at a time; a question to the metadata group takes longer than the
-/// answer takes the processor.
+/// The number of threads that create volumes. Each mostly waits for the metadata group.
 const MAKERS: u32 = 4;
-/// Of each volume. None of it is written.
+/// The size of each volume, which is never written.
 pub(super) const VOLUME_SIZE: &str = "10GiB";
-/// All volumes are served by then, or never.
+/// The timeout for all volumes to start serving.
 const SERVED_WITHIN: Duration = Duration::from_secs(120);
-/// After the last attach, until nothing of it is under way: longer than all that a node
-/// does once a second or less often.
+/// The pause before a measurement, which lets the nodes' periodic tasks finish the last attach.
 pub(super) const REST: Duration = Duration::from_secs(5);
-/// What a node may take of a core when all is idle, in percent.
+/// The target for an idle node's CPU usage, in percent of a core.
 const CPU_BELOW: f64 = 2.0;
-/// What a volume may take of a node's memory, in MiB.
+/// The target for a node's memory per volume, in MiB.
 const MEMORY_BELOW: f64 = 1.0;
 
-/// What one node takes.
+/// One node's resource usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Cost {
     cpu_percent: f64,
@@ -40,7 +38,7 @@ pub(super) fn measure(
     outcome: &mut ScaleOutcome,
 ) -> Result<()> {
     let cluster = start(dir, 3)?;
-    let empty = dearest(&cost(&cluster, sizes.idle)?);
+    let empty = highest_cost(&cost(&cluster, sizes.idle)?);
     let (mut cpu, mut memory) = (Vec::new(), Vec::new());
     let (mut made, mut last) = (0, empty);
     for volumes in &sizes.idle_volumes {
@@ -49,7 +47,7 @@ pub(super) fn measure(
         made = *volumes;
         wait_served(&cluster, made)?;
         thread::sleep(REST);
-        last = dearest(&cost(&cluster, sizes.idle)?);
+        last = highest_cost(&cost(&cluster, sizes.idle)?);
         cpu.push((f64::from(made), last.cpu_percent));
         memory.push((f64::from(made), last.memory_mib));
     }
@@ -102,7 +100,7 @@ pub(super) fn measure(
     Ok(())
 }
 
-/// Starts a cluster of so many nodes.
+/// Starts a cluster with small logs, and waits until it has formed.
 pub(super) fn start(dir: &Path, nodes: usize) -> Result<Cluster> {
     let cluster = Cluster::prepare(dir, Setup { nodes, ..setup().with(SMALL_LOG) })?;
     for index in 0..cluster.len() {
@@ -116,7 +114,7 @@ pub(super) fn name(volume: u32) -> String {
     format!("idle{volume}")
 }
 
-/// Makes volumes up to `to`, attached to one node after the other.
+/// Creates the volumes numbered `from..to`, and attaches them to the nodes round-robin.
 pub(super) fn make(cluster: &Cluster, from: u32, to: u32) -> Result<()> {
     let one = |volume: u32| {
         let (name, at) = (name(volume), volume as usize % cluster.len());
@@ -146,7 +144,7 @@ fn wait_served(cluster: &Cluster, volumes: u32) -> Result<()> {
     cluster.wait(0, &["volume", "list"], SERVED_WITHIN, "all volumes", served).map(drop)
 }
 
-/// What each node takes while nobody asks for anything.
+/// Measures each node's resource usage over an idle period.
 fn cost(cluster: &Cluster, within: Duration) -> Result<Vec<Cost>> {
     let ids = cluster.pids()?.into_iter().enumerate();
     let nodes: Vec<_> = ids.map(|(at, id)| Process::new(cluster.name(at), id)).collect();
@@ -164,8 +162,8 @@ fn cost(cluster: &Cluster, within: Duration) -> Result<Vec<Cost>> {
         .collect())
 }
 
-/// The most of each.
-fn dearest(costs: &[Cost]) -> Cost {
+/// The highest CPU usage and the highest memory usage, which may come from different nodes.
+fn highest_cost(costs: &[Cost]) -> Cost {
     costs.iter().fold(Cost::default(), |most, cost| Cost {
         cpu_percent: most.cpu_percent.max(cost.cpu_percent),
         memory_mib: most.memory_mib.max(cost.memory_mib),
@@ -177,11 +175,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dearest_may_be_two() {
+    fn cpu_and_memory_maxima_may_come_from_different_nodes() {
         let costs = [
             Cost { cpu_percent: 1.0, memory_mib: 9.0 },
             Cost { cpu_percent: 2.0, memory_mib: 3.0 },
         ];
-        assert_eq!(dearest(&costs), Cost { cpu_percent: 2.0, memory_mib: 9.0 });
+        assert_eq!(highest_cost(&costs), Cost { cpu_percent: 2.0, memory_mib: 9.0 });
     }
 }

@@ -1,4 +1,4 @@
-//! Volumes under load beside each other.
+//! Measures several volumes under concurrent load.
 
 use super::Sizes;
 use crate::figures::fio::{JobLength, run};
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 /// How many volumes share the load.
 const VOLUMES: [u32; 4] = [1, 2, 4, 8];
-/// In flight on each volume.
+/// The queue depth on each volume.
 const DEPTH: u32 = 8;
-/// In flight on a volume that is saturated.
+/// The queue depth that saturates a volume.
 const SATURATED_DEPTH: u32 = 128;
-/// The busy volume begins so much before its neighbour and ends as much after.
+/// The saturating load starts this long before the measured one, and ends this long after it.
 const AROUND: Duration = Duration::from_secs(1);
 
 fn random(rw: &str, depth: u32, volumes: u32) -> Job {

@@ -1,5 +1,5 @@
-//! How cost grows: what volumes cost that nobody uses, what several share, and what one
-//! notices of another that is busy.
+//! Scaling benchmarks: the cost of idle and large volumes, the combined throughput of several, and
+//! the effect of a busy neighbour.
 
 mod content;
 mod control;
@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// What to find out.
+/// The parameters of the scaling benchmarks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sizes {
     /// The two numbers of attached volumes beside which operations are compared.
@@ -23,9 +23,9 @@ pub struct Sizes {
     pub nodes: [usize; 2],
     /// Whether to measure those two comparisons instead of the curves.
     pub control_plane: bool,
-    /// How many idle volumes to look at, in ascending order.
+    /// The numbers of idle volumes to measure, in ascending order.
     pub idle_volumes: Vec<u32>,
-    /// How long to look.
+    /// The duration of each idle measurement.
     pub idle: Duration,
     /// How much of a volume of 1 TiB is mapped, in GiB, in ascending order; [`MAPPED_MAX`] at most.
     pub mapped_gib: Vec<u64>,
@@ -35,7 +35,7 @@ pub struct Sizes {
     pub volume_bytes: u64,
 }
 
-/// Finds it out, with the nodes' data in `dir`.
+/// Runs the scaling benchmarks, with the nodes' data in `dir`.
 ///
 /// # Errors
 /// When nodes or volumes do not come up, or a load fails.
@@ -45,9 +45,10 @@ pub fn scale(dir: &Path, sizes: &Sizes, say: &mut dyn FnMut(String)) -> Result<S
         control::measure(&dir.join("control"), sizes, say, &mut outcome)?;
         return Ok(outcome);
     }
-    // One after the other: what is idle is measured by itself, and its files are in the way.
+    // The parts run one at a time, so that nothing disturbs the idle measurement and each can reuse
+    // the disk space.
     idle::measure(&dir.join("idle"), sizes, say, &mut outcome)?;
-    // What is left takes room, no more.
+    // A failed removal only wastes space.
     let _ = fs::remove_dir_all(dir.join("idle"));
     content::measure(&dir.join("content"), sizes, say, &mut outcome)?;
     let _ = fs::remove_dir_all(dir.join("content"));

@@ -15,7 +15,8 @@ const LATENCY_DEPTH: u32 = 4;
 const CREATES: u32 = 3;
 /// The blocks that are written between two of the many snapshots.
 const CHANGES: u32 = 4;
-/// The same for those that are deleted, each of which then holds up to 4 MiB alone.
+/// The blocks that are written between two snapshots of the deletion row. Each snapshot then holds
+/// up to 4 MiB exclusively.
 const DELETED_CHANGES: u32 = 64;
 /// The large volume that is cloned, and the blocks that are written all over it.
 const LARGE_BYTES: u64 = 16 << 40;

@@ -1,5 +1,5 @@
-//! What a protocol costs: the same volume over NBD and over iSCSI, each behind a qemu-nbd, so that fio speaks to
-//! the same server in both cases; and `tgt`, an iSCSI target on an unreplicated file, behind another.
+//! Compares NBD and iSCSI on the same volume. A qemu-nbd bridge fronts each protocol, so that fio's
+//! side is identical. `tgt`, an unreplicated iSCSI target, runs behind the same kind of bridge.
 
 use super::holdfast::Nodes;
 use super::qemu::Server;
@@ -25,17 +25,17 @@ pub enum Protocol {
 /// Nodes with a replica each, and a qemu-nbd for each volume.
 #[derive(Debug)]
 pub struct Bridged {
-    // Dropped before what they are in front of.
+    // This field comes first, so that the bridges stop before their backends.
     bridges: Vec<Server>,
     nodes: Arc<Nodes>,
     volumes: Vec<FioTarget>,
 }
 
 impl Bridged {
-    /// Starts three nodes, or uses those that are up there.
+    /// Starts bridges to three nodes, reusing any nodes that already run in the layout's directory.
     ///
     /// # Errors
-    /// When they do not serve, or a bridge does not listen.
+    /// The nodes or a bridge do not start.
     pub fn start(layout: &Layout, protocol: Protocol) -> Result<Bridged> {
         Bridged::before(Nodes::shared(layout, Nodes::three_with_iscsi)?, layout, protocol)
     }
@@ -80,13 +80,13 @@ impl Subject for Bridged {
     }
 }
 
-/// It listens at once, or not at all.
+/// The timeout for tgtd's startup, which is normally immediate.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 /// The name of its target.
 const TARGET: &str = "iqn.2025-12.internal.holdfast:bench";
 
-/// What tgt does beyond reading and writing.
+/// The durability and provisioning settings of tgt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TgtGuarantees {
     /// A write is answered from the device's cache.
@@ -107,13 +107,13 @@ pub struct Tgt {
 #[derive(Debug)]
 struct Daemon {
     child: Child,
-    /// Names its control socket.
+    /// The number that identifies the daemon's control socket.
     control: String,
 }
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        // All fail only when it is gone already.
+        // These calls fail only if the process or its files are already gone.
         let _ = self.child.kill();
         let _ = self.child.wait();
         for ending in ["", ".lock"] {
@@ -127,7 +127,8 @@ impl Daemon {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
         let port = free.map_err(Error::io("find a free port"))?.port();
         std::fs::create_dir_all("/var/run/tgtd").map_err(Error::io("make tgtd's directory"))?;
-        // Any number that hardly another one has; tgtadm takes 15 bits.
+        // Deriving the number from the port makes a collision unlikely. tgtadm accepts only 15
+        // bits.
         let control = (port / 2).to_string();
         let portal = format!("portal=127.0.0.1:{port}");
         let mut command = command!("tgtd", "-f", "-C", &control, "--iscsi", portal);
@@ -164,7 +165,7 @@ impl Daemon {
 }
 
 impl Tgt {
-    /// Starts them.
+    /// Starts tgtd, and a bridge for each volume.
     ///
     /// # Errors
     /// When the target or a bridge does not listen.
@@ -204,7 +205,7 @@ impl Subject for Tgt {
         Ok(self.bridges.iter().map(Server::process).chain([daemon]).collect())
     }
 
-    /// It does nothing by itself.
+    /// tgt has no background work.
     fn settle(&self) -> Result<()> {
         Ok(())
     }

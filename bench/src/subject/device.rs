@@ -1,4 +1,5 @@
-//! What a block device costs: the same volumes by libnbd, and as `/dev/holdfast/NAME`.
+//! Measures the overhead of a block device, by accessing the same volumes through libnbd and
+//! through `/dev/holdfast/NAME`.
 
 use super::holdfast::{HERE, Nodes};
 use super::{FioTarget, Layout, Subject};
@@ -7,7 +8,7 @@ use holdfast_tests::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Three nodes with a replica each, and a way to their volumes.
+/// Three nodes whose volumes fio accesses through libnbd or block devices.
 #[derive(Debug)]
 pub struct DeviceSubject {
     nodes: Arc<Nodes>,
@@ -17,19 +18,20 @@ pub struct DeviceSubject {
 }
 
 impl DeviceSubject {
-    /// Starts the nodes, or uses those that are up there.
+    /// Starts the nodes, or reuses those that already run in the layout's directory.
     ///
     /// # Errors
-    /// When they do not serve.
+    /// The nodes do not start.
     pub fn by_libnbd(layout: &Layout) -> Result<DeviceSubject> {
         let nodes = Nodes::shared(layout, Nodes::three_for_devices)?;
         Ok(DeviceSubject { volumes: nodes.volumes().to_vec(), nodes, attached: Vec::new() })
     }
 
-    /// The same, with a device of the best kind that this kernel has for each volume.
+    /// Like `by_libnbd`, but attaches each volume as the best kind of device that the kernel
+    /// supports.
     ///
     /// # Errors
-    /// Also without root, and where the machine has a device of the same name.
+    /// The nodes do not start, the caller is not root, or a device of the same name exists.
     pub fn by_devices(layout: &Layout) -> Result<DeviceSubject> {
         let mut reached = DeviceSubject::by_libnbd(layout)?;
         for (name, volume) in reached.nodes.names.iter().zip(&mut reached.volumes) {

@@ -1,4 +1,4 @@
-//! The program of ours that does nothing but the system calls.
+//! Runs the floor, which makes only the system calls of a replicated write, as a benchmark subject.
 
 use super::qemu::Server;
 use super::{FioTarget, Layout, Subject};
@@ -6,20 +6,20 @@ use crate::floor::{self, Variant};
 use crate::sampling::Process;
 use holdfast_tests::{Error, Result};
 
-/// Its three processes.
+/// The floor's three processes, and any bridges in front of them.
 #[derive(Debug)]
 pub struct Floor {
-    // Dropped before what they are in front of.
+    // This field comes first, so that the bridges stop before their backend.
     bridges: Vec<Server>,
     floor: floor::Floor,
     volumes: Vec<FioTarget>,
 }
 
 impl Floor {
-    /// Starts it, with `checksums` or without.
+    /// Starts the floor, optionally with block checksums.
     ///
     /// # Errors
-    /// When it does not serve.
+    /// A process does not start.
     pub fn start(layout: &Layout, checksums: bool) -> Result<Floor> {
         let program = std::env::current_exe().map_err(Error::io("find this program"))?;
         let (bytes, volumes) = (layout.volume_bytes, layout.volumes);
@@ -36,10 +36,10 @@ impl Floor {
         Ok(Floor { bridges: Vec::new(), floor, volumes })
     }
 
-    /// Starts it, and a qemu-nbd in front of each volume.
+    /// Starts the floor with a qemu-nbd in front of each volume.
     ///
     /// # Errors
-    /// When it does not serve, or a bridge does not listen.
+    /// The floor or a bridge does not start.
     pub fn bridged(layout: &Layout) -> Result<Floor> {
         let floor = Floor::start(layout, false)?.floor;
         let bridge = |number| {
@@ -64,7 +64,7 @@ impl Subject for Floor {
         Ok(own.chain(self.bridges.iter().map(Server::process)).collect())
     }
 
-    /// It leaves nothing for later.
+    /// The floor has no background work.
     fn settle(&self) -> Result<()> {
         Ok(())
     }

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-/// The node that the clients are beside.
+/// The index of the node to which clients connect.
 pub(super) const HERE: usize = 0;
-/// Most that is waited for all that was logged to be applied.
+/// The timeout for applying all logged writes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(120);
 /// The pause between two queries meanwhile. The CPU time that answers them counts as the job's.
 const SETTLE_POLL: Duration = Duration::from_millis(700);
@@ -30,15 +30,15 @@ mod address {
 }
 const ISCSI: [&str; 2] = ["--iscsi", "127.0.0.1:0"];
 
-/// What a node takes by itself on a disk of 250 GiB. Said, so that figures of several disks can be
-/// compared.
+/// The default log size for a 250 GiB disk. It is set explicitly, so that results from different
+/// disks are comparable.
 const LOG: [&str; 4] = ["--wal-segment-mib", "16", "--wal-segments", "256"];
-/// A log that is there at once: for what no log matters to.
+/// A small log that is formatted quickly, for measurements that do not depend on its size.
 pub(crate) const SMALL_LOG: [&str; 4] = ["--wal-segment-mib", "4", "--wal-segments", "16"];
-/// Most that is waited for all logs to be laid out.
+/// The timeout for formatting all logs.
 const LAID_OUT_WITHIN: Duration = Duration::from_secs(900);
 
-/// Nodes that are up, by directory: ways to a volume are compared on the same volumes.
+/// The running clusters by directory, so that different access paths can use the same volumes.
 static SHARED: Mutex<BTreeMap<PathBuf, Weak<Nodes>>> = Mutex::new(BTreeMap::new());
 
 /// Nodes, and volumes that are attached to the first.
@@ -49,13 +49,14 @@ pub struct Nodes {
     volumes: Vec<FioTarget>,
 }
 
-/// Three nodes as they come, but that they end with this process, whatever ends it: nothing
-/// is to go on beside what is measured next. To be started by a thread that stays.
+/// Configures three default nodes that exit with this process, however it ends, so that they cannot
+/// disturb a later measurement. The thread that starts them must outlive them.
 pub(crate) fn setup() -> Setup {
     Setup::with_defaults().with(["--parent".to_owned(), std::process::id().to_string()])
 }
 
-/// Bytes of the log of a node with these arguments; the default unless they say both of its factors.
+/// The log size that these node arguments select. It is the default unless they set both the
+/// segment size and the segment count.
 pub(crate) fn log_bytes(args: &[String]) -> u64 {
     let value = |flag: &str| args.iter().skip_while(|arg| *arg != flag).nth(1)?.parse::<u64>().ok();
     let said = value("--wal-segment-mib").zip(value("--wal-segments"));
@@ -70,18 +71,18 @@ fn write_key(path: &Path) -> io::Result<()> {
 }
 
 impl Nodes {
-    /// Three nodes, and volumes with three replicas.
+    /// Starts three nodes, and volumes with three replicas.
     ///
     /// # Errors
-    /// With their logs, when they do not serve.
+    /// The nodes or volumes do not start. The error includes the nodes' logs.
     pub fn three(layout: &Layout) -> Result<Nodes> {
         Nodes::start(layout, setup())
     }
 
-    /// The same, whose volumes are iSCSI targets as well.
+    /// Like `three`, but also serves the volumes over iSCSI.
     ///
     /// # Errors
-    /// With their logs, when they do not serve.
+    /// The nodes or volumes do not start. The error includes the nodes' logs.
     pub fn three_with_iscsi(layout: &Layout) -> Result<Nodes> {
         Nodes::start(layout, Setup { first_address: address::ISCSI, ..setup().with(ISCSI) })
     }
@@ -92,14 +93,14 @@ impl Nodes {
         Nodes::start(layout, Setup { nodes: 1, first_address, ..setup().with(ISCSI) })
     }
 
-    /// Three that speak only TLS with each other.
+    /// Starts three nodes with TLS between them.
     pub(super) fn three_with_tls(layout: &Layout) -> Result<Nodes> {
         let cluster = Nodes::bootstrap(layout, Setup { first_address: address::TLS, ..setup() })?;
         cluster.cli(HERE, &["cluster", "secure"])?;
         Nodes::with_volumes(layout, cluster, &[])
     }
 
-    /// Three whose volumes are encrypted.
+    /// Starts three nodes with encrypted volumes.
     pub(super) fn three_with_encryption(layout: &Layout) -> Result<Nodes> {
         let key = layout.dir.join("wrapping.key");
         write_key(&key).map_err(Error::io("write a wrapping key"))?;
@@ -109,12 +110,12 @@ impl Nodes {
         Nodes::with_volumes(layout, cluster, &["--encrypted"])
     }
 
-    /// Three more, beside any others.
+    /// Starts three nodes on the addresses reserved for the device comparison.
     pub(super) fn three_for_devices(layout: &Layout) -> Result<Nodes> {
         Nodes::start(layout, Setup { first_address: address::DEVICES, ..setup() })
     }
 
-    /// Those that are up in the layout's directory, or new ones by `start`.
+    /// Returns the nodes that run in the layout's directory, or starts them with `start`.
     pub(super) fn shared(
         layout: &Layout,
         start: fn(&Layout) -> Result<Nodes>,
@@ -128,10 +129,10 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Where each volume is served over TCP: its NBD URI and its iSCSI URL.
+    /// Returns each volume's NBD URI and iSCSI URL.
     ///
     /// # Errors
-    /// When a node does not say.
+    /// The node does not report them in time.
     pub(crate) fn addresses(&self) -> Result<Vec<(String, String)>> {
         let address = |name: &String| {
             let is_told = |volume: &Value| volume["attached"]["iscsi"].is_string();
@@ -144,10 +145,10 @@ impl Nodes {
         self.names.iter().map(address).collect()
     }
 
-    /// One node, and volumes with one replica.
+    /// Starts one node, and volumes with one replica.
     ///
     /// # Errors
-    /// With its log, when it does not serve.
+    /// The node or volumes do not start. The error includes the node's log.
     pub fn one(layout: &Layout) -> Result<Nodes> {
         Nodes::start(layout, Setup { nodes: 1, first_address: address::ONE, ..setup() })
     }
@@ -202,7 +203,7 @@ impl Subject for Nodes {
         Ok(ids.map(|(index, id)| Process::new(self.cluster.name(index), id)).collect())
     }
 
-    /// All replicas of all volumes have applied what they logged.
+    /// Waits until every replica has applied all committed records.
     fn settle(&self) -> Result<()> {
         for name in &self.names {
             let applied = |volume: &Value| {

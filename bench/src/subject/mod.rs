@@ -1,7 +1,6 @@
 //! The servers that are compared, each on storage of its own.
 //!
-//! - [`SubjectKind`]: who there is, and what is said of them in the report;
-//! - [`Subject`]: one that runs.
+//! [`SubjectKind`] lists and describes them, and a [`Subject`] is a running instance.
 
 pub mod bridged;
 pub mod device;
@@ -23,41 +22,41 @@ use std::path::{Path, PathBuf};
 /// A Holdfast node's write-ahead log by default.
 pub const HOLDFAST_LOG_BYTES: u64 = 4 << 30;
 
-/// A server that runs; it ends, and leaves only files behind, when dropped.
+/// A running server. Dropping it stops its processes but leaves its files.
 pub trait Subject: Debug {
     /// How fio reaches each of its volumes.
     fn volumes(&self) -> &[FioTarget];
 
-    /// Its processes; none when there is no server.
+    /// The server's processes. A raw file has none.
     ///
     /// # Errors
-    /// When one has ended.
+    /// A process has exited.
     fn processes(&self) -> Result<Vec<Process>>;
 
-    /// Waits until it has nothing left to do in the background, as far as it says so.
+    /// Waits until the server reports no more background work.
     ///
     /// # Errors
-    /// When it does not come to rest.
+    /// The work does not finish in time.
     fn settle(&self) -> Result<()>;
 }
 
 /// How fio reaches a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FioTarget {
-    /// Engine and address, the engine first.
+    /// The fio arguments that select the I/O engine and then the address.
     pub fio_args: Vec<String>,
     /// Variables that fio needs.
     pub environment: Vec<(String, String)>,
 }
 
 impl FioTarget {
-    /// One on an NBD server's unix socket.
+    /// An export on an NBD server's Unix socket.
     #[must_use]
     pub fn nbd(export: &str, socket: &Path) -> FioTarget {
         FioTarget::nbd_uri(&format!("nbd+unix:///{export}?socket={}", socket.display()))
     }
 
-    /// A file or a block device, past the page cache.
+    /// A file or block device, accessed with direct I/O.
     #[must_use]
     pub fn direct(path: &Path) -> FioTarget {
         let name = format!("--filename={}", path.display());
@@ -65,7 +64,7 @@ impl FioTarget {
         FioTarget { fio_args: args.into(), environment: Vec::new() }
     }
 
-    /// One at an NBD URI.
+    /// The export that an NBD URI names.
     #[must_use]
     pub fn nbd_uri(uri: &str) -> FioTarget {
         let fio_args = vec!["--ioengine=nbd".to_owned(), format!("--uri={uri}")];
@@ -73,14 +72,14 @@ impl FioTarget {
     }
 }
 
-/// What a server is to set up.
+/// The directory and volumes that a server must set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// A directory of its own, or one that it shares with those that do the same to the same files.
+    /// The data directory. Subjects that use the same files share it.
     pub dir: PathBuf,
     /// How many volumes.
     pub volumes: u32,
-    /// Bytes of each.
+    /// The size of each volume.
     pub volume_bytes: u64,
     /// Further arguments of Holdfast's nodes.
     pub holdfast_args: Vec<String>,
@@ -93,7 +92,7 @@ impl Layout {
     }
 }
 
-/// Who can take part, in the order of the table.
+/// The systems that can be compared, in the order of the table's columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum SubjectKind {
     /// Three Holdfast nodes with a replica each.
@@ -135,12 +134,12 @@ pub enum SubjectKind {
 }
 
 impl SubjectKind {
-    /// All of them.
+    /// Every kind, in table order.
     pub fn all() -> impl Iterator<Item = SubjectKind> {
         SubjectKind::value_variants().iter().copied()
     }
 
-    /// Stable name.
+    /// The stable id used in `--peers` and in stored outcomes.
     #[must_use]
     pub fn id(self) -> &'static str {
         match self {
@@ -165,7 +164,7 @@ impl SubjectKind {
         }
     }
 
-    /// What the report says of it.
+    /// The system's description for the report.
     #[must_use]
     pub fn column(self) -> Column {
         let (title, copies, durable, setup) = match self {
@@ -252,7 +251,8 @@ impl SubjectKind {
         }
     }
 
-    /// Its directory below a block's. The raw files are those of qemu-nbd, which keeps nothing of them in memory.
+    /// The name of the data subdirectory. `Raw` can share qemu-nbd's files, because qemu-nbd caches
+    /// nothing.
     #[must_use]
     pub fn dir(self) -> &'static str {
         match self {
@@ -264,7 +264,7 @@ impl SubjectKind {
         }
     }
 
-    /// Its version, where `machine` or the program itself says so.
+    /// The software version, from `machine` or from the program itself.
     #[must_use]
     pub fn version(self, machine: &Machine) -> Option<String> {
         let program = match self {
@@ -291,13 +291,13 @@ impl SubjectKind {
         Some(version.clone())
     }
 
-    /// Whether it does all of its rounds while no other server is up.
+    /// Whether the system must run while no other server is running.
     #[must_use]
     pub fn is_apart(self) -> bool {
         self == SubjectKind::Ceph
     }
 
-    /// Whether it takes part without being asked for.
+    /// Whether the system is compared by default.
     #[must_use]
     pub fn is_usual(self) -> bool {
         matches!(
@@ -311,7 +311,7 @@ impl SubjectKind {
         )
     }
 
-    /// The programs that it takes.
+    /// The required external programs.
     #[must_use]
     pub fn needs(self) -> &'static [Prerequisites] {
         match self {
@@ -332,14 +332,15 @@ impl SubjectKind {
         }
     }
 
-    /// Bytes of disk that it takes for `area_bytes`, rounded up, where a Holdfast node has a log of `log_bytes`.
+    /// An upper estimate of the disk space for a working set of `area_bytes`, with Holdfast logs of
+    /// `log_bytes` each.
     #[must_use]
     pub fn required_space_bytes(self, area_bytes: u64, log_bytes: u64) -> u64 {
-        /// What is written to fresh slots before old ones are free, twice what may be unapplied.
+        /// An allowance for data that is written to new slots before the old ones are freed.
         const HOLDFAST_BESIDES: u64 = 512 << 20;
-        /// Maps and checkpoints are below one part in so many.
+        /// Maps and checkpoints take less than the working set divided by this.
         const HOLDFAST_MAPS: u64 = 64;
-        /// Of three processes.
+        /// The logs of the floor's three processes.
         const FLOOR_LOGS: u64 = 3 * (512 << 20);
         let holdfast = area_bytes + area_bytes / HOLDFAST_MAPS + log_bytes + HOLDFAST_BESIDES;
         match self {
@@ -361,10 +362,10 @@ impl SubjectKind {
         }
     }
 
-    /// Starts it.
+    /// Starts the system with the volumes of `layout`.
     ///
     /// # Errors
-    /// When it does not serve.
+    /// A server does not start, or its volumes cannot be created.
     pub fn start(self, layout: &Layout) -> Result<Box<dyn Subject>> {
         Ok(match self {
             SubjectKind::HoldfastX3 => Box::new(holdfast::Nodes::three(layout)?),

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Between looks at whether it listens.
+/// The delay between connection attempts during startup.
 const POLL: Duration = Duration::from_millis(10);
-/// It listens at once, or not at all.
+/// The timeout for qemu-nbd's startup, which is normally immediate.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
-/// Connections that it takes: those of the job with most, and one to look whether it listens.
+/// The connection limit, which covers the multi-connection job and the startup probe.
 const CONNECTIONS: &str = "8";
 /// The name of every export.
 const EXPORT: &str = "x";
@@ -31,20 +31,20 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// On a raw file, past the page cache, by io_uring.
+    /// Serves a raw file with direct I/O and io_uring.
     fn on_file(name: String, socket: PathBuf, file: &Path) -> Result<Server> {
         let mut command = command!("qemu-nbd", "-f", "raw", "--cache=none", "--aio=io_uring");
         command.arg(file);
         Server::start(name, socket, command)
     }
 
-    /// In front of what a URL names.
+    /// Serves as a bridge to an NBD or iSCSI URL.
     pub(super) fn on_url(name: String, socket: PathBuf, url: &str) -> Result<Server> {
         let command = command!("qemu-nbd", "-f", "raw", "--cache=none", url);
         Server::start(name, socket, command)
     }
 
-    /// In front of `copies`.
+    /// Serves QEMU's quorum driver over `copies`.
     fn on_quorum(name: String, socket: PathBuf, copies: &[Server]) -> Result<Server> {
         let mut image = "driver=quorum,vote-threshold=2,read-pattern=fifo".to_owned();
         for (index, copy) in copies.iter().enumerate() {
@@ -69,7 +69,7 @@ impl Server {
             let ended = server.child.try_wait().map_err(Error::io("look after qemu-nbd"))?;
             if ended.is_some() || Instant::now() > deadline {
                 let mut said = String::new();
-                // What cannot be read is missing from the message.
+                // A read error only shortens the error message.
                 let _ = File::open(&log_path).and_then(|mut log| log.read_to_string(&mut said));
                 return Err(Error::Server(format!("qemu-nbd does not listen: {said}")));
             }
@@ -89,7 +89,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Both fail only when it is gone already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -103,10 +103,10 @@ pub struct Plain {
 }
 
 impl Plain {
-    /// Starts them.
+    /// Starts one server for each volume.
     ///
     /// # Errors
-    /// When one does not listen.
+    /// A server does not start.
     pub fn start(layout: &Layout) -> Result<Plain> {
         let server = |number| {
             let socket = layout.dir.join(format!("volume{number}.sock"));
@@ -127,27 +127,27 @@ impl Subject for Plain {
         Ok(self.servers.iter().map(Server::process).collect())
     }
 
-    /// It does nothing by itself.
+    /// qemu-nbd has no background work.
     fn settle(&self) -> Result<()> {
         Ok(())
     }
 }
 
-/// For each volume three qemu-nbd on raw files, and one before them that writes to all three
-/// and acknowledges when two have; the first is read.
+/// Each volume has three qemu-nbd servers on raw files, behind a fourth that runs the quorum
+/// driver. Writes go to all three and need two successes. Reads go to the first.
 #[derive(Debug)]
 pub struct Quorum {
-    // Dropped before what they are in front of.
+    // This field comes first, so that the quorum servers stop before their backends.
     fronts: Vec<Server>,
     copies: Vec<Server>,
     volumes: Vec<FioTarget>,
 }
 
 impl Quorum {
-    /// Starts them.
+    /// Starts four servers for each volume.
     ///
     /// # Errors
-    /// When one does not listen.
+    /// A server does not start.
     pub fn start(layout: &Layout) -> Result<Quorum> {
         let (mut fronts, mut all) = (Vec::new(), Vec::new());
         for number in layout.numbers() {
@@ -176,7 +176,7 @@ impl Subject for Quorum {
         Ok(self.fronts.iter().chain(&self.copies).map(Server::process).collect())
     }
 
-    /// It does nothing by itself.
+    /// qemu-nbd has no background work.
     fn settle(&self) -> Result<()> {
         Ok(())
     }

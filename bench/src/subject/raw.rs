@@ -1,4 +1,4 @@
-//! The files themselves: what the disk gives.
+//! Measures the disk itself, through files without a server.
 
 use super::{FioTarget, Layout, Subject};
 use crate::sampling::Process;
@@ -6,17 +6,17 @@ use holdfast_tests::{Error, Result};
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-/// fio on files by io_uring, past the page cache.
+/// Files that fio accesses with direct I/O and io_uring.
 #[derive(Debug)]
 pub struct Raw {
     volumes: Vec<FioTarget>,
 }
 
 impl Raw {
-    /// A file for each volume, made if there is none.
+    /// Creates each volume's file if it is missing.
     ///
     /// # Errors
-    /// When they cannot be made.
+    /// A file cannot be created.
     pub fn new(layout: &Layout) -> Result<Raw> {
         let volume = |number| Ok(FioTarget::direct(&file(layout, number)?));
         Ok(Raw { volumes: layout.numbers().map(volume).collect::<Result<_>>()? })
@@ -44,7 +44,7 @@ pub(super) fn file(layout: &Layout, number: u32) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Makes a file of `bytes`, or leaves the one that is there.
+/// Creates a file if it is missing, and sets its length to `bytes`.
 pub(super) fn make(path: &Path, bytes: u64) -> Result<()> {
     let what = format!("make {}", path.display());
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(path);

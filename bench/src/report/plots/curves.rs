@@ -1,4 +1,4 @@
-//! How cost grows: lines.
+//! Line plots.
 
 use super::{DrawResult, colour};
 use crate::outcome::Curve;
@@ -21,13 +21,13 @@ const X_LABELS_HEIGHT: u32 = 44;
 const Y_LABELS_WIDTH: u32 = 70;
 const LINE_WIDTH: u32 = 2;
 const DOT_RADIUS: i32 = 4;
-/// Points of a line that are few enough to have a dot each.
+/// A line with more points than this is drawn without dots.
 const DOTS_MAX: usize = 50;
-/// Of the piece of line before a name.
+/// The length of a line sample in the legend.
 const KEY_WIDTH: i32 = 18;
-/// How far the horizontal axis goes beyond the most.
+/// The factor by which the x axis extends beyond the largest value.
 const BEYOND: f64 = 1.1;
-/// How far the vertical one does: names stand above the lines.
+/// The same factor for the y axis, which leaves space for the legend.
 const ABOVE: f64 = 1.35;
 
 /// Draws a curve.
@@ -48,7 +48,7 @@ where
     X::CoordDescType: ValueFormatter<f64>,
 {
     let ys = curve.series.iter().flat_map(|series| &series.points).map(|point| point.1);
-    // From zero, or what grows a little would look as if it grew much.
+    // The y axis starts at zero, so that it does not exaggerate small changes.
     let most = ys.reduce(f64::max).filter(|&most| most > 0.0).unwrap_or(1.0) * ABOVE;
     let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
     root.fill(&WHITE)?;

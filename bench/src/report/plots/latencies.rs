@@ -11,14 +11,14 @@ use std::ops::Range;
 
 /// Radii of the dots of p50, p99 and p99.9, in pixels.
 const RADII: [i32; 3] = [6, 4, 3];
-/// Of the line through them.
+/// The width of the line that connects the dots.
 const LINE_WIDTH: u32 = 2;
-/// How far the axis goes beyond the least and the most.
+/// The factor by which the axis extends beyond the smallest and largest values.
 const BEYOND: f64 = 1.3;
-/// When there is nothing to draw, µs.
+/// The axis range in µs if there is no data.
 const NOTHING: Range<f64> = 10.0..1_000.0;
 
-/// Draws them for every job of the block.
+/// Draws a latency panel for every job of the block.
 pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> DrawResult {
     let range = range(block);
     panels::draw(block, svg, |area, job| {
@@ -53,7 +53,7 @@ fn percentiles(latency: Latency) -> [f64; 3] {
     [latency.p50_us, latency.p99_us, latency.p99_9_us]
 }
 
-/// What the axis has to reach over.
+/// Returns an axis range that covers all percentiles in the block.
 fn range(block: &Block) -> Range<f64> {
     let results = block.jobs.iter().flat_map(|job| &job.results);
     let medians = results.filter_map(|result| result.median.as_ref());
@@ -72,7 +72,7 @@ mod tests {
     use crate::report::sample;
 
     #[test]
-    fn dots_are_as_far_apart_as_logarithms() {
+    fn the_latency_axis_is_logarithmic() {
         let mut block = sample::block();
         let latency = Latency { p50_us: 10.0, p99_us: 100.0, p99_9_us: 1_000.0, mean_us: 11.0 };
         let results = block.jobs.iter_mut().flat_map(|job| &mut job.results);

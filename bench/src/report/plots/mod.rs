@@ -1,10 +1,8 @@
-//! Plots, as SVG.
+//! SVG plots.
 //!
-//! Those of jobs have a panel for each job, and in it a row for each server, named at its left;
-//! a server has its colour in all of them.
-//!
-//! - `panels`: what those two have in common; `rates`: bars; `latencies`: percentiles;
-//! - `curves`: how cost grows, and how operations come second by second.
+//! `rates` draws bars and `latencies` draws percentiles. Both use the layout in `panels`, with one
+//! panel for each job and one row for each server. A server has the same colour in all of them.
+//! `curves` draws scaling curves and per-second rates.
 
 mod curves;
 mod latencies;
@@ -16,11 +14,11 @@ use crate::report::sustained;
 use holdfast_tests::{Error, Result};
 use plotters::style::RGBColor;
 
-/// What there is no error type of ours for.
+/// The result of a drawing step, with the plotting library's errors boxed.
 type DrawResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
-/// Told apart also by those who see fewer colours: Okabe and Ito, "Color Universal Design", 2008, without
-/// yellow and with grey for black.
+/// A colour-blind-safe palette from Okabe and Ito, "Color Universal Design", 2008, without yellow
+/// and with grey instead of black.
 const COLOURS: [RGBColor; 7] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
@@ -31,7 +29,7 @@ const COLOURS: [RGBColor; 7] = [
     RGBColor(110, 110, 110),
 ];
 
-/// Of the `index`th server of a run, or line of a curve.
+/// The colour of the server or line with this index.
 fn colour(index: usize) -> RGBColor {
     COLOURS[index % COLOURS.len()]
 }
@@ -56,12 +54,11 @@ impl<'a> Palette<'a> {
     }
 }
 
-/// A file to be.
+/// A rendered plot that has not been saved yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlotFile {
-    /// Its name.
+    /// The file name.
     pub(super) file: String,
-    /// What is in it.
     pub(super) svg: String,
 }
 
@@ -127,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_what_there_is_and_survives_what_there_is_not() {
+    fn draws_every_plot_even_without_data() {
         let mut outcome = sample::outcome();
         assert_eq!(all(&outcome).unwrap().len(), 6);
         for block in &mut outcome.blocks {

@@ -17,27 +17,26 @@ use plotters::style::{BLACK, Color, IntoFont, RGBColor, TextStyle, WHITE};
 use std::error::Error;
 use std::ops::Add;
 
-/// Panels side by side; so many are as wide as a page.
+/// The number of panels that fit across a page.
 const ACROSS: usize = 3;
 /// The width in pixels.
 const WIDTH: u32 = 460;
 const ROW_HEIGHT: u32 = 22;
-/// Above the rows, for the job.
+/// The height of the job's title above the rows.
 const HEADING_HEIGHT: f64 = 16.0;
-/// Below them, for the axis.
+/// The height of the axis below the rows.
 const AXIS_HEIGHT: u32 = 24;
-/// All that is not rows: heading, axis, margins.
+/// The combined height of the heading, axis and margins.
 const REST_HEIGHT: u32 = 76;
-/// Left of the rows, for the names.
+/// The width of the server names to the left of the rows.
 const NAMES_WIDTH: u32 = 150;
-/// Around a panel.
+/// The margin around a panel.
 const MARGIN: u32 = 10;
-/// Between a word and what it belongs to.
+/// The distance between a label and its point.
 const GAP: i32 = 6;
 const TEXT_HEIGHT: f64 = 13.0;
-/// Of the numbers on an axis.
 const AXIS_TEXT_HEIGHT: f64 = 12.0;
-/// Numbers on an axis.
+/// The maximum number of tick labels on an axis.
 const LABELS: usize = 5;
 
 /// Where a panel is drawn.
@@ -46,7 +45,7 @@ pub(super) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 /// A panel's coordinates: figures to the right, rows upwards.
 pub(super) type Chart<'a, 'b, X> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<X, RangedCoordf64>>;
 
-/// A word beside a point.
+/// A text label next to a point.
 pub(super) type PointLabel<'a> =
     <EmptyElement<(f64, f64), SVGBackend<'a>> as Add<Text<'static, (i32, i32), String>>>::Output;
 
@@ -54,15 +53,15 @@ pub(super) type PointLabel<'a> =
 #[derive(Debug)]
 pub(super) struct Row<'a> {
     pub(super) colour: RGBColor,
-    /// Of its middle.
+    /// The y coordinate of the row's centre.
     pub(super) height: f64,
     /// The server.
     pub(super) column: &'a Column,
-    /// None when no round ended well.
+    /// The median figures, or `None` if no round succeeded.
     pub(super) median: Option<&'a Figures>,
 }
 
-/// The rows of a panel, each 1 high, the first uppermost.
+/// Returns a panel's rows from top to bottom. Each is one unit high.
 pub(super) fn rows<'a>(
     block: &'a Block,
     palette: &Palette<'_>,
@@ -129,7 +128,8 @@ where
     Ok(chart)
 }
 
-/// At its left when `side` is what the word ends at, else at its right.
+/// Places a label next to `point`. `side` is the text's anchor, so `HPos::Right` puts it on the
+/// left.
 pub(super) fn beside<'a>(point: (f64, f64), word: String, side: HPos) -> PointLabel<'a> {
     let shift = if matches!(side, HPos::Right) { -GAP } else { GAP };
     let style: TextStyle<'static> = ("sans-serif", TEXT_HEIGHT).into_font().color(&BLACK);

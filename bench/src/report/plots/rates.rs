@@ -14,7 +14,7 @@ const BEYOND: f64 = 1.25;
 /// How much of its row's height a bar takes.
 const THICKNESS: f64 = 0.7;
 
-/// Draws them for every job of the block.
+/// Draws a bar panel for every job of the block.
 pub(super) fn draw(block: &Block, palette: &Palette<'_>, svg: &mut String) -> DrawResult {
     panels::draw(block, svg, |area, job| panel(area, &panels::rows(block, palette, job), job))
 }
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_are_as_long_as_rates_are_high() {
+    fn bar_lengths_are_proportional_to_rates() {
         let (block, mut svg) = (sample::block(), String::new());
         draw(&block, &Palette::new(std::slice::from_ref(&block)), &mut svg).unwrap();
         let widths = widths(&svg);

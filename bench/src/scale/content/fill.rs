@@ -1,6 +1,6 @@
-//! Data without data: a stopped replica is given records that write zeroes, by the calls that an
-//! engine makes, on a disk on which these take no room. What comes of it is a replica like any
-//! other, with maps, checksums and a log that agree; only the slots are holes in a file.
+//! Maps large ranges of a volume without using disk space. It appends writes of zeroes to a stopped
+//! replica, as an engine would, on a disk that stores them as holes. The result is an ordinary
+//! replica with consistent maps, checksums and log.
 
 use super::sparse::SparseDisk;
 use holdfast_io::{Buf, BufPool, Disk, IoQueue};
@@ -13,7 +13,7 @@ use holdfast_types::{
 use holdfast_wire::{Append, BlockCrcs, Fence, Record, RecordOp, StreamSession};
 use std::path::Path;
 
-/// As the daemon has them by default.
+/// Cache and log limits for the offline disk store.
 fn options() -> DiskStoreOptions {
     DiskStoreOptions {
         unapplied_bytes_max: 256 << 20,
@@ -23,15 +23,15 @@ fn options() -> DiskStoreOptions {
         slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     }
 }
-/// For log frames and map pages under way.
+/// The buffer pool's size, for log frames and map pages in flight.
 const POOL_BYTES: usize = 64 << 20;
-/// Records that are sent together: a small part of what any log takes.
+/// The number of records in one append, which is a small fraction of any log.
 const TOGETHER: usize = 32;
 const STREAM: StreamSession = StreamSession(1);
 
-/// Writes zeroes to `areas` (first byte and bytes of each, multiples of the largest record) of
-/// the replica of `volume` on the disk at `root`, under the epoch of its last engine. All is
-/// applied on return. Returns the last record, which has to be the same on every replica.
+/// Writes zeroes to the replica of `volume` on the disk at `root`, in its last engine's epoch, and
+/// applies them. `areas` are byte offsets and lengths, in multiples of the largest record. Returns
+/// the last LSN, which must be the same on every replica.
 pub(super) fn fill(root: &Path, volume: VolumeId, areas: &[(u64, u64)]) -> Result<Lsn> {
     let mut filler = Filler::open(root, volume)?;
     let record = RECORD_BYTES_MAX as u64;
@@ -45,7 +45,7 @@ pub(super) fn fill(root: &Path, volume: VolumeId, areas: &[(u64, u64)]) -> Resul
     filler.finish()
 }
 
-/// The smallest engine: it has one member, and hears of a commit when that has the record.
+/// A minimal engine for one replica. It commits each record when that replica acknowledges it.
 struct Filler {
     disk: SparseDisk,
     disk_store: DiskStore,
@@ -56,7 +56,7 @@ struct Filler {
     epoch: Epoch,
     last: Lsn,
     durable: Lsn,
-    /// Of the largest record, all zeroes.
+    /// The checksums of a maximum-size record of zeroes.
     crcs: BlockCrcs,
 }
 
@@ -92,16 +92,16 @@ impl Filler {
         Ok(filler)
     }
 
-    /// Zeroes at these multiples of the largest record.
-    fn write(&mut self, places: &[u64]) -> Result<()> {
-        let slots = (places.len() * RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u64;
-        let bytes = (places.len() * RECORD_BYTES_MAX) as u64;
-        // Twice: only then does nothing go through the log.
-        let has_room = |disk_store: &DiskStore| {
+    /// Appends one record of zeroes at each position, given in units of the largest record.
+    fn write(&mut self, positions: &[u64]) -> Result<()> {
+        let slots = (positions.len() * RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u64;
+        let bytes = (positions.len() * RECORD_BYTES_MAX) as u64;
+        // The payload bypasses the log only if twice the needed slots are free.
+        let has_space = |disk_store: &DiskStore| {
             let credits = disk_store.credits();
             credits.slots >= 2 * slots && credits.wal_bytes >= bytes
         };
-        while !has_room(&self.disk_store) {
+        while !has_space(&self.disk_store) {
             if self.disk_store.is_drained() {
                 let credits = self.disk_store.credits();
                 return Err(Error::Server(format!("there is no room: {credits:?}")));
@@ -110,9 +110,9 @@ impl Filler {
             self.turn()?;
         }
         let prev_lsn = self.last;
-        let records = places.iter().map(|place| {
+        let records = positions.iter().map(|position| {
             self.last = self.last.next();
-            let first = BlockNo::new(place * RECORD_BLOCKS_MAX as u64);
+            let first = BlockNo::new(position * RECORD_BLOCKS_MAX as u64);
             let range = BlockRange::new(first, RECORD_BLOCKS_MAX as u64);
             let data = Buf::zeroes(RECORD_BYTES_MAX);
             let op = RecordOp::Write { range, data, crcs: self.crcs.clone() };
@@ -144,7 +144,7 @@ impl Filler {
         Ok(self.last)
     }
 
-    /// Lets the disk and the replica go on; what the replica said.
+    /// Runs one turn of the disk and the disk store, and returns the store's events.
     fn turn(&mut self) -> Result<&[Event]> {
         let mut done = Vec::new();
         self.disk.wait(&mut done);
@@ -179,7 +179,8 @@ mod tests {
     const VOLUME: VolumeId = VolumeId::from_u128(1);
     const HISTORY: HistoryId = HistoryId::from_u128(2);
 
-    /// A replica whose first epoch has begun, on a disk that has been used for something else.
+    /// Creates a replica whose first epoch has started, on a disk whose data file is full of old
+    /// bytes.
     fn begin(root: &Path) {
         let mut disk = SparseDisk::open(root).unwrap();
         let format =
@@ -222,13 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_filled_is_sound_and_takes_no_room() {
+    fn a_filled_replica_is_consistent_and_sparse() {
         let root = tempfile::tempdir().unwrap();
         begin(root.path());
         let before = fs::metadata(root.path().join("data")).unwrap().blocks();
         let end = fill(root.path(), VOLUME, &[(0, 4 * MIB), (512 << 30, 28 * MIB)]).unwrap();
         assert_eq!(end, Lsn::new(1 + 32 * 4));
-        // A second time goes on behind the first.
+        // A second call continues the log of the first.
         assert_eq!(fill(root.path(), VOLUME, &[(1 << 39, MIB)]).unwrap(), Lsn::new(1 + 33 * 4));
         let mut disk = SparseDisk::open(root.path()).unwrap();
         let found = inspect(&mut disk, true).unwrap();

@@ -1,4 +1,4 @@
-//! Volumes by their size, and by how much of them is mapped: how long until one is served.
+//! Measures the time until a volume serves reads, by its size and by how much of it is mapped.
 
 mod fill;
 mod sparse;
@@ -18,30 +18,30 @@ use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
 const GIB: u64 = 1 << 30;
-/// Sizes of empty volumes, in GiB; the last is what is filled.
+/// The sizes of the empty volumes, in GiB. The last volume is filled afterwards.
 const SIZES: [u64; 4] = [1, 10, 100, LARGEST];
 const LARGEST: u64 = 1024;
-/// From the beginning of one mapped GiB to that of the next: they lie all over the volume.
+/// The distance between the starts of mapped GiBs, which spreads them over the volume.
 const STRIDE: u64 = 10 * GIB;
-/// What of the largest volume can be mapped, in GiB.
+/// The most that can be mapped in the largest volume, in GiB.
 pub const MAPPED_MAX: u64 = LARGEST * GIB / STRIDE;
-/// Where the volume is attached.
+/// The index of the node on which the volume is attached.
 const HERE: usize = 0;
-/// A node's `--lease-ms` as it comes: what it owes from its start.
+/// The default `--lease-ms`, which must pass after a node restarts.
 const LEASE: Duration = Duration::from_secs(1);
-/// Figures are medians of so many.
+/// The number of samples for each median.
 const TIMES: usize = 3;
-/// Between attempts to reach a volume.
+/// The delay between attempts to read the volume.
 const POLL: Duration = Duration::from_millis(1);
-/// What a volume may take to be served beyond leases that are owed, in milliseconds.
+/// The target for the time to the first read, excluding the wait for leases.
 const SERVED_BELOW_MS: f64 = 1000.0;
 
 /// Milliseconds until a block is read.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct TimeToFirstRead {
-    /// From the command that attaches the volume; no lease is owed.
+    /// Measured from the attach command, with no earlier lease outstanding.
     attach_ms: f64,
-    /// From the start of its node's process, which was killed, without the lease.
+    /// Measured from the restart of the killed node, minus one lease.
     restart_ms: f64,
 }
 
@@ -136,7 +136,7 @@ fn start(cluster: &Cluster) -> Result<()> {
 fn served(cluster: &Cluster, name: &str) -> Result<TimeToFirstRead> {
     let (mut attach_ms, mut restart_ms) = (Vec::new(), Vec::new());
     for _ in 0..TIMES {
-        // Nobody owes anybody a lease any more.
+        // Let all earlier leases expire.
         thread::sleep(LEASE);
         let began = Instant::now();
         cluster.cli(HERE, &["volume", "attach", name, "--node", cluster.name(HERE)])?;
@@ -162,7 +162,7 @@ fn served(cluster: &Cluster, name: &str) -> Result<TimeToFirstRead> {
     Ok(TimeToFirstRead { attach_ms: median(attach_ms), restart_ms: median(restart_ms) })
 }
 
-/// Waits until every replica holds the same.
+/// Waits until every replica is in sync.
 fn settle(cluster: &Cluster, name: &str) -> Result<()> {
     let level = |replica: &Value| replica["state"] == "streaming" && replica["lag"] == 0;
     let settled = |volume: &Value| {
@@ -172,7 +172,7 @@ fn settle(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.wait(HERE, &["volume", "show", name], COME_UP_MAX, "level replicas", settled).map(drop)
 }
 
-/// Reads the volume's first block as soon as somebody lets us.
+/// Retries reading the volume's first block until it succeeds.
 fn read_a_block(cluster: &Cluster, name: &str) -> Result<()> {
     let socket = Endpoint::Unix(cluster.dir(HERE).join("nbd.sock"));
     let deadline = Instant::now() + COME_UP_MAX;
@@ -195,7 +195,7 @@ fn read_a_block(cluster: &Cluster, name: &str) -> Result<()> {
     LocalSet::new().block_on(&runtime.map_err(Error::io("start a runtime"))?, read)
 }
 
-/// Maps these of the volume's pieces of a GiB on all replicas.
+/// Maps the 1 GiB ranges with these indices on all replicas, which requires restarting the cluster.
 fn fill(cluster: &Cluster, name: &str, pieces: std::ops::Range<u64>) -> Result<()> {
     let shown = cluster.json(HERE, &["volume", "show", name])?;
     let id = shown["id"].as_str().and_then(|id| id.parse::<VolumeId>().ok());

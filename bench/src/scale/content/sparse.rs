@@ -1,4 +1,4 @@
-//! A disk on which zeroes take no room: what is written of them becomes a hole, which reads the same.
+//! A disk that stores writes of zeroes as holes.
 
 use holdfast_io::{
     BackendChoice, Buf, Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult,
@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 /// The file with the slots, as `docs/format/store.md` names it.
 const DATA: &str = "data";
 
-/// A directory, all as [`open_disk`] has it but for the file with the slots: it grows without
-/// taking space, and a write of [`Buf::zeroes`] makes a hole of it.
+/// Wraps a directory from [`open_disk`]. Its data file grows sparsely, and a write of
+/// [`Buf::zeroes`] punches a hole in it.
 pub(super) struct SparseDisk {
     inner: Box<dyn Disk>,
     root: PathBuf,
     data: Option<(FileId, File)>,
-    /// Ended here, and not told yet.
+    /// Completions of intercepted operations that have not been polled yet.
     done: Vec<Completion>,
 }
 
@@ -30,7 +30,8 @@ impl SparseDisk {
         Ok(SparseDisk { inner, root: root.to_owned(), data: None, done: Vec::new() })
     }
 
-    /// Carries an operation out if it is one that takes no space here.
+    /// Executes an allocation or a write of zeroes in the data file. Returns any other operation as
+    /// `Err`.
     fn take(&self, op: Op) -> Result<Result<OpResult, DiskError>, Op> {
         let Some((data, file)) = &self.data else { return Err(op) };
         match op {
@@ -51,7 +52,7 @@ impl SparseDisk {
     }
 }
 
-/// Whether it is a view of the zeroes that all share.
+/// Whether `buf` points into the shared zero buffer.
 fn is_zeroes(buf: &Buf) -> bool {
     let zeroes = Buf::zeroes(RECORD_BYTES_MAX);
     zeroes.as_ptr_range().contains(&buf.as_ptr())
