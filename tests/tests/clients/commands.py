@@ -17,12 +17,13 @@ BLOCK = 4096
 
 
 class Volume:
-    """A handle and what the volume must hold, as far as this script wrote it."""
+    """A libnbd handle and a model of the volume's expected contents."""
 
     def __init__(self, uri, strict=True):
         self.h = connect(uri, strict)
         self.size = self.h.get_size()
-        # Other scripts may have written before: start from what is there.
+        # Other scripts may have written to the volume, so the model starts from its current
+        # contents.
         self.bytes = bytearray(read_all(self.h))
 
     def write(self, data, offset, flags=0):
@@ -98,7 +99,7 @@ def reads(uri):
     ]:
         same(v.h.pread(count, offset), v.bytes[offset : offset + count], offset)
 
-    # Chunks: each byte once, in whatever pieces; with DF all in one.
+    # The chunks must cover each byte exactly once. With DF, there must be a single chunk.
     for flags in [0, nbd.CMD_FLAG_DF]:
         count, offset = 4 * MIB, 4 * MIB + 512
         buffer = bytearray(b"x" * count)
@@ -136,7 +137,7 @@ def writes(uri):
     ]):
         v.write(data(count, seed), offset, nbd.CMD_FLAG_FUA if seed % 2 else 0)
     v.check()
-    # Over each other.
+    # These writes overlap.
     for seed in range(200):
         r = random.Random(seed)
         count = 512 * r.randint(1, 300)
@@ -164,7 +165,7 @@ def zeroes(uri):
                 # A fast zero may be refused, but then changes nothing.
                 assert flags & nbd.CMD_FLAG_FAST_ZERO and error.errnum == errno.ENOTSUP, error
         v.check(base, 512 * 1024)
-    # More than the largest write: zeroes carry no data.
+    # A zero request may exceed the largest write, because it has no payload.
     v.zero(64 * MIB, 10 * MIB + 512)
     v.check()
 
@@ -230,11 +231,11 @@ def block_status(uri):
         (v.size - 4 * MIB - 4096, HOLE | ZERO),
     ]
     assert extents_of(v.h, v.size, 0) == whole, extents_of(v.h, v.size, 0)
-    # One extent only, inside of the request.
+    # With REQ_ONE, the reply has one extent that lies within the request.
     assert extents_of(v.h, 2 * MIB, 0, nbd.CMD_FLAG_REQ_ONE) == [(MIB, HOLE | ZERO)]
     assert extents_of(v.h, 4096, MIB, nbd.CMD_FLAG_REQ_ONE) == [(4096, 0)]
     assert extents_of(v.h, 8192, 4 * MIB) == [(4096, 0), (4096, HOLE | ZERO)]
-    # Zeroes: whatever is called zero is zero, and what is kept is no hole.
+    # Extents reported as zero must read as zeroes, and NO_HOLE must keep a range allocated.
     v.zero(65536, MIB, nbd.CMD_FLAG_NO_HOLE)
     (length, flags), = extents_of(v.h, 65536, MIB)
     assert length == 65536 and not flags & HOLE, (length, flags)
@@ -265,12 +266,12 @@ def errors_leave_the_connection_usable(uri):
     refused(lambda: v.h.zero(1024, size - 512), errno.ENOSPC, errno.EINVAL)
     refused(lambda: v.h.trim(1024, size - 512), errno.EINVAL, errno.ENOSPC)
     refused(lambda: v.h.cache(1024, size - 512), errno.EINVAL)
-    # Not multiples of the block size that was announced.
+    # These requests are not aligned to the advertised block size.
     refused(lambda: v.h.pread(100, 0), errno.EINVAL)
     refused(lambda: v.h.pread(512, 1), errno.EINVAL)
     refused(lambda: v.h.pwrite(b"x", 0), errno.EINVAL)
     refused(lambda: v.h.zero(511, 512), errno.EINVAL)
-    # Flags that no such command has.
+    # These flags are invalid for their commands.
     refused(lambda: v.h.pread(512, 0, nbd.CMD_FLAG_FAST_ZERO), errno.EINVAL)
     refused(lambda: v.h.trim(512, 0, nbd.CMD_FLAG_DF), errno.EINVAL)
     v.write(data(4096, 9), 4096)
@@ -314,7 +315,7 @@ def several_connections(uri):
         piece = r.randbytes(count)
         writer, reader = r.sample(handles, 2)
         writer.pwrite(piece, offset)
-        # What one connection was told is written, the others see, without a flush.
+        # An acknowledged write is visible on the other connections without a flush.
         same(reader.pread(count, offset), piece, offset)
     handles[0].shutdown()
     handles[1].pread(512, 0)
@@ -346,7 +347,7 @@ def negotiation(uri):
     names = []
     h.opt_list(lambda name, description: names.append(name))
     assert names == ["demo"], names
-    # Something that is not there is refused, and the negotiation goes on.
+    # An unknown export is refused, and the negotiation continues.
     h.set_export_name("nothing")
     refused(h.opt_info, errno.ENOENT)
     refused(h.opt_go, errno.ENOENT)
@@ -379,7 +380,7 @@ def negotiation(uri):
 
 
 def export_name(uri):
-    """The oldest way in, which libnbd uses only against old servers."""
+    """Tests NBD_OPT_EXPORT_NAME, which libnbd uses only against old servers."""
     for no_zeroes in [True, False]:
         parts = urlparse(uri)
         if parts.scheme == "nbd+unix":
@@ -411,10 +412,10 @@ def export_name(uri):
         assert f.read() == b"", "the server closes after DISC"
 
 
-def zeroing_takes_its_time(uri):
+def long_zeroing_does_not_time_out(uri):
     h = connect(uri)
     h.pwrite(b"x" * BLOCK, 0)
-    # One request, which is carried out as writes.
+    # With NO_HOLE, the server executes this single request as many writes.
     h.zero(h.get_size(), 0, nbd.CMD_FLAG_NO_HOLE)
     same(h.pread(BLOCK, 0), bytes(BLOCK), 0)
 
@@ -424,7 +425,7 @@ def disconnects(uri):
     h = connect(uri)
     h.pwrite(piece, 0)
     h.shutdown()
-    # In flight at the disconnect: answered before the server closes.
+    # Requests in flight at a disconnect are answered before the server closes.
     h = connect(uri)
     cookies = {h.aio_pwrite(nbd.Buffer.from_bytearray(bytearray(piece)), MIB * i) for i in range(1, 17)}
     h.aio_disconnect()

@@ -33,7 +33,7 @@ pub(crate) fn connect(fixture: &Fixture) -> Client {
 }
 
 #[test]
-fn clients_work_beside_each_other_and_a_stuck_one() {
+fn a_stuck_client_does_not_block_concurrent_clients() {
     let fixture = serve();
     let bytes = random_bytes(64 * MIB as usize, 9);
     let (source, back) = (fixture.path("source"), fixture.path("back"));
@@ -43,7 +43,7 @@ fn clients_work_beside_each_other_and_a_stuck_one() {
     let stuck = stuck_client(&fixture);
     let mut half_sent = connect(&fixture);
     half_sent.send(&[0, 0]);
-    // The first 64 MiB are only read; fio and qemu-io write behind them.
+    // The first 64 MiB are only read. fio and qemu-io write at higher offsets.
     let reader = start(command!("nbdcopy", fixture.tcp(), "null:"));
     let writer = start(verifying(
         fixture.unix(),

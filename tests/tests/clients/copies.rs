@@ -7,7 +7,7 @@ use holdfast_tests::{command, tools};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_file_comes_back_as_it_went() {
+fn a_file_survives_a_round_trip_and_a_restart() {
     let mut fixture = serve();
     let bytes = sparse_bytes(200 * MIB as usize, 1);
     let (source, back) = (fixture.path("source"), fixture.path("back"));
@@ -51,7 +51,7 @@ fn allocated_zeroes_read_as_zeroes() {
     let bytes = sparse_bytes(64 * MIB as usize, 3);
     let (source, back) = (fixture.path("source"), fixture.path("back"));
     std::fs::write(&source, &bytes).unwrap();
-    // Twice, so that the second finds other data where its zeroes go.
+    // Write random data first, so that the zeroes must overwrite it.
     std::fs::write(&back, crate::random_bytes(bytes.len(), 4)).unwrap();
     tools::succeed(&mut command!("nbdcopy", &back, fixture.unix())).unwrap();
     tools::succeed(&mut command!("nbdcopy", "--allocated", &source, fixture.unix())).unwrap();
@@ -64,7 +64,7 @@ fn a_partition_table_for_other_sectors_is_noted() {
     let fixture = Fixture::start(["--size", "64MiB", "--block-size", "4096"]).unwrap();
     let image = fixture.path("image");
     std::fs::File::create(&image).unwrap().set_len(64 * MIB).unwrap();
-    // On a file it assumes sectors of 512 bytes.
+    // parted assumes 512-byte sectors on a file.
     let mut partition = command!("parted", "-s", &image, "mklabel", "gpt");
     tools::succeed(partition.args(["mkpart", "data", "1MiB", "32MiB"])).unwrap();
     tools::succeed(&mut command!("nbdcopy", &image, fixture.unix())).unwrap();

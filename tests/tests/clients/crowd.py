@@ -46,7 +46,7 @@ def settle(handles, commands):
 
 
 def until_refused(uri):
-    """Connects until that is refused; says how often it was not, then waits for a line."""
+    """Connects until refused, prints the number of connections, and waits for an input line."""
     handles = []
     while len(handles) < 5000:
         try:
@@ -55,7 +55,7 @@ def until_refused(uri):
             print(len(handles), error.string, flush=True)
             break
     sys.stdin.readline()
-    # Those who are in are served.
+    # The established connections are still served.
     assert len(handles[0].pread(BLOCK, 0)) == BLOCK
     assert len(handles[-1].pread(BLOCK, 0)) == BLOCK
 

@@ -5,7 +5,7 @@ use holdfast_tests::{command, tools};
 use serde_json::Value;
 use std::process::Command;
 
-/// fio on `uri` with what all of its runs here have in common.
+/// Builds a fio command for `uri` with the options that all these tests share.
 pub(crate) fn fio(uri: &str, args: &[&str]) -> Command {
     let mut command = Command::new("fio");
     command.args(["--name=verify", "--ioengine=nbd", "--randrepeat=0", "--output-format=json"]);

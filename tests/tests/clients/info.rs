@@ -62,7 +62,7 @@ fn refuses_an_export_that_is_not_there() {
     let said = tools::run(&mut command!("nbdinfo", uri)).unwrap();
     assert_ne!(said.code, 0);
     assert!(said.err.contains("nothing"), "{said:?}");
-    // And goes on serving.
+    // The server keeps serving after the refusal.
     tools::succeed(&mut command!("nbdinfo", "--size", fixture.tcp())).unwrap();
 }
 

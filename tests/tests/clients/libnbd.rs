@@ -38,7 +38,7 @@ scripts!(
     disconnects,
 );
 
-/// The same on a volume with blocks of 4096 bytes.
+/// Tests alignment and I/O on a volume with 4096-byte logical blocks.
 #[test]
 fn blocks_of_4096() {
     script(
@@ -47,9 +47,9 @@ fn blocks_of_4096() {
     );
 }
 
-/// Much work is no reason to give a request up.
+/// A long request that makes progress must not hit the I/O timeout.
 #[test]
-fn zeroing_takes_its_time() {
+fn long_zeroing_does_not_time_out() {
     let fixture = Fixture::start(["--size", "512MiB", "--io-timeout-ms", "100"]).unwrap();
-    script("zeroing_takes_its_time", &fixture);
+    script("long_zeroing_does_not_time_out", &fixture);
 }

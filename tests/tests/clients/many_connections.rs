@@ -1,5 +1,4 @@
-//! Many connections to one node: as many as there are volumes and clients for, and one more than
-//! it takes.
+//! Tests many connections to one node, and the refusal of one beyond its limit.
 
 use holdfast_tests::daemon::{Daemon, Options};
 use holdfast_tests::fixture::Fixture;
@@ -38,7 +37,7 @@ fn one_connection_too_many_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new(dir.path().join("data")).with_small_log();
     let own = options.command().unwrap();
-    // The shell's own limit becomes that of the daemon, which takes its place.
+    // The daemon replaces the shell and inherits its limit on open files.
     let mut command =
         command!("sh", "-c", "ulimit -n 300 && exec \"$0\" \"$@\"", own.get_program());
     command.args(own.get_args());
@@ -55,7 +54,7 @@ fn one_connection_too_many_is_refused_with_the_reason() {
     println!("{said}");
     let taken: usize = said.split(' ').next().unwrap().parse().unwrap();
     assert!((20..300).contains(&taken), "{said}");
-    // libnbd keeps the reason to itself; others show it.
+    // libnbd does not show the server's reason, but QEMU does.
     let one_more = tools::run(&mut command!("qemu-img", "info", &uri)).unwrap();
     println!("{}", one_more.err);
     assert_ne!(one_more.code, 0);

@@ -1,5 +1,5 @@
-//! What clients' requests may hold is bounded for the whole process, and who holds it keeps others
-//! from nothing small.
+//! Tests that client requests share one memory budget, and that small requests proceed when it is
+//! exhausted.
 
 use crate::concurrent::{connect, stuck_client};
 use crate::{MIB, random_bytes};
@@ -8,11 +8,11 @@ use holdfast_tests::fixture::Fixture;
 use holdfast_tests::{command, tools};
 use std::time::{Duration, Instant};
 
-/// Connections that ask for much and take nothing.
+/// The number of connections that request large reads and never receive the replies.
 const STUCK: usize = 24;
-/// What the bound is set to.
+/// The configured memory budget.
 const BOUND: u64 = 64 * MIB;
-/// What else may grow meanwhile: buffers for the log, tables of connections.
+/// An allowance for memory outside the budget, such as log buffers and connection tables.
 const BESIDE: u64 = 128 * MIB;
 
 fn resident_bytes(fixture: &Fixture) -> u64 {
@@ -31,7 +31,7 @@ fn half_a_write(fixture: &Fixture) -> (Client, Vec<u8>) {
 }
 
 #[test]
-fn clients_that_take_nothing_hold_no_more_than_the_bound() {
+fn clients_that_never_read_stay_within_the_memory_budget() {
     let fixture = Fixture::start(["--size", "128MiB", "--client-memory-mib", "64"]).unwrap();
     let data = fixture.path("image");
     std::fs::write(&data, random_bytes(32 * MIB as usize, 5)).unwrap();
@@ -39,7 +39,7 @@ fn clients_that_take_nothing_hold_no_more_than_the_bound() {
     let (mut half, bytes) = half_a_write(&fixture);
     let before = resident_bytes(&fixture);
     let stuck: Vec<Client> = (0..STUCK).map(|_| stuck_client(&fixture)).collect();
-    // Small requests of others go on, whatever these hold.
+    // Other clients' small requests proceed although the stuck clients hold the budget.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(3) {
         let small = ["-c", "write -P 9 127M 64k", "-c", "read -P 9 127M 64k"];
@@ -48,11 +48,11 @@ fn clients_that_take_nothing_hold_no_more_than_the_bound() {
     let grown = resident_bytes(&fixture).saturating_sub(before);
     println!("{STUCK} clients that take nothing: {} MiB", grown >> 20);
     assert!(grown < BOUND + BESIDE, "{grown} bytes");
-    // A write that has begun has its memory.
+    // A partly received write already has its memory, so it can complete.
     half.set_timeouts(Some(Duration::from_secs(20)), None);
     half.send(&bytes[bytes.len() / 2..]);
     assert_eq!(half.any_reply().1.error, 0);
-    // A large request waits for those that hold too much, and no longer.
+    // A large request waits only until the stuck clients release their memory.
     let mut large =
         command!("qemu-io", "-f", "raw", "-c", "read 0 32M", fixture.tcp()).spawn().unwrap();
     std::thread::sleep(Duration::from_millis(300));

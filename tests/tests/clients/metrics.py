@@ -27,7 +27,7 @@ def scrape(path):
         assert family.documentation, family.name
         assert family.type in ("counter", "gauge", "histogram"), family
         for sample in family.samples:
-            # Counters are named after what they count, and end so.
+            # Exactly the counters have the suffix _total.
             assert (family.type == "counter") == sample.name.endswith("_total"), sample
             key = (sample.name, tuple(sorted(sample.labels.items())))
             assert key not in series, f"twice: {key}"
@@ -76,7 +76,7 @@ def main(path, volume, writes, written_bytes):
     assert 0 < of("holdfast_disk_used_bytes", **disk) < of("holdfast_disk_size_bytes", **disk)
     assert of("holdfast_disk_errors_total", **disk) == 0
     assert of("holdfast_shard_engines", shard="0") == of("holdfast_shard_disks", shard="0") == 1
-    # What docs/monitoring.md says that an engine with one replica takes.
+    # docs/monitoring.md states this limit on the series of an engine with one replica.
     of_cluster = ("holdfast_volume_health", "holdfast_volume_used_bytes", "holdfast_volume_unavailable")
     mine = [key for key in series if ("volume", volume) in key[1] and key[0] not in of_cluster]
     assert len(mine) <= 72, len(mine)

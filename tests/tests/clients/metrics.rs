@@ -10,7 +10,7 @@ const WRITES: u64 = 5;
 const LEN: u32 = 8192;
 
 #[test]
-fn what_prometheus_reads_is_what_was_done() {
+fn scraped_metrics_match_the_writes() {
     let fixture = Fixture::start(["--size", "64MiB"]).unwrap();
     let (endpoint, volume) = Endpoint::from_uri(fixture.unix()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -14,7 +14,7 @@ fn io(uri: &str, commands: &[&str]) {
     command.arg(uri);
     let said = tools::succeed(&mut command).unwrap();
     println!("{said}");
-    // qemu-io reports a wrong pattern in words and a good exit code.
+    // qemu-io can exit successfully after a pattern mismatch, so check its output.
     assert!(!said.contains("verification failed") && !said.contains("error"), "{said}");
 }
 
@@ -81,7 +81,7 @@ fn patterns_come_back() {
             "write -z 1M 512k",
             "write -z -u 1536k 512k",
             "write -P 0x33 2M 16k",
-            // Across blocks, in the middle of both.
+            // This range starts and ends in the middle of a block.
             "write -z 2100736 8192",
             "write -P 0x44 255M 1M",
             // Several requests in flight, whole slots.

@@ -1,4 +1,4 @@
-//! The daemon dies under a client that reconnects: I/O waits, no error.
+//! Kills the daemon under a client that reconnects. Its I/O must pause without an error.
 
 use crate::fio::{counts, verifying};
 use crate::serve;

@@ -23,7 +23,7 @@ fn a_volume_is_found_and_described() {
     let list = ok(&mut command!("iscsi-ls", "--show-luns", format!("iscsi://{portal}")));
     assert!(list.contains(&format!("Target:{target} Portal:{portal},")), "{list}");
     assert!(list.contains("Lun:0") && list.contains("DIRECT_ACCESS"), "{list}");
-    // Whoever comes by another address is told that one.
+    // Discovery reports the address through which the initiator connected.
     let other = portal.replace("127.0.0.1", "127.0.0.3");
     let list = ok(&mut command!("iscsi-ls", format!("iscsi://{other}")));
     assert!(list.contains(&format!("Portal:{other},")), "{list}");
@@ -127,7 +127,7 @@ fn fio_verifies_through_a_bridge() {
 }
 
 #[test]
-fn garbage_costs_its_own_connection_only() {
+fn garbage_affects_only_its_own_connection() {
     let fixture = serve(&[]);
     let url = url(&fixture, "demo");
     let portal = url.split('/').nth(2).unwrap();
@@ -138,7 +138,7 @@ fn garbage_costs_its_own_connection_only() {
         let mut stream = TcpStream::connect(portal).unwrap();
         stream.write_all(&bytes).unwrap();
         stream.shutdown(std::net::Shutdown::Write).unwrap();
-        // The end, or a reset.
+        // The server may either close or reset the connection.
         let _ = stream.read_to_end(&mut Vec::new());
     }
     let said = ok(&mut command!(

@@ -4,15 +4,15 @@ use crate::{serve, url};
 use holdfast_tests::iscsi::{Verdict, run, tests};
 use std::{collections::BTreeSet, sync::Mutex};
 
-/// Disks that are tested at a time: most tests wait for answers, and some for ones that must not come.
+/// The number of disks tested in parallel. The tests mostly wait for replies or timeouts.
 const DISKS: usize = 4;
-/// Tests for disks of another kind. One is about disks that cannot be written; the other takes it that
-/// logical blocks are as large as physical ones.
+/// This test needs a read-only disk.
 const READ_ONLY: &str = "ReadOnly.ReadOnlySBC";
-/// One compares a block with zeroes that it has not written.
+/// This test expects an unwritten block to be zero, so it needs an unused disk.
 const BLANK: &str = "MultipathIO.CompareAndWrite";
+/// This test assumes that logical and physical blocks have the same size.
 const LARGE_BLOCKS: &str = "GetLBAStatus.UnmapSingle";
-/// What is not supported, and may be skipped.
+/// The suites for unsupported features, which may be skipped.
 const UNSUPPORTED: [&str; 5] =
     ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia", "WriteAtomic16"];
 
@@ -35,7 +35,7 @@ fn every_test_of_libiscsi_passes() {
     ok(&["volume", "attach", "blank"]);
     ok(&["volume", "create", "large", "--size", "256MiB", "--block-size", "4096"]);
     ok(&["volume", "attach", "large"]);
-    // Another address of this machine is another way to the same disk.
+    // A second loopback address gives a second path to the same disk.
     let ways = |name: &str| {
         let first = url(&fixture, name);
         let second = first.replace("127.0.0.1", "127.0.0.2");

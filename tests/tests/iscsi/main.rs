@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// A daemon with a volume of 256 MiB, which is a target at any free port of all addresses.
+/// Starts a daemon that serves a 256 MiB volume over iSCSI, on a free port of all addresses.
 fn serve(further: &[&str]) -> Fixture {
     serve_at("0.0.0.0:0", further)
 }
@@ -27,7 +27,7 @@ fn serve_at(portal: &str, further: &[&str]) -> Fixture {
     Fixture::start(args.iter().chain(further).copied()).unwrap()
 }
 
-/// Where libiscsi finds a volume.
+/// Returns a volume's URL for libiscsi.
 fn url(fixture: &Fixture, volume: &str) -> String {
     let said = fixture.holdfast(&["volume", "show", volume, "-o", "json"]).unwrap();
     let shown: serde_json::Value = serde_json::from_str(&said.out).unwrap();
@@ -37,7 +37,7 @@ fn url(fixture: &Fixture, volume: &str) -> String {
         .to_owned()
 }
 
-/// An NBD server for what an iSCSI URL names, ended when dropped.
+/// A qemu-nbd that serves an iSCSI URL over NBD. It is killed when dropped.
 struct Bridge {
     child: Child,
     uri: String,

@@ -1,4 +1,4 @@
-//! Several nodes are ways to one disk, and the disk moves between them.
+//! Tests several nodes as paths to one volume, and moving the volume between them.
 
 use holdfast_testkit::Wait;
 use holdfast_tests::{
@@ -16,7 +16,7 @@ fn portal(cluster: &Cluster, node: usize) -> String {
         let found = nodes.as_array()?.iter().find(|one| one["name"] == cluster.name(node))?;
         found["iscsi"].as_str().filter(|portal| !portal.is_empty()).map(str::to_owned)
     };
-    // A node says it after it has joined.
+    // A node publishes its portal only after it has joined.
     let nodes =
         cluster.wait(0, &["node", "list"], COME_UP_MAX, "a portal", |it| portal(it).is_some());
     portal(&nodes.unwrap()).unwrap()
@@ -53,7 +53,7 @@ fn initiators_find_a_volume_on_every_node_that_serves_it() {
     let relays = |volume: &Value| volume["relays"][0] == "node2";
     cluster.wait(1, &SHOW, COME_UP_MAX, "a relay", relays).unwrap();
 
-    // Any node tells of both.
+    // Discovery on any node lists both portals.
     let list = command!("iscsi-ls", format!("iscsi://{}", portal(&cluster, 2)));
     let list = tools::succeed(&mut { list }).unwrap();
     for node in 0..2 {
@@ -68,7 +68,7 @@ fn initiators_find_a_volume_on_every_node_that_serves_it() {
     succeeds(&cluster, &first, "read -P 6 0 1M");
     assert_eq!(serial(&first), serial(&second), "one disk");
 
-    // Who asks the old node for a volume that is attached elsewhere is sent there.
+    // The old node redirects an initiator to the node where the volume is now attached.
     cluster.cli(0, &["volume", "attach", VOLUME, "--node", "node3"]).unwrap();
     let is_there =
         |volume: &Value| volume["state"] == "serving" && volume["attached"]["node"] == "node3";

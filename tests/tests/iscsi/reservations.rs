@@ -1,4 +1,4 @@
-//! Persistent reservations through two nodes, and what is left of them after a restart.
+//! Tests persistent reservations through two nodes and across a restart.
 
 use crate::nodes::url;
 use holdfast_tests::{
@@ -11,7 +11,7 @@ use std::path::Path;
 
 const BYTES: u64 = 64 << 20;
 
-/// Two initiators, each at a node (`reserve.py`).
+/// Runs a function of `reserve.py`, which connects one initiator to each URL.
 fn reserve(function: &str, urls: &[String]) -> tools::ToolOutput {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/iscsi/reserve.py");
     tools::run(command!("timeout", "120", "python3", file, function).args(urls)).unwrap()

@@ -1,6 +1,6 @@
-"""An initiator that reserves: `reserve.py FUNCTION URL URL`. Needs nothing but Python.
+"""Tests persistent reservations: `reserve.py FUNCTION URL URL`. Needs nothing but Python.
 
-Two initiators, at the two URLs of one disk. What is expected is asserted.
+Each function connects two initiators to the two URLs of one disk, and asserts the results.
 """
 
 import re
@@ -14,13 +14,13 @@ GOOD, CHECK_CONDITION, CONFLICT = 0x00, 0x02, 0x18
 REGISTER_ANYWAY, RESERVE, CLEAR, PREEMPT = 6, 1, 3, 4
 WRITE_EXCLUSIVE_REGISTRANTS = 5
 BLOCK = 9
-# Writes that the preempted initiator has under way at a time.
+# The number of writes that the preempted initiator keeps in flight.
 DEPTH = 8
 ROUNDS = 20
 
 
 class Initiator:
-    """A session without digests, whose commands carry their data with them."""
+    """A session without digests, whose commands use immediate data."""
 
     def __init__(self, url, name):
         host, port, target = re.match(r"iscsi://([^:/]+):(\d+)/(.+)/0$", url).groups()
@@ -34,7 +34,7 @@ class Initiator:
             "ImmediateData": "Yes",
         }
         text = "".join(f"{key}={value}\0" for key, value in login.items()).encode()
-        # Straight to operational parameters, and from there to the session (RFC 7143, 11.12).
+        # Start at operational negotiation and go to the full feature phase (RFC 7143, 11.12).
         head = bytearray(48)
         head[0], head[1] = 0x43, 0x87
         head[8:14] = bytes([0x80, 0, 0, 0, 0, 1])
@@ -44,7 +44,7 @@ class Initiator:
         self.settle()
 
     def settle(self):
-        """Hears of everything that has happened."""
+        """Clears all pending unit attentions."""
         while self.run(bytes(6))[0] == CHECK_CONDITION:
             pass
 
@@ -105,13 +105,13 @@ class Initiator:
 
 
 def begin_anew(initiator, key):
-    """Nobody else is registered."""
+    """Clears all registrations, and registers only this initiator."""
     for action, own, new in ((REGISTER_ANYWAY, 0, key), (CLEAR, key, 0), (REGISTER_ANYWAY, 0, key)):
         assert initiator.reserve(action, own, new) == GOOD
 
 
 def late(*urls):
-    """Nothing of a preempted initiator is written once the other one hears that it was preempted."""
+    """No write of a preempted initiator takes effect after PREEMPT has completed."""
     written = 0
     for number in range(ROUNDS):
         keeper, loser = (Initiator(url, name) for url, name in zip(urls, ("a", "b")))
@@ -155,7 +155,7 @@ def take(*urls):
 
 
 def kept(*urls):
-    """That still holds."""
+    """The reservation from `take` is still enforced."""
     keeper, other = (Initiator(url, name) for url, name in zip(urls, ("a", "b")))
     other.begin_write(1)
     assert other.end()[0] == CONFLICT

@@ -1,5 +1,5 @@
-//! The daemon dies under an initiator that logs in again: requests wait, nothing is lost, and what was sent twice
-//! has happened once.
+//! Kills the daemon under an initiator that logs in again. Requests must wait, no write may be
+//! lost, and a resent request must appear to take effect once.
 
 use crate::{Bridge, serve_at, url};
 use holdfast_tests::{
@@ -14,11 +14,12 @@ use tokio::{runtime, task::LocalSet, time::sleep};
 
 /// Kills in a run.
 const KILLS: u32 = 3;
-/// Operations between two, and longest wait for them: libiscsi waits for seconds before it logs in again.
+/// The operations between two kills. Their timeout is long, because libiscsi waits for seconds
+/// before it logs in again.
 const OPERATIONS: u64 = 300;
 const ANSWERED_MAX: Duration = Duration::from_secs(40);
 
-/// A port that was free just now: the daemon has to come back at the same one.
+/// Finds an unused port in advance, because the daemon must restart on the same one.
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
@@ -32,7 +33,8 @@ fn the_verifying_client_sees_no_error_across_kills() {
     let target = Target { endpoints: vec![Endpoint::Unix(socket)], name: "demo".to_owned() };
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let report = LocalSet::new().block_on(&runtime, async {
-        // What SCSI unmaps, QEMU does not count on to read as zeroes.
+        // Discards are off, because QEMU does not guarantee that unmapped SCSI blocks read as
+        // zeroes.
         let load = Load {
             seed: 18,
             connections: 2,

@@ -1,18 +1,18 @@
-//! Initiators show who they are, and so does the node.
+//! Tests one-way and mutual CHAP authentication.
 
 use crate::{serve, url};
 use holdfast_tests::{command, tools};
 
 const SECRETS: &str = "initiator app1 secretsecret1\ntarget holdfast secretsecret2\n";
 
-/// Whether the disk can be asked with these parts of a URL before and behind the address.
+/// Whether an INQUIRY succeeds with these credentials and options added to the URL.
 fn inquires(url: &str, user: &str, options: &str) -> bool {
     let url = format!("{}{options}", url.replace("iscsi://", &format!("iscsi://{user}")));
     tools::run(&mut command!("timeout", "5", "iscsi-inq", url)).unwrap().code == 0
 }
 
 #[test]
-fn only_who_knows_a_secret_gets_in() {
+fn login_requires_a_valid_chap_secret() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("initiators");
     std::fs::write(&file, SECRETS).unwrap();
@@ -38,7 +38,7 @@ fn only_who_knows_a_secret_gets_in() {
 }
 
 #[test]
-fn a_file_that_lets_nobody_in_is_refused_at_the_start() {
+fn an_invalid_secrets_file_is_refused_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("initiators");
     std::fs::write(&file, "initiator app1 short\n").unwrap();
