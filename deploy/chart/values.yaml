@@ -1,5 +1,5 @@
 image:
-  # Where you have pushed what deploy/image/build made. Required.
+  # The repository to which you pushed the image from deploy/image/build. Required.
   repository: ""
   # Default: the chart's appVersion.
   tag: ""
@@ -19,10 +19,11 @@ seLinuxType: spc_t
 featureLevel: auto
 
 node:
-  # On each machine: the node's identity, and without `devices` its replicas.
+  # The host directory for the node's identity and, unless `devices` is set, for its replicas.
   dir: /var/lib/holdfast
-  # Patterns of raw devices, such as /dev/disk/by-id/nvme-Samsung*. Empty ones are taken, and one that holds anything
-  # foreign keeps the node from starting. With any, the node's container is privileged.
+  # Glob patterns for raw devices, such as /dev/disk/by-id/nvme-Samsung*. The node formats empty
+  # devices, and refuses to start if one has foreign data. Setting this makes the node's container
+  # privileged.
   devices: []
   # Data plane threads of each node. 0: one for each disk, within the pod's limits on CPUs and memory. Raise the CPU
   # request along with it.
@@ -34,9 +35,9 @@ node:
   # Starts a node's new pod before the old one stops, which shortens the pause of its volumes. The machine then needs
   # room for both pods' requests, or Kubernetes preempts other pods.
   standby: true
-  # Keys of docs/configuration.md, such as `replace_after: 30m`.
+  # Node settings from docs/configuration.md, such as `replace_after: 30m`.
   settings: {}
-  # No limits anywhere: a node that is throttled or killed holds up every volume that it serves.
+  # The chart sets no limits, because a throttled or killed node stalls every volume that it serves.
   # Backups and restores need further memory: see docs/kubernetes.md.
   resources:
     requests: {cpu: 500m, memory: 512Mi}
@@ -53,7 +54,8 @@ devices:
 shares:
   enabled: true
   image:
-    # Where you have pushed what `deploy/image/build --share` made. Default: image.repository with the suffix -share.
+    # The repository of the image from `deploy/image/build --share`. Default: image.repository with
+    # the suffix -share.
     repository: ""
     # Default: image.tag.
     tag: ""
@@ -62,7 +64,7 @@ shares:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
 
-# Of each other container.
+# The resources of each remaining container.
 resources:
   requests: {cpu: 10m, memory: 80Mi}
 
@@ -117,7 +119,7 @@ monitoring:
 # Buckets for backups, by name. deploy/values/backups.yaml is an example, and docs/kubernetes.md lists the fields.
 backupTargets: {}
 
-# By name; `holdfast: null` leaves this one out. Parameters: docs/kubernetes.md.
+# StorageClasses by name. `holdfast: null` omits this one. docs/kubernetes.md lists the parameters.
 storageClasses:
   holdfast:
     default: false

@@ -49,7 +49,7 @@ spec:
           image: quay.io/coreos/etcd:v3.5.21
           command: [etcd]
           args:
-            # Not the volume's root: etcd wants a directory of its own, with mode 0700.
+            # etcd needs its own directory with mode 0700, so it cannot use the volume's root.
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://etcd:2379

@@ -32,7 +32,7 @@ data:
     listeners=PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9093
     controller.listener.names=CONTROLLER
     controller.quorum.voters=1@127.0.0.1:9093
-    # Not the volume's root: Kafka takes lost+found for a broken partition, and stops.
+    # In the volume's root, Kafka would mistake lost+found for a broken partition and stop.
     log.dirs=/var/lib/kafka/data/log
     # By default Kafka answers before it flushes, and relies on other brokers. There are none.
     log.flush.interval.messages=1

@@ -39,7 +39,7 @@ spec:
           image: docker.io/library/mariadb:11.8.8-noble
           args:
             - mariadbd
-            # Not the volume's root, where lost+found would count as a database.
+            # In the volume's root, lost+found would count as a database.
             - --datadir=/var/lib/mysql/data
             # Each commit is flushed, also in the binary log if you turn that on.
             - --innodb-flush-log-at-trx-commit=1
@@ -54,7 +54,8 @@ spec:
             - name: MARIADB_ROOT_PASSWORD
               valueFrom:
                 secretKeyRef: {name: mariadb, key: root-password}
-          # By TCP, which is closed while the image sets the database up; sync flushes what it wrote then.
+          # The probe uses TCP, which stays closed while the image initialises the database. sync
+          # then makes the initial files durable.
           startupProbe:
             exec:
               command: [sh, -c, 'MYSQL_PWD=$MARIADB_PASSWORD mariadb -h 127.0.0.1 -u "$MARIADB_USER" -e "DO 1" && sync -f /var/lib/mysql']

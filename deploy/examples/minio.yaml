@@ -37,7 +37,7 @@ spec:
       containers:
         - name: minio
           image: quay.io/minio/minio:RELEASE.2025-01-20T14-49-07Z
-          # Not the volume's root, where MinIO cannot read lost+found.
+          # MinIO uses a subdirectory, because it cannot read lost+found in the volume's root.
           args: [minio, server, --certs-dir, /tmp/certs, /data/drive]
           env:
             - {name: MINIO_UPDATE, value: "off"}

@@ -39,7 +39,7 @@ spec:
           image: docker.io/library/mysql:9.6.0
           args:
             - mysqld
-            # Not the volume's root, because MySQL initialises only an empty directory.
+            # MySQL initialises only an empty directory, so it cannot use the volume's root.
             - --datadir=/var/lib/mysql/data
             # Each commit is flushed, both in the redo log and in the binary log.
             - --innodb-flush-log-at-trx-commit=1
@@ -56,7 +56,8 @@ spec:
             - name: MYSQL_ROOT_PASSWORD
               valueFrom:
                 secretKeyRef: {name: mysql, key: root-password}
-          # By TCP, which is closed while the image sets the database up; sync flushes what it wrote then.
+          # The probe uses TCP, which stays closed while the image initialises the database. sync
+          # then makes the initial files durable.
           startupProbe:
             exec:
               command: [sh, -c, 'MYSQL_PWD=$MYSQL_PASSWORD mysql -h 127.0.0.1 -u "$MYSQL_USER" -e "DO 1" && sync -f /var/lib/mysql']

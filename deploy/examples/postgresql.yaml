@@ -41,13 +41,14 @@ spec:
           # PostgreSQL's defaults, spelled out: with one of them off, a power cut loses commits.
           args: [postgres, -c, fsync=on, -c, synchronous_commit=on, -c, full_page_writes=on]
           env:
-            # Not the volume's root: initdb refuses a directory with lost+found.
+            # initdb refuses the volume's root, which contains lost+found.
             - {name: PGDATA, value: /var/lib/postgresql/data/pgdata}
             - {name: POSTGRES_INITDB_ARGS, value: --data-checksums}
             - name: POSTGRES_PASSWORD
               valueFrom:
                 secretKeyRef: {name: postgresql, key: password}
-          # By TCP, which is closed while the image sets the database up. It does not flush its pg_hba.conf: sync does.
+          # The probe uses TCP, which stays closed while the image initialises the database. The
+          # image does not flush pg_hba.conf, so the probe runs sync.
           startupProbe:
             exec:
               command: [sh, -c, 'pg_isready -h 127.0.0.1 -U postgres && sync -f "$PGDATA"']

@@ -57,7 +57,8 @@ spec:
             - "yes"
             - --appendfsync
             - always
-            # Half the limit: rewriting the log forks the server.
+            # This is half of the container's memory limit, because rewriting the log forks the
+            # server.
             - --maxmemory
             - 256mb
             - --requirepass

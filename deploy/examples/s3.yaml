@@ -59,7 +59,7 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
           volumeMounts:
-            # Not the volume's root, where lost+found would count as a bucket.
+            # In the volume's root, lost+found would count as a bucket.
             - {name: data, mountPath: /buckets, subPath: buckets}
   volumeClaimTemplates:
     - metadata:

@@ -1,5 +1,6 @@
-# For applications that answer without flushing. What they wrote would wait in the node's memory, where no storage can
-# save it; mounted with sync, each write is on the replicas when it returns. Many small writes are much slower so.
+# A class for applications that acknowledge writes without flushing them. Such writes would stay in
+# the page cache and be lost in a power cut. With the sync mount option, each write is durable on
+# the replicas when it returns. This makes small writes much slower.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

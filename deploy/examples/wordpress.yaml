@@ -1,4 +1,5 @@
-# WordPress at http://wordpress, with MariaDB in the same pod. Its first visitor sets it up: be that one before you expose it.
+# WordPress at http://wordpress, with MariaDB in the same pod. The first visitor sets WordPress up,
+# so do that yourself before you expose it.
 # WordPress flushes no upload, so the volume of its files is of the class holdfast-sync.
 #   kubectl create secret generic wordpress --from-literal=password="$(openssl rand -hex 16)" \
 #     --from-literal=root-password="$(openssl rand -hex 16)"
@@ -38,7 +39,8 @@ spec:
         sysctls:
           - {name: net.ipv4.ip_unprivileged_port_start, value: "80"}
       initContainers:
-        # The image would copy WordPress by itself, but take half a copy for a whole one after a power cut.
+        # This copies WordPress atomically. The image's own copy step would mistake a partial copy
+        # for a complete one after a power cut.
         # From then on WordPress updates itself on the volume; a newer image brings only PHP and Apache.
         - name: copy
           image: docker.io/library/wordpress:6.9.4-php8.4-apache
@@ -63,7 +65,7 @@ spec:
           image: docker.io/library/mariadb:11.8.8-noble
           args:
             - mariadbd
-            # Not the volume's root, where lost+found would count as a database.
+            # In the volume's root, lost+found would count as a database.
             - --datadir=/var/lib/mysql/data
             # Each commit is flushed, also in the binary log if you turn that on.
             - --innodb-flush-log-at-trx-commit=1
@@ -79,7 +81,8 @@ spec:
             - name: MARIADB_ROOT_PASSWORD
               valueFrom:
                 secretKeyRef: {name: wordpress, key: root-password}
-          # By TCP, which is closed while the image sets the database up; sync flushes what it wrote then.
+          # The probe uses TCP, which stays closed while the image initialises the database. sync
+          # then makes the initial files durable.
           startupProbe:
             exec:
               command: [sh, -c, 'MYSQL_PWD=$MARIADB_PASSWORD mariadb -h 127.0.0.1 -u "$MARIADB_USER" -e "DO 1" && sync -f /var/lib/mysql']
@@ -111,7 +114,7 @@ spec:
             - name: WORDPRESS_DB_PASSWORD
               valueFrom:
                 secretKeyRef: {name: wordpress, key: password}
-          # A file, since pages redirect to the site's public name.
+          # The probes fetch a static file, because pages redirect to the site's public name.
           startupProbe:
             httpGet: {path: /wp-includes/images/blank.gif, port: 80}
             periodSeconds: 1

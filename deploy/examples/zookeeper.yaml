@@ -29,7 +29,8 @@ data:
   zoo.cfg: |
     clientPort=2181
     tickTime=2000
-    # Snapshots and the log, both on the volume. The image's own settings put the log elsewhere.
+    # This keeps both the snapshots and the log on the volume. The image's defaults put the log
+    # elsewhere.
     dataDir=/data
     forceSync=yes
     autopurge.purgeInterval=1
@@ -65,7 +66,8 @@ spec:
           command: [zkServer.sh, start-foreground]
           env:
             - {name: ZK_SERVER_HEAP, value: "512"}
-          # ZooKeeper does not flush its first snapshot, and does not start without it: sync does.
+          # ZooKeeper does not flush its first snapshot but cannot restart without it, so the probe
+          # runs sync.
           startupProbe:
             exec:
               command: [bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/2181 && echo srvr >&3 && grep -q Mode <&3 && sync -f /data']

@@ -6,13 +6,14 @@ home=''
 # The number of acknowledged writes of each example at its last check.
 declare -A checked
 
-# From now on examples start on this node. Those that run stay where they are.
+# Schedules new example pods on this node. Running pods do not move.
 steer_to() {
     k label nodes "$victim" "$refuge" "$MARK-" >/dev/null
     k label node "$1" "$MARK=steered"
 }
 
-# An example as it is, but that it can be steered, and killed from inside its pod.
+# Patches an example so that the test can choose its node and kill its processes from inside the
+# pod.
 steerable() {
     cp "$here/../examples/$1.yaml" "$scratch/example.yaml"
     cat >"$scratch/kustomization.yaml" <<END
@@ -42,7 +43,7 @@ kind: Pod
 metadata: {name: $1-client}
 spec:
   nodeName: "$spared"
-  # Started again, it would have forgotten what was acknowledged.
+  # A restarted client would have lost its record of acknowledged writes.
   restartPolicy: Never
   enableServiceLinks: false
   terminationGracePeriodSeconds: 1
@@ -52,7 +53,7 @@ spec:
       command: [bash, /clients/client, write]
       env:
         - {name: APPLICATION, value: $1}
-        # So that hours of writes fit into the examples' volumes and memory.
+        # The pause lets hours of writes fit into the examples' volumes and memory.
         - {name: PAUSE_S, value: "$pause"}
         - {name: TIMEOUT_S, value: "$timeout_s"}
         - {name: PASSWORD, valueFrom: {secretKeyRef: {name: $1, key: password}}}
@@ -64,7 +65,7 @@ END
 new_password() { od -An -N16 -tx1 /dev/urandom | tr -d ' \n'; }
 runs_on() { [ "$(field "pod/$1" .spec.nodeName)" = "$2" ] && is_ready "pod/$1"; }
 
-# Changes whenever a container of an example is started anew.
+# Prints the container ids, which change whenever a container restarts.
 incarnations() { k get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'; }
 
 await_examples_on() {

@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
-# The faults that the examples suffer while their clients write.
+# Injects faults while the examples' clients write.
 
-# Longer than Holdfast takes to miss a kubelet, and shorter than the 40 s after which Kubernetes may drop the endpoints.
+# This is longer than Holdfast takes to notice an overdue kubelet lease, and shorter than the 40 s
+# after which Kubernetes may drop the endpoints.
 API_PARTITION_S=25
 # The command that undoes the current fault of the first node.
 undo='' cordoned=''

@@ -1,11 +1,11 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
-# The only ways to the cluster, each with the context that was named, and ways to wait.
+# Wrappers for kubectl and helm that always use the given context, and functions that wait.
 
 NAMESPACE=holdfast-test
 SYSTEM=holdfast-system
 # The label of the test's namespace and classes, and of the node where examples may start.
 MARK=holdfast.internal/test
-# Has bash, coreutils and curl.
+# This image has bash, coreutils and curl.
 TOOLS_IMAGE=docker.io/library/buildpack-deps:trixie-curl
 
 k() { kubectl --context "$context" --namespace $NAMESPACE "$@"; }
@@ -40,7 +40,7 @@ matches() { [[ $(field "$1" "$2") =~ $3 ]]; }
 
 is_ready() { matches "$1" '.status.conditions[?(@.type=="Ready")].status' True; }
 
-# silent COMMAND...: it succeeds and prints nothing.
+# silent COMMAND...: succeeds if the command succeeds and prints nothing.
 silent() {
     local said
     said=$("$@") && [ -z "$said" ]

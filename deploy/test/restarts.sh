@@ -5,7 +5,8 @@
 declare -A excused
 UNLIMITED=1000
 
-# excuse_restarts COUNT [SELECTOR]: for the pods that are on the first node now.
+# excuse_restarts COUNT [SELECTOR]: allows this many more restarts for the pods now on the first
+# node.
 excuse_restarts() {
     local pod
     for pod in $(system get pods --field-selector "spec.nodeName=$victim" -l "${2-}" -o name); do

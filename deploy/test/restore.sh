@@ -60,7 +60,7 @@ restore_claims() {
         snapshot=$(field volumesnapshots ".items[?(@.spec.source.persistentVolumeClaimName==\"$claim\")].metadata.name")
         await_snapshot "volumesnapshot/$snapshot"
         restore "$claim" "$snapshot" "$size" "$class"
-        # For a repetition of this step. The name of a claim is TEMPLATE-EXAMPLE-0.
+        # The label lets this step run again. The name of a claim is TEMPLATE-EXAMPLE-0.
         k label "pvc/$claim" "app.kubernetes.io/name=$(cut -d- -f2 <<<"$claim")"
     done 3<"$scratch/claims"
 }

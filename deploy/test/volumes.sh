@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
-# The kinds of volumes, each tried with bare pods.
+# Tests each kind of volume with bare pods.
 
 # claim_spec ACCESS [CLASS [MORE [SIZE]]]
 claim_spec() { echo "{accessModes: [$1], storageClassName: ${2:-holdfast}, resources: {requests: {storage: ${4:-1Gi}}}${3:+, $3}}"; }
@@ -14,7 +14,8 @@ spec: $(claim_spec "${@:2}")
 END
 }
 
-# pod NAME NODE SOURCE [USE]. It goes through the scheduler, which claims wait for.
+# pod NAME NODE SOURCE [USE]: uses node affinity instead of nodeName, because a claim binds only
+# when the scheduler places its pod.
 pod() {
     local mounted='volumeMounts: [{name: data, mountPath: /data}]'
     k create -f - <<END
@@ -158,7 +159,7 @@ block_read_write_many() {
     for i in 0 1; do
         ready_pod "block$i" "${nodes[i]}" "$(claimed shared)" 'volumeDevices: [{name: data, devicePath: /dev/data}]'
     done
-    # The third round reads what that node has read before: a cache would show.
+    # The third round rereads the same range on the same node, which would expose a stale cache.
     for i in 0 1 0; do
         written=$(inside "block$i" 'head -c 4M /dev/urandom >/tmp/new
             dd if=/tmp/new of=/dev/data bs=1M oflag=direct conv=fsync status=none; sha256sum </tmp/new')

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The life of the package, on the machine that `run` makes and throws away.
+# Tests the package's life cycle, in the temporary root file system that `run` creates.
 set -euo pipefail
 cd /run
 # shellcheck source=../vm/lib.sh
@@ -9,7 +9,7 @@ export HOLDFAST_DATA_DIR=/var/lib/holdfast
 
 setting() { sed -n "s/^$1=//p" $unit; }
 
-# As the unit says, as far as that goes without systemd.
+# Starts the node with the unit's user, capabilities and command, but without systemd.
 start() {
     local user capabilities command
     user=$(setting User)
@@ -43,7 +43,8 @@ for disk in /dev/spare $HOLDFAST_DATA_DIR/disk; do
     holdfast volume create db --size 16MiB --replicas 1 >/dev/null
     holdfast volume attach db >/dev/null
     io write
-    # Its exit code depends on this machine's disks and kernel.
+    # Only the output of doctor is checked, because its exit code depends on the host's disks and
+    # kernel.
     says "^configuration file: /etc/holdfast/node.toml" holdfast doctor || fail "doctor ignores the settings"
     dpkg --install holdfast.deb >/dev/null
     stop

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Makes the machine of a proof: a fresh Debian 12 with systemd, and a kernel and programs as named, else with PostgreSQL's.
+# Builds the root file system of a test VM: Debian 12 with systemd and the given packages, by
+# default a cloud kernel and PostgreSQL.
 #   debian.sh DIR [PACKAGE,…]
 # Leaves root/ in DIR. Needs root and mmdebstrap.
 set -euo pipefail

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the proofs have in common, outside of a guest and in it.
+# Functions that the VM tests share, on the host and in the guest.
 
 say() { echo "[$SECONDS s] $*"; }
 
@@ -8,7 +8,7 @@ fail() {
     exit 1
 }
 
-# soon COMMAND…: it succeeds in the time that the slowest emulated machine takes.
+# soon COMMAND…: retries until the command succeeds. The timeout allows for slow emulation.
 soon() {
     local deadline=$((SECONDS + 400))
     until "$@" >/dev/null 2>&1; do
@@ -17,8 +17,8 @@ soon() {
     done
 }
 
-# says PATTERN COMMAND…: a line of its output matches.
+# says PATTERN COMMAND…: succeeds if a line of the command's output matches.
 says() { grep -Eq "$1" <<<"$("${@:2}" 2>&1)"; }
 
-# thrice PATTERN COMMAND…: one for each node does.
+# thrice PATTERN COMMAND…: succeeds if exactly three lines match, one for each node.
 thrice() { [ "$("${@:2}" | grep -Ec "$1")" = 3 ]; }

@@ -8,7 +8,7 @@ kill_helper() {
 }
 write_block() { dd if=/dev/urandom "of=/dev/holdfast/$1" bs=4096 seek=140000 count=1 oflag=direct conv=nocreat status=none; }
 
-# Each line is on stable storage before it counts. Notes how many ms each took.
+# Appends and syncs one line at a time, and records each latency in milliseconds.
 append() {
     local line=0 began
     until [ -e /tmp/stop ]; do
@@ -20,7 +20,7 @@ append() {
 }
 acknowledged() { wc -l </tmp/waits; }
 is_beyond() { [ "$(acknowledged)" -gt "$1" ] || [ ! -e "/proc/$writer" ]; }
-# goes_on WHAT-WAS-DONE
+# goes_on EVENT: checks that writes continue after the event, and prints the longest pause.
 goes_on() {
     soon is_beyond $(($(acknowledged) + ${LINES_EACH:-10}))
     [ -e "/proc/$writer" ] || fail "$1: the application has had an error"
@@ -34,7 +34,7 @@ start_load() {
     dmesg -c >/dev/null
     append &
     writer=$! seen=0
-    # So that requests of all sizes are under way at any time.
+    # fio keeps requests of all sizes in flight.
     fio --name=load --filename=/srv/db/load --size=4M --rw=randwrite --bsrange=4k-1M --direct=1 --ioengine=libaio \
         --iodepth=8 --rate="${RATE:-1m}" --verify=crc32c --loops=100000 --eta=never --output=/tmp/fio &
     load=$!

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The machine 10.0.0.1 of a proof, on a network of that script's own. Its files are in $work.
+# Manages a test VM at 10.0.0.1, in the calling script's network namespace. Its files are in $work.
 : "${work:?}" "${here:?}"
 
 finish() {
@@ -11,13 +11,14 @@ finish() {
 }
 trap finish EXIT
 
-# page N: the commands of that block of docs/hosts.md. The packages are there already, and the disk is small.
+# page N: prints the Nth shell block of docs/hosts.md, without apt commands and with a smaller
+# volume.
 page() {
     awk -v n="$1" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/hosts.md" |
         sed '/^apt /d; s/100GiB/1GiB/'
 }
 
-# make_machine ROOT FILES: its disk from what debian.sh made, with FILES in /root.
+# make_machine ROOT FILES: builds the VM's disk from the output of debian.sh, with FILES in /root.
 make_machine() {
     local root=$work/root units=$work/root/etc/systemd/system
     cp -a "$1" "$root"
@@ -44,7 +45,7 @@ make_machine() {
     ip link set lan up
 }
 
-# guest SCRIPT: runs it there as root, and ends as it does.
+# guest SCRIPT: runs a script as root in the VM, and succeeds if the script does.
 guest() {
     local said
     said=$(exec 3<>/dev/tcp/10.0.0.1/23 &&
@@ -65,7 +66,7 @@ power_on() {
 }
 
 shut_down() {
-    # The answer may not get out any more.
+    # The VM may power off before it replies.
     guest 'systemctl poweroff' || true
     soon test ! -e "/proc/$machine"
 }

@@ -1,5 +1,6 @@
 #!/bin/bash
-# `holdfast device` beside its node, as pods have it: runs local.sh in a guest.
+# Tests `holdfast device` on the same machine as its node, as in Kubernetes. It runs local.sh in a
+# guest.
 #   prove-local.sh PATH/TO/holdfast [options of guest/run]
 # STEPS chooses among nbd-direct, ublk, count and cluster, which must be last. With
 # OLDER=PATH/TO/holdfast, the first also hands its device to that release. Needs root.

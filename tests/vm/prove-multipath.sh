@@ -24,10 +24,11 @@ end() {
     kill "-$1" "${nodes[$2]}"
     wait "${nodes[$2]}" 2>/dev/null || true
 }
-# node3 is no path, and runs throughout.
+# Commands go to node3, which is not an iSCSI path and is never stopped.
 holdfast() { "$program" "$@" --data-dir "$work/node3"; }
 
-# path N PRIORITY: 50 is optimized, 10 is not. I/O takes the path that is.
+# path N PRIORITY: waits until the path to node N has this priority. 50 is the optimized path that
+# carries the I/O, and 10 is non-optimized.
 path() {
     soon says "^10.0.0.$1 +$2 +ready +active" guest '
         for disk in /sys/block/sd*; do
@@ -37,7 +38,7 @@ path() {
 }
 acknowledged() { guest 'wc -l </run/waits'; }
 is_beyond() { [ "$(acknowledged)" -gt "$1" ] || ! guest 'systemctl -q is-active append'; }
-# goes_on WHAT-WAS-DONE
+# goes_on EVENT: checks that writes continue after the event, and prints the longest pause.
 goes_on() {
     soon is_beyond $(($(acknowledged) + 10))
     guest 'systemctl -q is-active append && systemctl -q is-active load' || fail "$1: an application has had an error"
@@ -48,7 +49,7 @@ is_whole() { soon thrice streaming holdfast volume show db; }
 
 mkdir "$work/files"
 sed -En '/^(defaults|devices) \{/,/^\}/p' "$here/../../docs/iscsi.md" >"$work/files/multipath.conf"
-# Each line is on stable storage before it counts. Notes how many ms each took.
+# This script appends and syncs one line at a time, and records each latency in milliseconds.
 cat >"$work/files/append" <<'END'
 until [ -e /run/stop ]; do
     began=${EPOCHREALTIME/./}

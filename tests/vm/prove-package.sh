@@ -13,7 +13,7 @@ work=$(mktemp -d -t prove-package.XXXXXX)
 . "$here/machine.sh"
 
 admin() { guest "export HOLDFAST_DATA_DIR=/var/lib/holdfast; $1" >>"$work/said"; }
-# process FILE: the node's, of /proc.
+# process FILE: prints a file from the node's directory in /proc.
 process() { guest "cat /proc/\$(systemctl show -P MainPID holdfast)/$1"; }
 # fill VOLUME [OPTIONS]
 fill() {

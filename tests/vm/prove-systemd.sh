@@ -1,6 +1,7 @@
 #!/bin/bash
-# Follows docs/hosts.md on a fresh Debian in QEMU, with the Debian package, and then restarts, kills and
-# switches off what PostgreSQL stands on. The two other nodes run outside. Needs root, cargo-deb, psql and qemu-system-x86_64.
+# Follows docs/hosts.md on a fresh Debian in QEMU, with the Debian package. It then injects
+# restarts, kills and power cuts while PostgreSQL runs. The two other nodes run on the host. Needs
+# root, cargo-deb, psql and qemu-system-x86_64.
 #   debian.sh DIR && prove-systemd.sh PATH/TO/holdfast DIR [nbd|fuse]
 # QEMU names another emulator; ACCEL=kvm is faster where it works.
 # shellcheck source-path=SCRIPTDIR
@@ -43,7 +44,7 @@ write() {
     goes_on
 }
 
-# PostgreSQL is up, without anybody's help, and has all that it acknowledged.
+# Checks that PostgreSQL has recovered without intervention and has every acknowledged row.
 is_back() {
     kill "$writer" 2>/dev/null || true
     soon "${sql[@]}" -c 'select 1'

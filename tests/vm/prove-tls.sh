@@ -1,5 +1,6 @@
 #!/bin/bash
-# nbd-client and the kernel's NBD by STARTTLS: a secure node outside, and tls.sh in a guest. Needs root.
+# Tests nbd-client and the kernel's NBD client with STARTTLS. A secure node runs on the host, and
+# tls.sh in a guest. Needs root.
 #   prove-tls.sh PATH/TO/holdfast [options of guest/run]
 # shellcheck source-path=SCRIPTDIR
 set -euo pipefail

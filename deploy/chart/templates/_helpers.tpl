@@ -1,4 +1,4 @@
-{{/* A cluster has one driver of a name, so names do not follow the release's. */}}
+{{/* A CSI driver's name is unique in a cluster, so object names omit the release name. */}}
 {{- define "holdfast.labels" -}}
 {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: {{ . }}}
 {{- end }}
@@ -16,7 +16,7 @@ image: {{ printf "%s:%v" $repository (.Values.image.tag | default .Chart.AppVers
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
-{{/* Of every pod. */}}
+{{/* The settings that all pods share. */}}
 {{- define "holdfast.pod" -}}
 enableServiceLinks: false
 nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -33,7 +33,7 @@ imagePullSecrets:
 tolerations: {{ toJson .Values.tolerations }}
 {{- end }}
 
-{{/* Of pods that belong to their machine: it comes back into service through them. */}}
+{{/* The settings of per-machine pods, which a lost machine needs to return to service. */}}
 {{- define "holdfast.machinePod" -}}
 priorityClassName: system-node-critical
 {{ include "holdfast.pod" . }}

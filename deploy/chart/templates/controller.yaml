@@ -20,7 +20,8 @@ spec:
       priorityClassName: system-cluster-critical
       serviceAccountName: holdfast-controller
       containers:
-        # Both ask the node of their own machine: a Service goes on sending to one that has just lost its power.
+        # Both Holdfast containers use the node on their own machine, because a Service would keep
+        # routing to a node that has just lost power.
         - name: controller
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
@@ -31,7 +32,8 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 20
             failureThreshold: 600
-          # When that node stays away: the sidecars end with this container, and those of another pod take over.
+          # If the local node stays unreachable, this container restarts. The sidecars exit with it,
+          # and those of another pod take over.
           livenessProbe:
             exec: {command: [holdfast, node, list, {{ include "holdfast.api" . }}]}
             periodSeconds: 20
@@ -77,7 +79,8 @@ spec:
             - --kube-api-burst=100
             - --leader-election
             - --leader-election-namespace=$(NAMESPACE)
-            # A leader on a lost machine is replaced by the time that machine counts as lost.
+            # This lease is short, so that a leader on a lost machine is replaced before the
+            # failover starts.
             - --leader-election-lease-duration=10s
             - --leader-election-renew-deadline=8s
             - --leader-election-retry-period=1s
@@ -115,7 +118,8 @@ spec:
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: sockets, emptyDir: {}}
-        # The viewer token lets the controller ask other nodes whether they still hear a lost one.
+        # The viewer token lets the controller ask other nodes whether they can still reach a lost
+        # one.
         - name: tokens
           secret: {secretName: {{ include "holdfast.tokens" . }}, optional: true, items: [{key: viewer, path: viewer}]}
         {{- if include "holdfast.snapshotMetadata" . }}

@@ -34,7 +34,7 @@ spec:
             timeoutSeconds: 20
             failureThreshold: 1000000000
           resources: {{ toJson .Values.devices.resources }}
-          # Loads the module nbd, and opens devices of the machine.
+          # The container needs privileges to load the nbd module and to open the machine's devices.
           securityContext: {privileged: true, readOnlyRootFilesystem: true}
           volumeMounts:
             - {name: data, mountPath: /var/lib/holdfast, readOnly: true}

@@ -14,7 +14,8 @@ kind: DaemonSet
 metadata: {{- include "holdfast.metadata" (list . "driver") | nindent 2 }}
 spec:
   selector: {matchLabels: {{ include "holdfast.labels" "driver" }}}
-  # No I/O passes through it, and it has each machine pull a new image before that machine's node stops for it.
+  # No I/O passes through the driver, so it can update quickly. That also pulls a new image on each
+  # machine before its node stops for the upgrade.
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 50%}}
   template:
     metadata:
@@ -26,9 +27,10 @@ spec:
       {{- else }}
       automountServiceAccountToken: false
       {{- end }}
-      # The kernel's NBD client is spoken to in the machine's own network only. Nothing listens there.
+      # The kernel's NBD client can be configured only from the machine's own network namespace. The
+      # pod opens no port there.
       hostNetwork: true
-      # A file system that is being made is made to the end.
+      # This leaves time for a running mkfs to finish.
       terminationGracePeriodSeconds: 120
       containers:
         - name: driver
@@ -39,7 +41,7 @@ spec:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: HOLDFAST_DEVICE_KIND, value: {{ .Values.devices.kind | default "auto" | quote }}}
           resources: {{ toJson .Values.resources }}
-          # Kubernetes passes no other container's mounts on to the machine.
+          # Kubernetes allows bidirectional mount propagation only in privileged containers.
           securityContext: {privileged: true}
           volumeMounts:
             - {name: sockets, mountPath: /sockets}

@@ -1,7 +1,7 @@
 {{- $profile := .Files.Get "files/seccomp.json" }}
 {{- $standby := ne (toString .Values.node.standby) "false" }}
 {{- $confined := and .Values.node.ioUring (not .Values.node.devices) }}
-# The first node to start writes here that it forms the cluster.
+# The nodes record here which of them forms the cluster.
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "holdfast.metadata" (list . "founder") | nindent 2 }}
@@ -29,7 +29,7 @@ spec:
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       serviceAccountName: holdfast-node
-      # Half of it is for the preStop hook.
+      # Half of the grace period is for the preStop hook.
       terminationGracePeriodSeconds: 60
       initContainers:
         {{- if $confined }}
@@ -105,12 +105,13 @@ spec:
           ports:
             - {name: peers, containerPort: 10819}
             - {name: api, containerPort: 10829}
-          # /healthz waits for no disk and no other node.
+          # /healthz does not depend on disks or on other nodes.
           startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 20, timeoutSeconds: 20, failureThreshold: 9}
-          # A standby is ready, and so lets Kubernetes delete the old pod, when all other nodes have caught up. A node
-          # is ready when it has caught up itself, and stays ready: Kubernetes replaces all pods that are not ready at
-          # the same time. Without its lot, the founder cannot form a second cluster.
+          # A standby is ready, and so lets Kubernetes delete the old pod, when all other nodes have
+          # caught up. A node is ready when it has caught up itself. It then stays ready, because
+          # Kubernetes replaces all unready pods at the same time. Deleting the lot file keeps the
+          # founder from forming a second cluster.
           readinessProbe:
             exec:
               command:
@@ -122,7 +123,8 @@ spec:
                     holdfast kubernetes check level && rm -f /var/lib/holdfast/lot && touch /scratch/level
                   fi
             periodSeconds: 2
-            # Not minReadySeconds: the DaemonSet controller can miss its end for a surge pod, and the rollout then stalls.
+            # This replaces minReadySeconds, whose end the DaemonSet controller can miss for a surge
+            # pod, which stalls the rollout.
             successThreshold: 3
             failureThreshold: 1
             timeoutSeconds: 20
@@ -130,12 +132,12 @@ spec:
           securityContext:
             readOnlyRootFilesystem: true
             {{- if .Values.node.devices }}
-            # Kubernetes lets no other container open a device of its machine.
+            # Only a privileged container can open the machine's block devices.
             privileged: true
             {{- else }}
             allowPrivilegeEscalation: false
             {{ include "holdfast.seLinux" . }}
-            # For the buffers that io_uring keeps in memory.
+            # io_uring needs IPC_LOCK to pin its registered buffers.
             capabilities: {drop: [ALL], add: [IPC_LOCK]}
             {{- if $confined }}
             seccompProfile: {type: Localhost, localhostProfile: holdfast/node.json}

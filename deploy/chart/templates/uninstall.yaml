@@ -1,4 +1,5 @@
-# `helm uninstall` fails while there are volumes or snapshots, or no node says that there are none; `--no-hooks` overrules it.
+# This hook fails `helm uninstall` unless a node confirms that no volume or snapshot exists.
+# `--no-hooks` skips it.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -8,7 +9,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # A network may take a moment to let a new pod through.
+  # One retry allows for a network plugin that is slow to admit a new pod.
   backoffLimit: 1
   activeDeadlineSeconds: 120
   template:

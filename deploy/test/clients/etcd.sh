@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# A write is a key. By etcd's own HTTP gateway, since the image with etcdctl has no shell.
+# Each write stores a key. The client uses etcd's HTTP gateway, because the image with etcdctl has
+# no shell.
 kv() { http "http://etcd:2379/v3/kv/$1" --data "$2"; }
 encoded() { base64 -w0 <<<"$1"; }
 prepare() { http http://etcd:2379/health; }

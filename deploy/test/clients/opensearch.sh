@@ -3,7 +3,7 @@
 index() { http -H 'Content-Type: application/json' "http://opensearch:9200/writes$1" "${@:2}"; }
 prepare() { index '' --head || index '' -X PUT --data '{"settings": {"number_of_replicas": 0}}'; }
 put() { [[ $(index "/_create/$1" -X PUT --data "{\"n\": $1, \"message\": \"$2\"}") = *'"result":"created"'* ]] && echo "$1"; }
-# By searching, as a user would. A page has at most 10,000 hits.
+# Lists the documents through the search API, whose pages have at most 10,000 hits.
 list() {
     local last from page=10000
     last=$(sed -n '$s/.* //p' "$LEDGER")

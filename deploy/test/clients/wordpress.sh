@@ -16,7 +16,8 @@ put() {
     file=$(member name string "$1.txt" && member type string text/plain && member bits base64 "$(base64 -w0 <<<"$2")")
     [[ $(call wp.uploadFile "$file") = *attachment_id* ]] && echo "$1"
 }
-# In pages, for the memory of PHP. They overlap, since uploads of the same second have no order.
+# The list is paged to stay within PHP's memory limit. Pages overlap, because uploads within the
+# same second have no stable order.
 list() {
     local offset urls page=500
     for ((offset = 0; ; offset += page - 50)); do

@@ -20,7 +20,7 @@ import (
 	"holdfast/tests/kubernetes/rig"
 )
 
-func TestANodeThatWasCutOffGetsNothingThrough(t *testing.T) {
+func TestWritesOfAPartitionedNodeAreFenced(t *testing.T) {
 	t.Parallel()
 	c, ctx := rig.Start(t, 3, "--gone-after=2s"), t.Context()
 	old, next := c.Machines[0], c.Machines[1]
@@ -57,7 +57,7 @@ func TestANodeThatWasCutOffGetsNothingThrough(t *testing.T) {
 	}
 }
 
-func TestCallsThatComeLateChangeNothing(t *testing.T) {
+func TestStaleCallsChangeNothing(t *testing.T) {
 	t.Parallel()
 	c, ctx := rig.Start(t, 3), t.Context()
 	m, v := c.Machines[0], c.Create("db", 64*mib, rig.Files("ext4"), nil)
@@ -80,12 +80,13 @@ func TestCallsThatComeLateChangeNothing(t *testing.T) {
 	rig.Must(t, put(dir+"/file", "text"))
 }
 
-func TestOfCallsThatCrossOneWinsAndCancelledOnesAreRepeated(t *testing.T) {
+func TestOneConcurrentCallWinsAndCancelledCallsCanBeRetried(t *testing.T) {
 	t.Parallel()
 	c := rig.Start(t, 3)
 	v := c.Create("db", 64*mib, rig.Files("ext4"), nil)
 	random := rand.New(rand.NewPCG(1, 2))
-	// Three at once whose callers leave early, then one to its end, and that once more.
+	// Make three concurrent calls that are cancelled early, then repeat the call until it has
+	// succeeded twice.
 	roughly := func(call func(context.Context) error) {
 		var calls sync.WaitGroup
 		for range 3 {
@@ -137,7 +138,7 @@ func TestTheNextPodGetsANewDeviceWhenTheOldHasFailed(t *testing.T) {
 	c, ctx := rig.Start(t, 1), t.Context()
 	m, v := c.Machines[0], c.Create("db", 64*mib, rig.Files("ext4"), nil)
 	rig.Must(t, put(m.Mount(v)+"/file", "text"))
-	// Without a keeper, the processes of devices end with the driver's container.
+	// Without a device supervisor, the helper processes die with the driver's container.
 	m.Processes["driver"].End(syscall.SIGKILL)
 	m.Processes["node"].End(syscall.SIGKILL)
 	c.Boot(m)

@@ -8,7 +8,7 @@ import (
 	"holdfast/tests/kubernetes/rig"
 )
 
-// Not of the driver, but only these machines have devices of their own.
+// This does not test the driver. It is here because it needs machines with separate devices.
 func TestTwoHostsThatAskOneNodeAtOnceDoNotBothWrite(t *testing.T) {
 	t.Parallel()
 	c, holdfast := rig.Bare(t, 3), rig.Holdfast(t)

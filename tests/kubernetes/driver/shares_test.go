@@ -43,7 +43,7 @@ func TestAShareKeepsItsAddressAndItsFilesWhenItsServerIsLost(t *testing.T) {
 	check()
 
 	first := share.Server()
-	// Its address is not allowed.
+	// This client's address is not on the share's allow list.
 	refused := first.Command("timeout", "30", "nfs-ls", share.URL("")).Run()
 	logged, err := os.ReadFile(first.Processes["share"].Log)
 	rig.Must(t, rig.Unless(refused != nil && strings.Contains(string(logged), "refused an NFS client"), refused, err))

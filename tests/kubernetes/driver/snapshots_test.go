@@ -171,7 +171,8 @@ func TestGroupSnapshotsPreserveTheOrderOfWrites(t *testing.T) {
 	_, err := create(sources[0], "absent")
 	refused(t, err, codes.NotFound, "absent")
 
-	// Each number goes to the first volume and then to the second, with no pause in which a snapshot could be lucky.
+	// Each number is written to the first volume and then to the second. The writes run back to
+	// back, so that a non-atomic group snapshot is unlikely to pass by chance.
 	var acknowledged atomic.Int64
 	stop := rig.Repeat(func() error {
 		for range 50 {

@@ -25,7 +25,7 @@ func put(path, text string) error {
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-// holds reads past the page cache.
+// holds checks that a file or device starts with text, bypassing the page cache.
 func holds(t *testing.T, path, text string) {
 	t.Helper()
 	if found := strings.TrimRight(rig.Run(t, "dd", "if="+path, "iflag=direct", "bs=4k", "count=1"), "\x00"); found != text {
@@ -102,7 +102,8 @@ func TestAccessModes(t *testing.T) {
 	rig.Must(t, err)
 }
 
-// As a virtual machine does: the next node has the device before the last gives it back.
+// As in the live migration of a virtual machine, the next node attaches the device before the
+// previous one releases it.
 func TestADeviceMigratesWhileItIsWritten(t *testing.T) {
 	t.Parallel()
 	c := rig.Start(t, 3)

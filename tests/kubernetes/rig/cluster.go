@@ -10,13 +10,13 @@ import (
 	"time"
 )
 
-// Driver is what the driver calls itself.
+// Driver is the name of the CSI driver.
 const Driver = "csi.holdfast.internal"
 
-// A Cluster is machines on one network.
+// A Cluster is a set of machines on one network.
 type Cluster struct {
 	Machines []*Machine
-	// Boot starts what runs on a machine.
+	// Boot starts a machine's processes when it is powered on.
 	Boot func(*Machine)
 	Dir  string
 
@@ -28,25 +28,26 @@ type Cluster struct {
 
 var clusters atomic.Int32
 
-// Address is one of its network; the test itself has the first.
+// Address returns an IP address in the cluster's network. The test process is host 1.
 func (c *Cluster) Address(host int) string { return fmt.Sprintf("10.77.%d.%d", c.number, host) }
 
 // Allow gives the test this much time instead of five minutes.
 func (c *Cluster) Allow(limit time.Duration) { c.hung.Reset(limit) }
 
-// Bare makes machines on which nothing runs. They go with the test.
+// Bare creates machines without any Holdfast process. They are removed when the test ends.
 func Bare(t testing.TB, machines int) *Cluster {
-	// Short, for the paths of sockets.
+	// The name is short, because Unix socket paths are limited in length.
 	dir, err := os.MkdirTemp("", "rig")
 	Must(t, err)
 	Must(t, os.Chmod(dir, 0o755))
 	c := &Cluster{Boot: func(*Machine) {}, Dir: dir, t: t, number: clusters.Add(1)}
 	c.bridge = fmt.Sprint("rig", c.number)
 	Run(t, "mount", "--bind", "--make-shared", dir, dir)
-	// Without an address of its own a bridge takes that of a machine, which may go.
+	// A bridge without its own MAC address takes that of a port, which may be removed.
 	Run(t, "ip", "link", "add", c.bridge, "address", "02:00:00:00:00:01", "up", "type", "bridge")
 	Run(t, "ip", "address", "add", c.Address(1)+"/24", "dev", c.bridge)
-	// I/O that waits for a volume would keep the test's process from ending, and only fails when its device does.
+	// I/O that is blocked on a volume would keep the test process from exiting. Cutting the power
+	// fails the device, and so the I/O.
 	c.hung = time.AfterFunc(5*time.Minute, func() {
 		t.Error("the test hangs")
 		showLogs(t, dir)
@@ -74,7 +75,8 @@ func Bare(t testing.TB, machines int) *Cluster {
 	return c
 }
 
-// Start runs a node and a driver, with these further arguments, on each of so many machines.
+// Start creates machines that each run a node and a CSI driver. The driver gets the extra
+// arguments.
 func Start(t testing.TB, machines int, driver ...string) *Cluster {
 	c := Bare(t, machines)
 	var seeds []string
@@ -94,7 +96,7 @@ func Start(t testing.TB, machines int, driver ...string) *Cluster {
 	return c
 }
 
-// Formed returns when each node sees all disks, and three of them vote.
+// Formed waits until each node sees all disks and the metadata group has its voters.
 func (c *Cluster) Formed() {
 	for _, m := range c.Machines {
 		Eventually(c.t, m.Name+" sees the others", func() error {

@@ -21,12 +21,13 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A Machine has a network, processes and devices of its own. What it mounts below Dir, the test sees too.
+// A Machine has its own network namespace, processes and devices. Its mounts below Dir are also
+// visible to the test.
 type Machine struct {
 	Name, IP, Dir string
-	// Processes are those that were started last, by name.
+	// Processes holds the most recently started process of each name.
 	Processes map[string]*Process
-	// These are the services of its driver.
+	// These are the gRPC clients for the machine's CSI driver.
 	Controller csi.ControllerClient
 	Groups     csi.GroupControllerClient
 	Metadata   csi.SnapshotMetadataClient
@@ -34,23 +35,24 @@ type Machine struct {
 
 	cluster *Cluster
 	link    string
-	// first holds its namespaces; nil while it is off.
+	// first is the init process that keeps the namespaces alive. It is nil while the machine is
+	// off.
 	first  *Process
 	driver *grpc.ClientConn
-	// staged has the publish context of each volume that was.
+	// staged maps the id of each staged volume to its publish context.
 	staged sync.Map
 }
 
 // NetNS is the path of its network namespace.
 func (m *Machine) NetNS() string { return fmt.Sprintf("/proc/%d/ns/net", m.first.Pid) }
 
-// DataDir is that of its node.
+// DataDir returns the data directory of the machine's node.
 func (m *Machine) DataDir() string { return m.Dir + "/var/lib/holdfast/node" }
 
-// Socket is that of its driver.
+// Socket returns the path of the CSI driver's socket.
 func (m *Machine) Socket() string { return m.Dir + "/var/lib/kubelet/plugins/" + Driver + "/csi.sock" }
 
-// Command is a program on the machine.
+// Command builds a command that runs in the machine's namespaces.
 func (m *Machine) Command(words ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"-t", strconv.Itoa(m.first.Pid), "-n", "-m"}, words...)...)
 }
@@ -61,7 +63,7 @@ func (m *Machine) Spawn(name string, command *exec.Cmd) *Process {
 	return m.Processes[name]
 }
 
-// Ask runs a command of holdfast against the machine's node, and reads its answer.
+// Ask runs a holdfast command against the machine's node, and decodes its JSON output into answer.
 func (m *Machine) Ask(answer any, words ...string) error {
 	said, err := Output(exec.Command(Holdfast(m.cluster.t), append(words, "--data-dir", m.DataDir(), "-o", "json")...))
 	if err != nil || answer == nil {
@@ -84,7 +86,7 @@ func (m *Machine) Post(path string, body []byte) error {
 	return Unless(answer.StatusCode == http.StatusOK, answer.Status)
 }
 
-// PowerOn starts the machine, and what its cluster runs on each.
+// PowerOn creates the machine's namespaces and calls the cluster's Boot function.
 func (m *Machine) PowerOn() {
 	t := m.cluster.t
 	const script = `mkdir -p "$1/run" "$1/dev" /run/holdfast /dev/holdfast &&
@@ -101,19 +103,20 @@ func (m *Machine) PowerOn() {
 	m.cluster.Boot(m)
 }
 
-// Plug connects it to the network, or takes it off: nothing tells the others.
+// Plug connects or disconnects the machine's network link, without notifying its peers.
 func (m *Machine) Plug(in bool) {
 	Run(m.cluster.t, "ip", "link", "set", m.link, map[bool]string{true: "up", false: "down"}[in])
 }
 
-// PowerCut ends all in its network at once. What file systems on its volumes have not written is lost.
+// PowerCut kills every process in the machine's network namespace. File systems on its volumes lose
+// their unflushed data.
 func (m *Machine) PowerCut() {
 	if m.first == nil {
 		return
 	}
 	t := m.cluster.t
 	Run(t, "ip", "link", "delete", m.link)
-	// Open, so that no later namespace gets its number.
+	// Keep the namespace open, so that its inode number is not reused during the search.
 	held, err := os.Open(m.NetNS())
 	Must(t, err)
 	defer held.Close()
@@ -134,7 +137,7 @@ func (m *Machine) PowerCut() {
 	m.forget()
 }
 
-// forget takes from the kernel, which all machines share, what was this one's.
+// forget removes this machine's mounts and devices from the kernel, which all machines share.
 func (m *Machine) forget() {
 	t := m.cluster.t
 	for _, dir := range slices.Backward(strings.Fields(Run(t, "findmnt", "-rno", "TARGET"))) {

@@ -8,19 +8,20 @@ import (
 	"testing"
 )
 
-// Podman runs containers, and shares no state with any other. They go with the test.
+// Podman runs containers with private state. They are removed when the test ends.
 type Podman struct {
 	t testing.TB
-	// Dir has its state.
+	// Dir is the state directory.
 	Dir string
 }
 
-// NewPodman has no containers and no images.
+// NewPodman returns an instance without containers or images.
 func NewPodman(t testing.TB) *Podman {
-	// Short: podman refuses a long path for its state.
+	// The name is short, because podman refuses a long state path.
 	dir, err := os.MkdirTemp("", "pods")
 	Must(t, err)
-	// In memory, or the end of each container would flush the disk that the nodes use.
+	// The state is on tmpfs. Otherwise each container's exit would flush the disk that the nodes
+	// use.
 	Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"))
 	p := &Podman{t, dir}
 	t.Cleanup(func() {
@@ -38,11 +39,11 @@ func NewPodman(t testing.TB) *Podman {
 	return p
 }
 
-// Command is one of podman.
+// Command builds a podman command that uses this instance's state.
 func (p *Podman) Command(words ...string) *exec.Cmd {
 	command := exec.Command("podman", append([]string{
 		"--root", p.Dir + "/root", "--runroot", p.Dir + "/run", "--tmpdir", p.Dir + "/tmp", "--storage-driver", "vfs",
-		// Not crun, which does not support machines with both versions of cgroups.
+		// Use runc, because crun does not support hosts that mix cgroup v1 and v2.
 		"--runtime", "runc", "--cgroup-manager", "cgroupfs", "--events-backend", "none",
 	}, words...)...)
 	command.Env = append(os.Environ(), "CONTAINERS_CONF="+p.Dir+"/containers.conf")

@@ -17,10 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Patience bounds every wait. It is generous: only what hangs takes so long.
+// Patience is the timeout for every wait. It is long enough that only a hang exceeds it.
 const Patience = 90 * time.Second
 
-// Main runs the tests with a network and mounts of their own.
+// Main runs the tests in new network and mount namespaces.
 func Main(m *testing.M) {
 	const inside = "RIG_INSIDE"
 	if os.Getenv(inside) != "" {
@@ -52,7 +52,7 @@ func Must(t testing.TB, err error) {
 	}
 }
 
-// Output runs a command. Its error has what the command said of it.
+// Output runs a command and returns its standard output. An error includes both output streams.
 func Output(command *exec.Cmd) (string, error) {
 	said, err := command.Output()
 	if failed, ok := errors.AsType[*exec.ExitError](err); ok {
@@ -83,7 +83,7 @@ func Eventually(t testing.TB, what string, try func() error) {
 	}
 }
 
-// Unless is an error with what was seen, unless that is good.
+// Unless returns nil if good is true, and otherwise an error that shows the observed values.
 func Unless(good bool, seen ...any) error {
 	if good {
 		return nil
@@ -91,7 +91,8 @@ func Unless(good bool, seen ...any) error {
 	return errors.New(fmt.Sprint(seen...))
 }
 
-// Repeat does something in the background until it fails, or once more after it was stopped.
+// Repeat calls do in the background until it fails. stop waits for one final call and returns the
+// error.
 func Repeat(do func() error) (stop func() error) {
 	var stopped atomic.Bool
 	ended := make(chan error, 1)
@@ -110,7 +111,7 @@ func Repeat(do func() error) (stop func() error) {
 	}
 }
 
-// MayGrowExt4 is whether root has CAP_SYS_RESOURCE here. Without it the kernel grows no ext4 that is mounted.
+// MayGrowExt4 reports whether root has CAP_SYS_RESOURCE, which resizing a mounted ext4 requires.
 func MayGrowExt4() bool {
 	has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0)
 	return err == nil && has == 1
@@ -119,7 +120,7 @@ func MayGrowExt4() bool {
 // A Process runs in the background.
 type Process struct {
 	*os.Process
-	// Log is the file with all that it says.
+	// Log is the path of the file with the process's standard output and error.
 	Log   string
 	ended chan struct{}
 }
@@ -139,7 +140,8 @@ func spawn(t testing.TB, log string, command *exec.Cmd) *Process {
 	return process
 }
 
-// End sends a signal and waits for the end. Its children are killed, as they are with a container.
+// End sends a signal and waits for the process to exit. It then kills the children, as a container
+// runtime would.
 func (p *Process) End(signal syscall.Signal) {
 	lists, _ := filepath.Glob("/proc/[0-9]*/status")
 	for _, list := range lists {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// Files is a file system that one node writes.
+// Files returns the capability of a file system that one node writes.
 func Files(fs string, flags ...string) *csi.VolumeCapability {
 	return &csi.VolumeCapability{
 		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: fs, MountFlags: flags}},
@@ -21,7 +21,7 @@ func Files(fs string, flags ...string) *csi.VolumeCapability {
 	}
 }
 
-// Block is a device that one node writes.
+// Block returns the capability of a raw block device that one node writes.
 func Block() *csi.VolumeCapability {
 	return &csi.VolumeCapability{
 		AccessType: &csi.VolumeCapability_Block{Block: &csi.VolumeCapability_BlockVolume{}},
@@ -29,7 +29,7 @@ func Block() *csi.VolumeCapability {
 	}
 }
 
-// A Volume is what Kubernetes keeps of one.
+// A Volume holds the fields that Kubernetes would store in a PersistentVolume.
 type Volume struct {
 	Name, ID   string
 	Context    map[string]string
@@ -37,13 +37,13 @@ type Volume struct {
 	Secrets    map[string]string
 }
 
-// As is the same volume, used in another way.
+// As returns a copy of the volume with another access mode.
 func (v Volume) As(mode csi.VolumeCapability_AccessMode_Mode) *Volume {
 	v.Capability = &csi.VolumeCapability{AccessType: v.Capability.AccessType, AccessMode: &csi.VolumeCapability_AccessMode{Mode: mode}}
 	return &v
 }
 
-// Dial connects to a socket as soon as somebody serves there. Calls wait for that.
+// Dial returns a gRPC connection whose calls wait until a server listens on the socket.
 func Dial(socket string) (*grpc.ClientConn, error) {
 	often := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}
 	bounded := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
@@ -63,7 +63,7 @@ func (m *Machine) dial() {
 	m.Groups, m.Metadata = csi.NewGroupControllerClient(m.driver), csi.NewSnapshotMetadataClient(m.driver)
 }
 
-// Create makes a volume, by a machine that is on.
+// Create creates a volume through the first running machine.
 func (c *Cluster) Create(name string, bytes int64, capability *csi.VolumeCapability, parameters map[string]string) *Volume {
 	c.t.Helper()
 	m := c.Machines[slices.IndexFunc(c.Machines, func(m *Machine) bool { return m.first != nil })]
@@ -81,12 +81,12 @@ func (c *Cluster) Create(name string, bytes int64, capability *csi.VolumeCapabil
 // Staging is where the machine stages a volume.
 func (m *Machine) Staging(v *Volume) string { return m.Dir + "/var/lib/kubelet/staged/" + v.Name }
 
-// Target is where a pod of the machine has a volume.
+// Target returns the path at which a volume is published for a pod.
 func (m *Machine) Target(v *Volume, pod string) string {
 	return m.Dir + "/var/lib/kubelet/pods/" + pod + "/" + v.Name
 }
 
-// Attach is one ControllerPublishVolume for this machine.
+// Attach calls ControllerPublishVolume once for this machine.
 func (m *Machine) Attach(ctx context.Context, v *Volume) (map[string]string, error) {
 	answer, err := m.Controller.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{
 		VolumeId: v.ID, NodeId: m.Name, VolumeCapability: v.Capability, VolumeContext: v.Context,
@@ -94,13 +94,13 @@ func (m *Machine) Attach(ctx context.Context, v *Volume) (map[string]string, err
 	return answer.GetPublishContext(), err
 }
 
-// Detach is one ControllerUnpublishVolume, for any machine.
+// Detach calls ControllerUnpublishVolume once, to detach the volume from the given machine.
 func (m *Machine) Detach(ctx context.Context, v *Volume, from *Machine) error {
 	_, err := m.Controller.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: v.ID, NodeId: from.Name})
 	return err
 }
 
-// Stage is one NodeStageVolume.
+// Stage calls NodeStageVolume once.
 func (m *Machine) Stage(ctx context.Context, v *Volume, attached map[string]string) error {
 	if err := os.MkdirAll(m.Staging(v), 0o755); err != nil {
 		return err
@@ -115,13 +115,13 @@ func (m *Machine) Stage(ctx context.Context, v *Volume, attached map[string]stri
 	return err
 }
 
-// Unstage is one NodeUnstageVolume.
+// Unstage calls NodeUnstageVolume once.
 func (m *Machine) Unstage(ctx context.Context, v *Volume) error {
 	_, err := m.Node.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: v.ID, StagingTargetPath: m.Staging(v)})
 	return err
 }
 
-// Publish is one NodePublishVolume.
+// Publish calls NodePublishVolume once.
 func (m *Machine) Publish(ctx context.Context, v *Volume, pod string, readOnly bool) error {
 	if err := os.MkdirAll(filepath.Dir(m.Target(v, pod)), 0o755); err != nil {
 		return err
@@ -135,13 +135,14 @@ func (m *Machine) Publish(ctx context.Context, v *Volume, pod string, readOnly b
 	return err
 }
 
-// Unpublish is one NodeUnpublishVolume.
+// Unpublish calls NodeUnpublishVolume once.
 func (m *Machine) Unpublish(ctx context.Context, v *Volume, pod string) error {
 	_, err := m.Node.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: v.ID, TargetPath: m.Target(v, pod)})
 	return err
 }
 
-// Mount gives a pod of the machine the volume, and says where. Each call is repeated until it succeeds.
+// Mount attaches, stages and publishes a volume, and returns the target path. It retries each call
+// until it succeeds.
 func (m *Machine) Mount(v *Volume) string {
 	t := m.cluster.t
 	t.Helper()
@@ -163,7 +164,7 @@ func (m *Machine) Hide(v *Volume) {
 	Eventually(t, "unstage "+v.Name, func() error { return m.Unstage(t.Context(), v) })
 }
 
-// Unmount takes Mount back.
+// Unmount unpublishes, unstages and detaches a volume.
 func (m *Machine) Unmount(v *Volume) {
 	t := m.cluster.t
 	t.Helper()
