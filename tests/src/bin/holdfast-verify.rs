@@ -283,10 +283,10 @@ impl Args {
         scenario.campaign.snapshots = !self.no_snapshots;
         scenario.previous = self.previous.clone().filter(|_| number % 2 == 1);
         scenario.tenants = self.tenant.map_or(scenario.tenants, |only| vec![only]);
-if !self.events.is_empty() {
-scenario.campaign.phases = self.events.len() as u64;
-scenario.events.clone_from(&self.events);
-}
+        if !self.events.is_empty() {
+            scenario.campaign.phases = self.events.len() as u64;
+            scenario.events.clone_from(&self.events);
+        }
         scenario.keep_going = self.keep_going;
         scenario
     }

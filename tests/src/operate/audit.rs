@@ -97,7 +97,7 @@ impl Tenant<'_> {
 
     async fn audit_volumes(&mut self) -> Checked {
         for volume in self.copy.iter().chain([&self.primary]) {
-volume.audit().await?;
+            volume.audit().await?;
         }
         if let Some(former) = self.secondary.as_ref().filter(|_| self.standby.is_none()) {
             former.check().await?;

@@ -30,7 +30,13 @@ async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
 }
 
 fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
-    Request { command: wire::CMD_WRITE, flags: 0, offset: offset as u64, len: data.len() as u32, data }
+    Request {
+        command: wire::CMD_WRITE,
+        flags: 0,
+        offset: offset as u64,
+        len: data.len() as u32,
+        data,
+    }
 }
 
 impl World<'_> {
@@ -44,11 +50,13 @@ impl World<'_> {
         victim.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
         let (engine, in_doubt) = (victim.node.get().unwrap_or(0), 2 * MIB_BLOCKS..4 * MIB_BLOCKS);
         let data = model::encode(u32::MAX, in_doubt.clone());
-        victim.connected(async |connection| {
-            inject(site, FaultKind::Isolate(engine), FaultEdge::Begins).await?;
-            let _ = timeout(IN_FLIGHT, connection.call(write_at(2 * MIB, &data))).await;
-            inject(site, FaultKind::KillAll, FaultEdge::Begins).await
-        }).await?;
+        victim
+            .connected(async |connection| {
+                inject(site, FaultKind::Isolate(engine), FaultEdge::Begins).await?;
+                let _ = timeout(IN_FLIGHT, connection.call(write_at(2 * MIB, &data))).await;
+                inject(site, FaultKind::KillAll, FaultEdge::Begins).await
+            })
+            .await?;
         inject(site, FaultKind::Isolate(engine), FaultEdge::Ends).await?;
         for node in 0..site.nodes() {
             inject(site, FaultKind::Full(node), FaultEdge::Begins).await?;
@@ -56,18 +64,24 @@ impl World<'_> {
                 inject(site, FaultKind::Kill(node), FaultEdge::Ends).await?;
             }
         }
-        filler.connected(async |connection| {
-            for offset in (0..FILLER_BYTES).step_by(MIB) {
-                if connection.call(write_at(offset, &data[..MIB])).await.is_err() {
-                    self.journal.count("clusters filled");
-                    break;
+        filler
+            .connected(async |connection| {
+                for offset in (0..FILLER_BYTES).step_by(MIB) {
+                    if connection.call(write_at(offset, &data[..MIB])).await.is_err() {
+                        self.journal.count("clusters filled");
+                        break;
+                    }
                 }
-            }
-            Ok(())
-        }).await?;
+                Ok(())
+            })
+            .await?;
         inject(site, FaultKind::Kill(engine), FaultEdge::Ends).await?;
 
-        self.each(tenants, async |it| if it.has_volume() { it.primary.check().await } else { Ok(()) }).await?;
+        self.each(
+            tenants,
+            async |it| if it.has_volume() { it.primary.check().await } else { Ok(()) },
+        )
+        .await?;
         victim.change(wire::CMD_TRIM, in_doubt).await?;
         victim.check().await?;
         site.remove("delete_snapshot", &["victim@one"]).await?;
@@ -86,8 +100,13 @@ impl World<'_> {
         let (slow, has_ended) = (FaultKind::Slow(node, SLOW_DISK.to_owned()), Cell::new(false));
         let votes = async |wanted: bool| {
             let status = busy.show().await?;
-            let mut own = items(&status["replicas"]).iter().filter(|it| it["node"] == site.node_name(node));
-            require!(own.any(|it| it["voter"] == true) == wanted, Progress, "a replica keeps its role: {status}");
+            let mut own =
+                items(&status["replicas"]).iter().filter(|it| it["node"] == site.node_name(node));
+            require!(
+                own.any(|it| it["voter"] == true) == wanted,
+                Progress,
+                "a replica keeps its role: {status}"
+            );
             Ok(())
         };
         let faults = async {
@@ -112,7 +131,8 @@ impl World<'_> {
 
     /// Creates clones that share 1 MiB, and deletes their origin.
     pub(super) async fn orphaned_clones(&self, site: &Site) -> Checked<Vec<Volume>> {
-        let (origin, mut clones) = (Volume::create(site, "origin", MIB, site.nodes()).await?, Vec::new());
+        let (origin, mut clones) =
+            (Volume::create(site, "origin", MIB, site.nodes()).await?, Vec::new());
         origin.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
         origin.must("create_snapshot", json!({"name": "base"})).await?;
         for number in 0..CLONES {
@@ -130,12 +150,20 @@ pub(super) async fn check_sharing(clones: &[Volume]) -> Checked {
     eventually(async || {
         let mut used_bytes = 0;
         for clone in clones {
-            used_bytes += items(&clone.show().await?["replicas"]).iter().map(|it| number(&it["used_bytes"])).sum::<u64>();
+            used_bytes += items(&clone.show().await?["replicas"])
+                .iter()
+                .map(|it| number(&it["used_bytes"]))
+                .sum::<u64>();
         }
         let copies = used_bytes as usize / MIB;
-        require!(copies <= clones[0].site.nodes(), Progress, "the clones keep {copies} copies of their shared data");
+        require!(
+            copies <= clones[0].site.nodes(),
+            Progress,
+            "the clones keep {copies} copies of their shared data"
+        );
         Ok(())
-    }).await?;
+    })
+    .await?;
     for clone in clones {
         clone.audit().await?;
         clone.delete().await?;

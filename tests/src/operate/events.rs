@@ -22,10 +22,10 @@ impl World<'_> {
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
             Event::BorrowDisk => self.operate_during(tenants, 0, self.borrow_disk()).await,
             Event::LoseQuorum => self.lose_quorum().await,
-Event::FullDisks => self.fill_disks(tenants).await,
-Event::SlowReplica => self.operate_during(tenants, 0, self.slow_replica()).await,
-Event::StuckDrain => self.stuck_drain().await,
-Event::Images => self.operate_during(tenants, 0, self.import_images()).await,
+            Event::FullDisks => self.fill_disks(tenants).await,
+            Event::SlowReplica => self.operate_during(tenants, 0, self.slow_replica()).await,
+            Event::StuckDrain => self.stuck_drain().await,
+            Event::Images => self.operate_during(tenants, 0, self.import_images()).await,
             Event::Upgrade => self.operate_during(tenants, 0, self.upgrade()).await,
         }
     }

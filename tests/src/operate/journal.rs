@@ -68,10 +68,10 @@ impl Journal {
         );
         rerun.extend(campaign.secure.then_some(" --secure"));
         rerun.extend((!campaign.snapshots).then_some(" --no-snapshots"));
-if scenario.events != Scenario::draw(campaign.seed, campaign.number).events {
-let names = scenario.events.iter().filter_map(clap::ValueEnum::to_possible_value);
-rerun.extend(names.map(|it| format!(" --events {}", it.get_name())));
-}
+        if scenario.events != Scenario::draw(campaign.seed, campaign.number).events {
+            let names = scenario.events.iter().filter_map(clap::ValueEnum::to_possible_value);
+            rerun.extend(names.map(|it| format!(" --events {}", it.get_name())));
+        }
         rerun.extend(previous.iter().map(|it| format!(" --previous {}", it.display())));
         let file =
             File::create(dir.join("commands.log")).map_err(Error::io("create the journal"))?;

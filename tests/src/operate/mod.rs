@@ -6,17 +6,17 @@
 
 mod audit;
 mod availability;
-mod images;
-mod reports;
 mod backups;
 mod chores;
 mod coverage;
 mod events;
 mod failure;
 mod faults;
+mod images;
 mod journal;
 mod model;
 mod recovery;
+mod reports;
 mod scenario;
 mod site;
 mod snapshots;

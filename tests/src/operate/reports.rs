@@ -20,7 +20,11 @@ impl Site {
         eventually(async || {
             let status = self.call("status", &[], NONE).await?["conditions"].take();
             let reported = causes(&status);
-            require!(reported.contains(cause) == is_expected, Progress, "the status stays wrong about {cause}: {status}");
+            require!(
+                reported.contains(cause) == is_expected,
+                Progress,
+                "the status stays wrong about {cause}: {status}"
+            );
             let summary = causes(&self.call("health_summary", &[], NONE).await?["conditions"]);
             let explained = causes(&self.call("explain_cluster", &[], NONE).await?["findings"]);
             require!(
@@ -29,7 +33,8 @@ impl Site {
                 "the reports disagree: {reported:?}, {summary:?} and {explained:?}"
             );
             Ok(())
-        }).await
+        })
+        .await
     }
 }
 

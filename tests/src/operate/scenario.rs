@@ -84,7 +84,10 @@ impl Scenario {
             (2, Event::Upkeep),
             (1, Event::BorrowDisk),
             (1, Event::LoseQuorum),
-            (2, Event::FullDisks),(1, Event::SlowReplica),(1, Event::StuckDrain),(1, Event::Images),
+            (2, Event::FullDisks),
+            (1, Event::SlowReplica),
+            (1, Event::StuckDrain),
+            (1, Event::Images),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
         Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }

@@ -186,8 +186,8 @@ impl<'a> Tenant<'a> {
     }
 
     async fn create(&mut self) -> Checked {
-let site = &self.primary.site;
-self.primary = Volume::create(site, &self.name, MIB, site.replicas()).await?;
+        let site = &self.primary.site;
+        self.primary = Volume::create(site, &self.name, MIB, site.replicas()).await?;
         self.stored_ids.insert(self.primary.id.clone());
         self.write().await?;
         if self.random.one_in(3) { self.back_up().await } else { self.protect().await }

@@ -39,7 +39,12 @@ impl Volume {
     }
 
     /// Creates a volume that holds zeroes.
-    pub(super) async fn create(site: &Site, name: &str, size_bytes: usize, replicas: usize) -> Checked<Volume> {
+    pub(super) async fn create(
+        site: &Site,
+        name: &str,
+        size_bytes: usize,
+        replicas: usize,
+    ) -> Checked<Volume> {
         let campaign = &site.field.campaign;
         let create = json!({
             "name": name, "size_bytes": size_bytes, "replicas": replicas,
@@ -81,7 +86,10 @@ impl Volume {
     }
 
     /// Repeats `io` on new connections until it succeeds, and attaches the volume if necessary.
-    pub(super) async fn connected<T>(&self, io: impl AsyncFn(&Connection) -> Checked<T>) -> Checked<T> {
+    pub(super) async fn connected<T>(
+        &self,
+        io: impl AsyncFn(&Connection) -> Checked<T>,
+    ) -> Checked<T> {
         let Volume { site, name, .. } = self;
         eventually(async || {
             let attached = self.node.take();
@@ -111,7 +119,7 @@ impl Volume {
                 (1, wire::CMD_WRITE_ZEROES),
                 (1, wire::CMD_TRIM),
             ]);
-commands += &self.change(command, blocks).await?;
+            commands += &self.change(command, blocks).await?;
         }
         self.site.record(&format!(
             "io {} {}{commands}",
@@ -122,31 +130,36 @@ commands += &self.change(command, blocks).await?;
     }
 
     /// Sends one command until it succeeds, and returns the same as an option of `qemu-io`.
-    pub(super) async fn change(&self, command: u16, blocks: std::ops::Range<usize>) -> Checked<String> {
-let mut image = self.image().to_vec();
-            let write = if command == wire::CMD_WRITE { serial() } else { 0 };
-            let (verb, data) = match command {
-                wire::CMD_WRITE => {
-                    (format!("write -P {}", write % 256), model::encode(write, blocks.clone()))
-                }
-                wire::CMD_TRIM => ("discard".to_owned(), Vec::new()),
-                _ => ("write -zu".to_owned(), Vec::new()),
-            };
-            let (offset, len) = ((blocks.start * BLOCK_BYTES) as u64, (blocks.len() * BLOCK_BYTES) as u32);
-            let sent_ms = Cell::new(u64::MAX);
-            self.connected(async |connection| {
-                // This fences an earlier attempt, which could otherwise overtake a later write.
-                connection.identify(1, serial()).await?;
-                sent_ms.set(sent_ms.get().min(now_ms()));
-                Ok(connection.call(Request { command, flags: 0, offset, len, data: &data }).await?)
-            })
-            .await?;
-            let line = format!("# {}: write {write} to blocks {blocks:?}", self.name);
-            image[blocks].fill(write);
-            self.changed(image.into(), sent_ms.get());
-            self.site.journal.trace(Some(&self.site.user), &line);
-Ok(format!(" -c '{verb} {}k {}k'", offset >> 10, len >> 10))
-}
+    pub(super) async fn change(
+        &self,
+        command: u16,
+        blocks: std::ops::Range<usize>,
+    ) -> Checked<String> {
+        let mut image = self.image().to_vec();
+        let write = if command == wire::CMD_WRITE { serial() } else { 0 };
+        let (verb, data) = match command {
+            wire::CMD_WRITE => {
+                (format!("write -P {}", write % 256), model::encode(write, blocks.clone()))
+            }
+            wire::CMD_TRIM => ("discard".to_owned(), Vec::new()),
+            _ => ("write -zu".to_owned(), Vec::new()),
+        };
+        let (offset, len) =
+            ((blocks.start * BLOCK_BYTES) as u64, (blocks.len() * BLOCK_BYTES) as u32);
+        let sent_ms = Cell::new(u64::MAX);
+        self.connected(async |connection| {
+            // This fences an earlier attempt, which could otherwise overtake a later write.
+            connection.identify(1, serial()).await?;
+            sent_ms.set(sent_ms.get().min(now_ms()));
+            Ok(connection.call(Request { command, flags: 0, offset, len, data: &data }).await?)
+        })
+        .await?;
+        let line = format!("# {}: write {write} to blocks {blocks:?}", self.name);
+        image[blocks].fill(write);
+        self.changed(image.into(), sent_ms.get());
+        self.site.journal.trace(Some(&self.site.user), &line);
+        Ok(format!(" -c '{verb} {}k {}k'", offset >> 10, len >> 10))
+    }
 
     /// Reads the volume, which must be in one of the `expected` states.
     pub(super) async fn read(&self, what: &str, expected: &History) -> Checked<Image> {
@@ -170,20 +183,16 @@ Ok(format!(" -c '{verb} {}k {}k'", offset >> 10, len >> 10))
     }
 
     /// Compares the volume with the model, and its replicas with each other.
-pub(super) async fn audit(&self) -> Checked {
-            self.check().await?;
-            eventually(async || {
-                let report = self.site.call("verify_volume", &[&self.name], NONE).await?;
-                require!(report["verdict"] != "different", Bytes, "replicas differ: {report}");
-                require!(
-                    report["verdict"] == "identical",
-                    Progress,
-                    "replicas are missing: {report}"
-                );
-                Ok(())
-            })
-            .await
-}
+    pub(super) async fn audit(&self) -> Checked {
+        self.check().await?;
+        eventually(async || {
+            let report = self.site.call("verify_volume", &[&self.name], NONE).await?;
+            require!(report["verdict"] != "different", Bytes, "replicas differ: {report}");
+            require!(report["verdict"] == "identical", Progress, "replicas are missing: {report}");
+            Ok(())
+        })
+        .await
+    }
 
     /// Waits for the end of its restore. Returns false if that `may_fail` and reports an error.
     pub(super) async fn wait_restored(&self, may_fail: bool) -> Checked<bool> {
