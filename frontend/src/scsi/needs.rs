@@ -208,6 +208,10 @@ pub(super) fn demand(
         Cdb::Verify(blocks, ByteCheck::One) if blocks.count > 0 => {
             demand.takes_exactly(block, offered)?
         }
+        // This length has 32 bits, so it is refused before any memory is reserved for it.
+        Cdb::ReserveOut { list, .. } if list as usize > super::reserve::LIST_BYTES => {
+            return Err(RejectedCommand { sense: Sense::LIST_LENGTH, full: list });
+        }
         Cdb::Unmap { list } | Cdb::ModeSelect { list, .. } | Cdb::ReserveOut { list, .. } => {
             demand.full = list;
             demand.wants = list;

@@ -27,7 +27,7 @@ pub enum DecisionError {
 }
 
 /// Bytes of the parameter list; additional ones would name other initiators.
-const LIST_BYTES: usize = 24;
+pub(super) const LIST_BYTES: usize = 24;
 /// `SPEC_I_PT`, `ALL_TG_PT` and `APTPL`, in the parameter list.
 const OTHER_INITIATORS: u8 = 0x08;
 const ALL_PORTS: u8 = 0x04;

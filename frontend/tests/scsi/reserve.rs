@@ -155,6 +155,7 @@ fn invalid_requests_get_the_matching_sense_code() {
         code(&one.command(&cdb, ExpectedTransfer::Out(list.len() as u32), list))
     };
     assert_eq!(ask(&mut one, [0x5f, 0, 0, 0, 0, 0, 0, 0, 23, 0], &[0; 23]), (0x1a, 0));
+    assert_eq!(ask(&mut one, [0x5f, 0, 0, 0, 0, 0xff, 0, 0, 0, 0], &[0; 24]), (0x1a, 0));
     assert_eq!(ask(&mut one, [0x5f, 1, 2, 0, 0, 0, 0, 0, 24, 0], &[0; 24]), (0x24, 0));
     assert_eq!(ask(&mut one, [0x5f, 0, 0, 0, 0, 0, 0, 0, 24, 0], &list(0, 1, 8)), (0x26, 0));
     assert_eq!(ask(&mut one, [0x5f, 7, 0, 0, 0, 0, 0, 0, 24, 0], &[0; 24]), (0x24, 0));
