@@ -13,12 +13,12 @@ const THREADS: usize = 2;
 /// prints. An outdated hint only costs time, because the search then starts from zero.
 const HINTS: &[(Mutant, u64)] = &[
     (Mutant::SuspectLogCounted, 76),
-    (Mutant::ServesBeforeEpochStart, 211),
+    (Mutant::ServesBeforeEpochStart, 66),
     (Mutant::LeaseFromReceipt, 9),
-    (Mutant::LeaseRenewedAfterFence, 64),
+    (Mutant::LeaseRenewedAfterFence, 34),
     (Mutant::UncommittedRead, 18),
     (Mutant::PeerChecksumIgnored, 11),
-    (Mutant::LeaseForgottenAtRestart, 64),
+    (Mutant::LeaseForgottenAtRestart, 106),
     (Mutant::OwedLeaseIgnored, 10),
     (Mutant::CatchUpOffByOne, 7),
     (Mutant::JumpBeforeComplete, 6),
@@ -32,8 +32,8 @@ const HINTS: &[(Mutant, u64)] = &[
     (Mutant::OldHistoryLetIn, 37),
     (Mutant::DeletesWithoutEvidence, 37),
     (Mutant::StampsNotFetched, 9),
-    (Mutant::SharedSlotFreed, 20),
-    (Mutant::RevertMissed, 20),
+    (Mutant::SharedSlotFreed, 7),
+    (Mutant::MovesForNothing, 31),
 ];
 
 #[test]
