@@ -55,7 +55,8 @@ fn thousands_of_volumes_are_counted_but_not_listed() {
 #[test]
 fn running_nodes_are_partitioned_only_if_they_miss_each_other() {
     let mut evidence = unprobed();
-    for (from, to, expected) in [(1, 3, &[][..]), (3, 1, &[(NetworkPartition, "node3")])] {
+    // Both ends are equally suspect, so every node that is asked names the one with the lower id.
+    for (from, to, expected) in [(1, 3, &[][..]), (3, 1, &[(NetworkPartition, "node1")])] {
         let vitals =
             Vitals { unreachable: vec![(node(to), "timed out".into())], ..Vitals::default() };
         evidence.nodes.get_mut(&node(from)).unwrap().vitals = Some(vitals);
