@@ -86,8 +86,10 @@ counts! {
     full_disks,
     /// Disks that had room again.
     room_again,
-    /// Runs in which a volume was served only once its disks had room again.
-    waits_for_room,
+    /// Engines that stopped because no quorum had space for their last records.
+    engines_out_of_space,
+    /// Proposals that removed full and absent members together.
+    shrinks_for_space,
     /// Disks that failed operations for a while.
     broken_disks,
     /// Writes lost or misdirected.

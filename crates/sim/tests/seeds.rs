@@ -19,11 +19,6 @@ fn run(scenario: Scenario, seeds: u64) {
             failure.seed
         );
     }
-    // It takes a rare coincidence. More of these would mean that space is not reserved at all.
-    assert!(
-        counts.waits_for_room <= 1 + seeds / 100,
-        "{scenario}: too many volumes waited for room"
-    );
     let Some(missing) = coverage_minima::missing(scenario, &counts, seeds) else {
         panic!("{seeds} seeds are too few to judge")
     };

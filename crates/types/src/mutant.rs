@@ -174,6 +174,8 @@ pub enum Mutant {
     NeededPackCollected,
     /// The shipped log continues after lost records without a gap. Breaks I16.
     GapNotReported,
+    /// An engine keeps uncommitted records that no quorum has space for. Breaks liveness.
+    TailWaitsForSpace,
 }
 
 impl Mutant {
@@ -258,6 +260,7 @@ impl Mutant {
         Self::DiscardNotShipped,
         Self::NeededPackCollected,
         Self::GapNotReported,
+        Self::TailWaitsForSpace,
     ];
 }
 

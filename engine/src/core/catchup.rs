@@ -18,6 +18,7 @@ use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Refusal, StreamSession};
+use std::time::Duration;
 
 /// The outcome of a catch-up attempt.
 #[must_use]
@@ -113,8 +114,10 @@ impl CatchUpDriver<'_> {
                 CatchUpOutcome::Nothing
             }
             Err(CatchUpError::Full) => {
-                member.refused = Some(Refusal::Full);
-                member.retry_later(now);
+                member.note_refusal(Refusal::Full, now);
+                if self.members.are_too_full(self.set, Duration::ZERO) {
+                    return self.abandon_best_log();
+                }
                 CatchUpOutcome::Nothing
             }
             Err(CatchUpError::Refused(refusal)) => CatchUpOutcome::Refused(refusal),
@@ -135,7 +138,7 @@ impl CatchUpDriver<'_> {
     }
 
     /// Abandons a best log that cannot be fetched, for example because the only copy of one of its
-    /// last records is corrupt.
+    /// last records is corrupt, or the other members have no space for them.
     ///
     /// This is safe if the members that lack those records intersect every commit quorum, because a
     /// record that none of them has was never committed. Recovery continues as if the holders had

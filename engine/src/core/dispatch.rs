@@ -31,6 +31,7 @@ impl EngineCore {
             EngineEvent::Refused { member, session, refusal } => {
                 let verdict = self.fencer().refused(member, session, refusal)?;
                 self.apply_verdict(member, verdict);
+                self.check_space()?;
             }
             EngineEvent::Request { session, request } => {
                 if self.admission().request(session, request) {
@@ -242,7 +243,7 @@ impl EngineCore {
         result: Result<Lsn, CatchUpError>,
     ) -> Result<(), StopReason> {
         match self.catch_up_driver().caught_up(id, session, result) {
-            CatchUpOutcome::Nothing => {}
+            CatchUpOutcome::Nothing => self.check_space()?,
             CatchUpOutcome::Prefix => {
                 self.join(id);
                 let count = self.catch_up_driver().joined(id);
@@ -266,6 +267,14 @@ impl EngineCore {
         let verdict = self.fencer().member_refused(id, refusal)?;
         self.apply_verdict(id, verdict);
         Ok(())
+    }
+
+    /// Stops the engine if no quorum has space for its last records. Only a new epoch can drop them.
+    fn check_space(&self) -> Result<(), StopReason> {
+        let is_blocked = self.state.serves()
+            && !self.log.all_is_committed()
+            && self.members.are_too_full(&self.set, self.set.shrink_after());
+        if is_blocked { Err(StopReason::NoSpace) } else { Ok(()) }
     }
 
     fn apply_verdict(&mut self, id: MemberId, verdict: FailureVerdict) {

@@ -103,14 +103,13 @@ impl Fencer<'_> {
                 let Some(member) = self.members.get_mut(id) else {
                     return Ok(FailureVerdict::Unchanged);
                 };
-                member.refused = Some(refusal);
+                member.note_refusal(refusal, now);
                 // The member's promise no longer counts in three cases: it reports an older epoch
                 // and so has forgotten it, it is suspect and cannot tell, or the replica was not
                 // found and may be on a disk that is offline.
                 let forgot =
                     matches!(refusal, Refusal::Fenced { .. } | Refusal::Suspect | Refusal::Unknown);
                 member.has_promised &= !forgot;
-                member.retry_later(now);
                 Ok(FailureVerdict::Leaves(LinkState::Down))
             }
         }

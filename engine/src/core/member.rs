@@ -110,6 +110,10 @@ pub(super) struct MemberProgress {
     backoff: Backoff,
     /// The member's last refusal, kept until it streams or its connection is lost.
     pub(super) refused: Option<Refusal>,
+    /// The times of its first and its latest refusal for lack of space since it made progress.
+    full: Option<(Instant, Instant)>,
+    /// The last record that was sequenced without slots from this member.
+    pub(super) unreserved: Lsn,
     /// Why it is lost.
     pub(super) lost: Option<Refusal>,
 }
@@ -140,6 +144,8 @@ impl MemberProgress {
             retry_at: None,
             backoff: Backoff::without_jitter(RETRY_FIRST, RETRY_MAX),
             refused: None,
+            full: None,
+            unreserved: Lsn::ZERO,
             lost: None,
         }
     }
@@ -227,6 +233,22 @@ impl MemberProgress {
     pub(super) fn forget_credits(&mut self) {
         self.limit = Credits::NONE;
         self.has_limit = false;
+        self.full = None;
+    }
+
+    /// Records a refusal that may clear, and schedules a retry.
+    pub(super) fn note_refusal(&mut self, refusal: Refusal, now: Option<Instant>) {
+        let latest = now.filter(|_| refusal == Refusal::Full);
+        self.full = self.full.map(|(first, _)| first).or(latest).zip(latest);
+        self.refused = Some(refusal);
+        self.retry_later(now);
+    }
+
+    /// Returns whether the member is out of sync for lack of space, and has made no progress between
+    /// two refusals that are `period` apart.
+    pub(super) fn is_full_for(&self, period: Duration) -> bool {
+        self.refused == Some(Refusal::Full)
+            && self.full.is_some_and(|(first, latest)| first + period <= latest)
     }
 
     /// Schedules a retry with exponential backoff.
@@ -243,6 +265,7 @@ impl MemberProgress {
     /// Resets the backoff after the member has made progress.
     pub(super) fn retry_now(&mut self) {
         self.retry_at = None;
+        self.full = None;
         self.backoff.reset();
     }
 

@@ -45,6 +45,7 @@ mod edge;
 mod encrypted;
 mod epoch_history;
 mod fencing;
+mod full;
 mod handlers;
 mod io_timeout;
 mod lag;

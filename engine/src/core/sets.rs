@@ -8,7 +8,8 @@
 //!
 //! - A member that has not streamed for `shrink_after`, or is persistently slow (`pace`), is
 //!   removed, so that the set can survive another failure.
-//! - A member whose disk is full stays. Freeing space is up to the operator.
+//! - A member whose disk is full stays while the others have a quorum. Otherwise it may be removed
+//!   together with the absent members, regardless of `min_replicas` (`full`).
 //! - A learner that has caught up is added while the set is smaller than wanted.
 //! - A healthy member that is marked as leaving is removed once enough others are in the set.
 //!
@@ -284,6 +285,8 @@ impl SetChanger<'_> {
             return VoteChange::Same;
         }
         let members = self.smaller_set(streaming).or_else(|| self.set_with_learner(streaming));
+        let members =
+            members.or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + LEVEL_MAX);
             self.set.change = Some(PendingSetChange { members, proposed: false, until });

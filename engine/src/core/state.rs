@@ -107,9 +107,10 @@ impl Lifecycle {
     pub(super) fn stop(&mut self, reason: &StopReason) {
         self.step(StateName::Stopped);
         self.stop_error = match reason {
-            StopReason::Detached | StopReason::Fenced { .. } | StopReason::SetChanged { .. } => {
-                BlockError::Stopped
-            }
+            StopReason::Detached
+            | StopReason::NoSpace
+            | StopReason::Fenced { .. }
+            | StopReason::SetChanged { .. } => BlockError::Stopped,
             StopReason::Suspect
             | StopReason::NoQuorum { .. }
             | StopReason::Contradiction { .. } => BlockError::Io,
@@ -171,6 +172,11 @@ pub enum StopReason {
         /// The generation of the current replica set.
         generation: Generation,
     },
+    /// The log ends with uncommitted records that no quorum has space for.
+    #[error(
+        "too few replicas have space for its unacknowledged writes; the next engine drops them"
+    )]
+    NoSpace,
     /// A member contradicts an invariant.
     #[error(
         "member {member} contradicts the committed log: {detail}; do not write to this volume \

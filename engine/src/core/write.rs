@@ -1,8 +1,8 @@
 //! Sequencing: splits a write whose data is complete into log records and assigns their LSNs.
 //!
 //! A record needs capacity in the engine's window, and both WAL space and free slots on a commit
-//! quorum. These are checked first, so that once a record has an LSN, only the loss of a quorum can
-//! prevent its commit.
+//! quorum. These are checked first, so that once a record has an LSN, only the failure of a member
+//! can prevent its commit.
 
 use super::ops::{OpId, Write, WriteBody, WriteStage};
 use super::{
@@ -201,8 +201,21 @@ impl Sequencer<'_> {
                     id, write, cut.range, short, granted,
                 ));
             }
+            // A member that refuses an earlier record cannot accept this one either.
+            let certain = space.and(self.members.which(|m| m.unreserved <= m.matched));
+            if certain != space
+                && cost.slots > 0
+                && !self.set.quorums().commits(streaming.and(certain))
+            {
+                return SequenceOutcome::Stalled;
+            }
             self.set_against(cost, granted);
             self.assign_lsn(id, &cut);
+            for id in streaming.without(space).iter() {
+                if let Some(member) = self.members.get_mut(id) {
+                    member.unreserved = self.log.last();
+                }
+            }
             // Yield by block position, not by the amount sequenced in this call, because a call can
             // stall at any record. Never yield after the last record, so that writes are queued for
             // their replies in LSN order.

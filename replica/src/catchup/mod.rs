@@ -25,6 +25,7 @@
 //! is tried.
 
 mod extra_sources;
+mod full;
 mod progress;
 mod record_transfer;
 mod slot_scan;
@@ -110,6 +111,8 @@ pub(crate) enum DiskStoreCall {
     Fill(Vec<SlotCopy>, Lsn),
     /// Answered by [`Puller::fill_done`].
     FillDone(SourceState),
+    /// Drops the snapshots that the source has deleted. It has no answer.
+    DropDeleted(SourceState),
     /// Answered by [`Puller::reserved`].
     Reserve(BlockRange),
     /// Answered by [`Puller::acked`] or [`Puller::refused`].
@@ -170,6 +173,7 @@ pub(crate) struct Puller {
     /// Space was asked for, and is there, for the first of `records`.
     reserved: bool,
     progress: ProgressMeter,
+    discard_scan: full::DiscardScan,
     /// Why the last source failed.
     cause: String,
     out: Vec<PullerAction>,
@@ -208,6 +212,7 @@ impl Puller {
             commit: Lsn::ZERO,
             reserved: false,
             progress: ProgressMeter::after(earlier),
+            discard_scan: full::DiscardScan::Paused,
             cause: String::new(),
             out: Vec::new(),
         }

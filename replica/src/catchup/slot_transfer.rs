@@ -137,10 +137,13 @@ impl Puller {
         }
         let early = self.walk.is_done() && mutant::active(Mutant::JumpBeforeComplete);
         if let Some(held) = self.held.pop_front().filter(|_| !early) {
-            let PendingSlots { source, slots, applied, .. } = held;
+            let PendingSlots { source, mut slots, applied, .. } = held;
+            slots.retain(|slot| slot.mask | slot.kept == 0 || !self.scans_for_discards());
             self.filling_from = source;
             self.call(DiskStoreCall::Fill(slots, applied));
             self.employ(now_ms);
+        } else if self.walk.is_done() && self.scans_for_discards() {
+            self.end(Err(CatchUpError::Full));
         } else if self.walk.is_done() {
             let Some(opened) = self.opened.clone() else { unreachable!("a pass has a beginning") };
             self.step(CatchUpState::Jumping);
@@ -155,6 +158,7 @@ impl Puller {
         }
         match result {
             Ok(()) => self.fill(now_ms),
+            Err(FillError::Full) if self.make_room(now_ms) => self.fill(now_ms),
             Err(error) => self.fill_failed(error, now_ms),
         }
     }

@@ -44,6 +44,7 @@ fn wants(puller: &mut Puller) -> Vec<String> {
         }
         PullerAction::DiskStore(DiskStoreCall::BeginPass(_)) => "plan".to_owned(),
         PullerAction::Ask(_, CatchUpRequest::Records { from }) => format!("records {from}"),
+        PullerAction::DiskStore(DiskStoreCall::DropDeleted(_)) => "drop deleted".to_owned(),
         PullerAction::DiskStore(DiskStoreCall::SettleAll) => "settle".to_owned(),
         PullerAction::DiskStore(DiskStoreCall::Fill(slots, applied)) => {
             format!("fill {} {applied}", slots.len())
@@ -251,7 +252,7 @@ fn a_full_disk_is_the_end() {
     puller.answer(puller.lane, slots(&[1], None), 4);
     let _ = wants(&mut puller);
     puller.filled(Err(FillError::Full), 5);
-    assert_eq!(wants(&mut puller), ["hang up", "failed: the disk is full"]);
+    assert_eq!(wants(&mut puller), ["drop deleted", "hang up", "failed: the disk is full"]);
 }
 
 /// Drives a pull of two sources to where `state` is, and forgets what it wanted.

@@ -337,6 +337,16 @@ impl DiskStore {
         self.creditor().credits_now()
     }
 
+    /// Sets how many slots of [`Self::credits`] remote engines hold.
+    pub(crate) fn set_slots_lent(&mut self, slots: u64) {
+        self.storage.lent = slots;
+    }
+
+    /// Whether the slots that remote engines hold should be recalled.
+    pub(crate) fn needs_lent_slots(&self) -> bool {
+        self.storage.needs_lent_slots()
+    }
+
     /// Reserves space to write `range` when [`Self::credits`] do not suffice. It takes existing
     /// mappings into account and waits for space that is about to be freed. Answered by
     /// [`Event::Reserved`].

@@ -29,6 +29,8 @@ pub(super) struct Storage {
     pub(super) space: SlotReservations,
     pub(super) reserves: ReserveCalls,
     pub(super) waiters: Waiters,
+    /// The available slots that remote engines hold as credits.
+    pub(super) lent: u64,
     reclaim_timer: ReclaimTimer,
     /// A reusable list for the store's events.
     said: Vec<StoreEvent>,
@@ -42,6 +44,7 @@ impl Storage {
             space: SlotReservations::default(),
             reserves: ReserveCalls::default(),
             waiters: Waiters::default(),
+            lent: 0,
             reclaim_timer: ReclaimTimer::new(spare),
             said: Vec::new(),
             growth_tried_ms: 0,
@@ -86,6 +89,27 @@ impl Storage {
         self.store.free_slots().saturating_sub(self.spoken_for())
     }
 
+    /// Returns the available slots that no engine counts on.
+    pub(super) fn unclaimed(&self) -> u64 {
+        self.available().saturating_sub(self.claimed())
+    }
+
+    /// Returns the lent slots that nobody else may take. While the disk grows, it can replace them.
+    fn claimed(&self) -> u64 {
+        if self.store.is_at_limit() { self.lent } else { 0 }
+    }
+
+    /// Whether lent slots are needed now, or are more than three quarters of those available.
+    pub(super) fn needs_lent_slots(&self) -> bool {
+        let tolerated = if self.is_space_wanted() { 0 } else { self.available() * 3 / 4 };
+        self.claimed() > tolerated
+    }
+
+    /// Whether a catch-up may allocate a slot to replace a writable one.
+    pub(super) fn can_exchange(&self) -> bool {
+        self.store.can_exchange(self.spoken_for() + self.claimed())
+    }
+
     fn spoken_for(&self) -> u64 {
         self.space.reserved() + SlotStore::slots_for_pages(self.space.pages())
     }
@@ -107,8 +131,8 @@ impl Storage {
     }
 
     /// Whether a caller that has waited for `checkpoints` checkpoints should keep waiting, because
-    /// space is being freed or the disk can grow. `applying` means that a pass is running or has
-    /// work.
+    /// space is being freed or recalled, or the disk can grow. `applying` means that a pass is
+    /// running or has work.
     pub(super) fn may_free_space(
         &mut self,
         health: &DiskStoreHealth,
@@ -124,6 +148,7 @@ impl Storage {
             self.store.want_growth();
         }
         self.store.can_grow()
+            || self.claimed() > 0
             || self.store.is_enlarging()
             || self.store.is_removing()
             || (freeing && checkpoints < RESERVE_CHECKPOINTS)

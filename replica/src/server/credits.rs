@@ -5,6 +5,9 @@
 //! because applying must never run out of space. WAL bytes are only divided among the active
 //! writers, because the WAL tolerates some overrun and rejects the rest.
 //!
+//! A disk that runs short *recalls* its slots from all streams. It keeps them a little longer for the
+//! records that are already in flight (ADR 0070).
+//!
 //! Credits are sent after a promise, after a catch-up, with an acknowledgement if the engine's
 //! balance is outdated, and when the disk store reports more space. An engine that is out of
 //! credits sends nothing that would be acknowledged, so low balances are also reviewed on a timer.
@@ -26,6 +29,9 @@ pub(super) const CREDITS_EVERY_MS: u64 = 10;
 /// The accounting window. A stream that stops writing for a full window no longer counts when WAL
 /// bytes are divided.
 pub(super) const WRITES_MS: u64 = 1000;
+/// How long recalled slots are kept for records in flight. It is many round trips, and writes that
+/// need those slots wait for it.
+pub(super) const RECALL_MS: u64 = 200;
 /// The WAL charge of the largest record. No share is smaller if that much is available.
 const LARGEST_BYTES: u64 = Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64);
 
@@ -34,6 +40,8 @@ const LARGEST_BYTES: u64 = Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_B
 pub(super) struct StreamCredits {
     told: Credits,
     left: Credits,
+    /// The recalled slots that are still kept for this stream.
+    recalled: u64,
     /// The time of the last update, or `None` if none has been sent.
     said_ms: Option<u64>,
     /// The accounting window in which the stream last wrote.
@@ -47,6 +55,7 @@ impl Default for StreamCredits {
         Self {
             told: Credits::NONE,
             left: Credits::NONE,
+            recalled: 0,
             said_ms: None,
             wrote: None,
             is_watched: false,
@@ -58,6 +67,8 @@ impl Default for StreamCredits {
 #[derive(Debug, Default)]
 pub(super) struct DiskCredits {
     slots: u64,
+    /// The end of the recall in progress. No slots are lent until then.
+    recall_ends_ms: Option<u64>,
     /// Number of streams that have been granted credits.
     streams: u64,
     /// The current accounting window. The next fields count the writers in it and in the previous
@@ -94,15 +105,23 @@ impl DiskCredits {
 
 impl ReplicaServer {
     /// Deducts the cost of received records from a stream's balance.
-    pub(super) fn spend(&mut self, conn: ConnId, cost: Credits, now_ms: u64) {
+    pub(super) fn spend(
+        &mut self,
+        conn: ConnId,
+        cost: Credits,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
         let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
         lending.watch(conn, &mut stream.line);
-        let StreamCredits { left, wrote, .. } = &mut stream.line;
-        let slots = cost.slots.min(left.slots);
-        left.slots -= slots;
+        let StreamCredits { left, recalled, wrote, .. } = &mut stream.line;
+        let held = if *recalled > 0 { recalled } else { &mut left.slots };
+        let slots = cost.slots.min(*held);
+        *held -= slots;
         left.wal_bytes = left.wal_bytes.saturating_sub(cost.wal_bytes);
         lending.slots -= slots;
+        disk_store.set_slots_lent(lending.slots);
         let span = lending.turn(now_ms);
         lending.writers += u64::from(wrote.replace(span) != Some(span));
     }
@@ -128,10 +147,40 @@ impl ReplicaServer {
     }
 
     /// Reclaims the unused credits of a closed stream.
-    pub(super) fn call_in(&mut self, disk: DiskId, line: &StreamCredits) {
-        if let Some(lending) = self.disks.get_mut(&disk) {
-            lending.slots -= line.left.slots;
+    pub(super) fn call_in(&mut self, disk_store: &mut DiskStore, line: &StreamCredits) {
+        if let Some(lending) = self.disks.get_mut(&disk_store.disk_id()) {
+            lending.slots -= line.left.slots + line.recalled;
+            disk_store.set_slots_lent(lending.slots);
             lending.streams -= u64::from(line.said_ms.is_some());
+        }
+    }
+
+    /// Starts a recall if the disk needs its slots, or ends the one whose time has passed.
+    pub(super) fn review_loans(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        let disk = disk_store.disk_id();
+        let Some(lending) = self.disks.get_mut(&disk) else { return };
+        lending.recall_ends_ms = match lending.recall_ends_ms {
+            None if disk_store.needs_lent_slots() => Some(now_ms + RECALL_MS),
+            Some(end_ms) if end_ms <= now_ms => None,
+            _ => return,
+        };
+        let mut holders = Vec::new();
+        for (conn, accepted) in &mut self.conns {
+            if let AcceptedConn::Stream(stream) = accepted
+                && stream.disk == disk
+            {
+                // At the start nothing is recalled yet, and at the end nothing is left.
+                lending.slots -= stream.line.recalled;
+                stream.line.recalled = std::mem::take(&mut stream.line.left.slots);
+                if stream.line.recalled > 0 && stream.is(FencePhase::Promised) {
+                    holders.push(*conn);
+                }
+            }
+        }
+        disk_store.set_slots_lent(lending.slots);
+        holders.sort_unstable();
+        for conn in holders {
+            self.say_credits(conn, disk_store, now_ms, true);
         }
     }
 
@@ -140,7 +189,7 @@ impl ReplicaServer {
     pub(super) fn say_credits(
         &mut self,
         conn: ConnId,
-        disk_store: &DiskStore,
+        disk_store: &mut DiskStore,
         now_ms: u64,
         always: bool,
     ) {
@@ -148,14 +197,14 @@ impl ReplicaServer {
     }
 
     /// Sends a stream its credits if its WAL allowance has grown by any amount.
-    pub(super) fn say_more(&mut self, conn: ConnId, disk_store: &DiskStore, now_ms: u64) {
+    pub(super) fn say_more(&mut self, conn: ConnId, disk_store: &mut DiskStore, now_ms: u64) {
         self.say_if(conn, disk_store, now_ms, |line, now| now.wal_bytes > line.left.wal_bytes);
     }
 
     fn say_if(
         &mut self,
         conn: ConnId,
-        disk_store: &DiskStore,
+        disk_store: &mut DiskStore,
         now_ms: u64,
         is_worth_it: impl FnOnce(&StreamCredits, Credits) -> bool,
     ) {
@@ -169,13 +218,17 @@ impl ReplicaServer {
         let free = all.slots.saturating_sub(lending.slots - line.left.slots);
         // What it has it keeps, if it is still there: it may be on its way already.
         let fair = SLOTS_LENT_MAX.min(free / 2).min(all.slots / (2 * streams));
-        let slots = fair.max(line.left.slots.min(free));
+        let slots = match lending.recall_ends_ms {
+            Some(_) => 0,
+            None => fair.max(line.left.slots.min(free)),
+        };
         let wal_bytes = (all.wal_bytes / writers).max(all.wal_bytes.min(LARGEST_BYTES));
         let now = Credits { slots, wal_bytes };
         if !is_worth_it(line, now) {
             return;
         }
         lending.slots = lending.slots - line.left.slots + slots;
+        disk_store.set_slots_lent(lending.slots);
         lending.streams = streams;
         lending.watch(conn, line);
         (line.told, line.left, line.said_ms) = (now, now, Some(now_ms));

@@ -199,7 +199,7 @@ impl ReplicaServer {
         conn: ConnId,
         session: StreamSession,
         result: Result<Promise, Refusal>,
-        disk_store: &DiskStore,
+        disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
         let Some(stream) = self.stream(conn) else { return };

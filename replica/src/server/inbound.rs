@@ -83,7 +83,7 @@ impl ReplicaServer {
             Some(AcceptedConn::Stream(stream)) => {
                 let place = (stream.disk, stream.volume);
                 assert_eq!(stream.disk, disk_store.disk_id(), "the connection is of another disk");
-                self.call_in(stream.disk, &stream.line);
+                self.call_in(disk_store, &stream.line);
                 if self.owners.get(&place) == Some(&conn) {
                     self.owners.remove(&place);
                     // Nobody is there to use it.
@@ -201,6 +201,7 @@ impl ReplicaServer {
     /// Updates the streams that are low on credits, since other writers may have released space.
     /// Call this for each disk along with [`Self::tick`].
     pub fn review(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
+        self.review_loans(disk_store, now_ms);
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if self.stream(*conn).is_some_and(|stream| stream.line.is_short()) {

@@ -138,6 +138,8 @@ impl ReplicaServer {
                 if self.ask(conn, RequestKey::Reserve(tag), disk_store, now_ms) {
                     let call = PendingCall::Reserve { conn, tag, volume, range };
                     let call = self.call(conn, RequestKey::Reserve(tag), call);
+                    // An engine gives up its slots when it asks for a reservation.
+                    self.spend(conn, Credits { slots: u64::MAX, wal_bytes: 0 }, disk_store, now_ms);
                     disk_store.reserve(call, volume, range);
                 }
             }
@@ -187,7 +189,7 @@ impl ReplicaServer {
                 stream.blocks = stream.blocks.max(blocks);
             }
         }
-        self.spend(conn, spent, now_ms);
+        self.spend(conn, spent, disk_store, now_ms);
         let records = disk_store.append(append);
         self.keep_spare(records);
     }

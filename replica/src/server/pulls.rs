@@ -30,6 +30,8 @@ pub(super) struct Pulls {
     pulls: BTreeMap<ReplicaKey, Pull>,
     /// The catch-ups that may be continued, and until when.
     ended: BTreeMap<ReplicaKey, (CatchUpProgress, u64)>,
+    /// The times until which full replicas do not scan for discards again.
+    scans_paused_ms: BTreeMap<ReplicaKey, u64>,
     last_number: u64,
     last_link: u64,
 }
@@ -92,7 +94,11 @@ impl ReplicaServer {
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
         let (earlier, _) = self.pulls.ended.remove(&place).unwrap_or_default();
-        let (puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
+        let (mut puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
+        self.pulls.scans_paused_ms.retain(|_, until_ms| *until_ms > now_ms);
+        if !self.pulls.scans_paused_ms.contains_key(&place) {
+            puller.allow_discard_scan();
+        }
         let pull = Pull { puller, number, by, links: BTreeMap::new(), runs: false };
         self.pulls.pulls.insert(place, pull);
         self.start_waiting(place.0, now_ms);
@@ -148,6 +154,9 @@ impl ReplicaServer {
         if result.is_ok() {
             self.pulls.ended.insert(place, (pull.puller.progress(), now_ms + CONTINUES_MS));
         }
+        self.pulls
+            .scans_paused_ms
+            .extend(pull.puller.next_discard_scan_ms(now_ms).map(|ms| (place, ms)));
         self.tell(pull.by, place, pull.puller.job().catch_up.session, result);
         self.start_waiting(place.0, now_ms);
     }
@@ -342,7 +351,9 @@ impl ReplicaServer {
                     let by = self.pulls.pulls.get(&place).and_then(|pull| pull.by);
                     let level = result.as_ref().ok().copied();
                     self.end_pull(place, result, now_ms);
-                    if let (Some(conn), Some(level), Some(disk_store)) = (by, level, &disk_store) {
+                    if let (Some(conn), Some(level), Some(disk_store)) =
+                        (by, level, &mut disk_store)
+                    {
                         self.is_level(conn, level, disk_store, now_ms);
                     }
                 }
@@ -353,7 +364,7 @@ impl ReplicaServer {
     /// Refreshes the engine's credits after a catch-up that ended at `level`. Its old credits
     /// predate the catch-up, so it would deduct all fetched records from them. With none left, it
     /// would send nothing that could trigger an update.
-    fn is_level(&mut self, conn: ConnId, level: Lsn, disk_store: &DiskStore, now_ms: u64) {
+    fn is_level(&mut self, conn: ConnId, level: Lsn, disk_store: &mut DiskStore, now_ms: u64) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);
             self.say_credits(conn, disk_store, now_ms, true);
@@ -388,6 +399,7 @@ impl ReplicaServer {
             DiskStoreCall::BeginPass(opened) => disk_store.begin_pass(tag(), volume, opened),
             DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), volume, slots, applied),
             DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), volume, opened),
+            DiskStoreCall::DropDeleted(opened) => disk_store.drop_deleted_snapshots(volume, opened),
             DiskStoreCall::Reserve(range) => disk_store.reserve(tag(), volume, range),
             DiskStoreCall::Append(append) => {
                 let records = disk_store.append(append);

@@ -33,6 +33,10 @@ const DIRTY_LIMIT_MIN: u64 = 64;
 /// The fraction of free slots that can be promised. In the worst case, an isolated slot needs its
 /// own leaf and interior page (⅛ of a slot), so eight of nine free slots are promised.
 const PROMISED_OF: (u64, u64) = (8, 9);
+/// This fraction of the slots, up to 16 MiB, is never promised. A catch-up overwrites nothing in
+/// place, so on a full disk it replaces that many slots per checkpoint.
+const EXCHANGE_DIVISOR: u64 = 128;
+const EXCHANGE_SLOTS_MAX: u64 = 256;
 
 /// The data file grows in steps of an eighth of its size, within these bounds:
 /// few steps on a large disk, no waste on a small one (64 MiB … 1 GiB).
@@ -73,6 +77,8 @@ pub(super) struct Growth {
     tight: bool,
     /// Even a small step failed for lack of space.
     no_space: bool,
+    /// No full step has succeeded since one failed. Unlike `tight`, this outlasts retries.
+    exhausted: bool,
     /// A caller is waiting for space although some slots are free.
     wanted: bool,
     /// The free slots that are reserved, and so do not count as free space.
@@ -98,6 +104,7 @@ impl Growth {
             running: None,
             tight: false,
             no_space: false,
+            exhausted: false,
             wanted: false,
             spoken_for: 0,
         }
@@ -190,7 +197,18 @@ impl SlotStore {
 
     /// Returns the free slots that are never promised.
     pub(super) fn kept_free(&self) -> u64 {
+        self.kept_for_pages() + (self.slots() / EXCHANGE_DIVISOR).min(EXCHANGE_SLOTS_MAX)
+    }
+
+    fn kept_for_pages(&self) -> u64 {
         self.headroom() + Self::slots_for_pages(self.copy_pages())
+    }
+
+    /// Whether a slot can be allocated in exchange for one that the next checkpoint frees, while
+    /// `reserved` slots are promised.
+    pub(crate) fn can_exchange(&self, reserved: u64) -> bool {
+        let left = self.slots.total(SlotState::Free).checked_sub(self.kept_for_pages() + 1);
+        left.is_some_and(|left| Self::promised(left) >= reserved)
     }
 
     /// Returns the slots that hold this many pages.
@@ -291,8 +309,12 @@ impl SlotStore {
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
     /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
-        let lacking = self.slots.count() < self.growth.capacity || self.punched.count() > 0;
-        lacking && !self.growth.no_space
+        self.growth_slots() > 0 && !self.growth.no_space
+    }
+
+    /// Whether growth cannot be relied on to supply more slots.
+    pub(crate) fn is_at_limit(&self) -> bool {
+        self.growth.exhausted || self.growth_slots() == 0
     }
 
     /// Sets the minimum step by which the data area grows, so that tests can use small steps.
@@ -366,6 +388,7 @@ impl SlotStore {
 
     pub(super) fn grown(&mut self, result: Result<OpResult, DiskError>) {
         let Some(step) = self.growth.running.take() else { unreachable!("a step nobody began") };
+        self.growth.exhausted = self.growth.tight || result.is_err();
         match (result, step) {
             (Ok(_), GrowthStep::End(to)) => {
                 self.slots.grow(to);

@@ -1,12 +1,13 @@
 //! Changes of a replica set: by compare-and-swap on epoch and generation, one
 //! member at a time, so that any quorum of the old set meets any of the new one. The
 //! exception is a swap of two replicas on one node: there, the quorums still share a node.
+//! From level 6 on, several members can leave at once, because full disks may need that (ADR 0070).
 //!
 //! How small a set may get is the engine's to judge: of `min_replicas` it excepts members
 //! whose log is damaged, and only it knows of them. Nothing that is safe depends on it.
 
 use super::{Catalogue, ReplicaMember, ReplicaSet};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{
     Epoch, Generation, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -39,7 +40,7 @@ impl Catalogue {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
-        held.set = changed(&held.set, volume, &wanted, &present)?;
+        held.set = changed(&held.set, volume, &wanted, &present, self.feature_level())?;
         Ok(self.store(held))
     }
 }
@@ -49,13 +50,15 @@ fn changed(
     volume: VolumeId,
     wanted: &BTreeSet<ReplicaId>,
     present: &BTreeSet<ReplicaId>,
+    level: FeatureLevel,
 ) -> Result<ReplicaSet, Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
     let node = |id: &ReplicaId| set.all().find(|m| m.replica == *id).map(|m| m.node);
     let changes: Vec<_> = wanted.symmetric_difference(present).map(node).collect();
     let is_swap = wanted.len() == present.len()
         && matches!(changes.as_slice(), [Some(one), Some(other)] if one == other);
-    if changes.len() > 1 && !is_swap {
+    let may_shrink = level >= FeatureLevel::V6 && wanted.is_subset(present);
+    if changes.len() > 1 && !is_swap && !may_shrink {
         return no("a replica set can change by only one member at a time");
     }
     if wanted.is_empty() {

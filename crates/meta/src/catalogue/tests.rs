@@ -231,6 +231,16 @@ fn a_set_shrinks_to_one_member_at_the_engines_word_and_takes_only_those_that_exi
 }
 
 #[test]
+fn several_members_leave_at_once_only_from_level_6() {
+    let mut catalogue = sample();
+    catalogue.update(VOLUME, |volume| volume.epoch = Epoch::new(1)).unwrap();
+    assert!(matches!(reject(&mut catalogue, &change(1, 1, &[1])), Rejected::Members(_)));
+    catalogue.cluster_mut().stored_level = crate::FeatureLevel::V6;
+    assert_eq!(volume(catalogue.apply(&change(1, 1, &[1]))).set.learners.len(), 2);
+    assert!(matches!(reject(&mut catalogue, &change(1, 2, &[1, 2, 3])), Rejected::Members(_)));
+}
+
+#[test]
 fn a_deleted_volume_stays_until_every_replica_is_gone() {
     let mut catalogue = sample();
     catalogue.apply(&attach(2)).unwrap();

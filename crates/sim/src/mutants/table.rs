@@ -575,4 +575,11 @@ pub const HUNTS: &[MutantCase] = &[
         scenario: Scenario::Backups,
         breaks: I16RestorableTimesAreExact,
     },
+    MutantCase {
+        mutant: Mutant::TailWaitsForSpace,
+        what: "an engine keeps uncommitted records that no quorum has space for",
+        places: &["engine/src/core/full.rs"],
+        scenario: Scenario::FullDisks,
+        breaks: Liveness,
+    },
 ];

@@ -4,6 +4,7 @@
 mod attach;
 mod catchup;
 mod convergence;
+mod full;
 mod history;
 mod lease;
 mod max_wait;

@@ -99,6 +99,8 @@ fn a_quorum_with_space_is_enough() {
     rig.reserved(false);
     assert_eq!(rig.turn(), [""; 0]);
     rig.reserved(true);
+    assert_eq!(rig.turn(), [""; 0], "member 2 may still refuse record 12");
+    rig.ack(2, 12);
     assert_eq!(
         rig.turn(),
         [

@@ -9,7 +9,9 @@
 //! A slot with scattered blocks in the WAL is only planned here, and written by `readback`.
 //!
 //! A physical slot that a snapshot shares is never written. Its remaining blocks are copied to a new
-//! one with their old checksums, so that damage stays detectable.
+//! one with their old checksums, so that damage stays detectable. `copy` reads them.
+
+mod copy;
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
@@ -36,9 +38,6 @@ use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
 use std::ops::Range;
-
-/// The token part of the read from a shared slot. Lower ones number the reads from the WAL.
-const COPY_READ: u32 = SLOT_BLOCKS as u32;
 
 /// A slot is written here if that merges at least this many runs of the WAL into each write.
 /// `readback` would save its reads, but write each run separately.
@@ -292,14 +291,7 @@ impl Applier<'_> {
         }
         if let Some((kept, shared)) = task.copied {
             self.batch.copies += 1;
-            let (file, base) = self.storage.store.location(shared);
-            let offset = base + u64::from(kept.trailing_zeros()) * BLOCK_BYTES as u64;
-            let span = BlockMask::BITS - kept.leading_zeros() - kept.trailing_zeros();
-            let buf = self.out.pool.alloc(span as usize * BLOCK_BYTES);
-            self.out.ops.push(
-                token(IoPurpose::ApplyRead, number, COPY_READ),
-                Op::Read { file, offset, buf },
-            );
+            copy::read_kept(number, kept, self.storage.store.location(shared), self.out);
         }
         let file = self.ring.file;
         for (i, read) in task.reads.iter().enumerate() {
@@ -312,50 +304,34 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Verifies payload read back from the WAL, and writes the slot once all of it has arrived.
+    /// Takes payload from the WAL or a shared slot, and writes the slot once all of it has arrived.
     pub(crate) fn apply_read(
         &mut self,
         number: usize,
         nth: u32,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
-        let read = match result? {
+        let read = result.map(|result| match result {
             OpResult::Read(buf) => buf.freeze(),
             other => unreachable!("a read ended as {other:?}"),
-        };
-        if nth == COPY_READ {
-            self.shared_slot_read(number, &read);
-            return Ok(());
-        }
+        });
         let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
-        let run = task.reads[nth as usize];
-        task.update.verify(run, &read)?;
-        for (k, i) in run.blocks().enumerate() {
-            task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+        if nth >= copy::COPY_READ {
+            task.shared_slot_read(number, nth, read, &self.storage.store, self.out)?;
+        } else {
+            let (run, read) = (task.reads[nth as usize], read?);
+            task.update.verify(run, &read)?;
+            for (k, i) in run.blocks().enumerate() {
+                task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+            }
         }
         task.waiting -= 1;
         if task.waiting == 0 {
             self.write_slot(number);
         }
         Ok(())
-    }
-
-    /// Takes the blocks to copy from a shared slot.
-    fn shared_slot_read(&mut self, number: usize, read: &Buf) {
-        let Some(task) = self.tasks.get_mut(number) else {
-            unreachable!("a read without a task ended")
-        };
-        let Some((kept, _)) = task.copied else { unreachable!("it was read to be copied") };
-        for i in bits(kept) {
-            let at = (i - kept.trailing_zeros() as usize) * BLOCK_BYTES;
-            task.data[i] = Some(read.slice(at..at + BLOCK_BYTES));
-        }
-        task.waiting -= 1;
-        if task.waiting == 0 {
-            self.write_slot(number);
-        }
     }
 
     /// Writes the slot's new blocks, merging adjacent ones into one operation.

@@ -4,7 +4,7 @@
 //! calls are the two ends of the protocol in `holdfast_wire::catchup`. The layer above the disk
 //! store decides which replica to ask, and in what order.
 
-use crate::disk_store::{DiskStore, ReadError, Tag};
+use crate::disk_store::{DiskStore, ReadError, Tag, snapshot::tasks::SnapshotWork};
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::{
     Credits, Refusal,
@@ -125,6 +125,13 @@ impl DiskStore {
         self.filler().take_fill_done(tag, volume, opened);
     }
 
+    /// On a full sink, deletes the snapshots that its source has deleted, ahead of its own log.
+    pub(crate) fn drop_deleted_snapshots(&mut self, volume: VolumeId, opened: SourceState) {
+        if let Ok(at) = self.filler().may_fill(volume) {
+            self.peers.passes.deletions.push((at, opened));
+        }
+    }
+
     /// On the sink, applies the whole log, waiting for unsettled records to settle. A second call
     /// for the same volume replaces the first. Answered by
     /// [`Event::SettledAll`](crate::disk_store::Event::SettledAll).
@@ -155,10 +162,11 @@ impl DiskStore {
 
     /// Computes digests as of LSN `at` for `count` slots starting at `from`, up to
     /// [`DIGEST_SLOTS_MAX`]. The data is read from the slots or the WAL on the device and verified
-    /// against the stored checksums. Empty slots are omitted. Answered by
+    /// against the stored checksums. Empty slots are omitted. If `at` is settled, the call waits
+    /// until it is durable and any revert before it is applied. Answered by
     /// [`Event::Digest`](crate::disk_store::Event::Digest).
     pub fn digest(&mut self, tag: Tag, volume: VolumeId, at: Lsn, from: SlotNo, count: u64) {
-        self.copier().take_digest(tag, volume, at, from, count);
+        self.snapshot_handler().take(tag, volume, SnapshotWork::HeadDigest { at, from, count });
     }
 
     /// Returns [`Self::credits`] limited to this volume's share of the WAL, which keeps its

@@ -2,15 +2,15 @@
 //! from the device. A hold (`hold`) keeps that state from being overwritten in the meantime.
 
 use crate::disk_store::{
-    Event, ReadError, Tag,
+    ReadError, Tag,
     read::view::{SlotItem, ViewError},
     rebuild::calls::{DIGEST_SLOTS_MAX, SlotDigest},
     rebuild::copy::{Copier, CopyKind, CopyRun},
     rebuild::source::bytes_of,
-    replica::VolIx,
+    replica::{Replica, VolIx},
 };
 use crate::store::MapId;
-use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId};
 use holdfast_wire::Refusal;
 
 /// A digest request, processed in batches (*waves*) of slots.
@@ -48,6 +48,14 @@ impl DigestTask {
         }
     }
 
+    pub(crate) fn of_head(volume: &Replica, at: Lsn, from: SlotNo, count: u64) -> Self {
+        let mut task = Self::new(at, from, count);
+        let slots = volume.index.slots().map(|(slot, _)| slot);
+        task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
+        task.indexed.sort_unstable();
+        task
+    }
+
     pub(crate) fn of_snapshot(snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64) -> Self {
         Self { snapshot: Some(snapshot), above, ..Self::new(Lsn::ZERO, from, count) }
     }
@@ -83,28 +91,6 @@ impl DigestTask {
 }
 
 impl Copier<'_> {
-    pub(crate) fn take_digest(
-        &mut self,
-        tag: Tag,
-        id: VolumeId,
-        at: Lsn,
-        from: SlotNo,
-        count: u64,
-    ) {
-        let volume = match self.replicas.may_show(self.health, id) {
-            Ok(volume) => volume,
-            Err(refusal) => {
-                return self.out.say(Event::Digest { tag, result: Err(refusal.into()) });
-            }
-        };
-        let mut task = DigestTask::new(at, from, count);
-        let index = self.replicas.get(volume).map(|volume| &volume.index);
-        let slots = index.into_iter().flat_map(|index| index.slots().map(|(slot, _)| slot));
-        task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
-        task.indexed.sort_unstable();
-        self.start_digest(tag, volume, task);
-    }
-
     pub(crate) fn start_digest(&mut self, tag: Tag, volume: VolIx, task: DigestTask) {
         self.start_copy(tag, volume, CopyKind::Digest(task));
     }

@@ -68,6 +68,8 @@ pub(super) struct FillTask {
     on_leaf: bool,
     /// Found no free slot.
     is_short: bool,
+    /// A slot was skipped for lack of space. The rest is still tried, because it may free some.
+    is_incomplete: bool,
     /// Number of checkpoints since the task last made progress.
     checkpoints: u8,
     pub(super) failed: Option<FillError>,
@@ -196,6 +198,7 @@ impl FillHandler<'_> {
             grant: Grant::default(),
             on_leaf: false,
             is_short: false,
+            is_incomplete: false,
             checkpoints: 0,
             failed: None,
         };
@@ -318,6 +321,7 @@ impl FillHandler<'_> {
         }
         let result = match task.failed {
             Some(error) => Err(error),
+            None if task.is_incomplete => Err(FillError::Full),
             None => Ok(()),
         };
         self.out.say(Event::Filled { tag: task.tag, result });
@@ -340,6 +344,7 @@ impl FillHandler<'_> {
                 MapLookup::Absent => None,
                 MapLookup::Record(map) => Some(map),
             };
+            let frees = matches!((task.target.map, &here), (MapId::Head(id), Some(it)) if self.storage.store.is_writable(id, it));
             if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(task.target.map)))
                 >= Some(copy.lsn)
             {
@@ -361,19 +366,20 @@ impl FillHandler<'_> {
             let has_space = self.storage.available() > 0 || here.is_some();
             let plan = match copy.mask | copy.kept {
                 0 => has_space.then_some(SlotFillPlan::Tombstone),
-                _ if self.storage.available() > 0 => {
+                _ if self.storage.unclaimed() > 0 || frees && self.storage.can_exchange() => {
                     self.storage.store.alloc_run(1).map(|run| SlotFillPlan::Move(run.start))
                 }
                 _ => None,
             };
-            let Some(plan) = plan else {
+            let Some(plan) = plan.or(task.is_incomplete.then_some(SlotFillPlan::Keep)) else {
                 // First those that have places: what they replace becomes free.
                 if task.turned == task.plans.len() {
                     let applying = self.apply_pass.is_under_way(self.replicas);
                     task.is_short =
                         self.storage.may_free_space(self.health, applying, task.checkpoints);
                     if !task.is_short {
-                        task.failed = Some(FillError::Full);
+                        task.is_incomplete = true;
+                        continue;
                     }
                 }
                 return None;

@@ -83,12 +83,14 @@ enum PassStep {
 #[derive(Debug, Default)]
 pub(crate) struct Passes {
     waiting: Vec<(Tag, VolIx, PassStep)>,
+    /// The full replicas that are to drop what their source has deleted.
+    pub(super) deletions: Vec<(VolIx, SourceState)>,
     begun: u64,
 }
 
 impl Passes {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.is_empty() && self.deletions.is_empty()
     }
 
     pub(crate) fn await_checkpoint(&self) -> bool {
@@ -129,6 +131,11 @@ pub(crate) fn adopt_source_state(
         // The new head is not the volume at the log's old position.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
+    drop_deleted(volume, opened, store);
+}
+
+/// Deletes the snapshots that the source no longer lists.
+fn drop_deleted(volume: &Replica, opened: &SourceState, store: &mut SlotStore) {
     let is_listed: IdMap<_, _> =
         opened.maps.frozen.iter().map(|map| (map.id, map.label.is_some())).collect();
     for snapshot in store.snapshots(volume.id, opened.applied) {
@@ -184,6 +191,14 @@ impl FillHandler<'_> {
             || self.apply_pass.phase() == ApplyPhase::Checkpoint && !self.health.has_failed()
         {
             return;
+        }
+        for (at, opened) in self.passes.deletions.drain(..) {
+            // A revert that the replica has missed may still arrive as a record, and need its snapshot.
+            if let Some(volume) = self.replicas.get(at).filter(|_| !self.health.has_failed())
+                && opened.maps.since <= volume.log.applied()
+            {
+                drop_deleted(volume, &opened, &mut self.storage.store);
+            }
         }
         for (tag, at, step) in std::mem::take(&mut self.passes.waiting) {
             let event = match &step {

@@ -8,6 +8,7 @@ use crate::disk_store::{
     Event, ReadError, Tag,
     apply::pass::ApplyPass,
     health::DiskStoreHealth,
+    log::LogTransition,
     output::OutputQueues,
     read::requests::ClientQuery,
     rebuild::digest::DigestTask,
@@ -41,6 +42,7 @@ pub(crate) enum SnapshotWork {
     Request(SnapshotRequest),
     Preview(Box<Preview>),
     Digest { snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64 },
+    HeadDigest { at: Lsn, from: SlotNo, count: u64 },
 }
 
 #[derive(Debug)]
@@ -137,7 +139,7 @@ pub(crate) struct SnapshotHandler<'a> {
 }
 
 impl SnapshotHandler<'_> {
-    pub(super) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
+    pub(crate) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
         let task =
             SnapshotTask { tag, volume, work, changed: Vec::new(), leaves: 0, in_flight: None };
         if self.tasks.tasks.len() >= TASKS_MAX {
@@ -218,6 +220,23 @@ impl SnapshotHandler<'_> {
                 let bytes = self.preview(preview, now_ms)?;
                 self.tasks.has_more |= bytes.is_none();
                 return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
+            }
+            SnapshotWork::HeadDigest { at, from, count } => {
+                let index = self.replicas.may_show(self.health, task.volume)?;
+                let volume = self.replicas.get_mut(index).ok_or(Refusal::Unknown)?;
+                // The index cannot show a revert, so a pass must apply it first, despite any hold.
+                let reverts = volume.snapshot_ops.reverts_upto(*at);
+                let is_coming = volume.log.settled() >= *at && !self.health.has_failed();
+                if is_coming && (reverts || volume.log.durable() < *at) {
+                    if reverts && volume.log.held().is_some_and(|held| held < *at) {
+                        volume.log.step(LogTransition::Hold(Some(*at)));
+                    }
+                    self.tasks.awaits_record |= reverts;
+                    return Err(Stop::Waits);
+                }
+                let digest = DigestTask::of_head(volume, *at, *from, *count);
+                attention.push(Attention::Digest(task.tag, index, digest));
+                return Ok(None);
             }
             SnapshotWork::Digest { snapshot, above, from, count } => {
                 let at = self.listed(task.volume, *snapshot)?;
@@ -358,7 +377,7 @@ impl SnapshotTask {
             SnapshotWork::Request(_) | SnapshotWork::Preview(_) => {
                 Event::Snapshot { tag: self.tag, result }
             }
-            SnapshotWork::Digest { .. } => {
+            SnapshotWork::Digest { .. } | SnapshotWork::HeadDigest { .. } => {
                 Event::Digest { tag: self.tag, result: result.map(|_| Vec::new()) }
             }
         }

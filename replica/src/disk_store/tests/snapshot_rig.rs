@@ -224,7 +224,7 @@ fn filled(event: &Event) -> Option<Result<(), FillError>> {
     }
 }
 
-fn digest(event: &Event) -> Option<Result<Vec<SlotDigest>, ReadError>> {
+pub(super) fn digest(event: &Event) -> Option<Result<Vec<SlotDigest>, ReadError>> {
     match event {
         Event::Digest { result, .. } => Some(result.clone()),
         _ => None,

@@ -259,8 +259,9 @@ fn an_urgent_pass_copies_only_a_few_shared_slots_at_a_time() {
     subject.check(&mut rig);
 }
 
-#[test]
-fn a_transient_error_while_copying_a_shared_slot_loses_no_data() {
+/// Writes block 3 of a shared slot. A read for its copy fails if `fails` says so, given whether the
+/// read covers block 5.
+fn copy_with_errors(mut fails: impl FnMut(bool) -> bool) -> (Rig, Subject) {
     let mut rig = rig(1);
     let mut subject = filled(&mut rig, 1);
     subject.snapshot(&mut rig);
@@ -270,23 +271,80 @@ fn a_transient_error_while_copying_a_shared_slot_loses_no_data() {
     subject.writer.commit_all(&mut rig);
     subject.write(&mut rig, 3, 1);
     rig.disk_store.drain();
-    let (mut queue, mut done) = (IoQueue::new(), Vec::new());
-    let token = (0..1000).find_map(|_| {
+    let (mut queue, mut done, mut bad) = (IoQueue::new(), Vec::new(), None);
+    let (file, message) = ("data".to_owned(), "injected".to_owned());
+    let error = DiskError { op: "read", file, offset: 0, len: 0, kind: DiskErrorKind::Io, message };
+    for _ in 0..1000 {
         rig.disk.poll(&mut done);
         done.drain(..).for_each(|completion| rig.disk_store.complete(completion));
         rig.disk_store.flush(&mut queue);
-        let (copy, others): (Vec<_>, Vec<_>) =
-            queue.drain().partition(|(token, _)| is_for(IoPurpose::ApplyRead, *token));
-        others.into_iter().for_each(|(token, op)| queue.push(token, op));
+        for (token, op) in queue.drain().collect::<Vec<_>>() {
+            if let Op::Read { offset, buf, .. } = &op
+                && is_for(IoPurpose::ApplyRead, token)
+                && let bad = *bad.get_or_insert(offset + 5 * BLOCK_BYTES as u64)
+                && fails((*offset..offset + buf.len() as u64).contains(&bad))
+            {
+                done.push(Completion { token, result: Err(error.clone()), unwritten: None });
+            } else {
+                queue.push(token, op);
+            }
+        }
         rig.disk.submit(&mut queue);
-        copy.first().map(|(token, _)| *token)
-    });
-    let (file, message) = ("data".to_owned(), "injected".to_owned());
-    let error = DiskError { op: "read", file, offset: 0, len: 0, kind: DiskErrorKind::Io, message };
-    let (token, result) = (token.unwrap(), Err(error));
-    rig.disk_store.complete(Completion { token, result, unwritten: None });
-    rig.settle();
-    rig.crash();
-    subject.writer.commit_all(&mut rig);
+    }
+    assert!(bad.is_some() && rig.disk_store.is_drained());
+    (rig, subject)
+}
+
+#[test]
+fn a_transient_error_while_copying_a_shared_slot_loses_no_data() {
+    for is_outage in [false, true] {
+        let mut errors = 0..3;
+        let (mut rig, mut subject) =
+            copy_with_errors(|is_bad| is_outage || is_bad && errors.next().is_some());
+        assert_eq!(rig.disk_store.failure().is_some(), is_outage);
+        rig.crash();
+        subject.writer.commit_all(&mut rig);
+        subject.check(&mut rig);
+    }
+}
+
+#[test]
+fn a_bad_sector_in_a_shared_slot_damages_only_its_block_of_the_copy() {
+    let (mut rig, mut subject) = copy_with_errors(|is_bad| is_bad);
+    assert!(rig.disk_store.failure().is_none());
+    let read = rig.read(subject.id, subject.writer.epoch, subject.writer.commit, range(0, 16));
+    assert!(matches!(read, Err(ReadError::Corrupt { block: 5 })), "{read:?}");
+    subject.write(&mut rig, 5, 1);
     subject.check(&mut rig);
+}
+
+#[test]
+fn a_digest_waits_for_the_pass_that_applies_a_revert_above_its_hold() {
+    let mut rig = rig(14);
+    let mut subject = filled(&mut rig, 1);
+    let snapshot = subject.snapshot(&mut rig);
+    subject.write(&mut rig, 16, 1);
+    rig.disk_store.hold(subject.id, u64::MAX).unwrap();
+    subject.revert(&mut rig, snapshot);
+    let (tag, at) = (rig.tag(), Lsn::new(subject.writer.commit));
+    subject.write(&mut rig, 32, 1);
+    rig.disk_store.digest(tag, subject.id, at, SlotNo::new(0), 3);
+    let found = rig.wait(super::snapshot_rig::digest).unwrap();
+    assert_eq!(found, rig.snapshot_digest(subject.id, snapshot, Lsn::ZERO).unwrap());
+}
+
+#[test]
+fn a_full_disk_catches_up_with_overwrites() {
+    let (mut source, mut sink) = (rig(15), rig(16));
+    let mut subject = filled(&mut source, 20);
+    subject.add_replica(&mut sink);
+    subject.stream(&mut sink, usize::MAX);
+    let (mut other, mut slot) = (Subject::create(&mut sink, 2), 0);
+    while sink.reserve(other.id, range(slot * 16, 1)).1 {
+        other.write(&mut sink, slot * 16, 1);
+        slot += 1;
+    }
+    (0..20).for_each(|slot| subject.write(&mut source, slot * 16, 1));
+    assert_eq!(subject.fetch(&mut source, &mut sink, |_, _, _| true), Some(20));
+    subject.check(&mut sink);
 }

@@ -114,9 +114,9 @@ impl Appender<'_> {
                 lacking.insert((barriers, slot));
             }
         }
-        if lacking.len() as u64 > available {
+        if lacking.len() as u64 > self.storage.unclaimed() {
             self.storage.review_reserved(self.replicas);
-            if lacking.len() as u64 > self.storage.available() {
+            if lacking.len() as u64 > self.storage.unclaimed() {
                 return Err(self.storage.space.refuse());
             }
         }

@@ -81,13 +81,13 @@ impl ReserveHandler<'_> {
                         MapLookup::Absent => false,
                         MapLookup::Record(map) => self.storage.store.is_writable(volume.id, &map),
                     };
-            if !has_place && self.storage.available() == 0 {
+            if !has_place && self.storage.unclaimed() == 0 {
                 self.note_granted(number, granted);
                 if self.may_find_space(number) {
                     return self.storage.reserves.short.push(number);
                 }
                 self.storage.review_reserved(self.replicas);
-                if self.storage.available() == 0 {
+                if self.storage.unclaimed() == 0 {
                     return self.deny_reserve(number);
                 }
             }

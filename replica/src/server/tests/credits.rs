@@ -1,7 +1,8 @@
 //! What engines elsewhere are lent.
 
-use super::rig::{A, B, Engine, Rig, VOLUME, fence, replica, write};
-use crate::server::credits::{CREDITS_EVERY_MS, SLOTS_LENT_MAX};
+use super::rig::{A, B, Engine, Rig, VOLUME, fence, range, replica, write};
+use crate::disk_store::Event;
+use crate::server::credits::{CREDITS_EVERY_MS, RECALL_MS, SLOTS_LENT_MAX};
 use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Fence, FromReplica, StreamSession, ToReplica};
@@ -185,4 +186,23 @@ fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
     idle.send(&mut rig, vec![write(0, 1, 1)]);
     let heard = said(&mut rig);
     assert!(heard.iter().any(|(conn, ..)| *conn == 1), "{heard:?}");
+}
+
+#[test]
+fn lent_slots_go_to_another_volume_only_after_a_recall() {
+    let (mut rig, other) = (Rig::sized(24, 2), VolumeId::from_u128(2));
+    rig.create(other);
+    let mut engine = rig.attach(1, 5, A);
+    let (tag, all) = (rig.tag(), rig.disk_store.credits().slots);
+    rig.disk_store.reserve(tag, other, range(0, (all - 8) * 16));
+    let _ = said(&mut rig);
+    rig.server.review(&mut rig.disk_store, rig.now_ms);
+    assert!(matches!(said(&mut rig)[..], [(1, _, 0, _), ..]));
+    engine.send(&mut rig, vec![write(0, 1, 1)]);
+    rig.settle();
+    assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn.get(), engine.last);
+    assert!(rig.others.is_empty(), "{:?}", rig.others);
+    rig.server.review(&mut rig.disk_store, rig.now_ms + RECALL_MS);
+    rig.settle();
+    assert!(matches!(rig.others[..], [Event::Reserved { granted: true, .. }]), "{:?}", rig.others);
 }

@@ -38,26 +38,7 @@ pub(crate) struct ComparedReplica {
 }
 
 impl ComparedReplica {
-    /// Repeats a digest that a replica refuses because it has not applied a revert yet. Beside
-    /// active clients, the apply pass for that starts within 5 s.
     async fn query(&self, question: WalkRequest) -> scrub::WalkResponse {
-        const ATTEMPTS_MAX: u32 = 70;
-        const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
-        if let WalkRequest::Digest { at, from, count } = question {
-            let behind = holdfast_wire::Refusal::Behind { wanted: at }.to_string();
-            for _ in 1..ATTEMPTS_MAX {
-                match self.query_once(WalkRequest::Digest { at, from, count }).await {
-                    scrub::WalkResponse::Failed(cause) if cause == behind => {
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                    response => return response,
-                }
-            }
-        }
-        self.query_once(question).await
-    }
-
-    async fn query_once(&self, question: WalkRequest) -> scrub::WalkResponse {
         if !self.ready {
             return scrub::WalkResponse::Failed("it is not created yet".to_owned());
         }

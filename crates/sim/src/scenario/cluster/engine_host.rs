@@ -103,6 +103,7 @@ impl World {
         reason: &StopReason,
     ) {
         self.counters.engines_fenced += u64::from(matches!(reason, StopReason::Fenced { .. }));
+        self.counters.engines_out_of_space += u64::from(*reason == StopReason::NoSpace);
         for line in &post.lines {
             if let MemberStreamState::Dialled(conn) | MemberStreamState::Open(conn) = line.link {
                 process.outward.remove(&conn);

@@ -152,6 +152,9 @@ impl World {
     fn found(&mut self, seed: u64) {
         let cluster = ClusterId::from_u128(u128::from(SimRng::of(seed, "id").bits()));
         self.command(&Command::InitCluster { cluster });
+        if self.shape.tight_slots.is_some() {
+            self.command(&Command::RaiseFeatureLevel { level: holdfast_meta::FeatureLevel::V6 });
+        }
         for node in 0..self.machines.len() {
             let id = self.machines[node].id;
             self.put_node(node, id);

@@ -243,6 +243,7 @@ impl World {
         self.counters.set_proposals += 1;
         let Some(post) = process.posts.get(&attached_volume) else { return };
         let (volume, epoch) = (post.volume, post.epoch);
+        self.counters.shrinks_for_space += u64::from(members.len() + 1 < post.voters.len());
         let good = |view: &MemberView| view.link == Stage::Streaming && !view.slow;
         let engine = process.core.engine(attached_volume).into_iter();
         let good = engine.flat_map(EngineCore::status).filter(good);

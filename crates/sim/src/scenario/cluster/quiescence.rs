@@ -16,7 +16,7 @@ use crate::{
     rng::SimRng,
     scenario::pump::pump,
 };
-use holdfast_engine::core::StateName;
+use holdfast_engine::core::{EngineCore, StateName};
 use holdfast_io::Disk;
 use holdfast_meta::Command;
 use holdfast_replica::{DiskStore, Event, FsckOptions, ReadError, SlotDigest, Tag, fsck};
@@ -194,8 +194,8 @@ impl World {
         Ok(())
     }
 
-    /// Where others have taken most of the disks, each volume is served before they give it
-    /// back: what an engine has sequenced has room on a quorum, whoever continues its log.
+    /// Where others have taken most of the disks, each volume can commit records before they give
+    /// the space back. Discards and deletions of snapshots need that.
     fn serve_on_full_disks(&mut self) -> Result<(), Violation> {
         let hurt = self.machines.iter().any(Machine::is_hurt);
         let mut drives = self.machines.iter().flat_map(|machine| &machine.drives);
@@ -203,19 +203,11 @@ impl World {
             let end_ns = self.now_ns() + QUIESCENCE_NS;
             let all = |world: &mut Self| {
                 let mut volumes = 0..world.volumes.len();
-                volumes.all(|index| world.is_served(index) || world.is_beyond_help(index))
+                volumes.all(|index| world.can_commit(index) || world.is_beyond_help(index))
             };
             if !self.run_until(end_ns, all)? {
-                let is_excused = |index| {
-                    self.is_served(index)
-                        || self.is_beyond_help(index)
-                        || self.may_have_lost_its_room(index)
-                };
-                if !(0..self.volumes.len()).all(is_excused) {
-                    let missing = self.what_is_missing();
-                    return Err(liveness::overdue(&format!("with full disks: {missing}")));
-                }
-                self.counters.waits_for_room += 1;
+                let missing = self.what_is_missing();
+                return Err(liveness::overdue(&format!("with full disks: {missing}")));
             }
         }
         for drive in self.machines.iter_mut().flat_map(|machine| &mut machine.drives) {
@@ -225,25 +217,21 @@ impl World {
         Ok(())
     }
 
-    /// Whether a volume's last records are on a minority only, while another volume can have taken
-    /// their slots on the other disks. docs/correctness.md lists this case as not covered.
-    fn may_have_lost_its_room(&self, index: usize) -> bool {
-        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let replicas = processes.flat_map(|process| process.replicas(self.volumes[index].id));
-        let ends: Vec<_> = replicas.map(|(_, replica)| replica.last_lsn).collect();
-        let longest = ends.iter().filter(|end| Some(*end) == ends.iter().max()).count();
-        self.volumes.len() > 1 && 2 * longest <= ends.len()
+    /// Whether a volume is served by a quorum, and no record blocks its log.
+    fn can_commit(&self, index: usize) -> bool {
+        let is_clear = |it: &EngineCore| it.has_quorum() && it.commit_lsn() == it.last_lsn();
+        self.is_served(index) && self.home_engine(index).is_some_and(is_clear)
     }
 
-    /// Where the engine stands that a volume has where it is attached.
-    fn engine_state(&self, index: usize) -> Option<StateName> {
+    /// The volume's engine on the node to which it is attached.
+    fn home_engine(&self, index: usize) -> Option<&EngineCore> {
         let volume = &self.volumes[index];
         let core = &self.machines[volume.home].process.as_ref()?.core;
-        Some(core.engine(core.attached_volume_of(volume.id)?)?.state())
+        core.engine(core.attached_volume_of(volume.id)?)
     }
 
     fn is_served(&self, index: usize) -> bool {
-        self.engine_state(index) == Some(StateName::Serving)
+        self.home_engine(index).map(EngineCore::state) == Some(StateName::Serving)
     }
 
     /// Every volume is served where it is attached, every set has its members, and
@@ -289,7 +277,7 @@ impl World {
             return None;
         }
         if !self.is_served(index) {
-            let state = self.engine_state(index);
+            let state = self.home_engine(index).map(EngineCore::state);
             return Some(format!("{} is not served on node {}: {state:?}", volume.id, volume.home));
         }
         let counts = |site: &ReplicaLocation| {
