@@ -30,6 +30,8 @@ pub struct Bounds {
     pub chooses_again: bool,
     /// Whether the first two replicas run on the two nodes that run engines.
     pub colocated: bool,
+    /// Whether a change keeps only one member, as full disks can require, instead of removing one.
+    pub collapses: bool,
     /// The protocol rule to break on purpose, if any.
     pub mutant: Option<Mutant>,
 }

@@ -28,6 +28,7 @@ const BASE: Bounds = Bounds {
     applies: false,
     chooses_again: false,
     colocated: false,
+    collapses: false,
     mutant: None,
 };
 
@@ -80,5 +81,8 @@ pub const CONFIGURATIONS: &[Configuration] = &[
     small("rejoin", 895_064, Bounds { members: 1, writes: 0, damages: 1, changes: 2, ..BASE }),
     small("outcast", 1_877_223, Bounds { damages: 1, changes: 1, ..BASE }),
     small("suspect", 950_937, Bounds { damages: 1, lease_ticks: 1, ..BASE }),
+    // The quorums before and after such a change do not intersect.
+    small("collapse", 1, Bounds { changes: 1, lease_ticks: 1, collapses: true, ..BASE }),
+    large("collapses", 1, Bounds { engines: 3, changes: 2, collapses: true, ..BASE }),
     large("full", 54_197_364, Bounds { writes: 3, crashes: 2, changes: 1, lease_ticks: 1, ..BASE }),
 ];

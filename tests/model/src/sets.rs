@@ -31,7 +31,10 @@ impl Protocol {
         next.engines[at].change = Change::Proposed;
         for (other, replica) in next.replicas.iter_mut().enumerate() {
             let view = &mut replica.views[at];
-            view.next = view.current != (other == r);
+            view.next = match shrinks && self.bounds.collapses {
+                true => other == r,
+                false => view.current != (other == r),
+            };
         }
         // Before the epoch has started, all of the best log may be committed.
         let held = engine.commit.max(engine.base);
