@@ -166,7 +166,7 @@ impl Timeline {
         }
         self.next_free = self.next_free.max(run.head.next);
         self.unreadable_end.take_if(|_| run.head.next == self.next_free);
-        self.repository.saw(0, Some(LogEnd { run: run.id, head: run.head }));
+        self.repository.saw_log(Some(LogEnd { run: run.id, head: run.head }));
         Ok(self)
     }
 

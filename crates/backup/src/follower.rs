@@ -6,8 +6,8 @@
 //! the one that it has reached.
 
 use crate::{
-    BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Repository,
-    Result, SLOT, Timeline,
+    BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Promotion,
+    Repository, Result, SLOT, Timeline,
     blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, runs, settle},
     image::PIECES_MAX,
     log::{self, Summary},
@@ -141,6 +141,11 @@ impl<'a> Follower<'a> {
         let repository = self.repository;
         // From this commit on, the old owner can neither publish a backup nor start a run.
         let take_over = |root: &mut crate::Root| {
+            if root.promotion.is_none_or(|it| it.owner != me) {
+                let next = Promotion::rank(root.promotion).saturating_add(1);
+                let generation = next.max(repository.target.host.now_ms());
+                root.promotion = Some(Promotion { generation, owner: me });
+            }
             (root.owner, root.epoch) = (Some(me), epoch);
             root.close_writers(|_| true);
             Ok(())

@@ -54,7 +54,7 @@ pub use hydrator::{Hydrator, RestoreCursor};
 pub use image::{Image, Verified};
 pub use log::Change;
 pub use repository::Repository;
-pub use root::{Backup, Contents, Owner, Purpose, Root};
+pub use root::{Backup, Contents, Owner, Promotion, Purpose, Root};
 pub use shipper::{Batch, Protected, ShipStatus, Shipment, ShippingBudget, ship};
 pub use store::{Credentials, Location, ObjectLock, PutMode, Store, StoreError, StoreFuture};
 pub use target::Target;

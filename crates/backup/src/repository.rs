@@ -6,7 +6,7 @@
 
 mod fallback;
 
-use crate::{Error, Owner, Result, Root, Target, crypto, error::Invalid, lock};
+use crate::{Error, Owner, Result, Root, Seen, Target, crypto, error::Invalid, lock};
 use holdfast_types::VolumeId;
 use std::sync::{Arc, Mutex};
 
@@ -68,7 +68,7 @@ impl Repository {
 
     /// The current root, and the highest number that is taken.
     pub(crate) async fn numbered_root(&self) -> Result<(u64, Arc<Root>)> {
-        let (cached, seen) = (lock(&self.cached).clone(), self.seen().root);
+        let (cached, seen) = (lock(&self.cached).clone(), self.seen());
         let mut failed = None;
         let (number, root) = loop {
             let listed = self.list_numbered("roots", cached.0).await?.last().map(|it| it.0);
@@ -76,7 +76,7 @@ impl Repository {
             if listed.is_none() {
                 self.target.check().await?;
             }
-            let number = listed.unwrap_or(cached.0).max(seen);
+            let number = listed.unwrap_or(cached.0).max(seen.root);
             if number == cached.0 && (listed.is_some() || number == 0) {
                 break cached;
             }
@@ -88,6 +88,7 @@ impl Repository {
                 Err(error) => break (number, Arc::new(self.fall_back(number, error).await?)),
             }
         };
+        let root = self.reinstate(root, seen.promotion).await?;
         Ok((number, self.merge_returned(root).await?))
     }
 
@@ -99,7 +100,7 @@ impl Repository {
     }
 
     fn remember(&self, number: u64, root: Root) -> (u64, Arc<Root>) {
-        self.saw(number, None);
+        self.saw(Seen { root: number, log: None, promotion: root.promotion });
         let (mut cached, root) = (lock(&self.cached), Arc::new(root));
         if number > cached.0 {
             *cached = (number, root.clone());
@@ -115,7 +116,7 @@ impl Repository {
     ) -> Result<T> {
         for _ in 0..ATTEMPTS_MAX {
             let (number, current) = self.numbered_root().await?;
-            let mut next = Root::clone(&current);
+            let mut next = Root { is_reinstated: false, ..Root::clone(&current) };
             let result = change(&mut next)?;
             if next == *current {
                 return Ok(result);

@@ -3,7 +3,7 @@
 use crate::{BLOCK, Error, Result, damage::Damage, log::BLOCKS_MAX, pack::ChunkRef};
 use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Everything that a repository holds. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +38,34 @@ pub struct Root {
     /// The total size of each group of log objects that a check has found complete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) log_sizes: BTreeMap<u64, u64>,
+    /// The last promotion of a standby. Release 0.5 drops this field when it commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<Promotion>,
+    /// The backups and bases that earlier owners had made when a lost promotion was reinstated.
+    /// Whatever their times say, they are older than the present owner's.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) superseded: BTreeSet<u64>,
+    /// Whether the reader has reinstated a promotion, which the next update must commit.
+    #[serde(skip)]
+    pub(crate) is_reinstated: bool,
+}
+
+/// A change of owner. Clusters remember the last one, because the target can lose its record of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promotion {
+    /// It exceeds that of the previous promotion. It is also at least the time in milliseconds, which
+    /// orders two promotions if the first one was lost.
+    pub generation: u64,
+    /// The promoted standby.
+    pub owner: Owner,
+}
+
+impl Promotion {
+    /// The generation of a promotion, or 0 for the first owner.
+    #[must_use]
+    pub fn rank(promotion: Option<Self>) -> u64 {
+        promotion.map_or(0, |it| it.generation)
+    }
 }
 
 /// A volume of a cluster.
@@ -202,7 +230,7 @@ impl Root {
     /// # Errors
     /// Another volume owns it.
     pub fn check_owner(&self, volume: Owner) -> Result<()> {
-        match self.owner {
+        match self.owner.or(self.promotion.map(|it| it.owner)) {
             Some(owner) if owner != volume => Err(Error::NotOwner(owner.cluster.to_string())),
             _ => Ok(()),
         }
@@ -225,6 +253,11 @@ impl Root {
 
     pub(crate) fn claim(&mut self, volume: Owner) -> Result<()> {
         self.check_owner(volume).map(|()| self.owner = Some(volume))
+    }
+
+    /// Whether `backup` is not known to come from a volume that had been superseded.
+    pub(crate) fn is_current(&self, backup: &Backup) -> bool {
+        !self.superseded.contains(&backup.id)
     }
 
     pub(crate) fn live(&self) -> impl DoubleEndedIterator<Item = &Backup> {

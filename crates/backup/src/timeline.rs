@@ -64,8 +64,12 @@ impl Repository {
     /// # Errors
     /// The store fails, or the key is wrong.
     pub async fn timeline(&self) -> Result<Timeline> {
-        let (seen, mut unreadable_end) = (self.seen(), None);
-        let root = self.root().await?;
+        let seen = self.seen();
+        self.timeline_of(self.root().await?, seen).await
+    }
+
+    pub(crate) async fn timeline_of(&self, root: Arc<Root>, seen: crate::Seen) -> Result<Timeline> {
+        let mut unreadable_end = None;
         let (mut runs, mut next_free, mut head_epoch) = (root.runs.clone(), root.log_floor, 0);
         if let Some(run) = runs.last_mut() {
             let listed = self.list_numbered("log", run.head.next).await?;
@@ -122,10 +126,12 @@ impl Timeline {
         self.parts().iter().filter_map(|run| self.span(run)).collect()
     }
 
-    /// Whether the newest run has a base that its log has passed.
+    /// Whether the newest run has a base that its log has passed, and is not superseded.
     #[must_use]
     pub fn is_last_run_restorable(&self) -> bool {
-        self.parts().last().and_then(|run| self.span(run)).is_some()
+        self.parts().last().is_some_and(|run| {
+            self.span(run).is_some() && self.bases(run).any(|base| self.root.is_current(base))
+        })
     }
 
     /// The intact bases that the log of `run` has reached.
@@ -184,9 +190,12 @@ impl Timeline {
     /// # Errors
     /// The repository is empty, or the log cannot be read.
     pub async fn latest(&self) -> Result<Point> {
-        let backup = self.root.live().max_by_key(|it| (!self.root.is_damaged(it), it.taken_ms));
-        let parts = self.parts();
-        let run = parts.iter().rev().find(|run| self.root.base_of(run, run.head.lsn).is_some());
+        let (root, parts) = (&self.root, self.parts());
+        let rank = |it: &Backup| (!root.is_damaged(it), root.is_current(it));
+        let backup = root.live().max_by_key(|it| (rank(it), it.taken_ms));
+        let can_compete = |base: &Backup| Some(rank(base)) >= backup.map(rank);
+        let run =
+            parts.iter().rev().find(|run| root.base_of(run, run.head.lsn).is_some_and(can_compete));
         let is_in = |backup: &Backup, run: &Run| match backup.history == run.history {
             true => backup.lsn <= run.head.lsn,
             false => backup.taken_ms <= run.head.time_ms,

@@ -1,7 +1,7 @@
 //! What a cluster remembers about its repositories. Nothing in a target refers to the newest root or
 //! the last log object, so only an outside record shows that they were deleted.
 
-use crate::{Repository, Target, root::Mark};
+use crate::{Promotion, Repository, Target, root::Mark};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -13,6 +13,8 @@ pub struct Seen {
     pub root: u64,
     /// The end of the log.
     pub log: Option<LogEnd>,
+    /// The last promotion.
+    pub promotion: Option<Promotion>,
 }
 
 /// A position that a run of the log has reached.
@@ -35,11 +37,13 @@ impl Seen {
         self.log.is_some_and(|end| end.head.stopped)
     }
 
-    /// The later root and the later end of the log.
+    /// The later root, end of the log and promotion.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let log = if other.log_next() > self.log_next() { other.log } else { self.log };
-        Self { root: self.root.max(other.root), log }
+        let promotion =
+            std::cmp::max_by_key(other.promotion, self.promotion, |it| Promotion::rank(*it));
+        Self { root: self.root.max(other.root), log, promotion }
     }
 }
 
@@ -76,7 +80,11 @@ impl Repository {
         self.target.witness.as_ref().map(|witness| witness.seen(self.id())).unwrap_or_default()
     }
 
-    pub(crate) fn saw(&self, root: u64, log: Option<LogEnd>) {
-        self.target.witness.iter().for_each(|witness| witness.saw(self.id(), Seen { root, log }));
+    pub(crate) fn saw(&self, seen: Seen) {
+        self.target.witness.iter().for_each(|witness| witness.saw(self.id(), seen));
+    }
+
+    pub(crate) fn saw_log(&self, log: Option<LogEnd>) {
+        self.saw(Seen { log, ..Seen::default() });
     }
 }

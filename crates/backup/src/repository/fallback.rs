@@ -1,8 +1,9 @@
-//! Continues from an earlier root when the newest one is lost, and merges a lost root that is back.
+//! Continues from an earlier root when the newest one is lost, reinstates a promotion that was lost
+//! with it, and merges a lost root that is back.
 
 use super::{EMPTIED, Repository};
 use crate::{
-    Error, Result, Root,
+    Error, Promotion, Result, Root, Seen,
     damage::{Fault, unless_lost},
     root::Run,
 };
@@ -34,11 +35,36 @@ impl Repository {
         Ok(root)
     }
 
+    /// Returns the repository to the owner that `known` names, if `root` has forgotten that promotion.
+    /// The earlier owner may have written since. Its data stays, but no longer counts as the newest.
+    pub(super) async fn reinstate(
+        &self,
+        root: Arc<Root>,
+        known: Option<Promotion>,
+    ) -> Result<Arc<Root>> {
+        // Release 0.5 has made the last commit, and possibly a later promotion.
+        let is_unordered = root.promotion.is_none() && root.taken_over.is_some();
+        let is_forgotten = |it: &Promotion| it.generation > Promotion::rank(root.promotion);
+        let Some(promotion) = known.filter(|it| is_forgotten(it) && !is_unordered) else {
+            return Ok(root);
+        };
+        let mut next = Root { promotion: Some(promotion), ..Root::clone(&root) };
+        if root.owner.is_some_and(|owner| owner != promotion.owner) {
+            let timeline = self.timeline_of(root, Seen::default()).await?;
+            timeline.runs.iter().for_each(|run| next.close_run(run));
+            next.close_writers(|_| true);
+            next.superseded = next.live().map(|backup| backup.id).collect();
+            (next.owner, next.epoch, next.is_reinstated) = (Some(promotion.owner), 0, true);
+        }
+        Ok(Arc::new(next))
+    }
+
     /// Adds what the lost roots of `root` held, as far as they can be read again.
     pub(super) async fn merge_returned(&self, mut root: Arc<Root>) -> Result<Arc<Root>> {
         for number in root.damage.roots.clone().into_keys() {
-            let (read, root) =
-                (unless_lost(self.read_root(number).await)?, Arc::make_mut(&mut root));
+            let read = unless_lost(self.read_root(number).await)?;
+            root = self.reinstate(root, read.as_ref().ok().and_then(|it| it.promotion)).await?;
+            let root = Arc::make_mut(&mut root);
             match read {
                 Ok(returned) => {
                     root.damage.roots.remove(&number);
@@ -53,8 +79,8 @@ impl Repository {
 
 /// The collector has removed nothing since the loss, so whatever `root` lacks was never in it.
 fn merge(root: &mut Root, returned: Root) {
-    (root.owner, root.keep_ms) =
-        (root.owner.or(returned.owner), root.keep_ms.max(returned.keep_ms));
+    root.owner = root.owner.or(root.promotion.map(|it| it.owner)).or(returned.owner);
+    root.keep_ms = root.keep_ms.max(returned.keep_ms);
     if root.settings.is_null() {
         root.settings = returned.settings;
     }

@@ -156,7 +156,7 @@ impl Uploader<'_> {
         let created =
             repository.target.create(&repository.log_name(end.next - 1), parts.collect()).await?;
         (*attempt, self.open) = (None, created.then_some((run, end)));
-        repository.saw(0, self.open.map(|(run, head)| LogEnd { run, head }));
+        repository.saw_log(self.open.map(|(run, head)| LogEnd { run, head }));
         Ok(self.open)
     }
 

@@ -4,10 +4,63 @@ use super::{
     checks::{SWEEP, accept, checked, damage, witnessed},
     damage::restore_everything,
     golden::{self, state_at},
-    rig::{Rig, Snapshot, restore},
+    rig::{OWNER, Rig, Snapshot, restore},
 };
-use crate::{Error, Purpose, Reading, Root, collect};
+use crate::{Error, Owner, Promotion, Purpose, Reading, Repository, Root, collect};
+use holdfast_types::VolumeId;
 use std::fs;
+
+const STANDBY: Owner = Owner { volume: VolumeId::from_u128(77), ..OWNER };
+
+async fn commit_promotion(repository: &Repository, owner: Owner, generation: Option<u64>) {
+    let promote = |root: &mut Root| {
+        root.promotion = generation.map(|generation| Promotion { generation, owner });
+        (root.owner, root.taken_over) = (Some(owner), Some((1, true)));
+        Ok(())
+    };
+    repository.update(promote).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_promoted_volume_takes_back_what_the_old_owner_has_claimed_after_a_loss() {
+    for loses_everything in [false, true] {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
+        let (_, promoted) = witnessed(directory).await;
+        commit_promotion(&promoted, STANDBY, Some(1)).await;
+        let newest = promoted.numbered("roots", promoted.numbered_root().await.unwrap().0);
+        match loses_everything {
+            true => fs::remove_dir_all(directory.join("volumes")).unwrap(),
+            false => fs::remove_file(directory.join(newest)).unwrap(),
+        }
+        let (stale, manual) = (Snapshot::new(&state_at(5), &state_at(4)), || Purpose::Manual);
+        // A cluster that has seen the promotion does not let the old owner write.
+        let refused = stale.back_up(&promoted, manual(), 20).await;
+        assert!(matches!(refused, Err(Error::NotOwner(_))), "{refused:?}");
+        let unaware = Rig::new(directory).repository();
+        stale.back_up(&unaware, manual(), 20).await.unwrap();
+
+        let current = Snapshot::new(&state_at(2), &state_at(5));
+        current.back_up_as(STANDBY, &promoted, manual(), 2).await.unwrap();
+        let refused = stale.back_up(&unaware, manual(), 21).await;
+        assert!(matches!(refused, Err(Error::NotOwner(_))), "{refused:?}");
+        // The stale backup and the old log have later times.
+        let timeline = unaware.timeline().await.unwrap();
+        assert!(restore(&unaware, timeline.latest().await.unwrap()).await.unwrap() == state_at(2));
+        assert!(timeline.root.backup("at-20").is_some() && timeline.stopped().is_none());
+    }
+}
+
+#[tokio::test]
+async fn a_remembered_promotion_yields_to_a_later_one_of_any_release() {
+    for generation in [None, Some(2)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (_, promoted) = witnessed(directory.path()).await;
+        commit_promotion(&promoted, STANDBY, Some(1)).await;
+        commit_promotion(&Rig::new(directory.path()).repository(), OWNER, generation).await;
+        assert_eq!(promoted.root().await.unwrap().owner, Some(OWNER));
+    }
+}
 
 #[tokio::test]
 async fn work_continues_after_a_lost_root_until_it_is_put_back_or_given_up() {

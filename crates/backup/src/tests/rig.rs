@@ -132,6 +132,16 @@ impl Snapshot {
         purpose: Purpose,
         lsn: u64,
     ) -> Result<Backup> {
+        self.back_up_as(OWNER, repository, purpose, lsn).await
+    }
+
+    pub(super) async fn back_up_as(
+        &self,
+        owner: Owner,
+        repository: &Repository,
+        purpose: Purpose,
+        lsn: u64,
+    ) -> Result<Backup> {
         let backup = Backup {
             id: lsn,
             name: format!("at-{lsn}"),
@@ -147,7 +157,7 @@ impl Snapshot {
             contents: Contents::default(),
         };
         let settings = serde_json::json!({ "replicas": 3 });
-        let new = NewBackup { backup, owner: OWNER, epoch: 1, settings, full: false };
+        let new = NewBackup { backup, owner, epoch: 1, settings, full: false };
         back_up(repository, &new, self, &Throttle::default(), &Progress::default()).await
     }
 }

@@ -17,6 +17,8 @@ pub struct BackupCheck {
     /// The number after the last log object that a node has seen, and that position as JSON that
     /// `holdfast-backup` defines.
     pub log: (u64, String),
+    /// The generation of the last promotion that a node has seen, and that promotion as such JSON.
+    pub promotion: (u64, String),
     /// The number of the root at the last check, and a description of the damage that it found.
     pub damage: (u64, Option<String>),
     /// The Unix time in milliseconds of the last daily check, and where the next one starts to read.
@@ -52,7 +54,9 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         self.backup_target(target)?;
         let mut volume = self.active(id)?;
-        if volume.repository(target) != new.repository {
+        // A standby reports its promotion before it ends.
+        let followed = volume.inflow().filter(|it| volume.is_standby() && it.target == *target);
+        if followed.map_or(volume.repository(target), |it| it.repository) != new.repository {
             return Ok(());
         }
         let (old, new) = (volume.backup_check(target).cloned().unwrap_or_default(), new.clone());
@@ -60,6 +64,7 @@ impl Catalogue {
             repository: new.repository,
             root: old.root.max(new.root),
             log: old.log.max(new.log),
+            promotion: old.promotion.max(new.promotion),
             damage: if new.damage.0 >= old.damage.0 { new.damage } else { old.damage },
             // A clock that was once far ahead must not freeze the times.
             daily: if new.daily.0 > 0 { new.daily } else { old.daily },

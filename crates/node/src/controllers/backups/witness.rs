@@ -2,7 +2,7 @@
 
 use super::{Backups, lock};
 use crate::cluster::Cluster;
-use holdfast_backup::{Seen, Witness};
+use holdfast_backup::{Promotion, Seen, Witness};
 use holdfast_meta::{BackupCheck, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 use std::{
@@ -46,14 +46,30 @@ pub(super) fn writer_of<'a>(
 }
 
 fn stored(volume: &Volume, target: &TargetName) -> Seen {
-    let decode =
-        |it: &BackupCheck| Seen { root: it.root, log: serde_json::from_str(&it.log.1).ok() };
+    let decode = |it: &BackupCheck| Seen {
+        root: it.root,
+        log: serde_json::from_str(&it.log.1).ok(),
+        promotion: serde_json::from_str(&it.promotion.1).ok(),
+    };
     volume.backup_check(target).map(decode).unwrap_or_default()
+}
+
+/// The report that adds `seen` to the catalogue.
+pub(super) fn report(repository: VolumeId, seen: Seen) -> BackupCheck {
+    BackupCheck {
+        repository,
+        root: seen.root,
+        log: (seen.log_next(), serde_json::json!(seen.log).to_string()),
+        promotion: (Promotion::rank(seen.promotion), serde_json::json!(seen.promotion).to_string()),
+        ..BackupCheck::default()
+    }
 }
 
 fn is_news(seen: Seen, stored: Seen) -> bool {
     let allowed = if seen.has_stopped() { 0 } else { LOG_OBJECTS_UNSTORED_MAX };
-    seen.root > stored.root || seen.log_next() > stored.log_next() + allowed
+    seen.root > stored.root
+        || seen.log_next() > stored.log_next() + allowed
+        || Promotion::rank(seen.promotion) > Promotion::rank(stored.promotion)
 }
 
 /// The [`Witness`] of one target.
@@ -116,9 +132,7 @@ pub(super) async fn run(backups: &Backups) {
             stored.merge(*seen) != stored
         });
         for (volume, (target, repository), seen) in news {
-            let log = (seen.log_next(), serde_json::json!(seen.log).to_string());
-            let report = BackupCheck { repository, root: seen.root, log, ..BackupCheck::default() };
-            backups.note_check(volume.id, &target, report).await;
+            backups.note_check(volume.id, &target, report(repository, seen)).await;
             // The commit may have deleted what was damaged.
             if volume.backup_damage(&target).is_some() {
                 lock(&observations.wanted).entry((target, repository)).or_default();

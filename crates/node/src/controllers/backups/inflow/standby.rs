@@ -3,10 +3,12 @@
 use super::{Task, markers::Start};
 use crate::{
     clock::format_time,
-    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, lock, stored_settings},
+    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, lock, stored_settings, witness},
 };
 use futures_util::future::BoxFuture;
-use holdfast_backup::{Blocks, Error, Follower, Held, Position, Repository, Result, Root, Standby};
+use holdfast_backup::{
+    Blocks, Error, Follower, Held, Position, Repository, Result, Root, Seen, Standby,
+};
 use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, Volume};
 use holdfast_types::{Backoff, VolumeId};
 use std::{sync::Arc, time::Duration};
@@ -133,6 +135,14 @@ impl Task<'_> {
         let (Engine { volume, epoch, .. }, target) = (self.engine.clone(), &self.inflow.target);
         if let Some(held) = held.filter(|_| self.is_marked) {
             self.retry(|| self.advance(stage(held))).await;
+        }
+        // The catalogue must know of the promotion before the volume's first write, because the
+        // target can lose it at any time.
+        if let Some(root) = root.as_ref().filter(|_| self.is_marked) {
+            let seen = Seen { promotion: root.promotion, ..Seen::default() };
+            let check = Box::new(witness::report(self.inflow.repository, seen));
+            let note = BackupChange::NoteCheck { volume, target: target.clone(), check };
+            self.retry(|| self.engine.propose(note.clone())).await;
         }
         let (end, how) = match root.map(|root| stored_settings(&root).protection_keep_s) {
             Some(keep_s) => (
