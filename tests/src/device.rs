@@ -94,6 +94,16 @@ impl<'a> Device<'a> {
     pub fn detach(self) -> Result<()> {
         self.cluster.here(&["device", "detach", &self.volume]).map(drop)
     }
+
+    /// Whether its mounted ext4 is frozen. A freeze clears the journal's "needs recovery" flag in the
+    /// superblock, and a thaw sets it.
+    ///
+    /// # Errors
+    /// `dumpe2fs` cannot be started.
+    pub fn is_frozen(&self) -> Result<bool> {
+        let header = tools::run(&mut crate::command!("dumpe2fs", "-h", self.path()))?;
+        Ok(header.code == 0 && !header.out.contains("needs_recovery"))
+    }
 }
 
 impl Drop for Device<'_> {
@@ -173,4 +183,64 @@ pub fn is_possible() -> bool {
         println!("skipped, no FUSE or no loop devices here");
     }
     possible && tools::run(&mut crate::command!("id", "-u")).is_ok_and(|said| said.out == "0\n")
+}
+
+/// A process that is killed when it is dropped.
+#[derive(Debug)]
+pub struct Process(pub std::process::Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A mount point that is thawed when this is dropped, so that a failed test does not hang.
+#[derive(Debug)]
+pub struct Thaw<'a>(pub &'a Path);
+
+impl Drop for Thaw<'_> {
+    fn drop(&mut self) {
+        let _ = tools::run(&mut crate::command!("fsfreeze", "--unfreeze", self.0));
+    }
+}
+
+/// A `holdfast share`. When it is dropped, it releases nothing, as in a power cut.
+#[derive(Debug)]
+pub struct ShareServer<'a> {
+    cluster: &'a Cluster,
+    volume: &'a str,
+    process: Option<Process>,
+    log: PathBuf,
+}
+
+impl<'a> ShareServer<'a> {
+    /// Starts a server on loopback that uses the node `node`.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub fn start(cluster: &'a Cluster, node: usize, volume: &'a str) -> Result<Self> {
+        let log = cluster.root().join(format!("share{node}.log"));
+        let mut share = crate::command!(binary()?, "share", volume, "--listen", "127.0.0.1:0");
+        share.args(["--allow", "127.0.0.1", "--data-dir"]).arg(cluster.dir(node));
+        share.stderr(std::fs::File::create(&log).map_err(Error::io("create a log"))?);
+        let child =
+            share.env("HOLDFAST_LOG", "info").spawn().map_err(Error::io("start a share"))?;
+        Ok(Self { cluster, volume, process: Some(Process(child)), log })
+    }
+
+    /// Everything that the server has logged.
+    #[must_use]
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+}
+
+impl Drop for ShareServer<'_> {
+    fn drop(&mut self) {
+        drop(self.process.take());
+        let _ = self.cluster.here(&["device", "detach", self.volume, "--force", "--keep-attached"]);
+        let _ = std::fs::remove_dir_all(Path::new("/run/holdfast/share").join(self.volume));
+    }
 }

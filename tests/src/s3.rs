@@ -143,7 +143,7 @@ impl S3Server {
     }
 
     /// Loses an object, or all of it after the first `kept_bytes`.
-    pub(crate) fn damage(&self, key: &str, kept_bytes: Option<usize>) {
+    pub fn damage(&self, key: &str, kept_bytes: Option<usize>) {
         self.lock().bucket.damage(key, kept_bytes);
     }
 

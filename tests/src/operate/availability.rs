@@ -1,9 +1,9 @@
 //! The events in which a volume could wait for ever or lose its sharing: full disks, a slow replica,
-//! and a drain of clones.
+//! an interrupted clone, a drain of clones, and a needless move.
 
 use super::failure::{Checked, eventually, require};
 use super::model::{self, BLOCK_BYTES};
-use super::site::{Site, items, number};
+use super::site::{NONE, Site, items, number, text};
 use super::tenant::Tenant;
 use super::volume::{MIB, Volume};
 use super::world::World;
@@ -22,9 +22,10 @@ const FILLER_BYTES: usize = 256 * MIB;
 const IN_FLIGHT: Duration = Duration::from_millis(500);
 const WRITER_PAUSE: Duration = Duration::from_millis(30);
 const SLOW_DISK: &str = "slow-write=1/2,slow-sync=1/2";
+const STALLING_DISK: &str = "slow-write=1/1,slow-sync=1/1,hold=1000";
 const CLONES: usize = 3;
 
-async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
+pub(super) async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
     site.journal.fault(None, &format!("east: {fault}: {edge:?}"));
     Ok(blocking(&site.field, move |field| field.part(&fault, edge)).await?)
 }
@@ -127,6 +128,65 @@ impl World<'_> {
         busy.audit().await?;
         self.journal.count("slow replicas caught up");
         busy.delete().await
+    }
+
+    /// The clone must start from the first member that is left.
+    pub(super) async fn interrupt_clone(&self) -> Checked {
+        let site = &self.sites[0];
+        let pair = Volume::create(site, "pair", MIB, 2).await?;
+        pair.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
+        pair.must("create_snapshot", json!({"name": "base"})).await?;
+        pair.audit().await?;
+        pair.detach().await?;
+        let holder = pair.show().await?["replicas"][1]["node"].take();
+        let node = (0..site.nodes()).find(|it| holder == site.node_name(*it)).unwrap_or(0);
+        site.turn.set(node + 1);
+        inject(site, FaultKind::Slow(node, STALLING_DISK.to_owned()), FaultEdge::Begins).await?;
+        blocking(&site.field, |field| field.cluster.wait_formed()).await?;
+        let create =
+            json!({"name": "cloned", "size_bytes": MIB, "source": {"snapshot": "pair@base"}});
+        let power_loss = async {
+            site.get("show_volume", &["cloned"]).await?;
+            inject(site, FaultKind::Kill(node), FaultEdge::Begins).await
+        };
+        let (created, ()) = tokio::try_join!(site.must("create_volume", &[], create), power_loss)?;
+        let clone = Volume::new(site, &created);
+        clone.changed(pair.image(), 0);
+        clone.check().await?;
+        inject(site, FaultKind::Kill(node), FaultEdge::Ends).await?;
+        clone.audit().await?;
+        self.journal.count("clones interrupted");
+        clone.delete().await?;
+        pair.delete().await
+    }
+
+    /// The only replica on one of two equal disks gains nothing by moving to the other.
+    pub(super) async fn keep_balance(&self) -> Checked {
+        let (site, mut disks) = (&self.sites[1], Vec::new());
+        for _ in 0..2 {
+            let dir = tempfile::tempdir_in(self.dir).map_err(crate::Error::io("create a disk"))?;
+            let add = json!({"path": dir.keep(), "capacity_bytes": 64 * MIB});
+            let id = site.must("add_disk", &[], add).await?["id"].take();
+            site.must("tag_disk", &[text(&id)], json!({"add": ["twin"]})).await?;
+            disks.push(id);
+        }
+        let create =
+            json!({"name": "alone", "size_bytes": 32 * MIB, "replicas": 1, "tags": ["twin"]});
+        let alone = Volume::new(site, &site.must("create_volume", &[], create).await?);
+        alone.changed(vec![0; 32 * MIB_BLOCKS].into(), 0);
+        // The plan is made while these writes are only in the log.
+        for mib in 0..32 {
+            alone.change(wire::CMD_WRITE, mib * MIB_BLOCKS..(mib + 1) * MIB_BLOCKS).await?;
+        }
+        let plan = site.must("rebalance", &[], json!({"volume": "alone", "preview": true})).await?;
+        require!(items(&plan["moves"]).is_empty(), Truth, "a needless move is planned: {plan}");
+        alone.delete().await?;
+        for disk in &disks {
+            site.must("drain_disk", &[text(disk)], NONE).await?;
+            site.remove("remove_disk", &[text(disk)]).await?;
+        }
+        self.journal.count("plans without needless moves");
+        Ok(())
     }
 
     /// Creates clones that share 1 MiB, and deletes their origin.

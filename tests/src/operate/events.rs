@@ -26,6 +26,9 @@ impl World<'_> {
             Event::SlowReplica => self.operate_during(tenants, 0, self.slow_replica()).await,
             Event::StuckDrain => self.stuck_drain().await,
             Event::Images => self.operate_during(tenants, 0, self.import_images()).await,
+            Event::InterruptedClone => self.interrupt_clone().await,
+            Event::Balance => self.keep_balance().await,
+            Event::FileSystems => self.use_file_system().await,
             Event::Upgrade => self.operate_during(tenants, 0, self.upgrade()).await,
         }
     }

@@ -12,6 +12,7 @@ mod coverage;
 mod events;
 mod failure;
 mod faults;
+mod file_systems;
 mod images;
 mod journal;
 mod model;

@@ -101,16 +101,6 @@ impl World<'_> {
             tenant.recover(site.index, &stored[&tenant.number]).await
         })
         .await?;
-        // The rest are the volumes through which backups and drills were reading.
-        for stray in items(&site.get("list_strays", &[]).await?) {
-            let id = text(&stray["id"]);
-            site.must("adopt_volume", &[id], NONE).await?;
-            for it in
-                items(&site.get("list_volumes", &[]).await?).iter().filter(|it| it["id"] == id)
-            {
-                site.delete_volume(text(&it["name"])).await?;
-            }
-        }
         self.journal.count("recoveries from an export");
         Ok(())
     }

@@ -34,6 +34,12 @@ pub enum Event {
     StuckDrain,
     /// A volume is exported, and the image is imported whole and truncated.
     Images,
+    /// A clone is created while the node of one of its two first members loses power.
+    InterruptedClone,
+    /// A freezing snapshot command is killed, and a share loses its server after its engine has moved.
+    FileSystems,
+    /// A new volume's only replica is on one of two equal disks, and a rebalance is planned.
+    Balance,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -88,6 +94,9 @@ impl Scenario {
             (1, Event::SlowReplica),
             (1, Event::StuckDrain),
             (1, Event::Images),
+            (1, Event::InterruptedClone),
+            (1, Event::FileSystems),
+            (1, Event::Balance),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
         Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }

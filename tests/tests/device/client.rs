@@ -1,11 +1,12 @@
 //! A database server and a client of it that counts what was acknowledged.
 
 use holdfast_testkit::Wait;
+pub(crate) use holdfast_tests::device::Process;
 use holdfast_tests::tools;
 use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -32,16 +33,6 @@ pub(crate) struct Kind {
     pub(crate) store: fn(u64) -> String,
     /// The answers: how many numbers there are, and the last one.
     pub(crate) count: &'static str,
-}
-
-/// A process that is killed when it is dropped.
-pub(crate) struct Process(pub(crate) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// How far a client has come.

@@ -6,7 +6,7 @@ use crate::kinds::POSTGRES;
 use crate::{on_nodes, until, volume};
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::daemon::binary;
-use holdfast_tests::device::Device;
+use holdfast_tests::device::{Device, Thaw};
 use holdfast_tests::{command, tools};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::{self, File};
@@ -91,15 +91,6 @@ fn clones_and_snapshots_mount_beside_their_origin() {
     });
 }
 
-/// Thaws a file system, so that a failed test does not leave it frozen.
-struct Thaw<'a>(&'a Path);
-
-impl Drop for Thaw<'_> {
-    fn drop(&mut self) {
-        let _ = tools::run(&mut command!("fsfreeze", "--unfreeze", self.0));
-    }
-}
-
 /// A control group like that of a systemd unit.
 struct ControlGroup(PathBuf);
 
@@ -128,11 +119,7 @@ fn a_frozen_file_system_is_thawed_however_the_command_ends() {
         let (name, slow) = (volume(cluster, "frozen", "64MiB"), volume(cluster, "slow", "8MiB"));
         let (device, dir) = mount(cluster, &name, "ext4");
         let thaw = Thaw(&dir);
-        // A freeze clears the journal's "needs recovery" flag in the superblock, and a thaw sets it.
-        let is_frozen = || {
-            let header = tools::run(&mut command!("dumpe2fs", "-h", device.path())).unwrap();
-            header.code == 0 && !header.out.contains("needs_recovery")
-        };
+        let is_frozen = || device.is_frozen().unwrap();
         // The hook stops the node that receives the request, which is not the device's node.
         let node = cluster.pids().unwrap()[2];
         let group = ControlGroup::create(&name);
