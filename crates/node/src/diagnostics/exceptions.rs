@@ -24,15 +24,15 @@ impl Diagnostics {
     pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
         let status = cluster.shard.status_of(Vec::new()).await?;
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
-        let marks = catch_ups
-            .iter()
-            .flat_map(|it| [it.progress.replies, it.progress.bytes, it.progress.records]);
+        let running = catch_ups.iter().filter(|it| it.progress.began_ms.is_some());
+        let marks = running
+            .map(|it| (it.volume, it.progress.replies + it.progress.bytes + it.progress.records));
         let busy = status.disks.iter().filter(|disk| disk.in_flight > 0 && disk.failure.is_none());
         let mut vitals = Vitals {
             seeds: self.seeds.iter().cloned().collect(),
             connection_limit: self.connections.exhausted(),
             busy_disks: busy.map(|disk| (disk.disk, disk.work.operations)).collect(),
-            rebuild_mark: marks.fold(0, u64::wrapping_add),
+            rebuild_marks: marks.collect(),
             ..Vitals::default()
         };
         for peer in status.peers {

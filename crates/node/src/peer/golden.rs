@@ -309,7 +309,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 6] {
         seeds: vec!["b".into()],
         connection_limit: Some((1, "c".into())),
         busy_disks: vec![(disk, 2)],
-        rebuild_mark: 3,
+        rebuild_marks: vec![(VOLUME, 3)],
     };
     let onset =
         super::Onset { since_ms: 2, announced: Some((super::Subject::Disk(disk), "b".into())) };

@@ -18,8 +18,8 @@ pub(crate) struct Vitals {
     pub(crate) connection_limit: Option<(u64, String)>,
     /// The disks with operations in flight, each with the number that it has completed.
     pub(crate) busy_disks: Vec<(DiskId, u64)>,
-    /// A number that changes whenever a rebuild on the node makes progress.
-    pub(crate) rebuild_mark: u64,
+    /// For each running rebuild on the node, a number that changes whenever it makes progress.
+    pub(crate) rebuild_marks: Vec<(VolumeId, u64)>,
 }
 
 /// What the surveys remember. The leader keeps it, and the other nodes copy it.

@@ -85,8 +85,11 @@ impl Finder<'_> {
         let (catalogue, evidence) = (self.catalogue, self.evidence);
         // A node of an earlier release does not report its progress, and is assumed to make some.
         let nodes = evidence.nodes.values().filter(|node| node.down.is_none());
-        let copied =
-            nodes.map(|it| it.vitals.as_ref().map_or(evidence.now_ms, |it| it.rebuild_mark));
+        let copied = nodes.map(|it| {
+            it.vitals
+                .as_ref()
+                .map_or(evidence.now_ms, |it| it.rebuild_marks.iter().map(|(_, mark)| mark).sum())
+        });
         // A small replica is copied between two surveys, and leaves only a new generation.
         let sets = catalogue.volumes().map(|it| it.set.generation.get().saturating_sub(1));
         let queue = copied.chain(sets).fold(0, u64::wrapping_add);
@@ -99,11 +102,14 @@ impl Finder<'_> {
             if let Some(replica) =
                 volume.replicas.iter().find(|it| volume.is_shown && it.is_rebuilding())
             {
+                let vitals = evidence.nodes.get(&replica.node).and_then(|it| it.vitals.as_ref());
+                let running =
+                    vitals.iter().flat_map(|it| &it.rebuild_marks).find(|(id, _)| *id == volume.id);
                 self.add(
                     Subject::Volume(volume.id),
                     TaskKind::Rebuild,
                     self.waits_for([replica.node]),
-                    queue,
+                    running.map_or(queue, |(_, own)| *own),
                 );
             }
         }
