@@ -97,10 +97,11 @@ impl ShardHandle {
         new: NewVolume,
         origin: SnapshotId,
         read_only: bool,
+        label: std::sync::Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                shard.change(|core| core.create_clone(disk, &new, origin, read_only)).await
+                shard.change(|core| core.create_clone(disk, &new, origin, read_only, label)).await
             })
             .await?
     }

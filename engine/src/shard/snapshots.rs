@@ -119,8 +119,11 @@ impl ShardCore {
         new: &NewVolume,
         origin: SnapshotId,
         read_only: bool,
+        label: std::sync::Arc<[u8]>,
     ) -> Result<Tag, ReplicaError> {
-        self.call(disk, |disk_store, _, tag| disk_store.create_clone(tag, new, origin, read_only))
+        self.call(disk, |disk_store, _, tag| {
+            disk_store.create_clone(tag, new, origin, read_only, label)
+        })
     }
 
     /// Lets a disk merge a snapshot that it keeps only as the origin of clones

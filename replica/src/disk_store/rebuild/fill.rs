@@ -360,6 +360,7 @@ impl FillHandler<'_> {
                 }
                 task.in_flight += self.write_blocks(number, base, copy.mask, &copy.data);
                 task.plans.push(SlotFillPlan::Patch(base));
+                task.grant.bytes = task.grant.bytes.saturating_sub(copy.crcs.len() * BLOCK_BYTES);
                 continue;
             }
             // A tombstone too may need a map page of its own.

@@ -67,14 +67,22 @@ impl DiskStore {
     /// Creates a replica that shares the content of a snapshot on this disk. Its log starts at the
     /// snapshot's LSN, in [`CLONE_EPOCH`](holdfast_wire::snapshot::CLONE_EPOCH). A `read_only` clone
     /// is created on a full disk too. [`Event::VolumeChanged`](crate::disk_store::Event::VolumeChanged)
-    /// reports that a checkpoint has stored it.
-    pub fn create_clone(&mut self, tag: Tag, new: &NewVolume, origin: SnapshotId, read_only: bool) {
+    /// reports that a checkpoint has stored it, with the replica label `label`.
+    pub fn create_clone(
+        &mut self,
+        tag: Tag,
+        new: &NewVolume,
+        origin: SnapshotId,
+        read_only: bool,
+        label: std::sync::Arc<[u8]>,
+    ) {
         self.clock.note_activity();
         self.snapshots.clones.push(PendingClone {
             tag,
             new: new.clone(),
             origin,
             read_only,
+            label,
             added: None,
         });
     }

@@ -14,6 +14,7 @@ use crate::disk_store::{
 use crate::store::{MapId, NotReady, Unreadable, VolumeState};
 use holdfast_types::{EpochSpan, Lsn, SnapshotId};
 use holdfast_wire::snapshot::CLONE_EPOCH;
+use std::sync::Arc;
 
 /// A call of [`DiskStore::create_clone`](crate::disk_store::DiskStore::create_clone).
 #[derive(Debug)]
@@ -22,6 +23,7 @@ pub(crate) struct PendingClone {
     pub(super) new: NewVolume,
     pub(super) origin: SnapshotId,
     pub(super) read_only: bool,
+    pub(super) label: Arc<[u8]>,
     /// The replica, once it is in the store.
     pub(super) added: Option<VolIx>,
 }
@@ -86,7 +88,10 @@ impl SnapshotHandler<'_> {
         }
         let epochs = vec![EpochSpan { epoch: CLONE_EPOCH, first: Lsn::new(1) }];
         let log = VolumeLog::new(applied, CLONE_EPOCH, CLONE_EPOCH, epochs.clone(), new.blocks);
+        let fits = clone.label.len() <= crate::REPLICA_LABEL_BYTES_MAX;
+        let replica_label = if fits { clone.label.clone() } else { Arc::default() };
         let state = VolumeState {
+            replica_label: replica_label.clone(),
             applied,
             applied_epoch: CLONE_EPOCH,
             promised: CLONE_EPOCH,
@@ -99,8 +104,12 @@ impl SnapshotHandler<'_> {
         // Until the checkpoint, the replica rejects every call, because its WAL entries would
         // belong to no replica after a crash.
         let replica = Replica::new(new.volume, new.replica, new.history, log, false);
-        clone.added =
-            Some(self.replicas.add(Replica { encrypted: new.encrypted, closing: true, ..replica }));
+        clone.added = Some(self.replicas.add(Replica {
+            encrypted: new.encrypted,
+            closing: true,
+            replica_label,
+            ..replica
+        }));
         Ok(())
     }
 

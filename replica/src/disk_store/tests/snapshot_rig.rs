@@ -269,7 +269,7 @@ impl Rig {
         let (tag, replica) = (self.tag(), ReplicaId::random());
         let new =
             NewVolume { volume, replica, history: history(), blocks: BLOCKS, encrypted: false };
-        self.disk_store.create_clone(tag, &new, origin, false);
+        self.disk_store.create_clone(tag, &new, origin, false, [].into());
         self.changed(tag)
     }
 

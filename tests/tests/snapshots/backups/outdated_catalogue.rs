@@ -78,6 +78,47 @@ fn an_adopted_restore_continues_and_a_deleted_volume_can_be_forgotten() {
 }
 
 #[test]
+fn a_forgotten_export_is_deleted_and_a_forgotten_clone_keeps_its_name() {
+    let rig = Rig::start(nodes(1));
+    let model = rig.fill();
+    rig.run("snapshot create demo one");
+    rig.run("cluster export export");
+    rig.run("volume clone demo@one copy");
+    rig.run("snapshot attach demo@one");
+    rig.kill(0).unwrap();
+    go_back(&rig);
+    rig.until("volume adopt", |all| all[0]["name"] == "copy" && all[1].is_null());
+    rig.run("snapshot attach demo@one");
+    rig.check(0, "demo@one", &model);
+}
+
+#[test]
+fn a_promotion_outlasts_the_loss_of_its_stored_volume() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let (new, before) = (second_cluster(&store), moment());
+    let mut model = old.fill();
+    old.run("backup create demo --name one");
+    new.run("standby create demo");
+    wait_for_standby(&new, before);
+    old.stop(0).unwrap();
+    new.run("standby promote demo --accept-data-loss");
+    new.kill(0).unwrap();
+    store.objects("volumes/").iter().for_each(|(key, _)| store.damage(key, None));
+    old.start_with(0, &[]).unwrap();
+    old.wait_served(0).unwrap();
+    old.run("backup create demo --name stale");
+
+    new.start_with(0, &[]).unwrap();
+    new.wait_formed().unwrap();
+    new.run("volume attach demo");
+    new.write("demo", &mut model, 0, MIB);
+    new.run("backup create demo --name current");
+    assert!(!old.command("backup create demo --name refused").output().unwrap().status.success());
+    new.run("volume restore demo@current --as restored");
+    new.check_attached("restored", &model);
+}
+
+#[test]
 fn a_promoted_standby_does_not_follow_again() {
     let (old, store) = cluster_with_store(nodes(1), BYTES);
     let (new, before) = (second_cluster(&store), moment());

@@ -24,7 +24,10 @@ impl Reconciler {
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let mut reminders = Vec::new();
             for held in &disk.replicas {
-                let Some(volume) = catalogue.volume(held.volume) else { continue };
+                let Some(volume) = catalogue.volume(held.volume) else {
+                    self.delete_forgotten_export(disk.disk, held);
+                    continue;
+                };
                 match label_action(catalogue, volume, held, incarnation) {
                     Some(LabelAction::Report(report)) => {
                         let owner = catalogue.disk(disk.disk).map(|known| known.node);

@@ -3,10 +3,11 @@
 use super::Reconciler;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, SnapshotChange,
-    Volume,
+    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, ReplicaLabel,
+    SnapshotChange, Volume,
 };
 use holdfast_replica::NewVolume;
+use holdfast_replica::VolumeReport;
 use holdfast_types::{Backoff, DiskId, ReplicaId, SnapshotId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -27,9 +28,14 @@ impl Reconciler {
         read_only: bool,
     ) {
         let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
+        // Without a label from the start, a recovered cluster could not tell an export from a clone.
+        let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
+        let label =
+            catalogue.volume(volume).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
+        let label = label.map(|it| it.to_bytes()).unwrap_or_default();
         self.heal(replica, async move {
             let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
-            while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only).await {
+            while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only, label[..].into()).await {
                 if began.elapsed() > ORIGIN_WAIT {
                     tracing::warn!(%volume, %origin, %disk, %error, "cannot create the replica of a clone yet");
                     return;
@@ -39,6 +45,34 @@ impl Reconciler {
             tracing::info!(%volume, %replica, %origin, %disk, "replica cloned");
             // If this fails, the next pass finds the replica and reports it.
             let _ = cluster.propose(Command::ReplicaReady { volume, replica }).await;
+        });
+    }
+
+    /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the export of a
+    /// snapshot that a recovery has forgotten. An export has no data of its own, but it stays while
+    /// it may be the last copy of its snapshot.
+    pub(super) fn delete_forgotten_export(&mut self, disk: DiskId, held: &VolumeReport) {
+        let (cluster, volume) = (self.cluster.clone(), held.volume);
+        let is_forgotten = |label: &ReplicaLabel| {
+            label.name.is_export()
+                && label.incarnation < cluster.meta.status().incarnation
+                && Some(label.cluster) == cluster.catalogue().cluster()
+        };
+        let label = ReplicaLabel::from_bytes(&held.replica_label).filter(is_forgotten);
+        let Some(origin) = label.and_then(|it| it.lineage.origin) else { return };
+        self.heal(held.replica, async move {
+            let Ok(status) = cluster.shard.status_of(vec![origin.volume]).await else { return };
+            let mut local = status.disks.iter().flat_map(|it| &it.replicas);
+            let has_origin = local.any(|it| it.volume == origin.volume && !it.map_lost)
+                || cluster.volume(origin.volume).is_some_and(|it| it.unconfirmed.is_none());
+            // This node's catalogue may lag. After a failure, the next pass tries again.
+            if has_origin
+                && cluster.meta.read_barrier(crate::cluster::PROPOSE_MAX).await.is_ok()
+                && cluster.volume(volume).is_none()
+                && cluster.shard.delete_replica(disk, volume).await.is_ok()
+            {
+                tracing::info!(%volume, %disk, "the replica of a forgotten snapshot export is deleted");
+            }
         });
     }
 

@@ -71,7 +71,7 @@ impl World {
             let new = NewVolume { volume: id, replica: *replica, history, blocks, encrypted };
             let shard = self.shard_at(*site);
             if let Some(Ok(tag)) = shard.map(|(core, disk)| {
-                core.call(disk, |core| core.create_clone(disk, &new, origin, read_only))
+                core.call(disk, |core| core.create_clone(disk, &new, origin, read_only, [].into()))
             }) {
                 self.operator.awaited.insert(self.call_id(site.0, tag), Awaited::Clone(id, *site));
             }

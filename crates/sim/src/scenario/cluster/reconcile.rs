@@ -219,7 +219,7 @@ impl World {
             Some(ReplicaAction::CreateClone { new, origin, read_only }) => {
                 let new = NewVolume { encrypted: self.shape.encrypted.is_some(), ..new };
                 if let Ok(tag) = process.core.call(member.disk, |core| {
-                    core.create_clone(member.disk, &new, origin, read_only)
+                    core.create_clone(member.disk, &new, origin, read_only, [].into())
                 }) {
                     process.creating.insert(tag, (id, replica));
                 }
