@@ -1,5 +1,5 @@
-//! The management API's answers. What is said about other nodes is asked of them; what
-//! is changed is proposed to the metadata group, and then waited for.
+//! Implements the management API. A read queries other nodes for their state. A change is proposed
+//! to the metadata group, and the handler then waits for it to take effect.
 
 pub(crate) mod attach;
 mod auth;
@@ -57,7 +57,7 @@ use holdfast_types::{DiskId, NodeId};
 use tokio::sync::watch;
 use view::ClusterView;
 
-/// Answers the API's questions on this node.
+/// Serves the management API on this node.
 pub(crate) struct ApiService {
     member: NodeContext,
     /// Where NBD clients connect, as URIs without a volume's name.
@@ -102,7 +102,8 @@ impl ApiService {
         Ok(Changed { volume, notice })
     }
 
-    /// A node that has just started answers before the catalogue has its disks.
+    /// Waits briefly for registration, because a node that has just started serves the API before
+    /// the catalogue lists its disks.
     async fn wait_until_registered(&self) {
         let mut registered = self.registered.clone();
         let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
@@ -505,7 +506,7 @@ fn scrub_status(scrubbed: ScrubRecord) -> ScrubStatus {
     ScrubStatus { percent, age_s, blocks, mended, different }
 }
 
-/// Adds what the node that serves a volume says of its clients and replicas.
+/// Adds live information about a volume's clients and replicas, from the nodes that serve it.
 async fn with_usage(member: &NodeContext, name: &str, mut volume: VolumeStatus) -> VolumeStatus {
     let catalogue = member.catalogue();
     let Some(known) = catalogue.find_volume(name) else { return volume };

@@ -3,7 +3,7 @@
 use chrono::{DateTime, Datelike as _, SecondsFormat, Timelike as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Since 1970: for people, and across restarts.
+/// The time since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "nothing is measured with it but days")]
 pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
@@ -24,7 +24,7 @@ pub(crate) fn compact_time(at_s: u64) -> Option<String> {
     Some(format!("{date}-{:02}{:02}{:02}", at.hour(), at.minute(), at.second()))
 }
 
-/// RFC 3339; empty for a time that no calendar has.
+/// Formats a time as RFC 3339. Returns an empty string if the time is out of range.
 pub(crate) fn format_time(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(DateTime::from_timestamp_millis);
     at.map_or_else(String::new, |at| at.to_rfc3339_opts(SecondsFormat::Millis, true))
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_text_that_sorts() {
+    fn times_are_formatted_as_rfc_3339() {
         assert_eq!(format_time(1_797_976_243_007), "2026-12-22T21:50:43.007Z");
         assert_eq!(format_time(u64::MAX), "");
     }

@@ -23,10 +23,10 @@ use std::{
     time::Duration,
 };
 
-/// Longest wait for the metadata group to agree on one command: an election or two.
+/// The timeout for the metadata group to commit a command. It allows for one or two elections.
 pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 
-/// A leader that has not heard a quorum for so long may have been replaced.
+/// A leader that has not heard from a quorum for this long may have been replaced.
 pub(crate) const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
 /// This node's membership in its cluster. Clones share everything.
@@ -70,17 +70,17 @@ impl Cluster {
         self.local.get_or_init(|| Arc::downgrade(handler));
     }
 
-    /// The catalogue as applied here.
+    /// The locally applied catalogue, which may lag the leader's.
     pub(crate) fn catalogue(&self) -> Arc<Catalogue> {
         self.meta.catalogue().borrow().clone()
     }
 
-    /// A volume, as the catalogue has it here.
+    /// Looks up a volume in the local catalogue.
     pub(crate) fn volume(&self, id: VolumeId) -> Option<Volume> {
         self.catalogue().volume(id).cloned()
     }
 
-    /// Has the metadata group agree on a command.
+    /// Proposes a command to the metadata group, and waits for its outcome.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
         self.meta.propose(command, PROPOSE_MAX).await
     }

@@ -1,117 +1,123 @@
-//! What a node is told at its start.
+//! A node's startup configuration.
 
 use holdfast_io::{BackendChoice, signature::Fingerprint};
 use holdfast_meta::{FillLimits, Tags, VolumeName};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-/// Everything that a node is told. The defaults of the command line are the constants here.
+/// The complete configuration of a node. The command line takes its defaults from the constants
+/// here.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where the node keeps its identity, the metadata group's state and its sockets.
     pub data_dir: PathBuf,
-    /// Its name, unique in the cluster; `None` is the host's name.
+    /// The node's name, which is unique in the cluster. `None` uses the host name.
     pub name: Option<String>,
-    /// What fails together with it; may be empty.
+    /// The node's failure domain, which may be empty.
     pub zone: String,
-    /// Where other nodes connect; port 0 takes any free one. `None`: no other node can,
-    /// and the node is a cluster by itself.
+    /// The listen address for peers; port 0 picks a free port. With `None`, the node accepts no
+    /// peers and forms a single-node cluster.
     pub listen: Option<SocketAddr>,
-    /// What other nodes are told to connect to, `HOST:PORT`; `None` is `listen`.
+    /// The `HOST:PORT` that is advertised to peers. `None` uses `listen`.
     pub advertise: Option<String>,
-    /// Where nodes of the cluster are found at the first start. None, or only itself: the
-    /// node is a cluster by itself.
+    /// The peer addresses through which the first start finds the cluster. If the list is empty or
+    /// names only this node, the node forms a single-node cluster.
     pub seeds: Vec<String>,
-    /// What it does when none of them knows a cluster.
+    /// What the node does if no seed belongs to a cluster yet.
     pub bootstrap: holdfast_meta::BootstrapMode,
-    /// NBD over TCP; port 0 takes any free one; `None` is off.
+    /// The TCP listen address for NBD; port 0 picks a free port. `None` disables the listener.
     pub nbd: Option<SocketAddr>,
-    /// What clients are told to connect to, `HOST:PORT`; `None` is `nbd`.
+    /// The `HOST:PORT` that is advertised to NBD clients. `None` uses `nbd`.
     pub nbd_advertise: Option<String>,
-    /// NBD over a unix socket; `None` is `nbd.sock` in the data directory.
+    /// The Unix socket for NBD. `None` uses `nbd.sock` in the data directory.
     pub nbd_socket: Option<PathBuf>,
-    /// Volumes as iSCSI targets.
+    /// The settings of the iSCSI frontend.
     pub iscsi: IscsiConfig,
-    /// The management API over TCP; `None` is off: the socket in the data directory remains.
+    /// The TCP listen address of the management API. With `None`, the API is served only on the
+    /// Unix socket in the data directory.
     pub api: Option<SocketAddr>,
-    /// What others are told to ask, `HOST:PORT`; `None` is `api`.
+    /// The `HOST:PORT` that is advertised to API clients. `None` uses `api`.
     pub api_advertise: Option<String>,
-    /// Whose members may use the unix sockets for NBD and for the management API, beside the node's
-    /// own user; a name or a number.
+    /// The name or id of a group whose members may use the Unix sockets for NBD and the management
+    /// API, in addition to the node's own user.
     pub socket_group: Option<String>,
-    /// Who is let in.
+    /// The settings for authentication and encryption.
     pub security: SecurityConfig,
-    /// Bytes for clients' requests; `None` follows what the process may use.
+    /// The memory budget for client requests. `None` derives it from the process's memory limit.
     pub client_bytes: Option<u64>,
-    /// Its disks; none stands for `disk` in the data directory.
+    /// The node's disks. An empty list means the directory `disk` in the data directory.
     pub disks: Vec<DiskConfig>,
-    /// How disks are laid out and run.
+    /// The layout and I/O settings of the disks.
     pub store: StoreConfig,
-    /// How long things may take.
+    /// Timeouts and intervals.
     pub timing: TimingConfig,
-    /// Where replicas are to go.
+    /// The settings for replica placement.
     pub placement: PlacementConfig,
-    /// Voters that the metadata group keeps: 1, 3 or 5. `None`: 3, and 5 from five nodes on.
+    /// The number of voters in the metadata group: 1, 3 or 5. `None` means 3, or 5 if the cluster
+    /// has at least five nodes.
     pub voters: Option<u8>,
     /// Whether this node lets the cluster's feature level rise automatically.
     pub level_policy: holdfast_meta::LevelPolicy,
-    /// A volume to create, if there is none of that name, and to attach here.
+    /// A volume to attach to this node at startup. It is created if it does not exist.
     pub volume: Option<VolumeConfig>,
 }
 
-/// Volumes as iSCSI targets.
+/// The settings of the iSCSI frontend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IscsiConfig {
-    /// Where initiators connect; port 0 takes any free one; `None` is off.
+    /// The listen address; port 0 picks a free port. `None` disables iSCSI.
     pub listen: Option<SocketAddr>,
-    /// Nobody has asked for that very address: the node goes on without when it is taken.
+    /// Whether the address is only a default. If so, the node starts without iSCSI when it is in
+    /// use.
     pub optional: bool,
-    /// What initiators are told to connect to, `HOST:PORT`; `None` is `listen`.
+    /// The `HOST:PORT` that is advertised to initiators. `None` uses `listen`.
     pub advertise: Option<String>,
-    /// Initiators may eject the medium, and prevent that.
+    /// Whether the medium is removable, so that initiators may eject it or prevent its removal.
     pub removable: bool,
-    /// A file with names and secrets for CHAP; `None`: everybody may log in.
+    /// A file of CHAP names and secrets. With `None`, any initiator may log in.
     pub secrets: Option<PathBuf>,
 }
 
-/// Who is let in.
+/// The settings for authentication and encryption.
 #[derive(Clone, Debug, Default)]
 pub struct SecurityConfig {
-    /// A cluster that this node forms is secure from its first moment.
+    /// Whether a cluster that this node bootstraps is secure from the start.
     pub secure: bool,
-    /// By which it joins one that is; or why that cannot be read, which counts only if it has not joined.
+    /// The token for joining a secure cluster, or the error from reading it. The error matters only
+    /// if the node has not joined yet.
     pub join_token: Option<Result<holdfast_trust::Token, String>>,
-    /// Plain NBD is served beyond loopback even so.
+    /// Whether a secure cluster still serves NBD without TLS on non-loopback addresses.
     pub nbd_plain: bool,
-    /// What wraps the keys of volumes.
+    /// The sources of the keys that wrap volume keys.
     pub wrapping_keys: Vec<holdfast_keys::KeySource>,
 }
 
-/// A disk.
+/// The location and size limit of a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskConfig {
     /// A directory or a raw block device.
     pub path: PathBuf,
-    /// Bytes for slots at most; used when the disk is formatted.
+    /// The maximum size of the data area, which applies when the disk is formatted.
     pub capacity_bytes: Option<u64>,
 }
 
-/// How disks are laid out and run.
+/// The layout and I/O settings of a node's disks.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// The number of data plane threads; `None` follows the disks and the process's limits.
     pub shards: Option<u16>,
     /// The number of disks into which each new directory of [`Config::disks`] is divided.
     pub disk_parts: u16,
-    /// What carries their I/O out.
+    /// The disk I/O backend.
     pub backend: BackendChoice,
-    /// Shape of the write-ahead logs; `None` goes by each disk's size. A log that has another
-    /// takes it while the disk is in use.
+    /// The layout of the write-ahead logs. `None` derives it from each disk's size. An existing log
+    /// with a different layout is converted online.
     pub log: Option<WalLayout>,
-    /// Where the write-ahead logs are, if not each on its own disk.
+    /// A separate disk for the write-ahead logs. With `None`, each disk holds its own log.
     pub log_disk: Option<LogDisk>,
-    /// Logged and not yet applied, at most; `None`: what the log takes, and memory allows.
+    /// The limit on data that is logged but not yet applied. `None` uses a fixed default that
+    /// bounds memory use. The log's size also limits this data.
     pub unapplied_bytes_max: Option<u64>,
-    /// What devices may hold and be formatted all the same.
+    /// The fingerprints of existing device contents that formatting may overwrite.
     pub overwrite: Vec<Fingerprint>,
     /// Faults to inject, for tests of the daemon as a process.
     pub fault: Option<String>,
@@ -120,31 +126,31 @@ pub struct StoreConfig {
 /// A disk for the write-ahead logs of all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDisk {
-    /// A directory on it.
+    /// A directory on the log disk.
     pub path: PathBuf,
-    /// The logs that are there come back to their own disks.
+    /// Whether to move the logs in this directory back to their own disks.
     pub leave: bool,
 }
 
-/// Shape of a write-ahead log.
+/// The layout of a write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalLayout {
-    /// Bytes of a segment; a multiple of 1 MiB.
+    /// The segment size, a multiple of 1 MiB.
     pub segment_bytes: u32,
-    /// Segments; at least 4.
+    /// The number of segments, at least 4.
     pub segments: u32,
 }
 
-/// Where replicas are to go.
+/// The settings for replica placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementConfig {
-    /// What the node is tagged with.
+    /// The node's placement tags.
     pub tags: Tags,
-    /// What its disks are tagged with beside that, by path.
+    /// The additional tags of each disk, by path.
     pub disk_tags: BTreeMap<PathBuf, Tags>,
-    /// How full disks may get that have no limits of their own.
+    /// The fill limits of disks that have none of their own.
     pub fill_limits: FillLimits,
-    /// Whether disks are evened out by themselves.
+    /// Whether disks are rebalanced automatically.
     pub balance: bool,
 }
 
@@ -155,25 +161,25 @@ impl Default for PlacementConfig {
     }
 }
 
-/// How long things may take.
+/// A node's timeouts and intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimingConfig {
     /// Length of the leases that this node grants.
     pub lease_ms: u64,
-    /// A replica that has not kept up for so long is taken out of its set.
+    /// How long a replica may lag before it is removed from its replica set.
     pub shrink_after_ms: u64,
-    /// For so long a busy shard looks for news before it sleeps.
+    /// How long a busy shard polls for work before it sleeps.
     pub poll_us: u64,
-    /// A replica that was away for so long is built anew elsewhere, and another node votes instead of one
-    /// that was.
+    /// How long a replica may be unreachable before it is rebuilt elsewhere. An unreachable voter
+    /// of the metadata group is replaced after the same time.
     pub replace_after_ms: u64,
-    /// How often replicas are read and compared in the background, and how fast.
+    /// The interval and rate limit of background scrubs.
     pub scrub: ScrubConfig,
-    /// A request that waits longer is answered with an error; 0 waits for ever.
+    /// The time after which a client request fails. 0 disables the timeout.
     pub io_timeout_ms: u64,
-    /// How often the leader of the metadata group is heard.
+    /// The Raft heartbeat interval of the metadata group.
     pub heartbeat_ms: u64,
-    /// How long it may be silent before another is elected: at least, at most.
+    /// The minimum and maximum Raft election timeout.
     pub election_ms: (u64, u64),
 }
 
@@ -195,18 +201,18 @@ impl Default for TimingConfig {
 /// The volume of a quick start.
 #[derive(Clone, Debug)]
 pub struct VolumeConfig {
-    /// Its name.
+    /// The name under which the volume is looked up or created.
     pub name: VolumeName,
-    /// Its size if it is created; if it exists, it must have this size.
+    /// The size of a new volume. An existing volume must have this size.
     pub size_bytes: Option<u64>,
-    /// Its logical block size if it is created. An existing volume must have this block size.
+    /// The logical block size of a new volume. An existing volume must have this block size.
     pub logical_block_bytes: Option<u32>,
 }
 
 impl VolumeConfig {
     /// Size of a volume when none is given.
     pub const SIZE_BYTES_DEFAULT: u64 = 1 << 30;
-    /// Logical block size when none is given: what every client can address.
+    /// The default logical block size, which every client supports.
     pub const LOGICAL_BLOCK_BYTES_DEFAULT: u32 = 512;
 }
 
@@ -215,12 +221,12 @@ impl Config {
     pub const NBD_PORT_DEFAULT: u16 = 10809;
     /// The port that IANA registered for iSCSI.
     pub const ISCSI_PORT_DEFAULT: u16 = 3260;
-    /// Where nodes listen for each other.
+    /// The default port for connections between nodes.
     pub const PEER_PORT_DEFAULT: u16 = 10819;
-    /// Where the management API is over TCP.
+    /// The default TCP port of the management API.
     pub const API_PORT_DEFAULT: u16 = 10829;
 
-    /// The disks, the one that stands for none included.
+    /// Returns the configured disks, or the default disk if there are none.
     #[must_use]
     pub fn disks(&self) -> Vec<DiskConfig> {
         match self.disks.is_empty() {
@@ -230,12 +236,12 @@ impl Config {
     }
 }
 
-/// How often, and how fast.
+/// The interval and rate limit of background scrubs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubConfig {
-    /// Each volume is read again after so long.
+    /// The interval between two scrubs of a volume.
     pub every_ms: u64,
-    /// Bytes of each replica that are read in a second at most.
+    /// The maximum read rate for each replica.
     pub bytes_per_s: u64,
 }
 
@@ -248,6 +254,6 @@ impl Default for ScrubConfig {
 /// The most shards that a node runs. Each has its own buffers and receives every lease grant.
 pub const SHARDS_MAX: u16 = 64;
 
-/// Format of the directory as a whole; its parts carry versions of their own.
-/// 1 was a node by itself, whose catalogue was one file.
+/// The format version of the data directory, whose parts also have their own versions. Version 1
+/// was a standalone node with its catalogue in a single file.
 pub const FORMAT_VERSION: u32 = 2;

@@ -1,5 +1,5 @@
-//! Why a node does not start or had to stop. Each is one line that names the
-//! cause and what to do.
+//! Errors that prevent a node from starting or force it to stop. Each message is one line with the
+//! cause and the remedy.
 
 use holdfast_meta::{MetaError, Rejected};
 use holdfast_replica::DiskStoreError;
@@ -9,28 +9,28 @@ use std::{io, path::PathBuf};
 /// Why a node does not start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// Permission, read-only file system and the like.
+    /// The data directory is inaccessible, for example because of permissions or a read-only mount.
     #[error("cannot use the data directory {}: {source}; check the path (--data-dir), and that it is mounted and writable", path.display())]
     DirectoryAccess {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process has locked the data directory.
     #[error("{0} (--data-dir)")]
     InUse(io::Error),
-    /// It holds something that is not ours.
+    /// The data directory contains files that do not belong to Holdfast.
     #[error("{} holds other files and is not a holdfast data directory; choose an empty or new one \
          with --data-dir", path.display())]
     Foreign {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
     },
     /// The directory holds a node's metadata, but no readable marker.
     #[error("{} holds a node's data, but its file `holdfast` is missing or damaged; restore that file with the line `holdfast data format {}` and, below it, the node's id from its log or from `holdfast node list`", path.display(), crate::FORMAT_VERSION)]
     MarkerLost {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
     },
     /// The path of a new data directory, disk or log disk has a control character.
@@ -41,42 +41,42 @@ pub enum NodeError {
         /// The absolute path.
         path: PathBuf,
     },
-    /// A later version wrote it.
+    /// A later release wrote the data directory.
     #[error("the data directory {} has format {found}, and this version understands {}; start the newer holdfast that wrote it", path.display(), crate::FORMAT_VERSION)]
     NewerFormat {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
-        /// Its format.
+        /// The format version in the directory's marker.
         found: u32,
     },
-    /// An earlier version wrote it.
+    /// A release without cluster support wrote the data directory.
     #[error("the data directory {} has format {found} of an earlier version without cluster \
          support; copy its volumes out with that version (nbdcopy), and start with a new \
          --data-dir", path.display())]
     OlderFormat {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
-        /// Its format.
+        /// The format version in the directory's marker.
         found: u32,
     },
-    /// A file system that belongs there is not mounted.
+    /// The file system that should hold the path is not mounted.
     #[error("{} holds no data, and {missing}", path.display())]
     NotMounted {
         /// The data directory or disk.
         path: PathBuf,
-        /// What is missing.
+        /// The missing mount.
         missing: NotMounted,
     },
-    /// Tools need one.
+    /// An offline tool was given a path that is not a data directory.
     #[error("{} is not a holdfast data directory; specify one with --data-dir", path.display())]
     NoDirectory {
-        /// The directory.
+        /// The path that `--data-dir` names.
         path: PathBuf,
     },
     /// A listener could not be bound.
     #[error("{source} ({option})")]
     Listen {
-        /// What was tried, what the system said, what to do.
+        /// The bind error, with the address and a remedy.
         source: io::Error,
         /// The option that chooses another address.
         option: &'static str,
@@ -84,52 +84,52 @@ pub enum NodeError {
     /// The file with secrets for iSCSI initiators cannot be used.
     #[error("{reason} (--iscsi-secrets)")]
     Secrets {
-        /// The file, and what is wrong with it; none of the secrets.
+        /// The file's path and the problem. It never includes a secret.
         reason: String,
     },
-    /// The node has no key that its cluster takes.
+    /// The node has no key that its cluster accepts.
     #[error("{0}")]
     Security(String),
-    /// The system knows no such group.
+    /// The socket group does not exist on this machine.
     #[error(
         "there is no group {group} on this machine; create it (groupadd {group}), or name another (--socket-group)"
     )]
     NoGroup {
-        /// As it was given.
+        /// The value of `--socket-group`.
         group: String,
     },
-    /// The system does not say which groups there are.
+    /// The system's group database cannot be read.
     #[error("cannot look the group up: {source}; give its number instead (--socket-group)")]
     Groups {
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A socket cannot be given to a group.
+    /// A group cannot be granted access to a Unix socket.
     #[error(
         "cannot let the group {group} use {socket}: {source}; start the node as a member of the group, or as root (--socket-group)"
     )]
     SocketGroup {
-        /// The socket.
+        /// The socket's address.
         socket: String,
-        /// The group.
+        /// The value of `--socket-group`.
         group: String,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// An address that others could not connect to.
+    /// Other nodes could not connect to the advertised address.
     #[error(
         "other nodes cannot connect to {address}; name an address of this machine that they can reach ({option})"
     )]
     Advertise {
-        /// What they would have been told.
+        /// The address that would have been advertised.
         address: String,
-        /// The option that names another.
+        /// The option that sets a different address.
         option: &'static str,
     },
-    /// The metadata group's store cannot be used, or a setting of it.
+    /// The metadata group's store or configuration is unusable.
     #[error(transparent)]
     Meta(#[from] MetaError),
-    /// The catalogue does not take the node in.
+    /// The catalogue rejected this node's registration.
     #[error("the cluster rejected this node: {0}")]
     NotTaken(Rejected),
     /// The cluster has as many nodes as it supports.
@@ -137,16 +137,16 @@ pub enum NodeError {
         "the cluster has reached its limit of {nodes} nodes; remove a node first (holdfast node remove)"
     )]
     ClusterFull {
-        /// The limit.
+        /// The maximum number of nodes.
         nodes: usize,
     },
-    /// The node was taken out of the cluster.
+    /// The node was removed from the cluster.
     #[error(
         "node {node} was removed from its cluster; to rejoin as a new node, start it with an \
          empty data directory and empty disks"
     )]
     Removed {
-        /// This node.
+        /// This node's id.
         node: NodeId,
     },
     /// The disk cannot be opened at all.
@@ -154,13 +154,13 @@ pub enum NodeError {
     DiskOpen {
         /// The directory or device.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The disk's directory holds something that is not ours.
+    /// The disk's directory contains files that do not belong to Holdfast.
     #[error("{} holds other files and is not a holdfast disk; choose an empty or new directory with --disk", path.display())]
     ForeignDisk {
-        /// The directory.
+        /// The path that `--disk` names.
         path: PathBuf,
     },
     /// The disk holds replicas that this node's catalogue does not know.
@@ -170,10 +170,10 @@ pub enum NodeError {
     OthersDisk {
         /// The directory or device.
         path: PathBuf,
-        /// What else can be done, if anything.
+        /// An additional remedy, which may be empty.
         or: String,
     },
-    /// There was another, which may come back.
+    /// The path is blank, but previously held a disk that may return.
     #[error(
         "{} is blank, and disk {disk} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",
         path.display()
@@ -181,7 +181,7 @@ pub enum NodeError {
     BlankDisk {
         /// The directory or device.
         path: PathBuf,
-        /// What was there.
+        /// The disk that was last opened at this path.
         disk: DiskId,
     },
     /// The node had a disk at this path, which now holds no Holdfast superblock.
@@ -195,15 +195,15 @@ pub enum NodeError {
     DuplicateDisk {
         /// The second path.
         path: PathBuf,
-        /// The disk.
+        /// The disk id found at both paths.
         disk: DiskId,
     },
     /// The directory for the write-ahead logs cannot be read.
     #[error("cannot use {} for the log: {source}; mount or create that directory (--wal-disk)", path.display())]
     LogDisk {
-        /// The directory.
+        /// The path that `--wal-disk` names.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The disk's store cannot be used.
@@ -214,35 +214,35 @@ pub enum NodeError {
         /// The error from the disk store.
         source: DiskStoreError,
     },
-    /// The volume exists with another geometry than was asked for.
+    /// The quick start volume exists with a different size or block size.
     #[error(
         "volume {name} exists with {held}; leave --size and --block-size out, or choose another --volume"
     )]
     Geometry {
-        /// The volume.
+        /// The name that `--volume` specifies.
         name: String,
-        /// Its geometry.
+        /// A description of the existing geometry.
         held: String,
     },
-    /// The volume of a quick start cannot be made or served.
+    /// The quick start volume cannot be created or served.
     #[error("volume {name} cannot be served: {reason}")]
     Volume {
-        /// The volume.
+        /// The name that `--volume` specifies.
         name: String,
-        /// Why, and what to do.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// The system refused something that every start needs.
+    /// An essential system operation failed.
     #[error("{what}: {source}")]
     System {
         /// The operation that failed.
         what: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// What to do about a disk, where its own error does not say it.
+/// The remedy for a disk error whose message does not include one.
 fn remedy(error: &DiskStoreError) -> &'static str {
     match error {
         DiskStoreError::TooSmall { .. } => {
@@ -261,12 +261,12 @@ impl NodeError {
     }
 }
 
-/// A file system that is not where it belongs.
+/// An expected file system is not mounted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("nothing is mounted on {}: {remedy}", mount_point.display())]
 pub struct NotMounted {
-    /// Where it belongs.
+    /// The directory on which it should be mounted.
     pub mount_point: PathBuf,
-    /// How that is known, and what to do.
+    /// Why the mount is expected, and how to fix the problem.
     pub remedy: String,
 }

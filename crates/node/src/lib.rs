@@ -1,12 +1,12 @@
-//! The daemon: a node of a cluster. It opens a data directory and disks, takes part in
-//! the metadata group, serves other nodes' engines with its replicas, and does
-//! what the catalogue wants of it: creates and deletes replicas, and serves the volumes
-//! that are attached to it over NBD and iSCSI. The management API reads and changes the catalogue.
+//! The daemon that runs one node of a cluster. It opens a data directory and disks, takes part in
+//! the metadata group, and serves its replicas to other nodes' engines. It follows the catalogue by
+//! creating and deleting replicas, and by serving its attached volumes over NBD and iSCSI. The
+//! management API reads and changes the catalogue.
 //!
-//! Entry point: [`run`]. Order of a start: lock the directory, bind every
-//! listener (so that a taken port is noticed before anything is written), open the
-//! disks, open the metadata group, answer other nodes, form or join a cluster,
-//! register, reconcile, serve. A stop goes the other way.
+//! The entry point is [`run`]. At startup, the node locks the directory and binds every listener,
+//! which detects a port conflict before anything is written. It then opens the disks and the
+//! metadata group, accepts peers, forms or joins a cluster, registers, reconciles and serves.
+//! Shutdown runs in reverse order.
 //!
 //! ```text
 //!  peer listener ─ Hello ─┬─ Meta ──────────────▶ metadata group, reports  (control plane)
@@ -20,7 +20,7 @@
 //! `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`, `controllers`,
 //! `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
 
-// Mutants are for tests: a daemon that has them compiles only where assertions are on.
+// Mutants are for tests, so a daemon that includes them compiles only with debug assertions.
 const _: () = assert!(
     cfg!(debug_assertions) || !holdfast_types::mutant::COMPILED_IN,
     "a daemon for users has no mutants"

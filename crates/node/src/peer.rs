@@ -1,6 +1,6 @@
-//! Connections between nodes. One listener takes them all: the first frame says what
-//! a connection is for. The metadata group's, and what nodes ask each other for
-//! the management API, stay on the control plane; the data plane's move to the shard.
+//! Connections between nodes. One listener accepts them all, and the first frame states each
+//! connection's purpose. Raft traffic and queries stay on the control plane, while data plane
+//! connections move to a shard.
 
 mod backup_query;
 mod diagnostics_query;
@@ -62,7 +62,7 @@ pub(crate) async fn enforce_level(identity: NodeIdentity, meta: MetaGroup) {
     }
 }
 
-/// Who this node is, to others. Clones share it.
+/// The identity that this node presents to its peers. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeIdentity {
     pub(crate) node: NodeId,
@@ -71,19 +71,19 @@ pub(crate) struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// A node that is in no cluster, as far as is known yet.
+    /// Creates an identity whose cluster is not known yet.
     pub(crate) fn new(node: NodeId, gate: PeerGate) -> Self {
         Self { node, gate, cluster: Arc::default() }
     }
 
-    /// Its cluster.
+    /// Returns `None` until the node has formed or joined a cluster.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }
 
-    /// It is part of this cluster, for ever.
+    /// Sets the node's cluster permanently.
     pub(crate) fn set_cluster(&self, cluster: ClusterId) {
-        // Said again, it is the same one: a cluster's id never changes.
+        // A repeated call passes the same id, because a cluster's id never changes.
         let _ = self.cluster.set(cluster);
     }
 }

@@ -17,10 +17,9 @@ use holdfast_trust::Fingerprint;
 use holdfast_types::{NodeId, VolumeId};
 use std::net::SocketAddr;
 
-/// What other nodes ask.
 pub(crate) struct NodePeerHandler {
     pub(crate) member: NodeContext,
-    /// Those of relays are among them.
+    /// The node's client connection limit, which incoming relays count towards.
     pub(crate) connections: ConnectionLimiter,
 }
 

@@ -1,5 +1,5 @@
-//! `holdfast cluster recover`: what is left of a metadata group that lost its majority, seen from one
-//! stopped node, and a new group from that. See [`holdfast_meta::recover`].
+//! Implements `holdfast cluster recover`. After the metadata group has lost its quorum, this
+//! surveys one stopped node and forms a new group from its state. See [`holdfast_meta::recover`].
 
 mod disks;
 
@@ -26,13 +26,13 @@ use std::{
 /// Where a catalogue was found.
 #[derive(Debug)]
 pub struct CatalogueSource {
-    /// In words.
+    /// A human-readable description of the source.
     pub place: String,
-    /// The catalogue, or why it is of no use.
+    /// The catalogue, or why it is unusable.
     pub found: Result<CatalogueExport, SourceError>,
 }
 
-/// Why a place holds no usable catalogue.
+/// Why a source holds no usable catalogue.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     /// The file cannot be read.
@@ -52,7 +52,7 @@ pub enum SourceError {
 /// Why a node cannot be surveyed.
 #[derive(Debug, thiserror::Error)]
 pub enum SurveyError {
-    /// Nothing usable was found; the list says why for each place.
+    /// No usable catalogue was found. The list has the reason for each source.
     #[error(
         "this node has no catalogue and no replica that identifies a volume; pass an export from \
          another node with --from ({})", .0.join("; ")
@@ -66,65 +66,66 @@ pub enum SurveyError {
     Keys(#[from] NodeError),
 }
 
-/// A voter of the lost group.
+/// The observed state of a voter of the old group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterStatus {
-    /// The node that is asked.
+    /// The voter is the node that is being recovered.
     Here,
-    /// It says that the group works.
+    /// The voter reports that the group is working.
     Works,
-    /// It answers, and knows no leader.
+    /// The voter responds, but knows of no leader.
     Answers,
-    /// It does not answer.
+    /// The voter does not respond.
     Silent,
 }
 
-/// What one node can tell.
+/// What a stopped node knows about the catalogue and the old group.
 #[derive(Debug)]
 pub struct RecoverySurvey {
     /// Whether the node's metadata store can be read.
     has_store: bool,
-    /// The node.
+    /// The id of the surveyed node.
     pub node: NodeId,
-    /// Everything that was found. The first is what a new group would begin with.
+    /// All catalogue sources that were found. A new group would start from the first.
     pub sources: Vec<CatalogueSource>,
-    /// Who voted, where, and whether it is there.
+    /// The old group's voters, each with its address and status.
     pub voters: BTreeMap<NodeId, (String, VoterStatus)>,
-    /// What may be wrong, one sentence each.
+    /// Warnings about state that may be missing or outdated, one sentence each.
     pub uncertain: Vec<String>,
     /// The lower bound for the new incarnation, whatever the wall clock reads.
     earliest: Duration,
 }
 
-/// Where to look beside the data directory.
+/// The paths to search in addition to the data directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SearchPaths<'a> {
-    /// An export to be used in place of what the node has.
+    /// A catalogue export to use instead of the node's own copies.
     pub file: Option<&'a Path>,
     /// Disks that the data directory does not list.
     pub disks: &'a [PathBuf],
-    /// Where the logs of the disks are, if that is on another disk.
+    /// The directory of the write-ahead logs, if they are on a separate disk.
     pub log_disk: Option<&'a Path>,
 }
 
-/// Looks at a stopped node, and for the voters that it knows. Nothing is changed.
+/// Inspects a stopped node and probes the voters that it knows, without changing anything.
 ///
 /// # Errors
-/// There is no catalogue, nor any replica to make one of.
+/// The node has neither a catalogue nor a replica to reconstruct one from, or its files cannot be
+/// read.
 pub async fn survey(
     data: &DataDir,
-    places: SearchPaths<'_>,
+    search_paths: SearchPaths<'_>,
 ) -> Result<RecoverySurvey, SurveyError> {
     let node = data.node();
     let mut uncertain = Vec::new();
-    let mut sources = match places.file {
+    let mut sources = match search_paths.file {
         Some(file) => vec![read(file)],
         None => sources(data, &mut uncertain)?,
     };
-    let (disks, unread) = disks::read(data, places);
+    let (disks, unread) = disks::read(data, search_paths);
     let has_one =
         |sources: &[CatalogueSource]| sources.first().is_some_and(|source| source.found.is_ok());
-    if places.file.is_none()
+    if search_paths.file.is_none()
         && !has_one(&sources)
         && let Some(remembered) = disks::catalogue_from_labels(node, &disks)
     {
@@ -186,7 +187,7 @@ pub async fn survey(
 }
 
 impl RecoverySurvey {
-    /// What a new group would begin with.
+    /// The catalogue that a new group would start from.
     #[must_use]
     pub fn export(&self) -> &CatalogueExport {
         match self.sources.first().map(|source| &source.found) {
@@ -195,7 +196,7 @@ impl RecoverySurvey {
         }
     }
 
-    /// Why the group must not be replaced: it is there.
+    /// Returns the reason to refuse a recovery, if the old group works or can regain its quorum.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         let count = |wanted: &[VoterStatus]| {
@@ -222,7 +223,7 @@ impl RecoverySurvey {
     /// Makes the node the only voter of a new group.
     ///
     /// # Errors
-    /// The group is there, or the store cannot be written.
+    /// The old group is still viable, or the store cannot be written.
     pub fn execute(&self, data: &DataDir) -> Result<Incarnation, NodeError> {
         if let Some(refusal) = self.refusal() {
             return Err(MetaError::Config(refusal).into());
@@ -246,7 +247,7 @@ impl RecoverySurvey {
     }
 }
 
-/// What the node has, the newest first.
+/// Lists the node's metadata store and catalogue backups, newest first.
 fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> io::Result<Vec<CatalogueSource>> {
     let mut sources = Vec::new();
     let place = "the node's metadata store".to_owned();
@@ -265,7 +266,7 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> io::Result<Vec<Catalo
     }
     let copies = catalogue_backups::list(&catalogue_backups::dir(data))?;
     sources.extend(copies.iter().map(|copy| read(copy)));
-    // Stable: the store before a copy that is as new.
+    // The sort is stable, so the store precedes an equally recent backup.
     sources.sort_by_key(|source| {
         let rank = source.found.as_ref().ok().map(|export| (export.incarnation, export.log_index));
         std::cmp::Reverse(rank)
@@ -273,7 +274,7 @@ fn sources(data: &DataDir, uncertain: &mut Vec<String>) -> io::Result<Vec<Catalo
     Ok(sources)
 }
 
-/// Several times the export of a catalogue that is at its limits, also as UTF-16.
+/// The size limit of an export, several times that of the largest catalogue even in UTF-16.
 const EXPORT_BYTES_MAX: u64 = 1 << 30;
 
 fn read(file: &Path) -> CatalogueSource {

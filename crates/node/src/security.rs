@@ -1,5 +1,5 @@
-//! Who this node lets in (docs/security.md). Its key store is in the file `keys` of the data directory, from the moment that
-//! there is anything to keep; the gate goes by it.
+//! Access control for a node (docs/security.md). The peer gate authenticates connections with the
+//! key store, which is saved as `keys` in the data directory once it has state to persist.
 
 pub(crate) mod audit;
 pub(crate) mod clients;
@@ -43,9 +43,9 @@ use tokio::{task::spawn_blocking, time::timeout};
 
 /// The key store's file.
 const FILE: &str = "keys";
-/// Grants expire, and strangers come, without any change of the catalogue.
+/// Polling is needed because grants expire and unknown peers connect without a catalogue change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for the metadata group to say how far it is.
+/// The timeout for a read barrier.
 const BARRIER_MAX: Duration = Duration::from_secs(2);
 
 /// The node's access control state and audit log.
@@ -59,11 +59,11 @@ pub(crate) struct Security {
     keyring: Keyring,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
-    /// What needs no writing. Held while the key store changes.
+    /// The last key store that is known not to need saving. The lock serialises changes.
     stored: tokio::sync::Mutex<Option<KeyStore>>,
 }
 
-/// Why a token is not taken.
+/// Why a token is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenRejection {
     #[error(transparent)]
@@ -120,7 +120,8 @@ impl Security {
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),
-            // A new key is kept before it is listed.
+            // A joining node's new key counts as unsaved, so that it is persisted before it is
+            // enrolled.
             stored: (config.join_token.is_none() || data.join(FILE).exists())
                 .then(|| KeyStore::clone(&gate.key_store()))
                 .into(),
@@ -129,8 +130,8 @@ impl Security {
         }
     }
 
-    /// Changes the key store; it is durable when this succeeds. The gate does not wait for that: a full disk keeps no removed
-    /// node in.
+    /// Changes the key store, which is durable when this succeeds. The gate is updated before the
+    /// write, so that a full disk cannot preserve a removed node's access.
     async fn change<T>(
         &self,
         change: impl FnOnce(&mut KeyStore) -> Result<T, TrustError>,
@@ -164,7 +165,7 @@ impl Security {
         }
     }
 
-    /// Name and grant of a token that has come from that address.
+    /// Validates a token and returns its name and grant. Failures are rate limited by address.
     pub(crate) fn authenticate_token(
         &self,
         catalogue: &Catalogue,
@@ -180,9 +181,10 @@ impl Security {
     }
 }
 
-/// Before anybody is answered: goes by the catalogue, and says where anybody is let in.
+/// Applies the catalogue's trust store and warns of unauthenticated listeners. This runs before the
+/// node serves any request.
 pub(crate) async fn start(security: &Security, config: &Config) -> Result<(), NodeError> {
-    // What cannot be written now is tried again.
+    // A failed write is retried in the background.
     let _ = follow(security).await;
     let catalogue = security.cluster.catalogue();
     let is_plain = !security.gate.key_store().trust_store().is_secure();
@@ -204,7 +206,8 @@ pub(crate) async fn start(security: &Security, config: &Config) -> Result<(), No
     Ok(())
 }
 
-/// Lets in whom the catalogue does, unless the key store knows of later: a node that has just joined reads the log from its start.
+/// Disconnects revoked clients, and adopts the catalogue's trust store unless the local one is
+/// newer. It can be newer while a node that has just joined replays the Raft log from the start.
 pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
     let catalogue = security.cluster.catalogue();
     security.certified.disconnect_revoked(catalogue.grants());
@@ -217,13 +220,13 @@ pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
     security.change(follow).await
 }
 
-/// Returns when this node goes by all that was agreed on until now.
+/// Waits until this node enforces every security change committed so far.
 pub(crate) async fn catch_up(security: &Security) -> Result<(), SecurityError> {
     security.cluster.meta.read_barrier(BARRIER_MAX).await?;
     follow(security).await
 }
 
-/// Has every node do that; says why some have not. Earlier releases cannot.
+/// Makes every node catch up, and returns the failures. Earlier releases do not support this.
 pub(crate) async fn propagate(security: &Security) -> BTreeMap<NodeId, QueryError> {
     let answers = security
         .cluster
@@ -233,7 +236,8 @@ pub(crate) async fn propagate(security: &Security) -> BTreeMap<NodeId, QueryErro
     answers.filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
 }
 
-/// Until it is dropped. Three things, so that waiting for others holds up no revocation.
+/// Keeps the keys up to date until it is dropped. The three loops are separate, so that waiting for
+/// another node never delays a revocation.
 pub(crate) async fn run(security: Arc<Security>, seeds: Vec<String>) {
     tokio::join!(
         on_catalogue_change(&security, || follow(&security)),
@@ -242,7 +246,7 @@ pub(crate) async fn run(security: Arc<Security>, seeds: Vec<String>) {
     );
 }
 
-/// Does `work` after each change of the catalogue, and now and then.
+/// Runs `work` after each catalogue change, and also periodically.
 async fn on_catalogue_change<F: Future<Output = Result<(), SecurityError>>>(
     security: &Security,
     work: impl Fn() -> F,

@@ -1,15 +1,15 @@
-//! Addresses as URIs that other programs take.
+//! Formats addresses as URIs for other programs.
 //!
-//! The NBD URI specification takes RFC 3986 as it is: what is no part of a URI's own syntax
-//! stands in it, everything else as `%` and two digits. So no URI has a space or a quote in it,
-//! and one for a plain path reads like the path.
+//! The NBD URI specification follows RFC 3986: characters without a special meaning appear
+//! literally, and all others are percent-encoded. A URI therefore contains no space or quote, and
+//! an ordinary path stays readable.
 
 use holdfast_frontend::iscsi::Target;
 use holdfast_io::net::Address;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use std::{os::unix::ffi::OsStrExt as _, path::Path};
 
-/// `nbd://HOST:PORT` or `nbd+unix://?socket=PATH`; the same with `http` and the like.
+/// Formats a listener as `SCHEME://HOST:PORT` or `SCHEME+unix://?socket=PATH`.
 #[must_use]
 pub fn of_listener(scheme: &str, address: &Address) -> String {
     match address {
@@ -18,7 +18,7 @@ pub fn of_listener(scheme: &str, address: &Address) -> String {
     }
 }
 
-/// An NBD export at an address.
+/// The URI of the NBD export `export` at `address`.
 #[must_use]
 pub fn of_export(address: &Address, export: &str) -> String {
     match address {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_uri_cannot_hold_is_escaped() {
+    fn special_characters_in_a_uri_are_percent_encoded() {
         let unix = |path: &str| Address::Unix(path.into());
         for (path, text) in [
             ("./holdfast-data/node1/nbd.sock", "./holdfast-data/node1/nbd.sock"),

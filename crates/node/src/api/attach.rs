@@ -1,4 +1,4 @@
-//! Who serves a volume: proposed, then waited for.
+//! Attaches and detaches volumes: proposes the change, then waits for it to take effect.
 
 use super::{
     errors, preconditions,
@@ -12,13 +12,13 @@ use holdfast_meta::{Catalogue, CommandOutcome, Volume, VolumeChange};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
-/// Longest wait for a volume to be served: an owed lease, a recovery, a second attempt.
+/// The timeout for an attach. It allows for an old lease to expire, a recovery and one retry.
 const ATTACH_MAX: Duration = Duration::from_secs(60);
-/// Longest wait for an engine to stop: what is in flight is waited for.
+/// The timeout for an engine to complete its in-flight requests and stop.
 const DETACH_MAX: Duration = Duration::from_secs(20);
 
-/// Has a volume attached, and does not wait for it to be served. Returns it with the
-/// epoch that an engine of it has at least, and the node that it was given to.
+/// Proposes an attachment without waiting for the volume to be served. Returns the chosen node and
+/// the updated volume, whose epoch is a lower bound for that of the new engine.
 pub(crate) async fn propose(
     member: &NodeContext,
     volume: &Volume,
@@ -65,7 +65,7 @@ fn check_stream_limit(
             catalogue.engine_node(other).is_some_and(|engine| engine != *host)
                 && other.set.all().any(|copy| copy.node == *host)
         };
-        // The totals spare all but the largest nodes a visit to each of their volumes.
+        // Checking the totals first avoids a scan of the volumes on all but the largest nodes.
         replicas > limit && catalogue.volumes_on(*host).filter(streams).count() >= limit
     };
     let mut hosts = volume.set.all().map(|copy| copy.node).filter(|host| *host != node);
@@ -80,7 +80,7 @@ fn check_stream_limit(
     Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoPlace))
 }
 
-/// The volume after a change that leaves it there.
+/// Proposes a change other than a deletion, and returns the updated volume.
 async fn changed(
     member: &NodeContext,
     volume: &Volume,
@@ -120,7 +120,7 @@ pub(super) async fn attach(
     served(member, &attached, node, attach.read_only).await.map(|()| None)
 }
 
-/// Gives a volume to one more node; returns when it is served.
+/// Adds a node to a volume's shared attachment, and waits until the volume is served.
 pub(super) async fn share(
     member: &NodeContext,
     name: &str,
@@ -137,8 +137,8 @@ pub(super) async fn share(
     served(member, &shared, node, read_only).await
 }
 
-/// Takes a volume from a node. That is not asked: the next engine shuts it out, whether it has heard or not. Where others
-/// go on with the volume, this returns when the engine has left it.
+/// Releases a node's attachment without contacting that node, which the next engine fences anyway.
+/// If other nodes still use the volume, this waits until the engine has left the released node.
 pub(super) async fn release(
     member: &NodeContext,
     name: &str,
@@ -158,9 +158,9 @@ pub(super) async fn release(
         let at = catalogue.volume(volume.id).and_then(|now| now.attached);
         catalogue.moves_to(volume.id).is_some() && at.is_some_and(|at| at.node == node)
     };
-    let io_timeout = PollDeadline::of(DETACH_MAX);
+    let deadline = PollDeadline::of(DETACH_MAX);
     while is_leaving() {
-        if !io_timeout.wait_for_next_poll().await {
+        if !deadline.wait_for_next_poll().await {
             let message = format!("the engine of {name} is still on {}", name_of(member, node));
             return Err(ErrorBody::new(ErrorCode::Timeout, message, "see `holdfast events`"));
         }
@@ -169,7 +169,7 @@ pub(super) async fn release(
     Ok(had_none.then(|| format!("volume {name} was not attached to {}", name_of(member, node))))
 }
 
-/// Returns when a volume that was just given to a node is served.
+/// Waits until a volume that was just attached to `node` is served.
 pub(super) async fn served(
     member: &NodeContext,
     volume: &Volume,
@@ -178,9 +178,9 @@ pub(super) async fn served(
 ) -> Result<(), ErrorBody> {
     let name = &volume.name;
     let mut last = "its node has not started attaching it yet".to_owned();
-    let io_timeout = PollDeadline::of(ATTACH_MAX);
+    let deadline = PollDeadline::of(ATTACH_MAX);
     loop {
-        // Its engine may move meanwhile, and somebody else may want something else.
+        // During the wait, the engine may move, or another request may change the attachment.
         let catalogue = member.catalogue();
         let now = catalogue.volume(volume.id);
         let at =
@@ -196,7 +196,7 @@ pub(super) async fn served(
             }
             Ok(report) => {
                 if let Some(engine) = report.engine(volume.id) {
-                    // One of an earlier attachment may still be there.
+                    // The engine of an earlier attachment may still be running.
                     let since = catalogue
                         .attachment_generation(volume.id)
                         .map(|attachment_generation| attachment_generation.since);
@@ -213,7 +213,7 @@ pub(super) async fn served(
                 }
             }
         }
-        if !io_timeout.wait_for_next_poll().await {
+        if !deadline.wait_for_next_poll().await {
             let node = name_of(member, at.node);
             return Err(ErrorBody::new(
                 ErrorCode::Timeout,
@@ -224,7 +224,8 @@ pub(super) async fn served(
     }
 }
 
-/// Detaches a volume; returns when its engine has stopped, as far as that can be known.
+/// Detaches a volume and waits for its engine to stop. Returns a notice if the stop is not
+/// confirmed in time.
 pub(super) async fn detach(
     member: &NodeContext,
     name: &str,
@@ -247,17 +248,17 @@ pub(super) async fn detach(
         return Ok(Some(format!("volume {name} was not attached")));
     };
     let node = attached.node;
-    let io_timeout = PollDeadline::of(DETACH_MAX);
+    let deadline = PollDeadline::of(DETACH_MAX);
     loop {
         let report = member.volume_report(node, volume.id).await;
-        // One of a later attachment is nobody's that was detached here.
+        // An engine with a higher epoch belongs to a later attachment, so it is ignored.
         let runs = |report: &NodeReport| {
             report.engine(volume.id).is_some_and(|engine| engine.epoch <= epoch)
         };
         if report.as_ref().is_ok_and(|report| !runs(report)) {
             return Ok(None);
         }
-        if !io_timeout.wait_for_next_poll().await {
+        if !deadline.wait_for_next_poll().await {
             return Ok(Some(format!(
                 "node {} has not confirmed that it stopped serving {name}; if it is \
                  partitioned, it may keep serving until it learns of the detach or the volume \

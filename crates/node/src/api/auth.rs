@@ -1,4 +1,4 @@
-//! Who asks the API, and what it answers about keys and the audit.
+//! Authenticates API callers, and implements the operations on keys and the audit log.
 
 use super::{ApiService, errors, grants};
 use crate::{
@@ -19,9 +19,9 @@ use holdfast_trust::{Authority, Right, now_s};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// Longest wait for all nodes to have new keys; it goes on after that.
+/// How long a request waits for all nodes to have new keys. The rotation continues afterwards.
 const RENEW_MAX: Duration = Duration::from_secs(60);
-/// Longest wait for a node's audit, which it reads from its disk.
+/// The timeout for fetching a node's audit log, which the node reads from disk.
 const AUDIT_MAX: Duration = Duration::from_secs(5);
 
 impl AccessControl for ApiService {
@@ -65,12 +65,12 @@ impl AccessControl for ApiService {
         Ok(Caller { name: format!("token {name}"), role, volume })
     }
 
-    fn audit_refusal(&self, deed: AuditEvent, why: &str) {
-        self.member.security.audit.refused(deed, why);
+    fn audit_refusal(&self, event: AuditEvent, why: &str) {
+        self.member.security.audit.refused(event, why);
     }
 
-    fn audit_start(&self, deed: AuditEvent) -> GuardFuture<'_, AuditEntry> {
-        Box::pin(self.member.security.audit.begun(deed))
+    fn audit_start(&self, event: AuditEvent) -> GuardFuture<'_, AuditEntry> {
+        Box::pin(self.member.security.audit.begun(event))
     }
 
     fn audit_outcome(&self, entry: AuditEntry) -> GuardFuture<'_, ()> {
@@ -184,7 +184,7 @@ pub(super) fn not_secure() -> ErrorBody {
     )
 }
 
-/// That of the cluster's keys, once catalogue and key store here are as of now.
+/// Brings the local catalogue and key store up to date, and returns the cluster's key generation.
 pub(super) async fn generation(member: &NodeContext) -> Result<u64, ErrorBody> {
     member.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| errors::refused(member, error))?;
     security::follow(&member.security)
@@ -240,11 +240,11 @@ pub(super) async fn status(member: &NodeContext) -> SecurityStatus {
     }
     warnings.sort();
     let key_store = member.security.gate.key_store();
-    let roll = key_store.trust_store();
+    let trust_store = key_store.trust_store();
     SecurityStatus {
-        secure: roll.is_secure(),
-        generation: roll.generation(),
-        authority: roll.authority().map(Authority::pem),
+        secure: trust_store.is_secure(),
+        generation: trust_store.generation(),
+        authority: trust_store.authority().map(Authority::pem),
         waits_for: waits_for(member),
         warnings,
         expiry_warnings: expiry::warnings(member.catalogue().grants(), now_s()),

@@ -1,11 +1,11 @@
-//! Judges what is left of a volume: whether anything is lost, from which replica it could go on, and what
-//! would be missing then. Decides; asks nobody.
+//! Assesses a volume's surviving replicas: whether data may be lost, which replica to recover from,
+//! and which writes that would lose. This module performs no I/O.
 
 use crate::peer::{LogEnd, QueryError, SurvivingState};
 use holdfast_meta::ReplicaMember;
 use holdfast_types::Lsn;
 
-/// One replica of a volume, and what its node says that there is in it.
+/// A replica and the state that its node reports for it.
 #[derive(Clone, Debug)]
 pub(super) struct SurvivingReplica {
     pub(super) at: ReplicaMember,
@@ -18,29 +18,29 @@ pub(super) struct SurvivingReplica {
 }
 
 impl SurvivingReplica {
-    /// The record that the volume would go on after, if it can from here.
+    /// The last record that a recovery from this replica would keep, or `None` if it is unusable.
     fn recoverable(&self) -> Option<LogEnd> {
         let usable = self.found.as_ref().ok().filter(|found| !found.mixed);
         usable.map(|found| found.recoverable)
     }
 
-    /// Whether its log says what was committed.
+    /// Whether the replica's log is reliable evidence of which records were committed.
     fn is_authoritative(&self) -> bool {
         self.found.as_ref().is_ok_and(|found| !found.mixed && !found.damaged)
     }
 }
 
-/// Whether the replicas that are left have all that was committed, and why.
+/// Whether the surviving replicas hold every committed record, with an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LossVerdict {
-    /// They have: any engine finds it.
+    /// Every committed record survives, and a new engine will find it.
     Intact(String),
-    /// They may lack something, and no engine can serve.
+    /// Committed records may be missing, so no engine can serve the volume.
     Lost(String),
 }
 
 impl LossVerdict {
-    /// In one sentence.
+    /// Explains the verdict in one sentence.
     pub(super) fn reason(&self) -> &str {
         match self {
             Self::Intact(reason) | Self::Lost(reason) => reason,
@@ -48,7 +48,8 @@ impl LossVerdict {
     }
 }
 
-/// What was committed is on a majority of the members. So many of them as meet every majority know it.
+/// Decides whether data may be lost. Every committed record is on a majority of the voters, so
+/// nothing is lost if the intact voters intersect every majority.
 pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
     let voters = copies.iter().filter(|copy| copy.voter);
     let (of, left) =
@@ -61,17 +62,17 @@ pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
     }
 }
 
-/// The replica that goes furthest, by what makes one log better than another; of equals the first.
+/// Returns the usable replica with the highest recoverable (epoch, LSN). The first one wins a tie.
 pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
     let usable = copies.iter().rev().filter(|copy| copy.recoverable().is_some());
     usable.max_by_key(|copy| copy.recoverable())
 }
 
-/// What would be lost when the volume goes on from `copy`, in one sentence; none when it cannot.
+/// Describes in one sentence what a recovery from `copy` would lose, or `None` if it is unusable.
 pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
     let stays = copy.recoverable()?;
     let after = |lsn: Lsn| format!("records {} to {lsn}", stays.lsn.next());
-    // An unlisted replica may be of a history that was given up, whose LSNs are not comparable.
+    // An unlisted replica may belong to an abandoned history, whose LSNs are not comparable.
     let history = copy.found.as_ref().ok()?.history;
     let all = copies.iter().filter_map(|other| other.found.as_ref().ok());
     let commits = all.filter(|found| found.history == history).map(|found| found.commit);
@@ -87,7 +88,7 @@ pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Opti
             better.node, end.lsn, end.epoch
         ));
     }
-    // However much the others acknowledged while this one was away, nobody is left who knows.
+    // No survivor knows how many writes the others acknowledged while this replica was offline.
     let unknown = "an unknown number of writes, at worst all since this replica last had contact with the others";
     Some(match lost.is_empty() {
         true => unknown.to_owned(),
@@ -95,7 +96,7 @@ pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Opti
     })
 }
 
-/// The replica that somebody means by its id or the name of its node.
+/// Finds a replica by its id or by the name of its node.
 pub(super) fn named<'a>(
     copies: &'a [SurvivingReplica],
     text: &str,
@@ -134,7 +135,7 @@ mod tests {
         SurvivingReplica { at, node: format!("node{n}"), voter, listed: true, found }
     }
 
-    /// So many members, of which the first few answer.
+    /// Whether a volume with `of` voters is intact when only `answer` of them respond.
     fn left(of: u128, answer: u128) -> bool {
         let voter = |n| copy(n, true, (n <= answer).then(|| remains(1, 5, 5)));
         let copies: Vec<SurvivingReplica> =
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_while_those_that_are_left_meet_every_majority() {
+    fn nothing_is_lost_while_the_survivors_intersect_every_majority() {
         for (of, needed) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
             assert!(left(of, needed) && !left(of, needed - 1), "{needed} of {of}");
         }
@@ -162,10 +163,10 @@ mod tests {
     }
 
     #[test]
-    fn the_best_has_the_latest_epoch_and_then_the_latest_record() {
+    fn the_best_replica_has_the_highest_epoch_and_then_the_highest_lsn() {
         let longer = copy(1, true, Some(remains(2, 90, 3)));
         let later = copy(2, false, Some(remains(3, 40, 3)));
-        // Of a damaged log no more than is known to be committed stays.
+        // A damaged log keeps only the records that are known to be committed.
         let damaged =
             SurvivingState { recoverable: end(3, 39), damaged: true, ..remains(3, 99, 39) };
         let damaged = copy(3, true, Some(damaged));
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_lost_is_said_as_far_as_it_is_known() {
+    fn the_loss_report_lists_the_records_known_to_be_missing() {
         let ahead = copy(1, true, Some(remains(3, 50, 45)));
         let behind = copy(2, false, Some(remains(3, 40, 40)));
         let all = [ahead.clone(), behind.clone(), copy(3, true, None)];

@@ -25,8 +25,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Callers share a load sample for this long. One that polls every second always gets a new one.
 const LOAD_AGE_MAX: Duration = Duration::from_millis(700);
-/// A health summary visits every volume in the catalogue, so callers share it for this long for
-/// each volume, within the following bounds.
+/// How long a health summary is cached, per volume, because computing it visits every volume in the
+/// catalogue. The next two constants bound the total.
 const HEALTH_AGE_PER_VOLUME: Duration = Duration::from_millis(10);
 const HEALTH_AGE_MIN: Duration = Duration::from_millis(200);
 const HEALTH_AGE_MAX: Duration = Duration::from_secs(4);

@@ -1,4 +1,4 @@
-//! Takes over a disk that was brought here, because the node that it belongs to is gone.
+//! Takes over a disk that was moved to this node from a node that is gone.
 
 use super::errors;
 use crate::{
@@ -11,22 +11,22 @@ use holdfast_meta::{Command, DiskSpec, ProposeError, Rejected};
 use holdfast_types::DiskId;
 use std::path::Path;
 
-/// The disk that is open here at that path, if there is one.
+/// Returns the disk that this node has open at `path`, if any.
 pub(super) async fn open_at(member: &NodeContext, path: &Path) -> Option<DiskId> {
     let status = member.shard.status().await.ok()?;
     let held = status.disks.iter().find(|disk| Path::new(&disk.label) == path);
     held.map(|disk| disk.disk)
 }
 
-/// Makes an open disk this node's, with its replicas, if the cluster knows it as another's. Only with
-/// `leave`, and not while that node has it.
+/// Reassigns an open disk and its replicas to this node, if the catalogue lists another owner. This
+/// requires `is_allowed`, and is refused while the owner still has the disk.
 pub(super) async fn take_over(
     member: &NodeContext,
     disk: DiskId,
     config: &DiskConfig,
-    leave: bool,
+    is_allowed: bool,
 ) -> Result<(), ErrorBody> {
-    if leave {
+    if is_allowed {
         let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
         barrier.map_err(|error| errors::refused(member, error))?;
     }
@@ -36,7 +36,7 @@ pub(super) async fn take_over(
     let (path, owner) = (config.path.display(), name_of(member, from));
     let conflict =
         |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    if !leave {
+    if !is_allowed {
         return conflict(
             format!("the disk at {path} belongs to node {owner}"),
             "return it to that node; if that node is permanently lost, take over the disk with \
@@ -55,7 +55,7 @@ pub(super) async fn take_over(
     let here = DiskSpec { id: disk, node: member.me.id, path: path.to_string(), capacity_bytes };
     match member.propose(Command::MoveDisk { disk: here, from }).await {
         Ok(_) => {}
-        // It says what to do itself.
+        // The cause already includes the remedy.
         Err(ProposeError::Rejected(Rejected::Members(cause))) => return conflict(cause, ""),
         Err(error) => return Err(errors::refused(member, error)),
     }

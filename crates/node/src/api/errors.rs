@@ -1,4 +1,4 @@
-//! What the metadata group says, in the API's form: cause and remedy, names instead of ids.
+//! Converts errors of the metadata group into API errors, with a remedy and names instead of ids.
 
 use crate::{
     cluster::{PROPOSE_MAX, name_of},
@@ -13,7 +13,7 @@ use holdfast_meta::{
 use holdfast_types::NodeId;
 use std::{fmt::Display, str::FromStr};
 
-/// Why a proposal came to nothing.
+/// Converts a failed proposal into an API error.
 pub(super) fn refused(member: &NodeContext, error: ProposeError) -> ErrorBody {
     match error {
         ProposeError::Rejected(rejected) => rejection(member, rejected),
@@ -106,7 +106,7 @@ pub(super) async fn require_level(
     member.meta.require_level(level, PROPOSE_MAX).await.map_err(|error| refused(member, error))
 }
 
-/// Refuses to give a volume to a node that lacks its key.
+/// Refuses to attach a volume to a node that lacks its key.
 pub(super) async fn check_key(
     member: &NodeContext,
     node: NodeId,
@@ -129,7 +129,7 @@ fn level_blocked(blocked: &LevelBlocked) -> ErrorBody {
     ErrorBody::new(ErrorCode::Conflict, blocked.to_string(), remedy).because(Reason::OldRelease)
 }
 
-/// The volume is in use on that node.
+/// The error for a volume that is still attached to `node`.
 pub(super) fn attached(node: &str) -> ErrorBody {
     ErrorBody::new(
         ErrorCode::Conflict,
@@ -139,7 +139,7 @@ pub(super) fn attached(node: &str) -> ErrorBody {
     .because(Reason::Attached)
 }
 
-/// The volume of that name.
+/// Looks up a volume by name in the local catalogue.
 pub(super) fn volume(member: &NodeContext, name: &str) -> Result<Volume, ErrorBody> {
     if VolumeName::parse_export(name).is_none() {
         parse::<VolumeName>(name)?;
@@ -152,7 +152,7 @@ pub(super) fn parse<T: FromStr<Err: Display>>(name: &str) -> Result<T, ErrorBody
     name.parse().map_err(|error| ErrorBody::new(ErrorCode::Invalid, format!("{error}"), ""))
 }
 
-/// There is none of that name.
+/// The error for an unknown volume or attached snapshot.
 pub(super) fn no_volume(name: &str) -> ErrorBody {
     let (what, remedy) = match name.contains('@') {
         true => ("attached snapshot", "see `holdfast snapshot list`"),
@@ -162,7 +162,7 @@ pub(super) fn no_volume(name: &str) -> ErrorBody {
         .because(Reason::NoVolume)
 }
 
-/// The node of that name or id; none is this one.
+/// Resolves a node's name or id. `None` means this node.
 pub(super) fn node(member: &NodeContext, text: Option<&str>) -> Result<NodeId, ErrorBody> {
     let Some(text) = text else { return Ok(member.me.id) };
     let catalogue = member.catalogue();
@@ -173,20 +173,18 @@ pub(super) fn node(member: &NodeContext, text: Option<&str>) -> Result<NodeId, E
     }
 }
 
-/// The disk of that id.
+/// Looks up a disk by id in the local catalogue.
 pub(super) fn disk(member: &NodeContext, text: &str) -> Result<Disk, ErrorBody> {
     let catalogue = member.catalogue();
     let disk = text.parse().ok().and_then(|id| catalogue.disk(id)).cloned();
     disk.ok_or_else(|| no_disk(text))
 }
 
-/// There is none of that id.
 pub(super) fn no_disk(text: &str) -> ErrorBody {
     let message = format!("there is no disk {text}");
     ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast disk list`").because(Reason::NoDisk)
 }
 
-/// There is none of that name or id.
 pub(super) fn no_node(text: &str) -> ErrorBody {
     let message = format!("there is no node {text}");
     ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast node list`").because(Reason::NoNode)

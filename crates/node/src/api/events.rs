@@ -1,4 +1,4 @@
-//! What has happened in the cluster: every node that answers is asked for its own.
+//! Merges the event logs of all reachable nodes.
 
 use crate::{
     clock::format_time,
@@ -10,14 +10,13 @@ use crate::{
 use holdfast_api::types::Event;
 use std::time::Duration;
 
-/// Longest wait for a node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Events at this time or later, the latest last.
+/// Returns the events at or after `since_ms`, oldest first.
 pub(super) async fn since(member: &NodeContext, since_ms: u64) -> Vec<Event> {
     let mut all = Vec::new();
     for (node, said) in member.query_all(PeerQuery::Events { since_ms }, QUERY_TIMEOUT).await {
-        // One of an earlier release has none to tell.
+        // A node may be unreachable, or run an earlier release without an event log.
         let Ok(PeerResponse::Events(events)) = said else { continue };
         all.extend(events.into_iter().map(|event| Event {
             at: format_time(event.at_ms),

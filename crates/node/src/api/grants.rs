@@ -1,4 +1,4 @@
-//! Tokens and clients: made, listed, revoked.
+//! Creates, lists and revokes API tokens and client credentials.
 
 use super::{auth, errors};
 use crate::clock::format_time;
@@ -18,9 +18,10 @@ use holdfast_meta::{Catalogue, Command, LifecyclePhase, SecurityChange};
 use holdfast_trust::{Clocks, Grant, Grants, Right, Token, TrustError, now_s};
 use holdfast_types::VolumeId;
 
-/// Time enough to start some nodes.
+/// The default lifetime of a join token, which is long enough to start several nodes.
 const JOIN_TOKEN_TTL_S: u64 = 3600;
-/// For all else; and at most for joining, which gives the most.
+/// The default lifetime of other grants. It is also the maximum for a join token, the most
+/// privileged kind.
 const DEFAULT_TTL_S: u64 = 365 * 86_400;
 
 pub(super) fn role(right: &Right) -> Option<Role> {
@@ -34,7 +35,7 @@ pub(super) fn role(right: &Right) -> Option<Role> {
     }
 }
 
-/// None for one that is being deleted: its name may be another's.
+/// Returns `None` for a deleted volume, because another volume may have taken its name.
 pub(super) fn volume_name(catalogue: &Catalogue, volume: VolumeId) -> Option<String> {
     catalogue
         .volume(volume)
@@ -81,7 +82,7 @@ fn until_s(clocks: Clocks, lasts_s: u64) -> u64 {
     if lasts_s == 0 { u64::MAX } else { clocks.now_s.saturating_add(lasts_s) }
 }
 
-/// Returns when every node that answers goes by it.
+/// Commits a change, and waits until every reachable node enforces it.
 async fn change(member: &NodeContext, change: SecurityChange) -> Result<(), ErrorBody> {
     member
         .propose(Command::Security(change))

@@ -1,4 +1,4 @@
-//! Where a volume is served: engines that go elsewhere while clients stay, and nodes that relay.
+//! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
 use super::{errors, read_only, volumes};
 use crate::{cluster::name_of, context::NodeContext};
@@ -7,13 +7,12 @@ use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
 use std::time::{Duration, Instant};
 
-/// Longest wait for an engine to have gone: its node has to answer what is under way, and tries
-/// again every two seconds.
+/// The timeout for an engine move. The old node must first complete its in-flight requests, and
+/// retries a failed handover with a backoff that starts at two seconds.
 const MOVE_MAX: Duration = Duration::from_secs(20);
-/// Between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Has a volume's engine go to another node; returns when it serves there.
+/// Moves a volume's engine to another node, and waits until it serves there.
 pub(super) async fn move_engine(
     member: &NodeContext,
     name: &str,

@@ -1,4 +1,4 @@
-//! Changes of nodes and disks.
+//! Adds, removes and updates nodes and disks.
 
 use super::{disk_takeover, errors};
 use crate::{
@@ -64,7 +64,7 @@ pub(super) async fn join(
 pub(super) async fn remove(member: &NodeContext, node: &str, force: bool) -> Result<(), ErrorBody> {
     let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(member, error))?;
-    // A catalogue that was brought back may list the key of a node that it does not know.
+    // A recovered catalogue may trust the key of a node that it does not list.
     let listed = member.catalogue().trust_store().nodes();
     let id = match node.parse() {
         Ok(id) if listed.contains(&id) => id,
@@ -72,7 +72,7 @@ pub(super) async fn remove(member: &NodeContext, node: &str, force: bool) -> Res
     };
     let removed = member.meta.remove_node(id, force, PROPOSE_MAX).await;
     removed.map_err(|error| errors::refused(member, error))?;
-    // The others do that by themselves, too, a moment later.
+    // Revoke the key now, although the other nodes would do so automatically a moment later.
     if listed.contains(&id) && id != member.me.id {
         let struck = key_rotation::revoke_node_key(&member.security, id).await;
         struck.map_err(|cause| {
@@ -87,7 +87,7 @@ pub(super) async fn remove(member: &NodeContext, node: &str, force: bool) -> Res
     Ok(())
 }
 
-/// Says what a node is used for, by name or id.
+/// Cordons, drains or uncordons a node, which is given by name or id.
 pub(super) async fn set_scheduling_state(
     member: &NodeContext,
     node: &str,
@@ -105,7 +105,7 @@ pub(super) async fn set_scheduling_state(
     Ok(node)
 }
 
-/// Takes a disk of any node into use.
+/// Adds a disk to this node or to the node that the request names.
 pub(super) async fn add_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
     let named = add.node.as_deref().map(|node| errors::node(member, Some(node))).transpose()?;
     let Some(node) = named.filter(|node| *node != member.me.id) else {
@@ -146,7 +146,7 @@ async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, Erro
     let config = DiskConfig { path: add.path.into(), capacity_bytes: add.capacity_bytes };
     let failed = |error: NodeError| {
         let remedy = match &error {
-            // Says it itself.
+            // These errors already include their remedy.
             NodeError::Disk { source: DiskStoreError::Occupied { .. }, .. }
             | NodeError::DuplicateDisk { .. }
             | NodeError::NotMounted { .. } => "",
@@ -169,7 +169,7 @@ async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, Erro
     let brought = config.clone();
     if add.take_over {
         errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
-        // One that was given when the node started, or that was refused before.
+        // The disk is already open if it was configured at startup, or was refused earlier.
         if let Some(disk) = disk_takeover::open_at(member, &path).await {
             disk_takeover::take_over(member, disk, &brought, true).await?;
             let added = member.added_disks.clone();
@@ -188,7 +188,7 @@ async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, Erro
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
         disks::format_if_needed(&prepared, &laid_out)?;
-        // From here on the next start opens it, whatever becomes of this one.
+        // Once the disk is recorded, the next start opens it even if this request fails.
         let remembered = added.add(&config);
         let cannot = |source| NodeError::DiskOpen { path: config.path, source };
         Ok((prepared, remembered.map_err(cannot)?))
@@ -217,12 +217,12 @@ async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, Erro
         forget(member, path).await;
         return Err(refused);
     }
-    // The reconciler finds it within a second.
+    // The reconciler registers the disk within a second.
     let mut catalogues = member.meta.catalogue();
     let known = catalogues.wait_for(|catalogue| catalogue.disk(disk).is_some());
     let _ = timeout(REGISTER_MAX, known).await;
     if let Some(reason) = member.disks.unregistered(disk) {
-        // It stays open until then: what it holds may be somebody's.
+        // The disk stays open until the node restarts, because its data may still be needed.
         forget(member, path).await;
         let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
         return Err(ErrorBody::new(ErrorCode::Conflict, reason, remedy));
@@ -230,7 +230,7 @@ async fn add_own_disk(member: &NodeContext, add: AddDisk) -> Result<DiskId, Erro
     Ok(disk)
 }
 
-/// Does `work` where it may block.
+/// Runs `work` on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
@@ -241,7 +241,7 @@ async fn blocking<T: Send + 'static>(
     })
 }
 
-/// Has the next start not open a disk that was added.
+/// Removes a disk from the persistent disk lists, so that the next start does not open it.
 async fn forget(member: &NodeContext, path: PathBuf) {
     member.disks.forget_unopened(&path);
     let (added, opened, disk) =
@@ -290,7 +290,7 @@ pub(super) async fn remove_disk(member: &NodeContext, text: &str) -> Result<(), 
         ));
     }
     let here = disk.node == member.me.id;
-    // Otherwise its node would say at once that it has it.
+    // A node that has the disk open must remove it itself, or it would register it again at once.
     if !here
         && member.summary(disk.node).await.is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
     {
@@ -321,8 +321,8 @@ pub(crate) async fn remove_own_disk(member: &NodeContext, disk: DiskId) -> Resul
 /// Takes a disk out of the catalogue, and closes it if it is on this node.
 async fn unregister_disk(member: &NodeContext, disk: &Disk) -> Result<(), ErrorBody> {
     let (catalogue, here) = (member.catalogue(), disk.node == member.me.id);
-    // The catalogue first: refused, or not answered, the disk stays open and in use. Its node
-    // does not say meanwhile that it has it.
+    // The catalogue changes first, so that the disk stays in use if the proposal is rejected or
+    // times out. Marking the disk as leaving keeps this node from registering it again meanwhile.
     member.disks.set_leaving(disk.id, true);
     let removed = async {
         let status = member.shard.status().await;
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_holds_a_replica_which_counts_for_nothing_is_in_use() {
+    fn a_disk_that_holds_a_non_voting_replica_is_in_use() {
         let mut disk = DiskStatus {
             shard: 0,
             disk: DiskId::from_u128(2),

@@ -1,5 +1,5 @@
-//! Volumes of which disks have replicas, and which a catalogue that was brought back does not know: says
-//! which there are, and takes one in when it is asked for.
+//! Lists and adopts orphans: volumes that have replicas on disk but are missing from a recovered
+//! catalogue.
 
 use super::errors;
 use crate::{
@@ -13,13 +13,12 @@ use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, VolumeId};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::task::JoinSet;
 
-/// Longest wait for a node's answer.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// By volume, with the nodes that they are on.
+/// The orphaned replicas of each volume, with their nodes.
 type OrphansByVolume = BTreeMap<VolumeId, Vec<(NodeId, OrphanReplica)>>;
 
-/// All that nodes which answer have.
+/// Collects the orphaned replicas of all reachable nodes.
 async fn collect(member: &NodeContext) -> OrphansByVolume {
     let mut asked = JoinSet::new();
     let nodes: Vec<NodeId> = member.catalogue().nodes().map(|node| node.id).collect();
@@ -31,42 +30,41 @@ async fn collect(member: &NodeContext) -> OrphansByVolume {
     }
     let mut found = OrphansByVolume::new();
     while let Some(answered) = asked.join_next().await {
-        // Earlier releases do not understand the question.
-        if let Ok((node, Ok(PeerResponse::Orphans(strays)))) = answered {
-            for stray in strays {
-                found.entry(stray.label.volume).or_default().push((node, stray));
+        // Earlier releases do not support this query.
+        if let Ok((node, Ok(PeerResponse::Orphans(orphans)))) = answered {
+            for orphan in orphans {
+                found.entry(orphan.label.volume).or_default().push((node, orphan));
             }
         }
     }
-    for strays in found.values_mut() {
-        // The one that remembers most first.
-        strays.sort_by_key(|(node, OrphanReplica { label: said, .. })| {
-            let rank = said.replica_label.as_ref().map(|replica_label| replica_label.rank());
-            (std::cmp::Reverse((rank, said.promised)), *node)
+    for orphans in found.values_mut() {
+        // The replica with the most recent label comes first.
+        orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
+            let rank = report.replica_label.as_ref().map(|replica_label| replica_label.rank());
+            (std::cmp::Reverse((rank, report.promised)), *node)
         });
     }
     found
 }
 
-/// Lists them.
 pub(super) async fn list(member: &NodeContext) -> Vec<StrayVolume> {
-    let shown = |(id, strays): (VolumeId, Vec<(NodeId, OrphanReplica)>)| {
-        let best = strays.first().map(|(_, stray)| &stray.label);
-        let replica_label = best.and_then(|said| said.replica_label.as_ref());
-        let logged = best.map_or(0, |said| said.blocks * BLOCK_BYTES as u64);
+    let shown = |(id, orphans): (VolumeId, Vec<(NodeId, OrphanReplica)>)| {
+        let best = orphans.first().map(|(_, orphan)| &orphan.label);
+        let replica_label = best.and_then(|report| report.replica_label.as_ref());
+        let logged = best.map_or(0, |report| report.blocks * BLOCK_BYTES as u64);
         StrayVolume {
             id: id.to_string(),
             name: replica_label.map(|replica_label| replica_label.name.to_string()),
             size_bytes: replica_label
                 .map_or(logged, |replica_label| replica_label.size_bytes.max(logged)),
             replicas: replica_label.map(|replica_label| replica_label.replicas),
-            nodes: strays.iter().map(|(node, _)| name_of(member, *node)).collect(),
+            nodes: orphans.iter().map(|(node, _)| name_of(member, *node)).collect(),
         }
     };
     collect(member).await.into_iter().map(shown).collect()
 }
 
-/// Takes a volume in, by its id, or by its name if no other has that. Gives back what it is called.
+/// Adopts an orphan by its id, or by its name if that is unique. Returns the adopted volume's name.
 pub(super) async fn adopt(member: &NodeContext, which: &str) -> Result<String, ErrorBody> {
     let no =
         |code, message: String| Err(ErrorBody::new(code, message, "see `holdfast volume adopt`"));
@@ -76,18 +74,18 @@ pub(super) async fn adopt(member: &NodeContext, which: &str) -> Result<String, E
              it does not list was deleted";
         return no(ErrorCode::Conflict, message.to_owned());
     }
-    // What was taken in a moment ago is none any more.
+    // The barrier keeps a volume that was just adopted from still appearing as an orphan.
     let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(member, error))?;
-    let is_it = |(id, strays): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
+    let is_it = |(id, orphans): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
         let replica_labels =
-            || strays.iter().filter_map(|(_, stray)| stray.label.replica_label.as_ref());
+            || orphans.iter().filter_map(|(_, orphan)| orphan.label.replica_label.as_ref());
         id.to_string() == which
             || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
     };
     let mut found = collect(member).await.into_iter().filter(is_it);
-    let strays = match (found.next(), found.next()) {
-        (Some((_, strays)), None) => strays,
+    let orphans = match (found.next(), found.next()) {
+        (Some((_, orphans)), None) => orphans,
         (None, _) => return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}")),
         (Some(_), Some(_)) => {
             return no(
@@ -96,12 +94,12 @@ pub(super) async fn adopt(member: &NodeContext, which: &str) -> Result<String, E
             );
         }
     };
-    let Some((node, OrphanReplica { disk, label: said })) = strays.into_iter().next() else {
+    let Some((node, OrphanReplica { disk, label: report })) = orphans.into_iter().next() else {
         return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}"));
     };
-    let member_there = Copy { replica: said.replica, node, disk, ready: true };
+    let member_there = Copy { replica: report.replica, node, disk, ready: true };
     let floor = Epoch::new(incarnation.0);
-    let command = Command::Adopt { report: Box::new(said), member: member_there, floor };
+    let command = Command::Adopt { report: Box::new(report), member: member_there, floor };
     match member.propose(command).await {
         Ok(CommandOutcome::Volume(volume)) => {
             let name = volume.name.to_string();

@@ -1,4 +1,4 @@
-//! Where replicas are to be: tags, rules of volumes, limits of disks, and what moves for that.
+//! Manages tags, placement rules and disk fill limits, and plans rebalances and drains.
 
 use super::{errors, volumes};
 use crate::{
@@ -17,7 +17,7 @@ use holdfast_meta::{
 };
 use holdfast_types::{DiskId, NodeId};
 
-/// Words that are to be tags.
+/// Parses the tags of a request.
 pub(super) fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
     let tags = words.iter().map(|word| word.parse());
     tags.collect::<Result<_, _>>().map_err(|bad: holdfast_meta::BadTag| {
@@ -39,11 +39,11 @@ async fn propose(member: &NodeContext, command: Command) -> Result<(), ErrorBody
 
 async fn change_tags(
     member: &NodeContext,
-    carrier: TagOwner,
+    tag_owner: TagOwner,
     change: &ChangeTags,
 ) -> Result<(), ErrorBody> {
     let (add, remove) = (tags(&change.add)?, tags(&change.remove)?);
-    propose(member, Command::ChangeTags { owner: carrier, add, remove }).await
+    propose(member, Command::ChangeTags { owner: tag_owner, add, remove }).await
 }
 
 /// Tags a node, by name or id.
@@ -58,7 +58,6 @@ pub(super) async fn tag_node(
     Ok(node)
 }
 
-/// Tags a disk.
 pub(super) async fn tag_disk(
     member: &NodeContext,
     disk: &str,
@@ -70,7 +69,7 @@ pub(super) async fn tag_disk(
     Ok(disk)
 }
 
-/// Says how full a disk may get.
+/// Sets a disk's fill limits, or restores the defaults if the request has none.
 pub(super) async fn set_limits(
     member: &NodeContext,
     disk: &str,
@@ -87,7 +86,7 @@ pub(super) async fn set_limits(
     Ok(disk)
 }
 
-/// Whether there could be so many replicas of a volume under its rules, if it has any.
+/// Checks that `replicas` replicas can be placed under `rules`. The default rules always pass.
 pub(super) fn check_placement(
     member: &NodeContext,
     volume: &Volume,
@@ -100,12 +99,12 @@ pub(super) fn check_placement(
     let catalogue = member.catalogue();
     let request = placement::PlacementRequest { replicas, size_bytes: volume.size_bytes, rules };
     let usable = |disk: &Disk| placement::is_open(&catalogue, volume, disk);
-    let places = placement::select_disks(&catalogue, request, &usable);
-    places.map_err(|rejected| errors::refused(member, rejected.into()))?;
+    let selected = placement::select_disks(&catalogue, request, &usable);
+    selected.map_err(|rejected| errors::refused(member, rejected.into()))?;
     Ok(())
 }
 
-/// Says where a volume's replicas may be.
+/// Updates a volume's placement rules.
 pub(super) async fn set_placement(
     member: &NodeContext,
     name: &str,
@@ -124,7 +123,7 @@ pub(super) async fn set_placement(
     propose(member, Command::SetPlacementRules { volume: volume.id, rules }).await
 }
 
-/// Has disks evened out, or only says what would move.
+/// Starts or previews a rebalance, and returns the planned moves.
 pub(super) async fn rebalance(
     member: &NodeContext,
     wanted: RebalanceCluster,
@@ -134,8 +133,8 @@ pub(super) async fn rebalance(
     let volume = wanted.volume.map(|name| errors::volume(member, &name)).transpose()?;
     let volume = volume.map(|volume| volume.id);
     let catalogue = member.catalogue();
-    let sight = RepairController::observe_cluster(member, member.rules, &catalogue).await;
-    let moves = preview::rebalance(&catalogue, &sight, member.rules, volume);
+    let observed = RepairController::observe_cluster(member, member.rules, &catalogue).await;
+    let moves = preview::rebalance(&catalogue, &observed, member.rules, volume);
     if !wanted.preview && !moves.is_empty() {
         propose(member, Command::Rebalance { volume, wanted: true }).await?;
     }
@@ -171,8 +170,8 @@ pub(super) async fn drain_disk(
 
 async fn drain_plan(member: &NodeContext, target: TagOwner) -> MovePlan {
     let catalogue = member.catalogue();
-    let sight = RepairController::observe_cluster(member, member.rules, &catalogue).await;
-    let drain = preview::drain(&catalogue, &sight, member.rules, target);
+    let observed = RepairController::observe_cluster(member, member.rules, &catalogue).await;
+    let drain = preview::drain(&catalogue, &observed, member.rules, target);
     let name = |volume| {
         let known = catalogue.volume(volume);
         known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())

@@ -1,4 +1,5 @@
-//! Changes that are made only if a volume is as expected. Names become ids here; the metadata group compares, where it makes the change.
+//! Conditional changes to volumes. This module resolves names to ids, and the metadata group checks
+//! the precondition atomically with the change.
 
 use super::{errors, volumes::current};
 use crate::{cluster::PROPOSE_MAX, context::NodeContext};
@@ -8,7 +9,7 @@ use holdfast_meta::{
 };
 use holdfast_types::{AttachmentNo, Epoch, VolumeId};
 
-/// The volume that is meant, as of now.
+/// Looks up a volume in the current catalogue, and checks its id against `if_id`.
 pub(super) async fn volume(
     member: &NodeContext,
     name: &str,
@@ -26,7 +27,7 @@ pub(super) async fn volume(
     }
 }
 
-/// The id that the API reports. An export has that of its snapshot, which outlasts each export.
+/// The id that the API reports. An export uses its snapshot's id, which is stable across exports.
 pub(super) fn shown_id(volume: &Volume) -> String {
     volume.exported().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
 }
@@ -51,7 +52,7 @@ pub(super) fn compare(
     compared.map_err(|rejected| errors::refused(member, ProposeError::Rejected(rejected)))
 }
 
-/// Has the metadata group make a change.
+/// Proposes a change with the request's preconditions.
 pub(super) async fn propose(
     member: &NodeContext,
     volume: VolumeId,

@@ -21,7 +21,7 @@ fn changed(held: Qos, set: SetQos) -> Qos {
     }
 }
 
-/// Refuses the settings of a new volume before it is created.
+/// Validates the settings of a new volume before it is created.
 pub(super) async fn check(member: &NodeContext, set: SetQos) -> Result<(), ErrorBody> {
     let qos = changed(Qos::default(), set);
     qos.check().map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))?;

@@ -57,7 +57,8 @@ pub(super) async fn attach(
         begin(member, volume, node, catalogue.attachment_no(volume.id)).await?;
     }
     served(member, volume, holder, attached.read_only).await?;
-    // A client that connects next must find the node informed. If the node misses this, the log reaches it later.
+    // The node must apply the change before a client connects. If this query fails, Raft delivers
+    // the change later.
     let _ = member.query(node, PeerQuery::CatchUp, PROPOSE_MAX).await;
     let (name, holder, node) = (&volume.name, name_of(member, holder), name_of(member, node));
     let nbd = catalogue.node_by_name(&node).map(|it| &it.nbd).filter(|nbd| !nbd.is_empty());
@@ -74,10 +75,10 @@ async fn refuse_clients(
     volume: &Volume,
     nodes: &[NodeId],
 ) -> Result<(), ErrorBody> {
-    let io_timeout = PollDeadline::of(DISCONNECT_MAX);
+    let deadline = PollDeadline::of(DISCONNECT_MAX);
     for &node in nodes {
         while !member.usage(node, volume.id).await.clients.is_empty() {
-            if !io_timeout.wait_for_next_poll().await {
+            if !deadline.wait_for_next_poll().await {
                 let (name, node) = (&volume.name, name_of(member, node));
                 let message = format!(
                     "volume {name} has clients on node {node}, and attaching it read-only would \

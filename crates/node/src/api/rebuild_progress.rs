@@ -1,10 +1,10 @@
-//! How far replicas are that are being filled: their own nodes say.
+//! Fetches rebuild progress from the nodes of the replicas that are being rebuilt.
 
 use crate::{context::NodeContext, peer::RebuildReport};
 use holdfast_api::types::{FillStatus, ReplicaStatus};
 use holdfast_meta::Volume;
 
-/// Adds it to what is known of a volume's replicas.
+/// Adds rebuild progress to the status of a volume's replicas.
 pub(super) async fn add(member: &NodeContext, volume: &Volume, replicas: &mut [ReplicaStatus]) {
     for replica in replicas.iter_mut().filter(|replica| may_be_rebuilding(replica)) {
         let mut copies = volume.set.all();
@@ -18,18 +18,18 @@ pub(super) async fn add(member: &NodeContext, volume: &Volume, replicas: &mut [R
         }
         replica.fill = member.rebuild_progress(copy.node, volume.id).await.and_then(to_api);
         if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == "slow") {
-            // It does not gain on the writes.
+            // A slow replica is not gaining on new writes, so its remaining time is unknown.
             fill.left_s = None;
         }
     }
 }
 
-/// Without an engine that serves clients, nobody but its node knows.
+/// Includes idle replicas, because without a serving engine only their node knows of a rebuild.
 fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
     matches!(replica.state.as_str(), "catching-up" | "slow" | "idle")
 }
 
-/// None while records are all that is needed: that takes a moment.
+/// Returns `None` if the replica needs only log records, which takes just a moment.
 pub(super) fn to_api(fill: RebuildReport) -> Option<FillStatus> {
     let RebuildReport { work_done: passed, work_total: of, bytes, elapsed_ms: for_ms } = fill;
     let percent = passed.saturating_mul(100).checked_div(of)?.min(99);
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_as_fast_as_what_was_done() {
+    fn the_remaining_time_is_extrapolated_from_the_rate_so_far() {
         let fill =
             RebuildReport { work_done: 250, work_total: 1000, bytes: 64 << 20, elapsed_ms: 2000 };
         let (copied_bytes, bytes_per_s) = (64 << 20, 32 << 20);

@@ -1,4 +1,4 @@
-//! The last resort: says what is left of a volume, and has it go on from one replica.
+//! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
@@ -15,14 +15,13 @@ use holdfast_types::{HistoryId, NodeId};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How often a volume is looked at anew that has changed since it was looked at.
+/// The maximum number of attempts if the volume changes between the survey and the proposal.
 const ATTEMPTS_MAX: usize = 5;
-/// Longest wait for the replica to take the new history; it takes one write.
+/// The timeout for the replica to persist the new history, which takes one write.
 const BEGIN_MAX: Duration = Duration::from_secs(20);
-/// Between two looks at it.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is left of the volume of that name.
+/// Reports a volume's surviving replicas, and what a recovery from each would lose.
 pub(super) async fn show(member: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
     let volume = errors::volume(member, name)?;
     let copies = survey_replicas(member, &volume).await;
@@ -55,7 +54,7 @@ pub(super) async fn show(member: &NodeContext, name: &str) -> Result<Recovery, E
     })
 }
 
-/// Has a volume go on from one replica. Says what that means.
+/// Recovers a volume from one replica. Returns a notice that describes the possible data loss.
 pub(super) async fn recover(
     member: &NodeContext,
     name: &str,
@@ -69,11 +68,11 @@ pub(super) async fn recover(
     }
     errors::require_level(member, holdfast_meta::FeatureLevel::V2).await?;
     let history = HistoryId::random();
-    let mut looks = 0;
+    let mut attempts = 0;
     loop {
         let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
         barrier.map_err(|error| errors::refused(member, error))?;
-        // The commands are void if the volume changes after this snapshot.
+        // The commands are rejected if the volume changes after this version of the catalogue.
         let catalogue = member.catalogue();
         let volume = errors::volume(member, name)?;
         let copies = survey_replicas(member, &volume).await;
@@ -82,7 +81,7 @@ pub(super) async fn recover(
         let kept = choose(member, engine, (&verdict, &copies), &recover.from)?;
         let steps = catalogue.recovery_steps(volume.id, kept.at, history);
         let steps = steps.map_err(|rejected| impossible(member, kept, rejected))?;
-        looks += 1;
+        attempts += 1;
         match propose_all(member, steps).await {
             Ok(()) => {
                 let said = describe(kept, &copies);
@@ -107,10 +106,10 @@ pub(super) async fn recover(
                 }
                 return Ok(notice);
             }
-            // An engine or a manager did something meanwhile: what was seen may be true no more.
+            // The epoch or the replica set has changed, so the survey may be stale and is repeated.
             Err(ProposeError::Rejected(
                 Rejected::EpochMoved { .. } | Rejected::GenerationMoved { .. },
-            )) if looks < ATTEMPTS_MAX => {}
+            )) if attempts < ATTEMPTS_MAX => {}
             Err(error) => return Err(errors::refused(member, error)),
         }
     }
@@ -170,7 +169,7 @@ async fn survey_replicas(member: &NodeContext, volume: &Volume) -> Vec<Surviving
         asked.spawn(async move { (index, member.surviving_state(at.node, id, at.replica).await) });
     }
     while let Some(answered) = asked.join_next().await {
-        // A question that panicked is one that was not answered.
+        // A query task that panicked counts as unanswered.
         if let Ok((at, remains)) = answered {
             found[at].found = remains;
         }
@@ -178,13 +177,13 @@ async fn survey_replicas(member: &NodeContext, volume: &Volume) -> Vec<Surviving
     found
 }
 
-/// Whether anything is lost; where the catalogue was brought back, also what it cannot know.
+/// Decides whether data may be lost, allowing for a recovered catalogue that may be outdated.
 fn assess_loss(member: &NodeContext, volume: &Volume, copies: &[SurvivingReplica]) -> LossVerdict {
     let catalogue = member.catalogue();
-    let Some(doubt) = catalogue.unconfirmed_volume(volume.id) else {
+    let Some(unconfirmed) = catalogue.unconfirmed_volume(volume.id) else {
         return data_loss::assess(copies);
     };
-    if doubt.is_open {
+    if unconfirmed.is_open {
         let reason = "no replica records the replica count, so more up-to-date replicas may exist";
         return LossVerdict::Lost(reason.to_owned());
     }
@@ -198,10 +197,11 @@ fn assess_loss(member: &NodeContext, volume: &Volume, copies: &[SurvivingReplica
              rule out newer writes on other replicas"
         ));
     }
-    // All have been asked, and too few vouch for the set that the catalogue has.
+    // The volume stays unconfirmed if all replicas are reachable but too few confirm the
+    // catalogue's replica set.
     let listed = || copies.iter().filter(|copy| copy.listed);
     match listed().all(|copy| copy.found.is_ok()) {
-        true if !listed().all(|copy| doubt.reported.contains(&copy.at.replica)) => {
+        true if !listed().all(|copy| unconfirmed.reported.contains(&copy.at.replica)) => {
             LossVerdict::Lost(
                 "the volume was used after the restored copy of the catalogue was made, and its \
              replicas do not record which replicas it had then, so newer writes may exist elsewhere"
@@ -212,7 +212,7 @@ fn assess_loss(member: &NodeContext, volume: &Volume, copies: &[SurvivingReplica
     }
 }
 
-/// The replica that is meant, if the volume has to and can go on from it.
+/// Returns the replica that `from` names, if recovery is necessary and that replica is usable.
 fn choose<'a>(
     member: &NodeContext,
     engine: EngineActivity,
@@ -250,14 +250,14 @@ fn choose<'a>(
     }
 }
 
-/// What the volume's engine does.
+/// The observed state of a volume's engine.
 #[derive(Clone, Copy)]
 enum EngineActivity {
-    /// There is none, or it cannot serve.
+    /// The volume has no engine, or its engine cannot serve.
     Idle,
-    /// It answers clients, on that node.
+    /// The engine serves clients on this node.
     Serves(NodeId),
-    /// The node that should have one does not answer.
+    /// The node that should run the engine does not respond.
     Silent(NodeId),
 }
 
@@ -266,7 +266,7 @@ async fn engine(member: &NodeContext, volume: &Volume) -> EngineActivity {
     match member.volume_report(node, volume.id).await {
         Err(_) => EngineActivity::Silent(node),
         Ok(report) => {
-            // One that has lost its quorum goes on waiting for it.
+            // An engine that has lost its quorum still reports `serving` while it waits.
             let waits = report.waiting.iter().any(|(waits, _)| *waits == volume.id);
             let serving = report.engine(volume.id).is_some_and(|engine| engine.serving);
             if serving && !waits { EngineActivity::Serves(node) } else { EngineActivity::Idle }
@@ -289,7 +289,7 @@ fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
     said
 }
 
-/// Waits until the replica has the new history on its disk; `false`: not in time.
+/// Waits until the replica has persisted the new history. Returns `false` on timeout.
 async fn wait_for_new_history(
     member: &NodeContext,
     volume: &Volume,

@@ -96,7 +96,8 @@ async fn set(
     Ok(describe(&catalogue, volume, &key, &volume.and_then(|it| it.schedule(&key)).unwrap_or(spec)))
 }
 
-/// Checks what the state machine cannot, because that does not evaluate calendars.
+/// Builds a schedule and validates the parts that the state machine cannot, because the state
+/// machine does not evaluate calendars.
 fn specify(action: ScheduleAction, put: &PutSchedule) -> Result<ScheduleSpec, ErrorBody> {
     let keep_periods =
         [put.keep_daily, put.keep_weekly, put.keep_monthly].map(|it| it.unwrap_or(0));

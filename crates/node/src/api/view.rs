@@ -1,5 +1,4 @@
-//! The cluster at one moment: the catalogue as applied here, and what every node
-//! that answers says of itself.
+//! A point-in-time view of the cluster, built from the local catalogue and the nodes' reports.
 
 mod collect;
 mod evidence;
@@ -32,7 +31,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(super) struct ClusterView {
     me: Node,
     pub(super) catalogue: Arc<Catalogue>,
-    /// What the rules need to know of the other fields.
+    /// The input of the diagnostic rules, derived from the other fields.
     pub(super) evidence: Evidence,
     pub(super) conditions: Conditions,
     meta: MetaStatus,
@@ -43,9 +42,9 @@ pub(super) struct ClusterView {
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
     fill_limits: FillLimits,
-    /// Why nodes that answer take no part in the metadata group.
+    /// The faults that keep reachable nodes out of the metadata group.
     metadata_faults: BTreeMap<NodeId, String>,
-    /// For how long those that do not answer have been silent.
+    /// How long each unreachable node has been silent.
     silent_ms: BTreeMap<NodeId, u64>,
     /// Where nodes listen for iSCSI initiators.
     portals: Arc<Portals>,
@@ -64,7 +63,7 @@ impl ClusterView {
         }
     }
 
-    /// The cluster as a whole.
+    /// The cluster's id and the state of its metadata group.
     pub(super) fn cluster(&self) -> Cluster {
         Cluster {
             id: self.meta.cluster.map(|id| id.to_string()),
@@ -119,16 +118,16 @@ impl ClusterView {
         }
     }
 
-    /// What a node or a disk itself is tagged with.
-    fn tags(&self, carrier: TagOwner) -> Vec<String> {
-        let (declared, given) = self.catalogue.tags(carrier);
+    /// The tags set directly on a node or a disk.
+    fn tags(&self, tag_owner: TagOwner) -> Vec<String> {
+        let (declared, given) = self.catalogue.tags(tag_owner);
         declared.union(&given).map(ToString::to_string).collect()
     }
 
     /// All disks, by node.
     pub(super) fn disks(&self) -> Vec<DiskStatus> {
         let mut all: Vec<DiskStatus> = self.catalogue.disks().map(|disk| self.disk(disk)).collect();
-        // A disk that the cluster does not take is shown by its own node.
+        // A disk whose registration was rejected is listed only by its own node.
         if let Some(report) = self.report(self.me.id) {
             let unknown =
                 |disk: &&crate::peer::DiskReport| self.catalogue.disk(disk.disk).is_none();
@@ -186,7 +185,8 @@ impl ClusterView {
         }
     }
 
-    /// The usage is checked too, because the catalogue learns of a full disk only after some seconds.
+    /// Warns if snapshots are filling a disk. This also checks the live usage, because the
+    /// catalogue learns of a full disk only after some seconds.
     fn space_warning(&self, disk: &Disk) -> Option<String> {
         let space = self.spaces.get(&disk.id)?.space();
         let is_short = disk.fullness != Fullness::Normal
@@ -195,7 +195,8 @@ impl ClusterView {
         blame_snapshots(space.used_bytes, *snapshot_bytes)
     }
 
-    /// Only the disk's own node knows the cause. It also records the cause as an event.
+    /// Explains why a disk is not open. Only its own node knows the cause, and records it as an
+    /// event.
     fn why_missing(&self, disk: &Disk) -> String {
         let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
         match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
@@ -339,7 +340,8 @@ impl ClusterView {
         match (engine, why(volume.id)) {
             (Some(engine), _) if engine.serving => "serving".to_owned(),
             (_, Some((_, reason))) => format!("attaching: {reason}"),
-            // Serving by its own account, and not offered to clients yet.
+            // An engine whose state is `serving` counts as attaching until clients can open the
+            // volume.
             (Some(engine), None) if engine.state != "serving" => engine.state.clone(),
             (_, None) => "attaching".to_owned(),
         }
@@ -410,7 +412,7 @@ pub(super) fn has_health(volume: &Volume) -> bool {
     volume.phase == LifecyclePhase::Active && !volume.is_internal()
 }
 
-/// Another volume may have the name of a retained one.
+/// A retained volume is shown by its id, because another volume may have taken its name.
 pub(super) fn shown_name(volume: &Volume) -> String {
     if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
 }

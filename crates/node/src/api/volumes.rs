@@ -1,4 +1,4 @@
-//! Changes of volumes: proposed, then waited for.
+//! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
 use super::{default_replicas, errors, placement_rules, preconditions};
 use crate::{
@@ -20,16 +20,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest wait for a quorum of a new volume's replicas; making one takes milliseconds.
+/// The timeout for a quorum of a new volume's replicas. Creating a replica takes milliseconds.
 const CREATE_MAX: Duration = Duration::from_secs(20);
-/// After a quorum is ready: how long the others may still take before they are named.
+/// How long a creation that has a quorum waits for all replicas before it reports the missing ones.
 const ALL_READY_MAX: Duration = Duration::from_secs(3);
-/// Longest wait for a volume to have grown.
+/// The timeout for the engine to apply a resize.
 const RESIZE_MAX: Duration = Duration::from_secs(30);
-/// Between two looks at another node.
+/// The interval at which another node's state is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Creates a volume. Says what the one who asked should know although it succeeded.
+/// Creates a volume, and returns any warning for the caller.
 pub(crate) async fn create(
     member: &NodeContext,
     create: CreateVolume,
@@ -48,7 +48,7 @@ pub(super) async fn create_from(
     check_size(create.size_bytes)?;
     let zones = placement_rules::zones(create.zones.unwrap_or_default());
     let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
-    // Placed by the catalogue as of now, not as of what this node has heard.
+    // Placement needs the current catalogue, and this node's copy may lag.
     let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(member, error))?;
     let catalogue = member.catalogue();
@@ -176,7 +176,7 @@ pub(super) async fn create_from(
         }
     };
     match member.propose(command).await {
-        // Somebody asked for it at the same time; perhaps for the same.
+        // A concurrent request has taken the name, perhaps for an identical volume.
         Err(ProposeError::Rejected(Rejected::NameTaken(name))) => {
             let catalogue = member.catalogue();
             let Some(held) = catalogue.by_name(&name) else {
@@ -218,7 +218,8 @@ fn check_restored_from(held: &Volume, source: Option<&String>) -> Result<(), Err
     Err(ErrorBody::new(ErrorCode::Conflict, message, "choose another name").because(Reason::Exists))
 }
 
-/// Whether the volume of that name is the one that is asked for, as it is now.
+/// Checks that an existing volume's current settings match the request, which makes creation
+/// idempotent.
 pub(super) fn check_same(
     held: &Volume,
     create: &CreateVolume,
@@ -256,7 +257,7 @@ pub(super) fn both(one: Option<String>, other: Option<String>) -> Option<String>
     (!notices.is_empty()).then(|| notices.join("; "))
 }
 
-/// Refuses a size that no volume can have, with the nearest that one can.
+/// Rejects a size that is zero or not block-aligned, and suggests the next valid size.
 pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
     const UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
     match size_bytes.max(1).checked_next_multiple_of(UNIT) {
@@ -266,12 +267,13 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
             );
             Err(ErrorBody::new(ErrorCode::Invalid, message, format!("give {whole}")))
         }
-        // What is too large is the catalogue's to say.
+        // The catalogue enforces the maximum size.
         _ => Ok(()),
     }
 }
 
-/// A volume takes no space before it is written; who writes to this one finds out late.
+/// Warns if a volume is larger than its smallest disk. Volumes are thinly provisioned, so the user
+/// would otherwise find out only when the disk fills up.
 fn overcommit_warning(
     member: &NodeContext,
     copies: &[holdfast_meta::ReplicaMember],
@@ -309,7 +311,7 @@ async fn choose_healthy(
     }
     healthy.extend(healthy_disks(member, others).await);
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
-    // A disk that has to come back first is better than none.
+    // If too few disks are healthy, fall back to the first choice, whose disks may return.
     Ok(placement::choose(catalogue, request, near, &usable).unwrap_or(first))
 }
 
@@ -320,7 +322,7 @@ async fn healthy_disks(member: &NodeContext, nodes: Vec<NodeId>) -> BTreeSet<Dis
     disks.filter(|disk| disk.failure.is_none()).map(|disk| disk.disk).collect()
 }
 
-/// Returns when a quorum is ready, and, if they are soon, all.
+/// Waits for a quorum of a new volume's replicas, and briefly for the rest.
 pub(super) async fn wait_ready(
     member: &NodeContext,
     id: VolumeId,
@@ -366,12 +368,12 @@ pub(super) async fn wait_ready(
             ));
         }
         let left = if quorum { ALL_READY_MAX } else { CREATE_MAX }.saturating_sub(waited);
-        // Whether it changed or the time is over: look again.
+        // The loop checks again after either a change or a timeout.
         let _ = tokio::time::timeout(left, catalogues.changed()).await;
     }
 }
 
-/// Says how many replicas a volume is to have.
+/// Sets a volume's desired and minimum replica counts.
 pub(crate) async fn set_replicas(
     member: &NodeContext,
     name: &str,
@@ -396,7 +398,7 @@ pub(super) async fn delete(
     expect: &Expect,
 ) -> Result<(), ErrorBody> {
     let volume = match preconditions::volume(member, name, expect).await {
-        // Whoever names an id had that volume: it is gone.
+        // A deletion by id is idempotent: the caller's volume is already gone.
         Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
         found => found?,
     };
@@ -416,14 +418,14 @@ pub(super) async fn delete(
     Ok(())
 }
 
-/// The volume, as of now if the metadata group can be asked.
+/// Looks up a volume after a read barrier. Fails if the metadata group is unavailable.
 pub(super) async fn current(member: &NodeContext, name: &str) -> Result<Volume, ErrorBody> {
     let barrier = member.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(member, error))?;
     errors::volume(member, name)
 }
 
-/// Makes a volume larger; returns when it is, if it is attached.
+/// Grows a volume. If it is attached, this waits for the engine to apply the new size.
 pub(super) async fn resize(
     member: &NodeContext,
     name: &str,
@@ -438,25 +440,25 @@ pub(super) async fn resize(
     Ok(both(thin, Some(wait_resized(member, &volume, resize.size_bytes).await.to_owned())))
 }
 
-/// Waits until a volume has its new size; says who sees it when.
+/// Waits for the engine to apply the new size. Returns a notice of when clients will see it.
 async fn wait_resized(member: &NodeContext, volume: &Volume, size_bytes: u64) -> &'static str {
     let Some(attached) = volume.attached else {
         return "the new size takes effect when the volume is attached";
     };
-    let io_timeout = PollDeadline::of(RESIZE_MAX);
+    let deadline = PollDeadline::of(RESIZE_MAX);
     loop {
         let report = member.volume_report(attached.node, volume.id).await;
         let engine = report.as_ref().ok().and_then(|report| report.engine(volume.id));
         if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
             return "clients see the new size when they connect again";
         }
-        if !io_timeout.wait_for_next_poll().await {
+        if !deadline.wait_for_next_poll().await {
             return "the new size takes effect when the volume's engine is serving again";
         }
     }
 }
 
-/// How long to go on looking at another node.
+/// The deadline of a loop that polls another node.
 pub(super) struct PollDeadline {
     began: Instant,
     within: Duration,
@@ -467,7 +469,7 @@ impl PollDeadline {
         Self { began: Instant::now(), within }
     }
 
-    /// Waits a little; whether there is time for another look.
+    /// Sleeps for one poll interval, and returns `false` if the deadline has passed.
     pub(super) async fn wait_for_next_poll(&self) -> bool {
         tokio::time::sleep(POLL_INTERVAL).await;
         self.began.elapsed() < self.within

@@ -1,8 +1,8 @@
-//! What has happened, for people: replicas that were replaced, volumes that moved, nodes that went away.
+//! The event log for operators, which records replaced replicas, moved volumes and failed nodes.
 //!
-//! Each node keeps what it did or saw; whoever wants to know of the cluster asks all. It is in the file
-//! `events` of the data directory, a JSON object a line, so that it outlives the process. What happened in the
-//! second before a crash may be missing there; the log has it, too.
+//! Each node keeps its own events, and a cluster-wide listing queries all nodes. The events persist
+//! in the file `events` in the data directory, one JSON object per line. A crash may lose the last
+//! second of events from that file, but they also appear in the process's log.
 
 use crate::{clock::now, peer::LocalEvent};
 use holdfast_io::crashsafe;
@@ -16,18 +16,18 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The file's name.
+/// The name of the event log in the data directory.
 pub(crate) const FILE: &str = "events";
-/// Events that are kept: days' worth, unless things are very wrong.
+/// The number of events that are retained, which normally covers several days.
 const RETAINED_MAX: usize = 4096;
 /// New events are appended to the file until it has this many lines, and then it is rewritten.
 const FILE_LINES_MAX: usize = 2 * RETAINED_MAX;
-/// Events of one node that one answer holds.
+/// The maximum number of events in one node's response.
 const RESPONSE_EVENTS_MAX: usize = 1000;
-/// What happens together is written together.
+/// The delay before a save, which batches a burst of events into one write.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// What happened on this node. Clones share it.
+/// This node's recent events. Clones share them.
 #[derive(Clone)]
 pub(crate) struct EventLog {
     file: Arc<PathBuf>,
@@ -45,7 +45,7 @@ struct SavedEvents {
 }
 
 impl EventLog {
-    /// Reads what earlier processes have seen; lines that cannot be understood are left out.
+    /// Loads the events of earlier runs, and skips lines that cannot be parsed.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
         let text = match std::fs::read(&file) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -63,7 +63,7 @@ impl EventLog {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that something happened: one sentence that begins with what it is about.
+    /// Records an event. `what` is one sentence that begins with its subject, such as a volume.
     pub(crate) fn record(&self, what: impl Into<String>) {
         let mut held = self.entries();
         let number = held.back().map_or(1, |last| last.number + 1);
@@ -76,7 +76,7 @@ impl EventLog {
         self.unsaved.notify_one();
     }
 
-    /// The latest of those that happened at this time or later.
+    /// Returns the most recent events at or after `at_ms`, up to the limit of one response.
     pub(crate) fn since(&self, at_ms: u64) -> Vec<LocalEvent> {
         let held = self.entries();
         let later = held.iter().filter(|event| event.at_ms >= at_ms);
@@ -117,7 +117,7 @@ impl EventLog {
         Ok((text, SavedEvents { lines, last_number: held.back().map_or(0, |last| last.number) }))
     }
 
-    /// Saves what happens until it is dropped.
+    /// Saves new events until the future is dropped.
     pub(crate) async fn run_writer(self) {
         loop {
             self.unsaved.notified().await;

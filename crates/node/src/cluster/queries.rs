@@ -8,12 +8,12 @@ use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::task::JoinSet;
 
-/// Longest wait for another node's report; one that is alive answers in milliseconds.
+/// The timeout for another node's report. A healthy node responds in milliseconds.
 pub(crate) const REPORT_MAX: Duration = Duration::from_millis(1500);
-/// The same for a node that has been silent for [`SILENT_MS`]. One without power refuses no connection, and would hold
-/// up every step that moves its volumes elsewhere.
+/// The timeout for a node that has been silent for [`SILENT_MS`]. A node without power does not
+/// refuse connections, so the full timeout would delay every step of its volumes' failover.
 const SILENT_REPORT_MAX: Duration = Duration::from_millis(200);
-/// Longer than it takes a node that starts to connect to the others.
+/// The silence after which a node is presumed down. A starting node connects to its peers sooner.
 pub(crate) const SILENT_MS: u64 = 3000;
 
 impl Cluster {
@@ -64,7 +64,7 @@ impl Cluster {
         asked.join_all().await.into_iter().collect()
     }
 
-    /// For how long nothing was heard of another node, at least; `None` while it is there.
+    /// A lower bound on how long another node has been silent, or `None` while it is alive.
     pub(crate) async fn silent_ms(&self, node: NodeId) -> Option<u64> {
         self.shard
             .first()
@@ -74,7 +74,7 @@ impl Cluster {
             .flatten()
     }
 
-    /// How a volume is used on a node, as far as that says so.
+    /// Fetches a volume's usage on a node. Returns an empty report if the query fails.
     pub(crate) async fn usage(&self, node: NodeId, volume: VolumeId) -> UsageReport {
         match self.query(node, PeerQuery::Usage { volume }, REPORT_MAX).await {
             Ok(PeerResponse::Usage(usage)) => usage,
@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// How far a node is with filling its replica of a volume, if it says so: earlier releases do not.
+    /// Fetches the rebuild progress of a node's replica of `volume`. Earlier releases report none.
     pub(crate) async fn rebuild_progress(
         &self,
         node: NodeId,
@@ -94,7 +94,7 @@ impl Cluster {
         }
     }
 
-    /// What there is of a volume in a replica on a node, or why that cannot be said.
+    /// Fetches the state of one replica for a volume recovery.
     pub(crate) async fn surviving_state(
         &self,
         node: NodeId,
@@ -107,8 +107,8 @@ impl Cluster {
         }
     }
 
-    /// Why nodes take no part in the metadata group at the moment, as far as they say so: earlier releases
-    /// do not.
+    /// Fetches the faults that keep `nodes` out of the metadata group. Earlier releases report
+    /// none.
     pub(crate) async fn metadata_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, String> {
         let mut asked = JoinSet::new();
         for node in nodes {
@@ -127,7 +127,7 @@ impl Cluster {
         metadata_fault
     }
 
-    /// How far a node is with reading a volume's replicas, as far as that says so; `begin` has it do that.
+    /// Fetches a volume's scrub progress from a node. With `begin`, this also requests a scrub.
     pub(crate) async fn scrub_progress(
         &self,
         node: NodeId,

@@ -18,7 +18,7 @@ const LOOKUP_MAX: Duration = super::REPORT_MAX;
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// How long a data file is given to grow before a snapshot is refused for lack of space.
 const GROWTH_MAX: Duration = Duration::from_secs(2);
-/// The first and the longest pause between checks for room. A busy WAL can lack room for a moment.
+/// The first and the longest pause between checks for free space. A busy WAL can be full briefly.
 const ROOM_RETRY_FIRST: Duration = Duration::from_millis(1);
 const ROOM_RETRY_MAX: Duration = Duration::from_millis(50);
 

@@ -1,6 +1,6 @@
-//! Makes what is attached to this node be served here: one task for each volume, which
-//! takes an epoch, attaches, watches, and takes a new epoch when the engine stopped by
-//! itself while the catalogue still names this node.
+//! Serves the volumes that are attached to this node. Each volume has a task that acquires an
+//! epoch, starts an engine and monitors it. If the engine stops while the catalogue still names
+//! this node, the task restarts it with a new epoch.
 
 mod supervisor;
 
@@ -35,15 +35,15 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// First pause after a failed attempt; doubled after each further one.
+/// The initial backoff after a failed attach, which doubles with each failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// Longest pause: a volume is served soon after what it waited for is there.
+/// The maximum backoff. It is short, so that a volume is served soon after the cause is fixed.
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// Longest pause when too many logs are damaged: each attempt takes an epoch, and what
-/// would help is a replica that comes back or a person.
+/// The maximum backoff when too many logs are damaged. Each attempt uses up an epoch, and only a
+/// returning replica or an operator can help.
 const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
-/// Longest pause between attempts to hand an engine over: clients may wait during each.
+/// The maximum backoff between handover attempts, each of which may stall client I/O.
 const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 
 /// One volume's task.
@@ -59,12 +59,12 @@ struct AttachmentTask {
     key: CachedVolumeKey,
 }
 
-/// An engine that serves.
+/// The configuration of a running engine.
 struct RunningEngine {
-    /// As it was attached, and has grown since.
+    /// The volume's record at the time of the attach, with any later resize applied.
     volume: Volume,
     access: AttachMode,
-    /// What the engine was last told.
+    /// The replica list that was last sent to the engine.
     replicas: Option<ReplicaList>,
     qos: QosConfig,
 }
@@ -129,7 +129,7 @@ impl AttachmentTask {
                     }
                     self.exports.withdraw(self.volume);
                 }
-                // Something else is wanted by now.
+                // The desired state has changed, so the loop starts over.
                 Ok(None) => {}
                 Err(failure) => {
                     let reason = failure.to_string();
@@ -149,7 +149,7 @@ impl AttachmentTask {
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
-        // A shard that is gone has closed them all.
+        // A shard that has stopped has already closed all client connections.
         let _ = self
             .cluster
             .shard
@@ -165,9 +165,10 @@ impl AttachmentTask {
         local.min_by_key(|member| member.leaving).map(|member| member.disk)
     }
 
-    /// Passes I/O on until something else is wanted, or another attachment.
+    /// Relays I/O until this node should stop relaying, or the attachment number changes.
     async fn relay(&mut self, by: AttachmentNo) {
-        // An engine may be left here that was not asked before. Clients stay if it has answered them.
+        // A local engine may still run if there was no handover. Its clients stay connected
+        // provided that it completes their requests first.
         if let Err(reason) = handover::pause(&self.cluster, self.volume).await {
             tracing::debug!(volume = %self.volume, %reason, "cannot pause the engine; stopping it anyway");
         }
@@ -195,7 +196,7 @@ impl AttachmentTask {
                 changed = self.desired.changed() => changed,
             };
             if changed.is_err() {
-                // The node stops, and closes all connections by itself.
+                // The node is shutting down, which closes all connections.
                 return std::future::pending().await;
             }
         }
@@ -203,7 +204,7 @@ impl AttachmentTask {
         let _ = relay::switch_to_local_engine(&self.cluster, self.volume).await;
     }
 
-    /// Lets go of the engine, in favour of one on `to`, if that can be done now. Whether it was.
+    /// Tries to hand the engine over to `to`, and returns whether that succeeded.
     async fn hand_over(&mut self, epoch: Epoch, to: NodeId) -> bool {
         let name = name_of(&self.cluster, to);
         self.exports.withdraw(self.volume);
@@ -212,7 +213,8 @@ impl AttachmentTask {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
                 self.note(&format!("its engine is moving to {name}; clients stay connected"));
                 self.detach().await;
-                // What is wanted here now comes with the catalogue that this node has already.
+                // The local catalogue already has the change, so the new desired state arrives
+                // soon.
                 let _ = timeout(RETRY_MAX, self.desired.changed()).await;
                 true
             }
@@ -229,12 +231,12 @@ impl AttachmentTask {
         }
     }
 
-    /// Takes an epoch and attaches; `None` when that is wanted no longer.
+    /// Acquires an epoch and starts an engine. Returns `None` if the attempt has become obsolete.
     async fn attach(
         &mut self,
         wanted: &DesiredAttachment,
     ) -> Result<Option<(RunningEngine, EngineTransfers)>, AttachFailure> {
-        // What is left of an earlier engine.
+        // Clean up after any earlier engine.
         self.detach().await;
         handover::wait_for_release(&self.cluster, self.volume).await;
         let for_clients = wanted.access != AttachMode::Maintenance;
@@ -264,14 +266,14 @@ impl AttachmentTask {
                 attached = &mut attaching => break attached,
                 changed = self.desired.changed() => {
                     let now = self.desired.borrow().clone();
-                    // It grows when it is served.
+                    // A resize needs no restart, because it is applied once the engine serves.
                     let same = now.is_some_and(|now| {
                         (now.access, now.history) == (wanted.access, wanted.history)
                     });
                     if changed.is_ok() && same {
                         continue;
                     }
-                    // An engine that still recovers has nothing under way.
+                    // An engine that is still recovering has no requests in flight.
                     let _ = cluster.shard.stop_engine(self.volume).await;
                     let _ = (&mut attaching).await;
                     return Ok(None);
@@ -342,7 +344,7 @@ impl AttachmentTask {
         }
     }
 
-    /// A new epoch; `None` when the volume is not (yet, or any more) attached here.
+    /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
     async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
         // The repair controller can replace a clone's members only until it has had an epoch.
         let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
@@ -363,10 +365,10 @@ impl AttachmentTask {
                 Ok(other) => {
                     return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
                 }
-                // An earlier question of ours may have come through, or somebody else's.
+                // An earlier proposal from this node or another one may have been committed.
                 Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
                 Err(ProposeError::Rejected(Rejected::NotAttached(_))) => {
-                    // This node's catalogue lags; it is told when that changes.
+                    // The local catalogue lags. This task is notified when it catches up.
                     tokio::time::sleep(RETRY_FIRST).await;
                     return Ok(None);
                 }
@@ -378,7 +380,7 @@ impl AttachmentTask {
         }
     }
 
-    /// Returns when the engine has stopped, or something is wanted that needs another one.
+    /// Returns when the engine stops, or when the desired state requires a different engine.
     async fn watch(&mut self, mut serving: RunningEngine) {
         let (shard, volume) = (self.cluster.shard.clone(), self.volume);
         let stopped = shard
@@ -453,7 +455,7 @@ impl AttachmentTask {
                 }
                 () = tokio::time::sleep_until(next), if target.is_some() => {}
                 changed = self.desired.changed() => if changed.is_err() {
-                    // The node stops: the shard detaches everything by itself.
+                    // The node is shutting down, and the shard detaches all volumes itself.
                     return std::future::pending().await;
                 },
             }
@@ -475,7 +477,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_damaged_logs_are_waited_for_at_length() {
+    fn only_damaged_logs_get_the_long_backoff() {
         let stopped = |reason| AttachError::Stopped { volume: VolumeId::from_u128(1), reason };
         let longest = |error: AttachError| AttachFailure::from(error).backoff_max();
         assert_eq!(longest(stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);

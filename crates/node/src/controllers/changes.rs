@@ -46,7 +46,8 @@ impl ChangeTracker {
         }
     }
 
-    /// Schedules the next full pass after one over so many volumes, and returns its time.
+    /// Schedules the next full pass after one that examined `volumes` volumes, and returns its
+    /// time.
     pub(super) fn resynced(&mut self, volumes: usize, now: Instant) -> Instant {
         let pause = RESYNC_PER_VOLUME.saturating_mul(volumes.try_into().unwrap_or(u32::MAX));
         *self.resync.insert(now + pause.max(RESYNC_MIN))

@@ -1,9 +1,10 @@
-//! An engine goes to another node while its clients stay connected.
+//! Moves an engine to another node while its clients stay connected.
 //!
-//! First every request that it has got is answered; those that come meanwhile wait here. Then the
-//! catalogue names the other node, whose engine finds nothing under way, and this one ends and gives
-//! its leases back. From then on this node relays. Whatever fails before the catalogue has changed changes nothing:
-//! the engine goes on, until the catalogue names another node after all.
+//! The old engine first completes its in-flight requests, while new requests queue on this node.
+//! The catalogue then names the new node, whose engine finds nothing in flight. The old engine
+//! stops and releases its leases, and this node becomes a relay. If a step fails before the
+//! catalogue changes, the old engine resumes, and serves until the catalogue does name another
+//! node.
 
 use crate::{
     cluster::{Cluster, PROPOSE_MAX},
@@ -16,17 +17,16 @@ use holdfast_types::{Epoch, NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// Longest wait for the answers that are under way: a client's I/O stands still meanwhile.
+/// The timeout for in-flight requests to complete. Client I/O is paused during this wait.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the catalogue to name the other node, for the same reason.
+/// The timeout for the catalogue to name the new node. Client I/O is still paused.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest wait for an engine elsewhere to end: it has nothing under way.
+/// The timeout for the old engine to stop. It is short because that engine has nothing in flight.
 const RELEASE_WAIT_MAX: Duration = Duration::from_millis(250);
-/// Between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Longest wait for nodes to say whether they have keys, before this one stops.
+/// The timeout for asking other nodes during a shutdown whether they have the volumes' keys.
 const KEYS_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for engines to go before a node stops.
+/// The timeout for moving engines away during a shutdown.
 const EVACUATE_MAX: Duration = Duration::from_secs(3);
 
 /// Why an engine stays on this node for now.
@@ -46,8 +46,8 @@ pub(crate) enum HandoverError {
     Shard(#[from] ShardGone),
 }
 
-/// Has the engine with this epoch let go, in favour of one on `to`. Clients wait when this returns;
-/// after an error the engine has gone on.
+/// Hands the engine of `epoch` over to `to`. On success, client I/O is still paused. On error, the
+/// engine has resumed.
 pub(crate) async fn hand_over(
     cluster: &Cluster,
     volume: VolumeId,
@@ -59,7 +59,7 @@ pub(crate) async fn hand_over(
         return Err(HandoverError::TargetDown);
     }
     volume_keys::can_serve(cluster, to, volume).await?;
-    // Nothing stands still for a metadata group that cannot agree.
+    // Check that the metadata group has a quorum before client I/O is paused.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
     let handed = match pause(cluster, volume).await {
         Ok(()) => propose(cluster, volume, epoch, to).await,
@@ -75,7 +75,7 @@ pub(crate) async fn hand_over(
     handed
 }
 
-/// Has clients wait, once what they have asked is answered.
+/// Holds back new client requests, and waits for those in flight to complete.
 pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), HandoverError> {
     let pause = cluster.shard.of_volume(volume).run(move |shard| async move {
         shard.lift_throttle(volume, PAUSE_MAX);
@@ -85,8 +85,8 @@ pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), Han
     pause.await?
 }
 
-/// Returns when no other node has an engine of the volume that is about to let go. It gives its leases
-/// back then; the next engine, if it fenced it before, would have to wait until they are over.
+/// Waits briefly for the old engine of a handover to stop and release its leases. If the new engine
+/// fenced it first, the new engine would have to wait for those leases to expire.
 pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
     let relays: Vec<NodeId> = cluster.catalogue().relays(volume).collect();
     let gone = async {
@@ -96,12 +96,12 @@ pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
             }
         }
     };
-    // One that does not answer, or not in time, is fenced.
+    // An engine that does not stop in time is fenced.
     let _ = timeout(RELEASE_WAIT_MAX, gone).await;
 }
 
-/// Before this node stops: engines go that clients on other nodes use through relays. Others stay, and
-/// serve again after the next start.
+/// Before a shutdown, moves away the engines that other nodes use through relays. The remaining
+/// volumes stay attached here, and are served again after the next start.
 pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let (me, catalogue) = (cluster.me.id, cluster.catalogue());
     let mine = |volume: &&Volume| volume.attached.is_some_and(|attached| attached.node == me);
@@ -114,18 +114,19 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
-    let homes = leaving.iter().flat_map(|volume| {
+    let candidates = leaving.iter().flat_map(|volume| {
         let nodes = volume.set.all().map(|copy| copy.node).chain(catalogue.relays(volume.id));
         nodes.filter(|node| alive(*node)).map(|node| (volume.id, node))
     });
-    let homes: BTreeSet<_> = homes.collect();
-    // Without an answer in time, the hand-over finds out.
-    let keyless =
-        timeout(KEYS_MAX, volume_keys::nodes_without_key(cluster, homes)).await.unwrap_or_default();
+    let candidates: BTreeSet<_> = candidates.collect();
+    // If this times out, the handover itself still checks the key.
+    let keyless = timeout(KEYS_MAX, volume_keys::nodes_without_key(cluster, candidates))
+        .await
+        .unwrap_or_default();
     let mut sent = Vec::new();
     for volume in leaving {
         let has_key = |node| !keyless.contains(&(volume.id, node));
-        // With the moves so far, so that the engines spread.
+        // The catalogue now includes the earlier moves, which spreads the engines across nodes.
         let now = cluster.catalogue();
         let best = now.next_engine_node(volume, |node| stays(node) && has_key(node));
         let Some(to) =
@@ -151,8 +152,9 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     }
 }
 
-/// Whether a move still needs this node. That the catalogue names another is not the end: the engine here has yet to
-/// give its leases back, which the next one would have to wait out, and clients here wait for their answers.
+/// Whether a move still needs this node. After the catalogue names the new node, the local engine
+/// must still release its leases, so that its successor need not wait for them to expire, and local
+/// clients still need their replies.
 async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
     let catalogue = cluster.catalogue();
     if catalogue.relays(volume).any(|node| node == cluster.me.id) {
@@ -183,10 +185,10 @@ async fn propose(
         Err(_) => HandoverError::CommitTimedOut,
     };
     match cluster.volume(volume).and_then(|now| now.attached) {
-        // It may still come through. Clients do not wait for that: this engine ends then as it does
-        // whenever the catalogue names another node.
+        // The proposal may still commit, but clients do not wait for it. If it commits, this engine
+        // stops as it does whenever the catalogue names another node.
         Some(attached) if attached.node == cluster.me.id => Err(reason),
-        // It came through all the same, or somebody else's did.
+        // Either this proposal was committed despite the error, or another change was.
         _ => Ok(()),
     }
 }

@@ -22,7 +22,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-/// What the loop remembers.
+/// The state that the reconciler keeps between passes.
 pub(crate) struct Reconciler {
     cluster: Cluster,
     disks: DiskInventory,
@@ -30,16 +30,16 @@ pub(crate) struct Reconciler {
 
     /// The last fault that was logged for each replica.
     faults: BTreeMap<ReplicaId, ReplicaFault>,
-    /// Disks of which was noted that they have failed.
+    /// The disks whose failure has already been recorded as an event.
     failed: BTreeSet<DiskId>,
-    /// What waits for a checkpoint of a damaged disk, which may take long: the loop does not.
+    /// Background tasks that wait for a damaged disk's checkpoint, which would stall the loop.
     healing: BTreeMap<ReplicaId, AbortHandle>,
     /// The task that deletes retired replicas, for each disk that has one.
     retiring: BTreeMap<DiskId, AbortHandle>,
     reported: retire::ReportedReplicas,
     tasks: JoinSet<()>,
     registered: watch::Sender<bool>,
-    /// What a catalogue in doubt was told.
+    /// The labels that were already reported for unconfirmed volumes.
     reported_labels: ReportedLabels,
     /// The replicas that were searched for snapshots after a cluster recovery.
     searched: BTreeSet<ReplicaId>,
@@ -84,12 +84,12 @@ impl Reconciler {
         self.record_disk_failures(status);
         while self.tasks.try_join_next().is_some() {}
         self.healing.retain(|_, task| !task.is_finished());
-        // Without the group there is nobody to ask or to tell; the next round tries again.
+        // If the metadata group is unavailable, later steps skip it, and the next pass retries.
         let mut open = self.reconcile_promise_floors(status).await?;
         open = open && self.update_label(catalogue, status).await;
         let me = self.cluster.me.id;
         self.retire(catalogue, status);
-        // What the catalogue says of a volume in doubt may be of the past.
+        // Unconfirmed volumes are skipped, because their catalogue records may be outdated.
         let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
@@ -101,7 +101,7 @@ impl Reconciler {
         Ok(open)
     }
 
-    /// Says which disks have failed since the last round.
+    /// Records an event for each disk that has failed since the last pass.
     fn record_disk_failures(&mut self, status: &ShardStatus) {
         for disk in &status.disks {
             if let Some(failure) = &disk.failure
@@ -112,9 +112,9 @@ impl Reconciler {
         }
     }
 
-    /// Tells replicas how high the promises can have been that they may have lost, whatever else
-    /// becomes of them: the leases that this node grants wait for all of them.
-    /// Whether the metadata group answered, or was not needed.
+    /// Gives each replica that may have lost a promise an upper bound on the promised epoch. This
+    /// covers all such replicas, even obsolete ones, because this node's lease grants wait for all
+    /// of them. Returns `false` if the metadata group was needed but unavailable.
     async fn reconcile_promise_floors(&mut self, status: &ShardStatus) -> Result<bool, NodeError> {
         let mut unsure = Vec::new();
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
@@ -122,7 +122,7 @@ impl Reconciler {
             unsure.extend(held.map(|held| (disk.disk, held.volume, held.replica)));
         }
         unsure.retain(|(_, _, replica)| !self.healing.contains_key(replica));
-        // As of now: an epoch that was granted since would not be covered.
+        // The floors need a read barrier, because a stale catalogue could miss a granted epoch.
         if unsure.is_empty() && status.unfloored.is_empty() {
             return Ok(true);
         }
@@ -133,7 +133,7 @@ impl Reconciler {
         for volume in status.unfloored.iter().copied() {
             let told = match self.cluster.volume(volume) {
                 Some(now) => shard.floor_leases(volume, now.epoch).await,
-                // It was deleted, and nobody reads from it.
+                // The volume was deleted, so no engine reads from it.
                 None => shard.forget_leases(volume).await,
             };
             told.map_err(|_| NodeError::shard_gone())?;
@@ -156,9 +156,9 @@ impl Reconciler {
         });
     }
 
-    /// What damage has brought back of a volume that is deleted: its deletion was in what
-    /// was lost. Only on a disk that the cluster knows as this node's, and not when the catalogue itself
-    /// was brought back: it may be older than the volume.
+    /// Discards a replica of a deleted volume that reappeared because log damage lost its deletion.
+    /// The catalogue must list the disk as this node's, and must never have been recovered: a
+    /// recovered catalogue may predate the volume.
     fn discard_orphan(&mut self, disk: DiskId, id: VolumeId, replica: ReplicaId) {
         let (me, incarnation) = (self.cluster.me.id, self.cluster.meta.status().incarnation);
         let here = self.cluster.catalogue().disk(disk).is_some_and(|known| known.node == me);
@@ -180,14 +180,14 @@ impl Reconciler {
         });
     }
 
-    /// One task at a time for a replica. The loop sees what came of it.
+    /// Spawns `task` unless the replica already has one. A later pass observes the result.
     fn heal(&mut self, replica: ReplicaId, task: impl Future<Output = ()> + Send + 'static) {
         if !self.healing.contains_key(&replica) {
             self.healing.insert(replica, self.tasks.spawn(task));
         }
     }
 
-    /// Whether the metadata group answered.
+    /// Proposes a command, and returns whether the metadata group answered.
     async fn propose(&self, command: Command) -> bool {
         match self.cluster.propose(command).await {
             Ok(_) => true,

@@ -1,5 +1,4 @@
-//! Keeps the catalogue's entries of this node and its disks true: where it is found,
-//! what it is called, which disks it has.
+//! Keeps this node's addresses, name and disks up to date in the catalogue.
 
 use crate::{
     NodeError, PlacementConfig,
@@ -14,7 +13,8 @@ use holdfast_meta::{
 use holdfast_replica::VolumeReport;
 use std::{path::Path, time::Duration};
 
-/// A voter that was removed is let go within a second, and is not always told.
+/// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
+/// the voter is not always notified.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// A shard grants leases to at most this many other nodes, so a larger cluster could not serve reads.
@@ -46,14 +46,15 @@ pub(crate) async fn await_engines_if_moved(cluster: &Cluster) {
     let _ = tokio::time::timeout(ENGINES_MAX, started).await;
 }
 
-/// Brings the entries up to date. Whether all are; what cannot be asked now is tried again.
+/// Updates the catalogue entries of this node and its disks. Returns `false` if some must be
+/// retried.
 ///
 /// # Errors
-/// This node cannot be part of the cluster as it is.
+/// The node was removed or rejected, the cluster is full, or a shard has stopped.
 pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result<bool, NodeError> {
     let catalogue = cluster.catalogue();
     if catalogue.was_removed(cluster.me.id) {
-        // The group may need this node's vote to go on without it: with one or two voters it does.
+        // A group of one or two voters needs this node's vote to commit its removal.
         let (me, mut group) = (cluster.me.id, cluster.meta.watch_status());
         let has_left = |now: &MetaStatus| !now.voters.contains(&me) && now.leader != Some(me);
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
@@ -74,7 +75,7 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
     }
     let mut status =
         cluster.shard.status_of(Vec::new()).await.map_err(|_| NodeError::shard_gone())?;
-    // Only a disk that is new to the cluster is judged by its replicas.
+    // The full status is needed only to check the replicas of a disk that is new to the cluster.
     let catalogue = cluster.catalogue();
     if status.disks.iter().any(|disk| catalogue.disk(disk.disk).is_none()) {
         status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
@@ -99,7 +100,7 @@ async fn register_disk(
         capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
     };
     if catalogue.disk(disk.disk).is_some_and(|held| held.spec() == entry) {
-        // It may have been taken over since it was refused.
+        // This node may have taken the disk over since its registration was rejected.
         disks.set_unregistered(disk.disk, None);
         return true;
     }
@@ -124,8 +125,7 @@ async fn register_disk(
     }
 }
 
-/// Has the catalogue know what the settings say that this node and its disks are tagged with. What cannot be
-/// asked now is asked the next time.
+/// Publishes the configured tags of this node and its disks. The next call retries after a failure.
 pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
     let catalogue = cluster.catalogue();
     let mine = catalogue.disks().filter(|disk| disk.node == cluster.me.id);
@@ -135,25 +135,26 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
         (TagOwner::Disk(disk.id), tags.unwrap_or_default())
     });
     let node = (TagOwner::Node(cluster.me.id), placement.tags.clone());
-    let all = disks.chain([node]).filter(|(carrier, tags)| catalogue.tags(*carrier).0 != *tags);
+    let all = disks.chain([node]).filter(|(tag_owner, tags)| catalogue.tags(*tag_owner).0 != *tags);
     let changed: Vec<_> = all.collect();
     if changed.is_empty() || catalogue.node(cluster.me.id).is_none() {
         return;
     }
-    for (carrier, tags) in changed {
-        if let Err(error) = cluster.propose(Command::DeclareTags { owner: carrier, tags }).await {
+    for (tag_owner, tags) in changed {
+        if let Err(error) = cluster.propose(Command::DeclareTags { owner: tag_owner, tags }).await {
             return tracing::debug!(%error, "cannot register tags yet");
         }
     }
 }
 
-/// A disk that is new to the cluster and holds replicas is not what it seems: it was
-/// another cluster's, or its node was removed from this one.
+/// Rejects an unknown disk that already holds replicas: it belongs to another cluster, or its node
+/// was removed from this one.
 fn refuse_foreign(cluster: &Cluster, catalogue: &Catalogue, disk: &DiskStatus) -> Option<String> {
     if catalogue.disk(disk.disk).is_some() || disk.replicas.is_empty() {
         return None;
     }
-    // One that was brought back may have lost disks, which say themselves that they are of this cluster.
+    // A recovered catalogue may lack some disks, whose replicas show that they belong to this
+    // cluster.
     let is_ours = |held: &VolumeReport| {
         let replica_label = ReplicaLabel::from_bytes(&held.replica_label);
         catalogue.unconfirmed_volume(held.volume).is_some()
@@ -180,7 +181,7 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
     }
 }
 
-/// Registered or not, the node goes on; an unregistered disk gets no replicas.
+/// Records why a disk was rejected. The node keeps running, and the disk gets no replicas.
 fn unregistered(disks: &DiskInventory, disk: &DiskStatus, reason: String) -> bool {
     if disks.set_unregistered(disk.disk, Some(reason.clone())) {
         tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster rejected a disk");

@@ -1,8 +1,8 @@
-//! Keeps the cluster's volumes whole, on the node that leads the metadata group: looks at all nodes
-//! every few seconds and has [`holdfast_meta::repair_controller`] say what comes next.
+//! Keeps the cluster's volumes healthy. Every few seconds, the metadata leader observes all nodes
+//! and proposes the steps that [`holdfast_meta::repair_controller`] plans.
 //!
-//! For how long a replica has been away is known to the one who looks: when another node leads, it begins
-//! to count anew.
+//! Only the leader tracks how long each replica has been unreachable, so these timers restart when
+//! the leader changes.
 
 pub(crate) mod sharing;
 
@@ -24,17 +24,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Between two looks.
+/// The interval after a pass that changed nothing.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
-/// After one that led to something: more may follow from it.
+/// The shorter interval after a pass that made a change, which may enable further steps.
 const FOLLOW_UP_INTERVAL: Duration = Duration::from_millis(250);
-/// Replicas that are built on a node at a time: one fetches while another waits for its sources.
+/// The limit on concurrent rebuilds per node. One can fetch while the other waits for its sources.
 const REBUILDS_MAX: usize = 2;
-/// A replica that lacks no more records than these holds everything soon, whatever becomes of the others: an
-/// engine takes it in, too.
+/// A streaming replica that lags by at most this many records counts as in sync. It will soon catch
+/// up even if the other replicas fail, and an engine would also accept it as a voter.
 const LAG_RECORDS_MAX: u64 = 1024;
 
-/// By which rules a node does that when it leads.
+/// The repair policy that this node applies while it is the leader.
 pub(crate) fn rules(config: &Config) -> RepairPolicy {
     RepairPolicy {
         replace_after_ms: config.timing.replace_after_ms,
@@ -49,12 +49,12 @@ pub(crate) fn rules(config: &Config) -> RepairPolicy {
 /// either can unblock a move of any other volume.
 fn in_progress(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     volumes: &[&Volume],
 ) -> BTreeSet<ReplicaId> {
     let learners = volumes.iter().flat_map(|volume| &volume.set.learners);
     let all = learners.chain(catalogue.dropped().map(|dropped| &dropped.copy));
-    all.filter(|copy| sight.disks.contains_key(&copy.disk)).map(|copy| copy.replica).collect()
+    all.filter(|copy| observed.disks.contains_key(&copy.disk)).map(|copy| copy.replica).collect()
 }
 
 /// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
@@ -65,9 +65,9 @@ pub(crate) struct RepairController {
     missing: BTreeMap<ReplicaId, Instant>,
     silent: BTreeMap<NodeId, Instant>,
     unstarted: BTreeMap<VolumeId, Instant>,
-    /// Nodes that answered last time.
+    /// The nodes that responded in the previous pass.
     answered: Option<BTreeSet<NodeId>>,
-    /// Whether the log says already that repairs are waiting for a higher feature level.
+    /// Whether the warning that repairs need a higher feature level has been logged.
     warned_level: bool,
     key_holders: KeyHolders,
     changes: ChangeTracker,
@@ -121,9 +121,10 @@ impl RepairController {
         }
     }
 
-    /// Whether anything changed.
+    /// Runs one pass, and returns whether any command took effect.
     async fn run_pass(&mut self) -> bool {
-        // What was decided on an old catalogue would be void, and this node may lead no more.
+        // Commands planned from a stale catalogue would be rejected, and this node may no longer be
+        // the leader.
         if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
             return false;
         }
@@ -142,21 +143,21 @@ impl RepairController {
         let (reports, spaces, disk_moves) =
             self.ask(&Scope::everything(self.cluster.node_ids())).await;
         self.answered = Some(reports.keys().copied().collect());
-        let mut sight = ObservedState {
+        let mut observed = ObservedState {
             disk_moves,
             ..self.observed_state(&catalogue, &volumes, &reports, &spaces)
         };
-        sharing::observe(&self.cluster, &spaces, &mut sight).await;
-        self.working_disks = sight.disks.keys().copied().collect();
-        self.note_unsettled(&catalogue, &sight, &volumes);
-        self.in_progress = in_progress(&catalogue, &sight, &volumes);
-        let commands = self.plan(&catalogue, &mut sight).await;
+        sharing::observe(&self.cluster, &spaces, &mut observed).await;
+        self.working_disks = observed.disks.keys().copied().collect();
+        self.note_unsettled(&catalogue, &observed, &volumes);
+        self.in_progress = in_progress(&catalogue, &observed, &volumes);
+        let commands = self.plan(&catalogue, &mut observed).await;
         if commands.is_empty() {
             self.changes.resynced(volumes.len(), now);
             return false;
         }
         self.changes.invalidate();
-        self.propose_all(&catalogue, commands, &sight).await
+        self.propose_all(&catalogue, commands, &observed).await
     }
 
     /// Returns whether any command took effect.
@@ -164,13 +165,15 @@ impl RepairController {
         &mut self,
         catalogue: &Catalogue,
         commands: Vec<Command>,
-        sight: &ObservedState,
+        observed: &ObservedState,
     ) -> bool {
         let mut changed = false;
         for command in commands {
             let mut what = self.describe(catalogue, &command);
-            let cause = self.cause_of_fullness(catalogue, &command, sight).await;
-            if let Some(cause) = cause.or_else(|| sharing::extra_cost(catalogue, sight, &command)) {
+            let cause = self.cause_of_fullness(catalogue, &command, observed).await;
+            if let Some(cause) =
+                cause.or_else(|| sharing::extra_cost(catalogue, observed, &command))
+            {
                 what = format!("{what}; {cause}");
             }
             let restarts_clone = matches!(command, Command::Snapshot(_));
@@ -180,7 +183,7 @@ impl RepairController {
                     tracing::info!("{what}");
                     self.cluster.events.record(what);
                 }
-                // Things have moved on since.
+                // The catalogue has changed since this step was planned.
                 Err(ProposeError::Rejected(reason)) => {
                     tracing::debug!(%reason, "repair step rejected: {what}")
                 }
@@ -207,14 +210,14 @@ impl RepairController {
         &self,
         catalogue: &Catalogue,
         command: &Command,
-        sight: &ObservedState,
+        observed: &ObservedState,
     ) -> Option<String> {
         let Command::NoteFullness { disk, fullness: Fullness::Nearly | Fullness::Full } = *command
         else {
             return None;
         };
         let held = self.cluster.snapshot_space(vec![catalogue.disk(disk)?.node]).await;
-        blame_snapshots(sight.spaces.get(&disk)?.used_bytes, *held.get(&disk)?)
+        blame_snapshots(observed.spaces.get(&disk)?.used_bytes, *held.get(&disk)?)
     }
 
     /// Returns the commands for the changed and unsettled volumes, if a full pass can be skipped: the
@@ -235,41 +238,44 @@ impl RepairController {
         let scope =
             volumes.iter().fold(nodes, |scope, volume| scope.with_volume(catalogue, volume));
         let (reports, spaces, disk_moves) = self.ask(&scope).await;
-        let sight = ObservedState {
+        let observed = ObservedState {
             disk_moves,
             ..self.observed_state(catalogue, &volumes, &reports, &spaces)
         };
-        self.note_unsettled(catalogue, &sight, &volumes);
+        self.note_unsettled(catalogue, &observed, &volumes);
         let is_same = self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
-            && self.working_disks.iter().eq(sight.disks.keys())
-            && self.in_progress == in_progress(catalogue, &sight, &volumes);
-        plan_maintenance(catalogue, &sight, self.rules, &volumes).filter(|_| is_same)
+            && self.working_disks.iter().eq(observed.disks.keys())
+            && self.in_progress == in_progress(catalogue, &observed, &volumes);
+        plan_maintenance(catalogue, &observed, self.rules, &volumes).filter(|_| is_same)
     }
 
     /// `volumes` must include all that were unsettled before.
     fn note_unsettled(
         &mut self,
         catalogue: &Catalogue,
-        sight: &ObservedState,
+        observed: &ObservedState,
         volumes: &[&Volume],
     ) {
-        let unsettled = volumes.iter().filter(|it| !is_settled(catalogue, sight, self.rules, it));
+        let unsettled =
+            volumes.iter().filter(|it| !is_settled(catalogue, observed, self.rules, it));
         self.unsettled = unsettled.map(|volume| volume.id).collect();
     }
 
-    /// What comes next. Only nodes that an engine is about to go to are asked for keys: a server may keep those.
-    async fn plan(&mut self, catalogue: &Catalogue, sight: &mut ObservedState) -> Vec<Command> {
+    /// Plans the next steps. Only the destinations of engine moves are checked for keys, because a
+    /// check may involve a key server.
+    async fn plan(&mut self, catalogue: &Catalogue, observed: &mut ObservedState) -> Vec<Command> {
         let mut asked = BTreeSet::new();
         loop {
-            let commands = plan(catalogue, sight, self.rules, ReplicaId::random);
-            let homes = commands.iter().filter_map(|command| match command {
+            let commands = plan(catalogue, observed, self.rules, ReplicaId::random);
+            let candidates = commands.iter().filter_map(|command| match command {
                 Command::MoveEngine { volume, to } | Command::HandOver { volume, to, .. } => {
                     Some((*volume, *to))
                 }
                 _ => None,
             });
-            let encrypted = homes.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
-            let new: Vec<_> = encrypted.filter(|home| asked.insert(*home)).collect();
+            let encrypted =
+                candidates.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
+            let new: Vec<_> = encrypted.filter(|candidate| asked.insert(*candidate)).collect();
             let ask = |(volume, node)| {
                 let cluster = self.cluster.clone();
                 async move { volume_keys::can_serve(&cluster, node, volume).await }
@@ -278,7 +284,7 @@ impl RepairController {
             if keyless.is_empty() {
                 return commands;
             }
-            sight.keyless.extend(keyless);
+            observed.keyless.extend(keyless);
         }
     }
 
@@ -287,7 +293,7 @@ impl RepairController {
         tokio::join!(self.cluster.reports(scope), self.cluster.disk_space(scope), disk_moves)
     }
 
-    /// What is known of the cluster now, for whoever wants to know what would follow from it.
+    /// Observes the cluster's current state, as the input for previews of the planner.
     pub(crate) async fn observe_cluster(
         cluster: &Cluster,
         rules: RepairPolicy,
@@ -297,12 +303,12 @@ impl RepairController {
         let (reports, spaces, disk_moves) =
             repair_controller.ask(&Scope::everything(cluster.node_ids())).await;
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
-        let mut sight = repair_controller.observed_state(catalogue, &volumes, &reports, &spaces);
-        sharing::observe(cluster, &spaces, &mut sight).await;
-        ObservedState { disk_moves, ..sight }
+        let mut observed = repair_controller.observed_state(catalogue, &volumes, &reports, &spaces);
+        sharing::observe(cluster, &spaces, &mut observed).await;
+        ObservedState { disk_moves, ..observed }
     }
 
-    /// What the reports say of the replicas of `volumes`.
+    /// Derives the observed state of `volumes` from the nodes' reports.
     fn observed_state(
         &mut self,
         catalogue: &Catalogue,
@@ -310,14 +316,14 @@ impl RepairController {
         reports: &BTreeMap<NodeId, NodeReport>,
         spaces: &[SpaceReport],
     ) -> ObservedState {
-        let mut sight = ObservedState::default();
+        let mut observed = ObservedState::default();
         for space in spaces {
-            sight.spaces.insert(space.disk, space.space());
-            sight.held_bytes.extend(space.replicas.iter().copied());
+            observed.spaces.insert(space.disk, space.space());
+            observed.held_bytes.extend(space.replicas.iter().copied());
         }
         for disk in reports.values().flat_map(|report| &report.disks) {
             if disk.failure.is_none() {
-                sight.disks.insert(disk.disk, disk.free_bytes);
+                observed.disks.insert(disk.disk, disk.free_bytes);
             }
         }
         let held: BTreeSet<ReplicaId> =
@@ -337,27 +343,27 @@ impl RepairController {
         self.silent.retain(|node, _| !reports.contains_key(node));
         for node in catalogue.nodes().filter(|node| !reports.contains_key(&node.id)) {
             let since = *self.silent.entry(node.id).or_insert(now);
-            sight.silent_ms.insert(node.id, (now - since).as_millis() as u64);
+            observed.silent_ms.insert(node.id, (now - since).as_millis() as u64);
         }
         for volume in volumes.iter().filter(|volume| volume.awaits_first_members()) {
             let since = *self.unstarted.entry(volume.id).or_insert(now);
-            sight.unstarted_ms.insert(volume.id, (now - since).as_millis() as u64);
+            observed.unstarted_ms.insert(volume.id, (now - since).as_millis() as u64);
         }
-        self.unstarted.retain(|volume, _| sight.unstarted_ms.contains_key(volume));
+        self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
         let mut still = BTreeMap::new();
         let copies = volumes
             .iter()
             .flat_map(|volume| volume.set.all().map(move |copy| (volume.name.as_str(), copy)));
         for (volume, copy) in copies {
-            let works = sight.disks.contains_key(&copy.disk);
+            let works = observed.disks.contains_key(&copy.disk);
             let is_slow = slow.contains(&copy.replica);
             if works && !is_slow && (!copy.ready || held.contains(&copy.replica)) {
                 continue;
             }
             let known = self.missing.get(&copy.replica).copied();
             if is_slow {
-                // Nothing new goes there.
-                sight.disks.insert(copy.disk, 0);
+                // No new replica should be placed on the slow disk.
+                observed.disks.insert(copy.disk, 0);
                 if known.is_none() && self.answered.is_some() {
                     let node = name_of(&self.cluster, copy.node);
                     let what =
@@ -368,30 +374,30 @@ impl RepairController {
             let since = known.unwrap_or(now);
             still.insert(copy.replica, since);
             let missing_ms = (now - since).as_millis() as u64;
-            sight.missing_ms.insert(copy.replica, missing_ms);
-            // A disk that its node has been without for so long was exchanged for another.
+            observed.missing_ms.insert(copy.replica, missing_ms);
+            // A disk that a running node has lacked for this long is assumed to have been replaced.
             let without = |report: &NodeReport| {
                 failed(report, copy.disk) || !is_slow && missing_ms >= self.rules.replace_after_ms
             };
             if reports.get(&copy.node).is_some_and(without) {
-                sight.lost.insert(copy.replica);
+                observed.lost.insert(copy.replica);
             }
         }
         self.missing = still;
         for engine in reports.values().flat_map(|report| &report.engines) {
-            // The slowest is always some records behind.
+            // Under load, the slowest replica always lags by a few records.
             let lag = |copy: &MemberReport| engine.commit.get().saturating_sub(copy.matched.get());
             let streams =
                 |copy: &&MemberReport| copy.state == "streaming" && lag(copy) <= LAG_RECORDS_MAX;
             // A disk that would not survive a restart may still serve.
-            let lasts = |copy: &&MemberReport| !sight.lost.contains(&copy.replica);
+            let lasts = |copy: &&MemberReport| !observed.lost.contains(&copy.replica);
             let level = engine.members.iter().filter(streams).filter(lasts);
             if engine.state == "serving" {
                 let level = level.map(|copy| copy.replica).collect();
-                sight.served.insert(engine.volume, level);
+                observed.served.insert(engine.volume, level);
             }
         }
-        sight
+        observed
     }
 
     fn describe(&self, catalogue: &Catalogue, command: &Command) -> String {
@@ -465,7 +471,7 @@ impl RepairController {
         }
     }
 
-    /// A disk in words: where it is.
+    /// Describes a disk by its path and node.
     fn disk(&self, catalogue: &Catalogue, disk: DiskId) -> String {
         catalogue.disk(disk).map_or_else(
             || disk.to_string(),

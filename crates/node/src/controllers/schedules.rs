@@ -50,8 +50,8 @@ pub(super) fn active(catalogue: &Catalogue, id: VolumeId) -> Vec<(ScheduleKey, S
     volume.into_iter().flat_map(Volume::all_schedules).collect()
 }
 
-/// Those of a schedule's snapshots or backups that a controller has to delete. `items` are in the
-/// order of their creation, each with its Unix time in milliseconds.
+/// Selects the snapshots or backups of a schedule that a controller must delete. `items` are in
+/// creation order, each with its Unix time in milliseconds.
 pub(super) fn expired<T>(volume: &Volume, key: &ScheduleKey, mut items: Vec<(T, u64)>) -> Vec<T> {
     let Some(spec) = volume.schedule(key).filter(|_| !volume.expires_by_count(key)) else {
         return Vec::new();

@@ -1,8 +1,9 @@
-//! Reads every replica of the volumes that are served here, in the background and now and then, and compares
-//! them. A block that does not match its checksum is written anew from a good replica at once.
+//! Periodically reads and compares all replicas of the volumes that this node is responsible for. A
+//! block that fails its checksum is repaired from a good replica at once.
 //!
-//! This says which volume is due, and does what its [`Scrub`] wants. When each was done, and what was found, is in
-//! the file `scrubs` of the data directory: its version, then a line for each volume.
+//! This module schedules the volumes and performs the steps that each [`Scrub`] requests. The file
+//! `scrubs` in the data directory has a version line, followed by one line per volume with the time
+//! and result of its last scrub.
 
 pub(crate) mod compare;
 mod detached;
@@ -26,23 +27,23 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The file's name.
+/// The name of the file of scrub results in the data directory.
 pub(crate) const FILE: &str = "scrubs";
 const FIRST_LINE: &str = "holdfast scrubs 1";
-/// Between two looks at what is due: a tenth of the time between scrubs, within these bounds.
+/// The scheduler polls for due volumes at a tenth of the scrub interval, within these bounds.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// One that was broken off goes on after this time.
+/// The maximum delay before an interrupted scrub resumes.
 const RESUME_DELAY: Duration = Duration::from_secs(600);
 
-/// Shared by whoever scrubs and whoever asks. Clones share it.
+/// The scrub results and queue, which the scrub task and the query handlers share through clones.
 #[derive(Clone)]
 pub(crate) struct ScrubSchedule {
     file: Arc<PathBuf>,
     records: Arc<Mutex<BTreeMap<VolumeId, ScrubRecord>>>,
-    /// Volumes that come next, whenever they were read last, and not before what time.
+    /// The volumes to scrub regardless of the interval, each with its earliest start time.
     requested: Arc<Mutex<BTreeMap<VolumeId, Instant>>>,
-    /// Scrubs that were broken off, and when they began.
+    /// The interrupted scrubs, each with its start time.
     unfinished: Arc<Mutex<BTreeMap<VolumeId, (Scrub, Instant)>>>,
     woken: Arc<Notify>,
 }
@@ -52,7 +53,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ScrubSchedule {
-    /// Reads what earlier processes have done; what cannot be understood is nothing.
+    /// Loads the results of earlier runs, and ignores content that cannot be parsed.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
         let held = match std::fs::read(&file) {
             Ok(bytes) => parse(&String::from_utf8_lossy(&bytes)),
@@ -69,7 +70,7 @@ impl ScrubSchedule {
         })
     }
 
-    /// What is known of a volume.
+    /// Returns a volume's last scrub result and its current progress.
     pub(crate) fn of(&self, volume: VolumeId) -> ScrubRecord {
         let waits = lock(&self.requested).contains_key(&volume);
         let mut known = lock(&self.records).get(&volume).copied().unwrap_or_default();
@@ -78,7 +79,7 @@ impl ScrubSchedule {
         known
     }
 
-    /// Has a volume be the next, from its start.
+    /// Queues a volume for an immediate scrub from its first block.
     pub(crate) fn request(&self, volume: VolumeId) {
         lock(&self.unfinished).remove(&volume);
         lock(&self.requested).insert(volume, Instant::now());
@@ -100,8 +101,8 @@ impl ScrubSchedule {
         is_new
     }
 
-    /// Takes the volume that comes next, of those that are `served`: one that was asked for, else the one that
-    /// was read longest ago, if that is `every_s` or more.
+    /// Picks the next volume from `served`: a requested one, or else the least recently scrubbed
+    /// one if `every_s` has passed since then.
     fn take_next(
         &self,
         served: &BTreeSet<VolumeId>,
@@ -158,7 +159,7 @@ fn parse(text: &str) -> BTreeMap<VolumeId, ScrubRecord> {
 
 /// Scrubs until it is dropped.
 pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubConfig) {
-    let look_every =
+    let poll_interval =
         Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
     let mut seen = Arc::default();
     loop {
@@ -166,13 +167,13 @@ pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubCo
             scrub(&cluster, &scrubs, &volume, config).await;
         }
         tokio::select! {
-            () = tokio::time::sleep(look_every) => {}
+            () = tokio::time::sleep(poll_interval) => {}
             () = scrubs.woken.notified() => {}
         }
     }
 }
 
-/// The volume that is due for longest, of those that are served here.
+/// Returns the next volume that this node should scrub, if any is due.
 async fn next(
     cluster: &Cluster,
     scrubs: &ScrubSchedule,
@@ -190,7 +191,7 @@ async fn next(
     }
     let exists = |volume| (volume, catalogue.volume(volume).is_some());
     if scrubs.sync_volumes(catalogue.changed_volumes(&earlier).map(exists)) {
-        // Or each restart would put the first scrub off.
+        // Without this save, every restart would postpone a new volume's first scrub.
         save(scrubs).await;
     }
     let next = scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
@@ -208,7 +209,8 @@ async fn save(scrubs: &ScrubSchedule) {
 async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, config: ScrubConfig) {
     let (id, name) = (volume.id, &volume.name);
     let every = Duration::from_millis(config.every_ms);
-    // However long one replica stays away, the others are read again in time.
+    // An interrupted scrub starts over after a full interval, so that one offline replica cannot
+    // keep the others from being read on schedule.
     let unfinished = lock(&scrubs.unfinished).remove(&id).filter(|(_, at)| at.elapsed() < every);
     let is_new = unfinished.is_none();
     let (mut scrub, began) = match unfinished {
@@ -230,7 +232,7 @@ async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, confi
         if is_new {
             cluster.events.record(format!("volume {name}: scrub did not finish: {why}"));
         }
-        // Whoever has asked meanwhile gets a new one at once.
+        // A request that arrived meanwhile starts a new scrub at once instead of resuming this one.
         if !lock(&scrubs.requested).contains_key(&id) {
             lock(&scrubs.unfinished).insert(id, (scrub, began));
             lock(&scrubs.requested)
@@ -261,7 +263,7 @@ enum Interruption {
     Incomplete(String),
 }
 
-/// Does what a scrub wants until it is done, or says why it cannot go on now.
+/// Performs a scrub's steps until it completes or is interrupted.
 async fn drive(
     cluster: &Cluster,
     scrubs: &ScrubSchedule,
@@ -270,7 +272,7 @@ async fn drive(
 ) -> Result<(), Interruption> {
     loop {
         scrubs.set(id, |known| known.percent = Some(scrub.percent()));
-        // It takes hours, in which replicas and engines come and go.
+        // A scrub can take hours, during which replicas and engines may move.
         let catalogue = cluster.catalogue();
         let volume = catalogue.volume(id).ok_or(Interruption::Deleted)?;
         if scrubbing_node(&catalogue, volume) != Some(cluster.me.id) {
@@ -318,7 +320,7 @@ async fn compare_step(
     scrub.compared(&walked, began.elapsed().as_millis() as u64);
 }
 
-/// Has blocks written anew; whether an engine has taken that on.
+/// Asks an engine to rewrite `bad`, and returns whether it accepted the request.
 async fn repair_blocks(cluster: &Cluster, volume: &Volume, bad: Vec<BlockNo>) -> bool {
     match volume.attached {
         None => detached::repair_blocks(cluster, volume.id, bad).await,
@@ -331,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_broken_off_comes_again_soon_and_not_when_it_is_due_next() {
+    fn an_interrupted_scrub_resumes_before_the_next_interval() {
         let dir = tempfile::tempdir().unwrap();
         let scrubs = ScrubSchedule::load(dir.path().join(FILE)).unwrap();
         let (old, new) = (VolumeId::from_u128(1), VolumeId::from_u128(2));
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_process_knows_what_was_done() {
+    fn scrub_results_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         let scrubs = ScrubSchedule::load(file.clone()).unwrap();

@@ -1,6 +1,6 @@
-//! Asks the metadata group for what engines propose: another replica set. An engine
-//! counts with both sets from its question to the answer, so a question is repeated
-//! until its answer is *known*; that it timed out is no answer.
+//! Forwards engines' replica set changes to the metadata group. An engine uses both the old and the
+//! new set until it gets an answer, so a proposal is retried until its outcome is *known*. A
+//! timeout is not an outcome.
 
 use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
@@ -9,7 +9,7 @@ use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, VolumeId};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 
-/// Questions of engines that may wait: one for each of the volumes that a node serves, roughly.
+/// The capacity of the proposal queue: roughly one for each volume that a node can serve.
 pub(crate) const PROPOSALS_MAX: usize = 1024;
 /// The first delay before repeating a proposal that the metadata group did not answer.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
@@ -24,7 +24,7 @@ struct ProposedSet {
     members: Vec<ReplicaId>,
 }
 
-/// Answers engines until the shard is gone.
+/// Handles the engines' proposals until the shards stop.
 pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetProposal>) {
     let mut asking = JoinSet::new();
     while let Some(proposal) = proposals.recv().await {
@@ -47,18 +47,18 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
     };
     let said = tokio::select! {
         said = asked => said,
-        // The engine is gone; whoever comes next reads the catalogue.
+        // The engine has stopped, and its successor reads the set from the catalogue.
         () = answer.closed() => return,
     };
     tracing::info!(%volume, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
     if let SetAnswer::InForce { members, .. } = &said {
         record_event(&cluster, volume, members);
     }
-    // Gone in this instant, it is as above.
+    // The send fails only if the engine has just stopped, which is equally harmless.
     let _ = answer.send(said);
 }
 
-/// Says on which nodes the replicas are that count now.
+/// Records an event that lists the nodes of the new voting replicas.
 fn record_event(cluster: &Cluster, volume: VolumeId, members: &[ReplicaId]) {
     let Some(volume) = cluster.volume(volume) else { return };
     let counts = volume.set.all().filter(|copy| members.contains(&copy.replica));
@@ -67,7 +67,7 @@ fn record_event(cluster: &Cluster, volume: VolumeId, members: &[ReplicaId]) {
     cluster.events.record(text);
 }
 
-/// The answer, if one is known after asking once.
+/// Proposes the change once. Returns `None` if the outcome is unknown.
 async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
         volume: wanted.volume,
@@ -85,12 +85,12 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             Some(SetAnswer::Fenced { epoch: held })
         }
         Err(ProposeError::Rejected(Rejected::NoVolume(_) | Rejected::Deleting(_))) => {
-            // Nobody's volume is not this engine's either.
+            // The volume was deleted, so its engine must stop as if it were fenced.
             Some(SetAnswer::Fenced { epoch: wanted.epoch.next() })
         }
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.volume, %reason, "replica set not changed");
-            // Which set is in force instead: as of now, not as of what this node has heard.
+            // The engine needs the current set, and the local catalogue may lag.
             cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
             match cluster.volume(wanted.volume) {
                 Some(volume) if is_undecided(&volume, wanted) => {
@@ -109,15 +109,15 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
     }
 }
 
-/// Whether the question, asked again, could still be answered otherwise.
+/// Whether a duplicate of the rejected proposal could still be accepted.
 fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
     volume.epoch == wanted.epoch && volume.set.generation == wanted.generation
 }
 
-/// Makes a refusal final. An earlier copy of the question, which timed out, may still be on
-/// its way, and what it was refused for (a replica that is not said to be ready) may
-/// change before it arrives: then the set would be another one than its engine counts with.
-/// The same set under the next generation leaves no room for that.
+/// Makes a rejection final. An earlier attempt that timed out may still be in flight, and the
+/// reason for the rejection (a replica that is not yet marked ready) may disappear before it
+/// arrives. The catalogue would then have a different set from the engine. Committing the unchanged
+/// set under the next generation invalidates any such attempt.
 async fn finalize_refusal(
     cluster: &Cluster,
     wanted: &ProposedSet,
@@ -131,7 +131,7 @@ async fn finalize_refusal(
     };
     match cluster.propose(command).await {
         Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
-        // Whatever it is, asking from the start finds it.
+        // The caller retries from the start, which determines the outcome.
         Ok(_) | Err(_) => None,
     }
 }

@@ -1,9 +1,9 @@
-//! Notes who votes in the metadata group when that has changed.
+//! Records an event when the voters of the metadata group change.
 
 use crate::cluster::{Cluster, name_of};
 use holdfast_types::NodeId;
 
-/// Runs until it is dropped. The node that leads the group speaks for all.
+/// Runs until it is dropped. Only the leader records the event, so that it appears once.
 pub(crate) async fn run(cluster: Cluster) {
     let mut status = cluster.meta.watch_status();
     let mut known: Option<Vec<NodeId>> = None;

@@ -1,5 +1,5 @@
-//! Accepts clients: negotiation runs here, on the control plane, and the
-//! socket then moves to its volume's shard for good. What concerns iSCSI alone is in
+//! Accepts client connections. Negotiation runs on the control plane, and the socket then moves
+//! permanently to its volume's shard. The iSCSI-specific parts are in
 //! [`iscsi_sessions`](super::iscsi_sessions).
 
 use crate::{
@@ -30,12 +30,12 @@ use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// How often clients are looked at that may have vanished or stand still.
+/// The interval between checks for dead or stalled clients.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait, at a stop, for clients to take the replies that they have coming.
+/// How long a shutdown waits for clients to read their pending replies.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 
-/// What clients speak.
+/// The protocol that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientProtocol {
     Nbd,
@@ -49,7 +49,7 @@ pub(crate) struct Acceptor {
     pub(crate) portals: Arc<Portals>,
     sector_mismatches: SectorSizeMismatches,
     handshakes: HandshakeLimiter,
-    /// Requests that wait longer are answered with an error.
+    /// The time after which a waiting request fails.
     io_timeout: Option<Duration>,
     pub(crate) iscsi: IscsiConfig,
     pub(crate) stopped: watch::Receiver<bool>,
@@ -68,8 +68,8 @@ impl Acceptor {
         Self { control, portals, sector_mismatches, handshakes, io_timeout, iscsi, stopped }
     }
 
-    /// Begins to look after clients, for as long as the shards run. To be called before
-    /// anything is served.
+    /// Initialises each shard's client memory budget and starts its client monitor. This must be
+    /// called before any volume is served.
     pub(crate) async fn monitor_clients(&self) -> Result<(), ShardGone> {
         let (bytes, io_timeout) = (self.control.connections.client_bytes(), self.io_timeout);
         let shards = &self.control.cluster.shard;
@@ -87,14 +87,15 @@ impl Acceptor {
                 () = until_stopped(self.stopped.clone()) => return,
                 accepted = listener.accept() => match accepted {
                     Ok((stream, peer)) => {
-                        // Here and not in the task: tasks do not begin in the order of arrival.
-                        let place = self.handshakes.enter();
+                        // The slot is taken before the spawn, because tasks do not start in arrival
+                        // order.
+                        let slot = self.handshakes.enter();
                         match protocol {
                             ClientProtocol::Nbd => {
-                                tokio::spawn(self.clone().connection(stream, peer, place));
+                                tokio::spawn(self.clone().connection(stream, peer, slot));
                             }
                             ClientProtocol::Iscsi => {
-                                tokio::spawn(self.clone().serve_initiator(stream, peer, place));
+                                tokio::spawn(self.clone().serve_initiator(stream, peer, slot));
                             }
                         }
                     }
@@ -107,7 +108,7 @@ impl Acceptor {
         }
     }
 
-    async fn connection(self, mut stream: Stream, peer: Address, mut place: HandshakeSlot) {
+    async fn connection(self, mut stream: Stream, peer: Address, mut slot: HandshakeSlot) {
         let limits = HandshakeLimits::default();
 
         let machine = ClientHost::of(&stream, &peer);
@@ -116,7 +117,7 @@ impl Acceptor {
         let is_near = peer.is_local();
         let peer = peer.to_string();
         let asks = ClientOrigin { address: peer.clone(), machine };
-        let admission = Admission::new(self.control.clone(), place.ticket(), asks);
+        let admission = Admission::new(self.control.clone(), slot.ticket(), asks);
         let upgraded =
             |stream: &Stream| drop(admission.certificate.set(ClientCertificate::of(stream)));
         let tls = match gate.is_secure().then(|| gate.nbd_config()).transpose() {
@@ -125,20 +126,20 @@ impl Acceptor {
         };
         let negotiated = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
-            () = place.lost() => return tracing::debug!(peer, "dropping a slow NBD handshake because other connections are waiting"),
+            () = slot.lost() => return tracing::debug!(peer, "dropping a slow NBD handshake because other connections are waiting"),
             negotiated = nbd::negotiate_tls(&mut stream, &admission, &limits, tls) => negotiated,
         };
-        drop(place);
+        drop(slot);
         let negotiated = match negotiated {
             Ok(negotiated) => negotiated,
-            // Nobody told the client.
+            // The client received no reason, so it is logged here.
             Err(HandshakeEnd::UnknownExport(name)) => {
                 let reason = admission.not_found_reason(&name);
                 return tracing::info!(peer, reason, "client refused");
             }
             Err(end @ (HandshakeEnd::Tls(_) | HandshakeEnd::TlsRequired)) => {
-                let deed = admission.audit_event("connect by NBD".to_owned());
-                return self.control.security.audit.refused(deed, &end.to_string());
+                let event = admission.audit_event("connect by NBD".to_owned());
+                return self.control.security.audit.refused(event, &end.to_string());
             }
             Err(end) => {
                 return tracing::debug!(peer, %end, "NBD handshake ended without opening an export");
@@ -161,8 +162,8 @@ impl Acceptor {
         }
     }
 
-    /// Makes every connection answer what it has and close. A client that does not
-    /// take its replies is waited for no longer than [`CLOSE_MAX`].
+    /// Closes every connection after its pending requests are answered. This waits at most
+    /// [`CLOSE_MAX`] for clients that do not read their replies.
     pub(crate) async fn close_connections(&self) {
         let closing = self.control.cluster.shard.each(|_| async {
             let all = shard_exports::all_connections();
@@ -177,12 +178,12 @@ impl Acceptor {
     }
 }
 
-/// All requests of the shard's clients share `memory`.
+/// Periodically checks the clients of the current shard.
 async fn monitor_clients() {
-    let mut looks = tokio::time::interval(CLIENT_CHECK_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(CLIENT_CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        shard_exports::check_clients(looks.tick().await.into_std());
+        shard_exports::check_clients(ticks.tick().await.into_std());
     }
 }
 
@@ -202,7 +203,7 @@ async fn serve_here(
     };
     let (told, now) = (&negotiated.geometry, device.geometry());
     if told.size_bytes > now.size_bytes || now.read_only && !told.read_only {
-        // It comes again and is told what is true.
+        // The client learns the new geometry when it reconnects.
         return tracing::debug!(peer, %volume, "volume changed during a handshake");
     }
     let name = negotiated.export.clone();

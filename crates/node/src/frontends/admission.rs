@@ -1,5 +1,5 @@
-//! Whether a client may begin, decided before it is told so: whoever gets through the handshake
-//! has a connection, and a volume that answers. Everyone else hears why not.
+//! Admission control, which runs before the handshake completes. An admitted client has a
+//! connection slot and a volume that is serving. Any other client is told why it was refused.
 
 use crate::{
     cluster::{Cluster, name_of},
@@ -29,13 +29,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// Longest wait for a volume that is attached here and does not answer yet: a restart, an
-/// owed lease, a recovery are over by then.
+/// How long a client waits for a volume that is attached here to start serving. This covers an
+/// engine restart, the expiry of an old lease and a recovery.
 const SERVED_WAIT: Duration = Duration::from_secs(10);
-/// Longest wait for a connection to end when all are taken: one that is being
-/// replaced may not have ended yet.
+/// How long a client waits for a connection slot. A reconnecting client's old connection may not
+/// have closed yet.
 const CONNECTION_WAIT: Duration = Duration::from_secs(1);
-/// Between two looks at a volume that does not answer yet.
+/// The interval at which a volume that is not serving yet is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The handles that decide whether a client may open a volume. Clones share them.
@@ -64,18 +64,18 @@ pub(crate) enum Refusal {
     Unavailable { name: VolumeName, obstacle: String },
 }
 
-/// The connections that there may be. Clones share them.
+/// Enforces the node's connection limit. Clones share the slots.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLimiter {
     slots: Arc<Semaphore>,
     capacity: Arc<ClientLimits>,
 }
 
-/// What a client that was admitted holds until it leaves.
+/// The resources that an admitted client holds until it disconnects.
 #[derive(Debug)]
 pub(crate) struct AdmissionPermit {
     pub(crate) volume: VolumeId,
-    /// The attachment that it has named, or has a share in; zero if it has named none.
+    /// The attachment that the client named or takes part in, or zero if it named none.
     pub(crate) attachment: AttachmentNo,
     _slot: OwnedSemaphorePermit,
     _presence: ConnectionGuard,
@@ -87,7 +87,7 @@ impl ConnectionLimiter {
         Self { slots, capacity: Arc::new(capacity) }
     }
 
-    /// Bytes for the requests of all of them.
+    /// The memory budget for the requests of all clients.
     pub(crate) fn client_bytes(&self) -> usize {
         self.capacity.client_bytes
     }
@@ -108,36 +108,36 @@ impl ConnectionLimiter {
     }
 }
 
-/// Who asks.
+/// Where a client connects from.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientOrigin {
-    /// As in the log.
+    /// The peer address, formatted for the log.
     pub(crate) address: String,
     pub(crate) machine: ClientHost,
 }
 
-/// A volume that was asked for and is to be served here.
+/// A requested volume that this node should serve.
 struct ResolvedExport {
     asked: ExportSelector,
     volume: Volume,
     read_only: bool,
-    /// That which it has now.
+    /// The volume's current attachment number.
     attachment: AttachmentNo,
 }
 
-/// The exports as one client meets them.
+/// One client's view of the exports during its handshake.
 pub(crate) struct Admission {
     control: AdmissionControl,
     ticket: HandshakeTicket,
     peer: ClientOrigin,
     decided: Mutex<AdmissionState>,
-    /// Once it has begun TLS.
+    /// The client's certificate, which is set after the TLS handshake.
     pub(crate) certificate: OnceLock<ClientCertificate>,
 }
 
 #[derive(Debug, Default)]
 struct AdmissionState {
-    /// What was asked for last that this node had not heard of, and whether it is certain that there is no more to hear.
+    /// The last export name that required a catalogue refresh, and whether the refresh succeeded.
     heard: Option<(String, bool)>,
     /// The export that was asked for last, and the answer.
     answer: Option<(String, Result<Export, String>)>,
@@ -153,7 +153,7 @@ impl Admission {
         Self { control, ticket, peer, decided: Mutex::default(), certificate: OnceLock::new() }
     }
 
-    /// That of a client that was admitted.
+    /// Returns the permit if the client was admitted.
     pub(crate) fn into_permit(self) -> Option<AdmissionPermit> {
         self.decided.into_inner().unwrap_or_else(PoisonError::into_inner).pass
     }
@@ -162,7 +162,7 @@ impl Admission {
         self.decided.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What this client does, for the audit.
+    /// Builds an audit event for an action of this client.
     pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
         let who =
             self.certificate.get().map(|it| it.owner(self.control.cluster.catalogue().grants()));
@@ -187,7 +187,8 @@ impl Admission {
 
     async fn evaluate(&self, export: &Export) -> Result<(Export, AdmissionPermit), Refusal> {
         let slot = self.control.connections.enter().await?;
-        // Who waits for this node does not dawdle: others may have its place meanwhile.
+        // This wait is the node's delay, not the client's, so others may use the handshake slot
+        // meanwhile.
         let _aside = self.ticket.step_aside();
         let (volume, by, export) = self.served(&export.name).await?;
         let (presence, machines) = self.control.clients.enter(volume, self.peer.machine);
@@ -210,7 +211,7 @@ impl Admission {
         Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, _presence: presence }))
     }
 
-    /// The export, as soon as its volume answers.
+    /// Waits until the volume is serving, and returns its export.
     async fn served(&self, name: &str) -> Result<(VolumeId, AttachmentNo, Export), Refusal> {
         let mut changes = self.control.exports.changes();
         let until = Instant::now() + SERVED_WAIT;
@@ -235,12 +236,12 @@ impl Admission {
             if Instant::now() >= until {
                 return Err(Refusal::Unavailable { name: here.asked.name, obstacle });
             }
-            // Whether something changed or not: look again.
+            // The loop checks again after either a change or a timeout.
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
         }
     }
 
-    /// What was asked for, if it is to be served here.
+    /// Resolves an export name, if this node should serve it.
     fn here(&self, name: &str) -> Option<ResolvedExport> {
         let asked = ExportSelector::parse(name)?;
         let catalogue = self.control.cluster.catalogue();
@@ -250,7 +251,8 @@ impl Admission {
         Some(ResolvedExport { asked, volume: volume.clone(), read_only, attachment })
     }
 
-    /// Returns when this node has heard of what was asked for, or of everything until now; false if neither can be had.
+    /// Waits until the local catalogue knows the requested attachment or has passed a read barrier.
+    /// Returns `false` on timeout.
     async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
         let mut catalogues = self.control.cluster.meta.catalogue();
         let heard =
@@ -269,7 +271,7 @@ impl Admission {
         timeout(SERVED_WAIT, either).await.is_ok()
     }
 
-    /// Why who asked for an attachment does not get it.
+    /// Explains why the attachment number that a client requested is not valid.
     fn stale_attachment_reason(&self, catalogue: &Catalogue, asked: &ExportSelector) -> String {
         let (name, by) = (&asked.name, asked.attachment.unwrap_or_default());
         let now = match catalogue.by_name(name) {
@@ -289,7 +291,7 @@ impl Admission {
         format!("attachment {by} of volume {name} is over: {now}")
     }
 
-    /// Whether this client may only read a volume; `None` if it is not to have it here.
+    /// Whether this client has read-only access, or `None` if it may not open the volume here.
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
         let (attached, me) = (volume.attached?, self.control.cluster.me.id);
         let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
@@ -299,7 +301,7 @@ impl Admission {
 }
 
 impl Exports for Admission {
-    /// By the catalogue, which a node that has just started has before anything is served.
+    /// Lists exports from the catalogue, which a restarted node has before it serves any volume.
     fn list(&self) -> Vec<Export> {
         let catalogue = self.control.cluster.catalogue();
         let here = catalogue.volumes_on(self.control.cluster.me.id).filter_map(|volume| {
@@ -316,7 +318,8 @@ impl Exports for Admission {
             return if all.len() == 1 { all.pop() } else { None };
         }
         let here = self.here(name)?;
-        // A client that comes again by this name is let in for as long.
+        // The name keeps its attachment number, so a client that reconnects with it stays bound to
+        // that attachment.
         Some(Export { name: name.to_owned(), ..exports::export(&here.volume, here.read_only) })
     }
 

@@ -9,7 +9,7 @@ use std::{
 /// Written by the attachment controller and read by admission and reports. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct AttachFailures {
-    /// Why a volume that is attached here is not served, for those that are not.
+    /// The last error of each volume that is attached here but not served.
     waiting: Arc<Mutex<BTreeMap<VolumeId, String>>>,
 }
 
@@ -18,17 +18,17 @@ impl AttachFailures {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Volumes attached here that an attempt has failed to serve.
+    /// The volumes whose last attach attempt failed.
     pub(crate) fn waiting(&self) -> Vec<VolumeId> {
         self.reasons().keys().copied().collect()
     }
 
-    /// What the attempt to serve this one failed with.
+    /// The error of the volume's last attach attempt.
     pub(crate) fn failure_reason(&self, volume: VolumeId) -> Option<String> {
         self.reasons().get(&volume).cloned()
     }
 
-    /// Whether that is news.
+    /// Sets or clears a volume's error, and returns whether it changed.
     pub(crate) fn set_waiting(&self, volume: VolumeId, reason: Option<String>) -> bool {
         match reason {
             Some(reason) => self.reasons().insert(volume, reason.clone()) != Some(reason),

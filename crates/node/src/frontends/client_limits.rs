@@ -1,43 +1,42 @@
-//! How many clients a node takes, and how much memory for what they have under way: by what the
-//! process may use of its machine.
+//! Derives the limits on client connections and request memory from the process's resource limits.
 
 use holdfast_frontend::nbd::{CONNECTION_BYTES, PAYLOAD_BYTES_MAX};
 use holdfast_io::limits::{self, MemoryLimit};
 use std::fmt;
 
-/// The part of the memory that clients' requests may take, by default: the rest is for
-/// caches, the log and what replicas on other nodes have not confirmed.
+/// By default, client requests get the available memory divided by this. The rest is for caches,
+/// the log, and records that remote replicas have not acknowledged.
 const MEMORY_SHARE: u64 = 4;
-/// No more is taken by default: far more than any network has on its way.
+/// The upper bound of the default budget, far above what any network has in flight.
 const MEMORY_MAX: u64 = 4 << 30;
-/// No less: a few of the largest requests.
+/// The minimum budget, which fits a few requests of the maximum size.
 pub(crate) const MEMORY_MIN: u64 = 64 << 20;
-/// What is assumed of a system that does not say how much memory there is.
+/// The memory size that is assumed if the system does not report one.
 const ASSUMED_MEMORY_BYTES: u64 = 1 << 30;
-/// Of the memory for clients, connections may take three parts in four before anything is asked
-/// for; the rest is always there for large requests.
+/// The fraction of the budget that connections may reserve up front. The rest stays available for
+/// large requests.
 const FOR_CONNECTIONS: (u64, u64) = (3, 4);
-/// Connections, however much memory there is: four for each of a thousand volumes.
+/// The connection limit regardless of memory: four for each of a thousand volumes.
 const CONNECTIONS_MAX: u64 = 4096;
-/// Of the files that the process may have open, these are for disks and other nodes: a fixed
-/// number, and one in so many.
+/// The file descriptors reserved for disks and peers: a fixed count, plus the process's limit
+/// divided by the second number.
 const FILES_RESERVED: (u64, u64) = (64, 4);
-/// Descriptors of a connection: a second one watches for room to send.
+/// Each connection uses a second descriptor to poll for writability.
 const FILES_PER_CONNECTION: u64 = 2;
 
 /// The node's limits on client connections and request memory, derived from the process's limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClientLimits {
-    /// Connections at a time.
+    /// The maximum number of concurrent connections.
     pub(crate) connections: usize,
     bound: LimitingResource,
-    /// Bytes for clients' requests, those of their connections included.
+    /// The memory budget for client requests, including each connection's reservation.
     pub(crate) client_bytes: usize,
-    /// What the process may use in all, and who says so.
+    /// The process's total memory limit and its source.
     pub(crate) memory: Option<MemoryLimit>,
 }
 
-/// What there would have to be more of for more connections.
+/// The resource that determines the connection limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LimitingResource {
     Memory,
@@ -45,7 +44,7 @@ enum LimitingResource {
     Nothing,
 }
 
-/// Bytes for clients' requests where nothing else is said: a part of what this process may use.
+/// The default memory budget for client requests, a fraction of the process's memory limit.
 #[must_use]
 pub fn client_bytes_default() -> u64 {
     share(limits::memory().as_ref())
@@ -57,7 +56,7 @@ fn share(memory: Option<&MemoryLimit>) -> u64 {
 }
 
 impl ClientLimits {
-    /// That of this process. `client_bytes`: what the settings say about memory for clients.
+    /// Computes the limits for this process. `client_bytes` overrides the default memory budget.
     pub(crate) fn of_this_process(client_bytes: Option<u64>) -> Self {
         Self::new(limits::memory(), limits::raise_open_files(), client_bytes)
     }
@@ -88,7 +87,7 @@ impl ClientLimits {
         }
     }
 
-    /// Why a client is refused that comes when all connections are taken.
+    /// The message for a client that is refused because all connections are in use.
     pub(crate) fn limit_reached_reason(&self) -> String {
         let remedy = self.remedy();
         format!("all {} connections that this node allows are in use; {remedy}", self.connections)
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_request_always_finds_room_beside_all_connections() {
+    fn the_largest_request_fits_the_budget_at_the_connection_limit() {
         for shift in 20..40 {
             let capacity = capacity(1 << shift, 1 << 20);
             let taken = capacity.connections * CONNECTION_BYTES;
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_what_there_is_too_little_of() {
+    fn a_refusal_names_the_limiting_resource() {
         assert!(
             capacity(256 << 20, 1 << 20).limit_reached_reason().contains("--client-memory-mib")
         );

@@ -1,8 +1,8 @@
-//! Who has which volume, by machine: for whoever looks, and for a warning when two machines have a
-//! volume that can be written.
+//! Tracks which hosts are connected to each volume, for status reports and for a warning when two
+//! hosts use the same writable volume.
 //!
-//! NBD does not name clients, and one client may have many connections. What can be told
-//! apart is the machine that a connection comes from: by its address, or as this one's own.
+//! NBD does not identify clients, and one client may open many connections. Connections are
+//! therefore grouped by host: either a remote IP address or this node's own machine.
 
 use holdfast_io::net::{Address, Stream};
 use holdfast_types::VolumeId;
@@ -17,20 +17,21 @@ use std::{
 /// Where a client runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientHost {
-    /// Where this node runs, too.
+    /// The same machine as this node.
     Local,
-    /// At this address. Several may be behind one.
+    /// A remote address, which several machines may share.
     At(IpAddr),
 }
 
 impl ClientHost {
-    /// That of the client at the other end.
+    /// Determines the host at the other end of `stream`.
     pub(crate) fn of(stream: &Stream, peer: &Address) -> Self {
         match peer {
             Address::Unix(_) => Self::Local,
             Address::Tcp(peer) => {
                 let peer = peer.ip().to_canonical();
-                // Who connects to an address of its own machine does so from that address.
+                // A connection to one of the machine's own addresses has that address as its
+                // source.
                 let own = stream.local_ip().is_some_and(|own| own.to_canonical() == peer);
                 if own || peer.is_loopback() { Self::Local } else { Self::At(peer) }
             }
@@ -47,11 +48,11 @@ impl fmt::Display for ClientHost {
     }
 }
 
-/// What a machine has of a volume.
+/// One host's connections to a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostConnections {
     pub(crate) machine: ClientHost,
-    /// Since when without an interruption.
+    /// The time since which the host has been connected continuously.
     pub(crate) since: Instant,
     pub(crate) connections: usize,
 }
@@ -60,7 +61,7 @@ pub(crate) struct HostConnections {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientRegistry(Arc<Mutex<BTreeMap<VolumeId, Vec<HostConnections>>>>);
 
-/// A connection; counts until it is dropped.
+/// Keeps a connection registered until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
     clients: ClientRegistry,
@@ -73,13 +74,13 @@ impl ClientRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who has the volume.
+    /// The hosts that are connected to the volume.
     pub(crate) fn of(&self, volume: VolumeId) -> Vec<HostConnections> {
         self.volumes().get(&volume).cloned().unwrap_or_default()
     }
 
-    /// A connection. Where it is the first from its machine, and others have the volume: all of
-    /// them. That is the moment to say so.
+    /// Registers a connection. If it is the first from its host and other hosts are connected, this
+    /// also returns all hosts, so that the caller can warn once.
     pub(crate) fn enter(
         &self,
         volume: VolumeId,

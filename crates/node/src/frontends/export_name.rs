@@ -1,5 +1,5 @@
-//! What a client asks for: `NAME`, or `NAME@NUMBER`, which stands for the volume only as long as its attachment has
-//! that number. `NAME` is a volume, or `VOLUME@SNAPSHOT`. A snapshot's name is never a number.
+//! Parses export names: `NAME`, or `NAME@NUMBER`, which is valid only while the volume's attachment
+//! has that number. `NAME` is a volume or `VOLUME@SNAPSHOT`. A snapshot's name is never a number.
 
 use holdfast_meta::{Catalogue, Volume, VolumeName};
 use holdfast_types::AttachmentNo;
@@ -11,21 +11,21 @@ pub(crate) struct ExportSelector {
     pub(crate) attachment: Option<AttachmentNo>,
 }
 
-/// How it stands with what was asked for, as far as a catalogue knows.
+/// The result of looking up an export name in a catalogue, which may be stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportLookup<'a> {
-    /// There is that volume, and the attachment is the one that it has.
+    /// The volume exists, and any requested attachment is current.
     Valid(&'a Volume),
     /// There is no such volume.
     NoVolume,
-    /// The attachment is over, for good.
+    /// The attachment has ended permanently.
     AttachmentEnded,
-    /// It began after all that the catalogue knows.
+    /// The attachment number is newer than any in this catalogue.
     AttachmentUnknown,
 }
 
 impl ExportSelector {
-    /// `None` if no volume can be called that.
+    /// Returns `None` if `export` is not a valid export name.
     pub(crate) fn parse(export: &str) -> Option<Self> {
         if let Some(name) = VolumeName::parse_export(export) {
             return Some(Self { name, attachment: None });
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_stands_behind_the_name_in_one_form_only() {
+    fn an_attachment_number_must_be_in_canonical_form() {
         let by = |export: &str| {
             ExportSelector::parse(export).map(|asked| asked.attachment.map(AttachmentNo::get))
         };
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_valid_while_the_volume_has_that_attachment() {
+    fn a_numbered_name_is_valid_only_during_its_attachment() {
         let mut catalogue = catalogue();
         let standing = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
             .unwrap()

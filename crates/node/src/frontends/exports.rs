@@ -1,4 +1,4 @@
-//! The volumes that are served here, kept for what runs off the shard: handshakes and reports.
+//! The list of volumes that this node serves, for handshakes and reports on the control plane.
 
 use holdfast_block::Geometry;
 use holdfast_engine::runtime::REQUEST_BYTES_MAX;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 /// The served volumes. Clones share one list.
 #[derive(Clone, Debug)]
 pub(crate) struct ExportList {
-    /// With the attachment by which each is.
+    /// Each volume's export, and the attachment under which it is served.
     served: Arc<RwLock<BTreeMap<VolumeId, (Export, AttachmentNo)>>>,
     /// Counts changes.
     changes: watch::Sender<u64>,
@@ -26,7 +26,7 @@ impl Default for ExportList {
     }
 }
 
-/// What clients of a volume are told.
+/// Builds the description that a volume's clients receive.
 pub(crate) fn export(volume: &Volume, read_only: bool) -> Export {
     Export {
         name: volume.name.to_string(),
@@ -47,7 +47,7 @@ impl ExportList {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Its engine serves, with the size that `volume` says.
+    /// Marks a volume as served, with the size in `volume`.
     pub(crate) fn publish(&self, volume: &Volume, read_only: bool, attachment: AttachmentNo) {
         let export = export(volume, read_only);
         self.change(|served| {
@@ -55,7 +55,7 @@ impl ExportList {
         });
     }
 
-    /// It is served no longer, or not at the moment.
+    /// Marks a volume as not served, temporarily or permanently.
     pub(crate) fn withdraw(&self, volume: VolumeId) {
         self.change(|served| {
             served.remove(&volume);
@@ -66,7 +66,7 @@ impl ExportList {
         self.served.read().unwrap_or_else(PoisonError::into_inner).get(&volume).map(take)
     }
 
-    /// What clients of a volume are told, while it is served by this attachment.
+    /// Returns a volume's export, if it is being served under `attachment`.
     pub(crate) fn get(&self, volume: VolumeId, attachment: AttachmentNo) -> Option<Export> {
         self.find(volume, |(export, by)| (*by == attachment).then(|| export.clone())).flatten()
     }
@@ -76,7 +76,7 @@ impl ExportList {
         self.find(volume, |(export, _)| export.geometry.clone())
     }
 
-    /// Tells of every change.
+    /// Subscribes to changes of the list.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

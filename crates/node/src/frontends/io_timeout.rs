@@ -1,16 +1,15 @@
-//! Says of every request how long it waits for replicas that are away.
+//! Applies the I/O timeout, which limits how long a request waits for unavailable replicas.
 
 use holdfast_block::{BlockDevice, Geometry, Request, Session};
 use std::{rc::Rc, time::Duration};
 
-/// A device whose requests do not wait for ever.
+/// A device wrapper that caps the timeout of every request.
 pub(crate) struct IoTimeoutDevice {
     device: Rc<dyn BlockDevice>,
     timeout: Duration,
 }
 
 impl IoTimeoutDevice {
-    /// `device`, whose requests wait so long at `most`.
     pub(crate) fn new(device: Rc<dyn BlockDevice>, most: Duration) -> Self {
         Self { device, timeout: most }
     }
@@ -65,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_made_more_patient() {
+    fn the_timeout_of_a_request_is_capped_but_never_extended() {
         let recorder = Rc::new(Recorder::default());
         let device = IoTimeoutDevice::new(recorder.clone(), Duration::from_secs(7));
         let session = device.open();

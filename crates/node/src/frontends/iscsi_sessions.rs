@@ -1,5 +1,5 @@
-//! iSCSI initiators: logins and discovery run here, on the control plane, and a session then moves to
-//! its volume's shard for good.
+//! Serves iSCSI initiators. Login and discovery run on the control plane, and a session then moves
+//! permanently to its volume's shard.
 
 use crate::{
     frontends::{
@@ -32,10 +32,10 @@ use std::{
 };
 use tokio::runtime::Handle;
 
-/// Names and secrets of initiators, as the file has them now.
+/// Reads the initiators' CHAP names and secrets from `file`.
 ///
 /// # Errors
-/// It cannot be read, or says something that cannot be.
+/// The file cannot be read or parsed.
 pub(crate) fn credentials(file: &Path) -> Result<Credentials, SecretsError> {
     let text = text::read(file, text::SMALL_BYTES_MAX)
         .map_err(|error| SecretsError::Read(file.to_owned(), error))?;
@@ -51,16 +51,16 @@ pub(crate) enum SecretsError {
     Parse(PathBuf, iscsi::BadCredentials),
 }
 
-/// The volumes as one initiator meets them.
+/// One initiator's view of the targets.
 struct InitiatorTargets {
     admission: Admission,
-    /// All that are served anywhere, as of now.
+    /// The targets that any node of the cluster currently serves.
     targets: Vec<Target>,
-    /// Those that are served here, and what they are called there.
+    /// The targets that this node serves, each with its export name.
     here: Vec<(String, String)>,
     group: u16,
     secrets: Option<PathBuf>,
-    /// The cluster is secure, it comes from beyond loopback, and there are no secrets.
+    /// Whether this is a non-loopback initiator in a secure cluster without CHAP secrets.
     lacks_secret: bool,
 }
 
@@ -107,12 +107,12 @@ impl Targets for InitiatorTargets {
 }
 
 impl Acceptor {
-    /// Serves an initiator.
+    /// Runs an initiator's login, and hands its session to the volume's shard.
     pub(crate) async fn serve_initiator(
         self,
         mut stream: Stream,
         peer: Address,
-        mut place: HandshakeSlot,
+        mut slot: HandshakeSlot,
     ) {
         let machine = ClientHost::of(&stream, &peer);
         let came_by = stream.local_ip();
@@ -121,7 +121,7 @@ impl Acceptor {
         let peer = peer.to_string();
         let asks = ClientOrigin { address: peer.clone(), machine };
 
-        let admission = Admission::new(self.control.clone(), place.ticket(), asks);
+        let admission = Admission::new(self.control.clone(), slot.ticket(), asks);
         let login = async {
             let asking = self.initiator_targets(admission, came_by, lacks_secret).await;
             let negotiated = iscsi::negotiate(&mut stream, &asking).await;
@@ -129,10 +129,10 @@ impl Acceptor {
         };
         let (negotiated, admission) = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
-            () = place.lost() => return tracing::debug!(peer, "dropping a slow iSCSI login because other connections are waiting"),
+            () = slot.lost() => return tracing::debug!(peer, "dropping a slow iSCSI login because other connections are waiting"),
             done = login => done,
         };
-        drop(place);
+        drop(slot);
         let negotiated = match negotiated {
             Ok(negotiated) => negotiated,
             Err(end @ LoginEnd::Refused { .. }) => {

@@ -1,7 +1,7 @@
-//! Finds partition tables that count in other sectors than the volume has. An image of a disk
-//! with 512-byte sectors is copied to a volume with blocks of 4096 bytes without an error, and
-//! then no partition is found. It is looked for when the last client has left, and shown with the
-//! volume.
+//! Detects partition tables whose sector size differs from the volume's. An image with 512-byte
+//! sectors can be copied to a volume with 4096-byte blocks without an error, but no partition is
+//! then found. The check runs when the last client disconnects, and the volume's status shows the
+//! result.
 
 use holdfast_block::{BlockDevice, Context, Op, Reply, Request, Session};
 use holdfast_types::VolumeId;
@@ -13,20 +13,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Both places where a table may begin, with its header.
+/// The length that covers a partition table's header for both sector sizes.
 const HEAD_BYTES: u32 = 8192;
-/// Longest wait for them: nobody depends on the answer.
+/// The timeout for reading the header. The check is advisory, so it can give up.
 const READ_MAX: Duration = Duration::from_secs(5);
-/// Sizes that a sector may have.
+/// The supported sector sizes in bytes.
 const SECTORS: [u64; 2] = [512, 4096];
 /// First bytes of the header in sector 1 (UEFI specification, "GPT Header").
 const GPT: &[u8] = b"EFI PART";
-/// Last bytes of sector 0, with either table.
+/// The boot signature at the end of the MBR, which GPT disks have too.
 const BOOT: [u8; 2] = [0x55, 0xaa];
-/// Where sector 0 has its four entries of 16 bytes.
+/// The byte range of the MBR's four 16-byte partition entries.
 const ENTRIES: std::ops::Range<usize> = 446..510;
 
-/// What was found, by volume. Clones share it.
+/// The warning for each volume with a mismatch. Clones share the map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SectorSizeMismatches(Arc<Mutex<BTreeMap<VolumeId, String>>>);
 
@@ -35,12 +35,12 @@ impl SectorSizeMismatches {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is wrong with a volume's partition table, for people.
+    /// Returns the warning about a volume's partition table, if any.
     pub(crate) fn of(&self, volume: VolumeId) -> Option<String> {
         self.all().get(&volume).cloned()
     }
 
-    /// Looks at a volume; says in the log what is wrong, once.
+    /// Checks a volume's partition table, and logs a mismatch once.
     pub(crate) async fn check(&self, volume: VolumeId, name: &str, device: &Rc<dyn BlockDevice>) {
         let blocks = device.geometry().logical_block_bytes;
         if u64::from(blocks) == SECTORS[0] {
@@ -77,8 +77,7 @@ async fn read_head(device: &Rc<dyn BlockDevice>, session: &Rc<Session>) -> Optio
     Some(data.iter().flat_map(|piece| piece.iter().copied()).collect())
 }
 
-/// The size of the sectors in which a partition table counts; `None` if there is no table, or one
-/// that may mean either.
+/// Returns a partition table's sector size, or `None` if there is no table or it is ambiguous.
 fn table_sector_bytes(head: &[u8], size_bytes: u64) -> Option<u64> {
     if head.get(510..512)? != BOOT {
         return None;
@@ -87,7 +86,8 @@ fn table_sector_bytes(head: &[u8], size_bytes: u64) -> Option<u64> {
     if let Some(sector) = SECTORS.into_iter().find(has_gpt) {
         return Some(sector);
     }
-    // An old table does not say. But what it describes has to fit: with larger sectors it does not.
+    // An MBR does not record its sector size. It must be 512 bytes if the partitions fit the volume
+    // only with that size.
     let number = |entry: &[u8], at: usize| {
         let bytes = entry[at..at + 4].iter().rev();
         bytes.fold(0, |number, byte| number << 8 | u64::from(*byte))
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_say_in_what_they_count_or_only_fit_one_way() {
+    fn the_sector_size_follows_from_the_gpt_header_or_the_mbr_extents() {
         const GIB: u64 = 1 << 30;
         assert_eq!(table_sector_bytes(&vec![0; 8192], GIB), None);
         assert_eq!(table_sector_bytes(&head(Some(512), None), GIB), Some(512));

@@ -1,8 +1,8 @@
-//! Volumes as iSCSI targets: what they are called, and on which nodes initiators find them.
+//! Names iSCSI targets, and lists the portals through which initiators reach them.
 //!
-//! Names and numbers follow from what the catalogue has, so that they are the same on all nodes and after every
-//! restart. Where other nodes listen for initiators, they say themselves; what they said last counts until they say something
-//! else, also while they are away.
+//! Target names and portal group tags derive from the catalogue, so they are the same on all nodes
+//! and across restarts. Each node reports its own portal address. The last reported address stays
+//! in use until the node reports another, even while the node is unreachable.
 
 use crate::{
     cluster::Cluster,
@@ -21,23 +21,23 @@ use std::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
-/// Naming authority of all targets (RFC 7143, §4.2.7.5): a domain that nobody can own. What keeps names apart is
-/// the cluster's id behind it.
+/// The naming authority of all targets (RFC 7143, §4.2.7.5), a domain that nobody can own. The
+/// cluster id that follows it makes the names unique.
 const AUTHORITY: &str = "iqn.2025-12.internal.holdfast";
-/// Digits of the cluster's id in a name.
+/// The number of hex digits of the cluster id in a target name.
 const CLUSTER_DIGITS: usize = 12;
-/// What a node said is as good as new for so long.
+/// How long a node's portal address is used without asking again.
 const CACHE_TTL: Duration = Duration::from_secs(2);
-/// Longest wait for nodes to say where they listen: an initiator's login waits as well.
+/// The timeout for fetching portal addresses. It is short because an initiator's login is waiting.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where initiators connect.
+/// This node's iSCSI portal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalPortal {
-    /// `HOST:PORT`; empty where nothing listens.
+    /// The portal's `HOST:PORT`, or empty if iSCSI is disabled.
     pub(crate) address: String,
-    /// The port, where it is every address of this machine and nobody has said which to tell: initiators are told the one that
-    /// they came by.
+    /// The port, if the node listens on a wildcard address and has no advertised one. Each
+    /// initiator is then given the address that it connected to.
     pub(crate) wildcard_port: Option<u16>,
 }
 
@@ -50,13 +50,12 @@ pub(crate) struct Portals {
 
 #[derive(Clone, Debug)]
 struct CachedPortal {
-    /// Empty where it does not listen for initiators.
+    /// The portal's address, or empty if the node has reported none.
     address: String,
     at: Instant,
 }
 
 impl Portals {
-    /// This node listens there.
     pub(crate) fn new(own: LocalPortal) -> Self {
         Self { own, others: Mutex::default() }
     }
@@ -65,7 +64,7 @@ impl Portals {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where a node listens for initiators, as far as that is known.
+    /// Returns a node's portal address, if it has one and it is known.
     pub(crate) fn address(&self, me: NodeId, node: NodeId) -> Option<String> {
         let address = if node == me {
             self.own.address.clone()
@@ -76,7 +75,7 @@ impl Portals {
     }
 }
 
-/// Asks `nodes` where they listen for initiators, unless they said so just now.
+/// Fetches the portal addresses of those `nodes` that have no fresh cache entry.
 pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes: Vec<NodeId>) {
     let is_asked = |node: &NodeId| {
         let others = portals.others();
@@ -94,7 +93,8 @@ pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes
                 Ok(PeerResponse::Portal(address)) => {
                     others.insert(node, CachedPortal { address, at });
                 }
-                // It is away, or of an earlier release: not asked again at once.
+                // The node is unreachable or runs an earlier release. Renewing its entry delays the
+                // next query.
                 _ => {
                     let silent = CachedPortal { address: String::new(), at };
                     others.entry(node).or_insert(silent).at = at;
@@ -112,7 +112,7 @@ fn serving(volume: &Volume, me: NodeId) -> Vec<NodeId> {
     volume.serving_nodes().filter(|node| is_reader(node) == is_reader(&me)).collect()
 }
 
-/// The ways to a volume, as initiators are told of them.
+/// The paths to a volume that are reported to initiators. The engine's node has the optimised path.
 pub(crate) fn paths(catalogue: &Catalogue, volume: VolumeId, me: NodeId) -> Vec<Path> {
     let Some(volume) = catalogue.volume(volume) else { return Vec::new() };
     let engine = volume.attached.map(|attached| attached.node);
@@ -128,7 +128,7 @@ pub(crate) fn target_name(catalogue: &Catalogue, volume: &Volume) -> String {
     format!("{AUTHORITY}:{}:{}", &cluster[..CLUSTER_DIGITS], volume.name.as_str().replace('@', ":"))
 }
 
-/// A volume as a target.
+/// Describes a volume as an iSCSI target, with its portals.
 pub(crate) fn target(
     portals: &Portals,
     me: NodeId,
@@ -142,12 +142,13 @@ pub(crate) fn target(
     Target { name: target_name(catalogue, volume), portals: portals.collect() }
 }
 
-/// The number of a node among all ways to a volume: its portal group's tag, and the identifier of its SCSI port. From 1;
-/// no two nodes have the same. It comes from the node's id, so that others may come and go.
+/// Returns a node's portal group tag, which is also its SCSI port identifier. Tags are nonzero and
+/// unique in the cluster. They derive from node ids, so that they normally survive the addition and
+/// removal of other nodes.
 pub(crate) fn portal_group_tag(catalogue: &Catalogue, node: NodeId) -> u16 {
     let mut taken = BTreeSet::new();
     let known = catalogue.nodes().map(|known| known.id).filter(|known| *known != node);
-    // Those before it choose first.
+    // On a collision, the node with the lower id keeps the tag.
     for id in known.take_while(|known| *known < node).chain([node]) {
         let [high, low, ..] = id.to_bytes();
         let mut number = u16::from_be_bytes([high, low]).max(1);
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_a_nodes_own() {
+    fn portal_group_tags_are_unique_and_derive_from_node_ids() {
         let mut catalogue = Catalogue::default();
         let nodes = [node(0, 1), node(7, 1), node(7, 2), node(8, 1), node(u16::MAX.into(), 1)];
         nodes.into_iter().for_each(|id| put(&mut catalogue, id));

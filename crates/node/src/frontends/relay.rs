@@ -1,5 +1,4 @@
-//! Volumes whose engine is on another node than their clients: this node passes their I/O on, or is the one
-//! that it is passed on to.
+//! Both ends of a relay, which forwards I/O from a client's node to the engine's node.
 
 use crate::{
     cluster::Cluster,
@@ -29,11 +28,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// How long a node that relays waits for an engine that is about to serve: less than a greeting may take.
+/// How long an incoming relay waits for the engine to serve. It is below the handshake timeout.
 const SERVED_WAIT: Duration = Duration::from_millis(1500);
-/// Between two looks at that, when nothing is said to have changed.
+/// The poll interval during that wait, in the absence of change notifications.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two looks at whether a relay that is not offered any more is still used.
+/// The interval at which a withdrawn relay is checked for remaining users.
 const USAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a relay gets no connection to an engine.
@@ -58,20 +57,20 @@ enum RelayError {
 /// A relay of this node.
 struct ActiveRelay {
     relay: Rc<Relay>,
-    /// For as long as which its clients may use the volume.
+    /// The attachment under which the relay's clients may use the volume.
     attachment: AttachmentNo,
-    /// Where the engine is.
+    /// The node that runs the engine.
     engine: Rc<Cell<NodeId>>,
-    /// Gone when the relay is not offered any more.
+    /// Dropping this sender signals that the relay was withdrawn.
     _offered: oneshot::Sender<()>,
 }
 
 std::thread_local! {
-    /// Those of the shard whose thread this is.
+    /// The relays of the current shard.
     static ACTIVE_RELAYS: RefCell<BTreeMap<VolumeId, ActiveRelay>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Has this node's clients of a volume served by the engine on that node.
+/// Starts or redirects the relay that forwards a volume's local clients to `engine`.
 pub(crate) async fn relay_to(
     cluster: &Cluster,
     id: VolumeId,
@@ -113,8 +112,8 @@ pub(crate) async fn relay_to(
     cluster.shard.of_volume(id).run(begin).await
 }
 
-/// The engine is to be here: what the relay has under way goes to it, and those who use it change to
-/// the next device that is offered.
+/// Redirects a relay's in-flight requests to the local engine. Its clients switch to the next
+/// device that is published.
 pub(crate) async fn switch_to_local_engine(
     cluster: &Cluster,
     volume: VolumeId,
@@ -138,7 +137,7 @@ pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<
     cluster.shard.of_volume(volume).run(is).await.ok().flatten()
 }
 
-/// Resolves when nobody has the relay but the task that runs it.
+/// Resolves when the relay has been withdrawn and only its own task still refers to it.
 async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
     let _ = withdrawn.await;
     while Rc::strong_count(relay) > 1 {
@@ -146,7 +145,7 @@ async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
     }
 }
 
-/// A connection to the engine of a volume.
+/// Connects to a volume's engine, which may be on this node.
 async fn connect(
     shard: Shard,
     me: NodeId,
@@ -175,7 +174,8 @@ async fn connect(
     Ok(ours)
 }
 
-/// What nodes need not negotiate. Sizes are compared where clients are, and by the engine.
+/// The fixed NBD parameters between nodes, which skip negotiation. The size is unlimited, because
+/// the client's node and the engine both check bounds.
 fn negotiated(export: String, geometry: Geometry) -> Negotiated {
     Negotiated {
         export,
@@ -194,15 +194,15 @@ pub(crate) async fn admit(
     exports: &ExportList,
     connections: &ConnectionLimiter,
     mut stream: Stream,
-    passer: RelayOrigin,
+    origin: RelayOrigin,
     volume: VolumeId,
 ) {
-    let RelayOrigin { node: from, attachment, fence } = passer;
+    let RelayOrigin { node: from, attachment, fence } = origin;
     let export = match served_here(cluster, exports, from, volume).await {
         Ok(export) => export,
         Err(error) => {
             let reason = error.to_string();
-            // Whoever does not wait for the reason does not get it.
+            // The peer may disconnect without reading the reason.
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
@@ -214,13 +214,15 @@ pub(crate) async fn admit(
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
         };
         if reservations::fence(volume) > fence {
-            // It may still pass on what somebody has reserved against. It comes back when it knows.
+            // The relay might forward I/O that a newer reservation forbids. It reconnects once it
+            // has applied the change.
             let reason = "the volume's reservations have changed".to_owned();
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
         if !shard_exports::matches_attachment(volume, attachment) {
-            // Its clients came before the volume was taken over, or after, and this node has yet to hear of that.
+            // The relay's clients belong to an earlier attachment, or to a later one that this node
+            // has not applied yet.
             let _ = greeting::welcome(
                 &mut stream,
                 Welcome::Refused { reason: RelayError::AttachmentEnded.to_string() },
@@ -228,8 +230,8 @@ pub(crate) async fn admit(
             .await;
             return;
         }
-        let Some(place) = shard_exports::relay_target(volume, from) else { return };
-        // After the node's last connection has ended, which had a slot as well.
+        let Some(target) = shard_exports::relay_target(volume, from) else { return };
+        // The slot is taken after closing the node's previous connection, which held one too.
         let _slot = match connections.enter().await {
             Ok(slot) => slot,
             Err(error) => {
@@ -245,7 +247,7 @@ pub(crate) async fn admit(
         let negotiated = negotiated(export.name, export.geometry);
         tracing::debug!(%volume, node = %from, "relay connected");
         let end =
-            nbd::serve(stream, negotiated, place.device, &place.connections, shard.pool()).await;
+            nbd::serve(stream, negotiated, target.device, &target.connections, shard.pool()).await;
         tracing::debug!(%volume, node = %from, ?end, "relay disconnected");
     });
     if serving.await.is_err() {
@@ -253,7 +255,7 @@ pub(crate) async fn admit(
     }
 }
 
-/// The volume, as soon as its engine serves here and that node relays it.
+/// Waits until the volume's engine serves here and the catalogue lists `from` as a relay.
 async fn served_here(
     cluster: &Cluster,
     exports: &ExportList,
@@ -282,7 +284,7 @@ async fn served_here(
             };
             return Err(reason);
         }
-        // Whether something changed or not: look again.
+        // The loop checks again after either a change or a timeout.
         let _ = timeout(POLL_INTERVAL, changes.changed()).await;
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps logical units as the catalogue has them: who may use them, and on which ways they are found.
+//! Keeps the persistent reservations and paths of SCSI logical units in sync with the catalogue.
 //!
-//! Persistent reservations are decided by the metadata group. What one takes away is gone when the
-//! volume's engine says so: its node has ended what is not allowed any more, also the connections
-//! of nodes that relay and may not know of it, and has waited until nothing of that is under way
+//! The metadata group decides reservations. A change that revokes access completes only when the
+//! engine's node confirms that it is enforced. That node first ends the I/O that is now forbidden,
+//! disconnects the relays, which may not know of the change, and drains the requests in flight
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
@@ -31,16 +31,16 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Longest wait for an engine to enforce a change: as long as initiators wait for such a command, roughly.
+/// The timeout for an engine to enforce a change. It roughly matches initiators' command timeouts.
 const ENFORCE_MAX: Duration = Duration::from_secs(45);
-/// Pause before an engine's node tries again to say what it enforces.
+/// The delay before the engine's node retries its confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A volume on the shard whose thread this is.
+/// A volume's reservation state on the current shard.
 #[derive(Default)]
 struct VolumeReservations {
     table: Arc<Reservations>,
-    /// Since the first initiator came.
+    /// The logical unit, which is created when the first initiator logs in.
     unit: Weak<Unit>,
 }
 
@@ -48,12 +48,13 @@ std::thread_local! {
     static VOLUME_RESERVATIONS: RefCell<BTreeMap<VolumeId, VolumeReservations>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// What this node knows of a volume's reservations. On the volume's shard.
+/// The fence number of the reservations that this node has applied. Call it on the volume's shard.
 pub(crate) fn fence(volume: VolumeId) -> u64 {
     VOLUME_RESERVATIONS.with_borrow(|all| all.get(&volume).map_or(0, |known| known.table.fence))
 }
 
-/// Takes over what the catalogue has. On the volume's shard, where it is read, so that what is older never comes later.
+/// Applies the catalogue's reservations and paths, and returns the fence number. This reads the
+/// catalogue on the volume's shard, so an older state never overwrites a newer one.
 pub(crate) fn refresh(cluster: &Cluster, volume: VolumeId) -> u64 {
     let catalogue = cluster.catalogue();
     let now = catalogue.reservations(volume);
@@ -72,7 +73,7 @@ pub(crate) fn refresh(cluster: &Cluster, volume: VolumeId) -> u64 {
     fence
 }
 
-/// The first initiator has come to a volume. On its shard.
+/// Registers a volume's logical unit at the first login. Call it on the volume's shard.
 pub(crate) fn open(cluster: &Cluster, control: Handle, volume: VolumeId, unit: &Rc<Unit>) {
     VOLUME_RESERVATIONS
         .with_borrow_mut(|all| all.entry(volume).or_default().unit = Rc::downgrade(unit));
@@ -80,10 +81,10 @@ pub(crate) fn open(cluster: &Cluster, control: Handle, volume: VolumeId, unit: &
     refresh(cluster, volume);
 }
 
-/// Passes initiators' questions on to the metadata group.
+/// Forwards initiators' reservation commands to the metadata group.
 struct ReservationProposer {
     cluster: Cluster,
-    /// Where the control plane runs.
+    /// The control plane's runtime.
     control: Handle,
     volume: VolumeId,
 }
@@ -110,7 +111,7 @@ async fn decide(
         Some(change) => reserve(&cluster, volume, by, change).await?,
         None => 0,
     };
-    // As of now: this node may not have heard yet.
+    // The local catalogue may not have applied the latest change yet.
     cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|_| DecisionError::Unavailable)?;
     let mut catalogues = cluster.meta.catalogue();
     let enforced = catalogues.wait_for(|now| now.enforces(volume, fence));
@@ -124,7 +125,7 @@ async fn decide(
     Ok(())
 }
 
-/// The fence of what was decided.
+/// Proposes a reservation change, and returns its fence number.
 async fn reserve(
     cluster: &Cluster,
     volume: VolumeId,
@@ -147,8 +148,8 @@ async fn reserve(
     }
 }
 
-/// Returns when this node knows what was decided before that epoch was granted: an engine serves nobody
-/// before that.
+/// Waits until the local catalogue includes the grant of `epoch`, and thus all earlier
+/// reservations. An engine must not serve clients before then.
 pub(crate) async fn sync_catalogue(cluster: &Cluster, volume: VolumeId, epoch: Epoch) {
     let knows = |held: &holdfast_meta::Volume| held.epoch >= epoch;
     // The sender lives as long as the group.
@@ -200,12 +201,13 @@ pub(crate) async fn follow(
     }
 }
 
-/// Ends what reservations do not allow any more, and says so; up to which fence.
+/// Ends the I/O that the reservations now forbid, and confirms that to the metadata group. Returns
+/// the enforced fence number.
 async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u64> {
     let here = cluster.clone();
     let end = cluster.shard.of_volume(volume).run(move |_| async move {
         let fence = refresh(&here, volume);
-        // Nodes that relay come back when they know as much.
+        // Relays reconnect once they have applied the same reservations.
         shard_exports::retain_relays(volume, &BTreeSet::new());
         let device = shard_exports::nbd_target(volume)?.device;
         drain_in_flight(&device).await.then_some(fence)
@@ -213,7 +215,7 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
     let fence = end.await.ok().flatten()?;
     match cluster.propose(Command::Enforce { volume, epoch, fence }).await {
         Ok(_) => Some(fence),
-        // Another engine is in force, or about to be.
+        // Another engine may have replaced this one, or be about to.
         Err(error) => {
             tracing::debug!(%volume, %epoch, %error, "cannot record the enforced reservation yet");
             None
@@ -221,8 +223,8 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
     }
 }
 
-/// Waits until everything that the device has begun with is committed. What belongs to sessions that were closed
-/// and has not been begun with is dropped before it looks at this.
+/// Waits until every request that the device has started is committed. The device drops the
+/// unstarted requests of closed sessions before it handles this flush.
 async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let session = device.open();
     let arrived = std::time::Instant::now();

@@ -121,7 +121,8 @@ impl BlockDevice for RestoreGate {
         let (gate, session) = (gate.clone(), Rc::downgrade(session));
         tokio::task::spawn_local(async move {
             let result = gate.run(&session, request, bytes).await;
-            // The engine answers no request that it has stopped with, and closes the session instead.
+            // A stopping engine closes the session instead of answering, so the gate sends no reply
+            // either.
             if let Some(session) = session.upgrade()
                 && let Some(result) = result.transpose()
                 && !matches!(result, Err(BlockError::Stopped))
@@ -133,7 +134,7 @@ impl BlockDevice for RestoreGate {
 }
 
 impl Gate {
-    /// The engine refuses any other range.
+    /// Whether the engine accepts this range: it must be nonempty, aligned and within the volume.
     fn is_valid(&self, bytes: &Range<u64>) -> bool {
         let Geometry { size_bytes, logical_block_bytes, .. } = self.engine.geometry();
         let is_aligned = |at: u64| at.is_multiple_of(logical_block_bytes.into());

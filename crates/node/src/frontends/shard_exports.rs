@@ -1,8 +1,8 @@
-//! The volumes of a shard as clients have them: who is connected, and the device that answers. All of it is
+//! Tracks the client connections and the block device of each volume on a shard. All state is
 //! confined to the shard's thread.
 //!
-//! The device may change while clients stay: it is the engine's while the engine is here, else a
-//! [`Relay`](holdfast_frontend::Relay) to the node where it is.
+//! The device can change while clients stay connected. It is the engine's device while the engine
+//! is local, and otherwise a [`Relay`](holdfast_frontend::Relay) to the engine's node.
 
 use crate::frontends::io_timeout::IoTimeoutDevice;
 use holdfast_block::BlockDevice;
@@ -26,43 +26,43 @@ std::thread_local! {
 
 #[derive(Default)]
 struct ShardExports {
-    /// What the requests of all clients share.
+    /// The memory budget for the requests of all clients.
     memory: MemoryPool,
-    /// Requests that wait longer are answered with an error.
+    /// The time after which a waiting request fails.
     io_timeout: Option<Duration>,
     volumes: BTreeMap<VolumeId, ShardExport>,
 }
 
 struct ShardExport {
-    /// By which clients are served; zero if that has no number.
+    /// The attachment under which clients are served, or zero if it is unnumbered.
     attachment: AttachmentNo,
     device: Option<Rc<dyn BlockDevice>>,
     clients: Connections,
-    /// What iSCSI initiators see, since the first came.
+    /// The logical unit and its sessions, created when the first initiator logs in.
     target: Option<(Rc<Unit>, Sessions)>,
-    /// Nodes that pass on what their clients ask, each with one connection.
+    /// The nodes that relay the volume, each with one connection.
     nodes: BTreeMap<NodeId, Connections>,
 }
 
-/// What a connection needs.
+/// The device that serves a new connection, and the registry that tracks the connection.
 pub(crate) struct ConnectionTarget {
     pub(crate) device: Rc<dyn BlockDevice>,
     pub(crate) connections: Connections,
 }
 
-/// Before anything is served.
+/// Configures the current shard. This must be called before any volume is served.
 pub(crate) fn init(memory: MemoryPool, io_timeout: Option<Duration>) {
     SHARD_EXPORTS.with_borrow_mut(|all| (all.memory, all.io_timeout) = (memory, io_timeout));
 }
 
-/// To be called every second: looks after memory, and clients that have vanished.
+/// Maintains the memory pool and closes dead connections. This must be called every second.
 pub(crate) fn check_clients(now: Instant) {
     let memory = SHARD_EXPORTS.with_borrow(|all| all.memory.clone());
     memory.turn();
     all_connections().iter().for_each(|connections| connections.close_lost(now));
 }
 
-/// Every connection.
+/// The registries of all client and relay connections on this shard.
 pub(crate) fn all_connections() -> Vec<Connections> {
     let of = |served: &ShardExport| {
         let nodes = served.nodes.values().cloned();
@@ -71,18 +71,19 @@ pub(crate) fn all_connections() -> Vec<Connections> {
     SHARD_EXPORTS.with_borrow(|all| all.volumes.values().flat_map(of).collect())
 }
 
-/// A registry of connections for which there is none yet.
+/// Creates an empty connection registry that uses the shard's memory budget.
 pub(crate) fn connections() -> Connections {
     SHARD_EXPORTS.with_borrow(|all| Connections::sharing(&all.memory))
 }
 
-/// Before the volume is served as `access` says: whoever came by an earlier attachment leaves. What it sent and
-/// has not been begun with is dropped. Returns whether the volume is still exported on this shard.
+/// Prepares to serve a volume in the mode `access`: disconnects the clients of an earlier
+/// attachment, and drops their unstarted requests. Returns whether the volume is still exported on
+/// this shard.
 pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) -> bool {
     let before =
         SHARD_EXPORTS.with_borrow(|all| all.volumes.get(&volume).map(|served| served.attachment));
     let stays = |before| match access {
-        // One that had no number may have got its first.
+        // An unnumbered attachment may just have been assigned a number.
         AttachMode::Clients { attachment, .. } => {
             before == AttachmentNo::ZERO || before == attachment
         }
@@ -95,7 +96,7 @@ pub(crate) fn switch_attachment(volume: VolumeId, access: AttachMode) -> bool {
     before.is_some_and(stays)
 }
 
-/// Whether who came by this attachment may use the volume. One without a number may be any.
+/// Whether a client of `attachment` may use the volume. Zero matches any attachment.
 pub(crate) fn matches_attachment(volume: VolumeId, attachment: AttachmentNo) -> bool {
     attachment == AttachmentNo::ZERO
         || SHARD_EXPORTS.with_borrow(|all| {
@@ -103,7 +104,7 @@ pub(crate) fn matches_attachment(volume: VolumeId, attachment: AttachmentNo) -> 
         })
 }
 
-/// From now on this device answers, also those who are connected.
+/// Makes `device` serve the volume, for both new and existing connections.
 pub(crate) fn publish(volume: VolumeId, device: Rc<dyn BlockDevice>, attachment: AttachmentNo) {
     let device: Rc<dyn BlockDevice> = match SHARD_EXPORTS.with_borrow(|all| all.io_timeout) {
         None => device,
@@ -121,7 +122,7 @@ pub(crate) fn publish(volume: VolumeId, device: Rc<dyn BlockDevice>, attachment:
     clients.resume_with(device);
 }
 
-/// A client's place.
+/// Returns the target for an NBD client, if the volume has a device.
 pub(crate) fn nbd_target(volume: VolumeId) -> Option<ConnectionTarget> {
     SHARD_EXPORTS.with_borrow(|all| {
         let served = all.volumes.get(&volume)?;
@@ -132,7 +133,7 @@ pub(crate) fn nbd_target(volume: VolumeId) -> Option<ConnectionTarget> {
     })
 }
 
-/// An initiator's place. `unit` makes the logical unit when there is none yet.
+/// Returns the target for an iSCSI initiator. `unit` creates the logical unit on first use.
 pub(crate) fn iscsi_target(
     volume: VolumeId,
     unit: impl FnOnce() -> Rc<Unit>,
@@ -146,8 +147,8 @@ pub(crate) fn iscsi_target(
     })
 }
 
-/// The place of a node that relays. What is left of its last connection ends here, so that
-/// nothing of it is carried out behind what comes on the new one.
+/// Returns the target for a relaying node. This closes that node's previous connection, so that its
+/// stale requests cannot run after those of the new connection.
 pub(crate) fn relay_target(volume: VolumeId, node: NodeId) -> Option<ConnectionTarget> {
     let connections = connections();
     let (device, older) = SHARD_EXPORTS.with_borrow_mut(|all| {
@@ -161,7 +162,7 @@ pub(crate) fn relay_target(volume: VolumeId, node: NodeId) -> Option<ConnectionT
     Some(ConnectionTarget { device, connections })
 }
 
-/// Ends the connections of other nodes than these.
+/// Closes the connections of all relays except `nodes`.
 pub(crate) fn retain_relays(volume: VolumeId, nodes: &BTreeSet<NodeId>) {
     let gone: Vec<Connections> = SHARD_EXPORTS.with_borrow_mut(|all| {
         let Some(served) = all.volumes.get_mut(&volume) else { return Vec::new() };
@@ -170,8 +171,8 @@ pub(crate) fn retain_relays(volume: VolumeId, nodes: &BTreeSet<NodeId>) {
     gone.iter().for_each(Connections::close);
 }
 
-/// Returns when every request that the device has got is answered; it gets no more of them. Nodes that relay
-/// are sent away, and look for the next engine.
+/// Stops submitting requests to the device, and waits for those in flight to complete. Relays are
+/// disconnected, and reconnect to the next engine.
 pub(crate) async fn pause(volume: VolumeId) {
     let found = SHARD_EXPORTS.with_borrow(|all| {
         let served = all.volumes.get(&volume)?;
@@ -186,14 +187,14 @@ pub(crate) async fn pause(volume: VolumeId) {
     }
 }
 
-/// After [`pause`]: the device goes on as before.
+/// Undoes [`pause`], and keeps the same device.
 pub(crate) fn resume(volume: VolumeId) {
     if let Some(ConnectionTarget { device, connections }) = nbd_target(volume) {
         connections.resume_with(device);
     }
 }
 
-/// The volume is not served here any more: nobody stays connected.
+/// Stops serving a volume on this shard, and closes all its connections.
 pub(crate) fn close(volume: VolumeId) {
     let Some(served) = SHARD_EXPORTS.with_borrow_mut(|all| all.volumes.remove(&volume)) else {
         return;

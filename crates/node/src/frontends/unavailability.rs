@@ -1,5 +1,4 @@
-//! What keeps a volume from being served, in words that name the cause: for clients that ask
-//! for it, and for whoever looks at its state.
+//! Explains why a volume is not being served, for refused clients and for status reports.
 
 use crate::{
     cluster::{Cluster, name_of},
@@ -9,8 +8,7 @@ use holdfast_engine::runtime::{MemberState, ShardStatus, StateName, VolumeStatus
 use holdfast_types::{NodeId, VolumeId};
 use std::collections::BTreeSet;
 
-/// What keeps a volume that is attached here from answering reads and writes now, if
-/// anything does.
+/// Returns why a volume that is attached here cannot serve I/O, or `None` if it can.
 pub(crate) async fn reason(
     cluster: &Cluster,
     failures: &AttachFailures,
@@ -36,7 +34,7 @@ pub(crate) async fn reason(
     }
 }
 
-/// As [`reason`], by what its engine says.
+/// Like [`reason`], but based on the status of a running engine.
 pub(crate) fn engine_reason(
     cluster: &Cluster,
     failures: &AttachFailures,
@@ -64,7 +62,7 @@ pub(crate) fn engine_reason(
     Some(waits_for(cluster, &absent))
 }
 
-/// Why there is no engine: an attempt has failed, and the next one has not begun.
+/// Explains why a volume has no engine, such as between a failed attempt and its retry.
 pub(crate) fn no_engine_reason(
     cluster: &Cluster,
     failures: &AttachFailures,

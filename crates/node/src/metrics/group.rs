@@ -8,7 +8,7 @@ use crate::cluster::QUORUM_SILENT_MS_MAX;
 use holdfast_meta::MetaStatus;
 use holdfast_types::NodeId;
 
-/// A leader stays in its role after it has lost its majority.
+/// Whether this node leads with a live quorum. A leader keeps its role after losing its majority.
 fn has_quorum(meta: &MetaStatus, me: NodeId) -> bool {
     meta.leader == Some(me)
         && meta.failed.is_none()

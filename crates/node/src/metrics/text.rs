@@ -1,7 +1,7 @@
-//! Prometheus' text format, version 0.0.4
+//! Writes version 0.0.4 of the Prometheus text format
 //! (<https://prometheus.io/docs/instrumenting/exposition_formats/>), which every scraper reads.
 //!
-//! What is written was counted elsewhere, so there is nothing to register and nothing to lock.
+//! The values are collected elsewhere, so this module needs no registry and no locks.
 
 use holdfast_engine::runtime::{BOUNDS_US, Histogram};
 use std::fmt::{Display, Write as _};
@@ -9,29 +9,29 @@ use std::fmt::{Display, Write as _};
 /// Names and values that tell the series of a family apart.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// What a family's values mean.
+/// A Prometheus metric type.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MetricKind {
-    /// They only grow, from zero when what is counted begins anew.
+    /// A value that only increases, and resets to zero when its source restarts.
     Counter,
-    /// They go up and down.
+    /// A value that can rise and fall.
     Gauge,
-    /// They count in classes.
+    /// Counts of observations in cumulative buckets.
     Histogram,
 }
 
-/// A page of metrics.
+/// The text of the page so far.
 #[derive(Debug, Default)]
 pub(super) struct MetricsPage(pub(super) String);
 
-/// The series of one name.
+/// Writes the series that share one metric name.
 pub(super) struct MetricFamily<'a> {
     out: &'a mut String,
     name: &'a str,
 }
 
 impl MetricsPage {
-    /// Begins a family. All of its series follow at once.
+    /// Starts a metric family. All its series must be written before the next family.
     pub(super) fn family<'a>(
         &'a mut self,
         name: &'a str,
@@ -50,12 +50,12 @@ impl MetricsPage {
 }
 
 impl MetricFamily<'_> {
-    /// A series.
+    /// Writes one counter or gauge series.
     pub(super) fn add(&mut self, labels: Labels<'_>, value: impl Display) {
         self.line("", labels, None, value);
     }
 
-    /// The series of a histogram.
+    /// Writes a histogram's buckets, sum and count.
     pub(super) fn histogram(&mut self, labels: Labels<'_>, histogram: &Histogram) {
         let mut up_to = 0;
         for (count, bound_us) in histogram.counts.iter().zip(BOUNDS_US) {
@@ -84,7 +84,7 @@ impl MetricFamily<'_> {
     }
 }
 
-/// Microseconds in the unit that times have.
+/// Converts microseconds to seconds, the Prometheus base unit.
 fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_from_outside_cannot_break_out_of_their_quotes() {
+    fn label_values_are_escaped() {
         let mut page = MetricsPage::default();
         let mut family = page.family("x_bytes", MetricKind::Gauge, "What it is.");
         family.add(&[], 1);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_of_a_histogram_hold_all_below_them() {
+    fn histogram_buckets_are_cumulative() {
         let mut histogram = Histogram::default();
         (histogram.counts[0], histogram.counts[2], histogram.counts[15]) = (2, 3, 1);
         histogram.sum_us = 1_500_000;

@@ -15,11 +15,11 @@ pub(crate) enum DiagnosticsQuery {
     Exceptions,
     /// Observes the node and its engines of `volumes` for a moment, and pings `peers` meanwhile.
     Probe { volumes: Vec<VolumeId>, peers: Vec<NodeId> },
-    /// Returns the throttled time of a volume since its engine started, if the node runs that.
+    /// Returns a volume's throttled time since its engine started, if that engine is on this node.
     Throttled(VolumeId),
     /// Returns the node's [`Vitals`].
     Vitals,
-    /// Returns the node's history, unless that is of the survey at `known_ms`.
+    /// Returns the node's health history, unless its last survey is still the one at `known_ms`.
     History { known_ms: u64 },
 }
 

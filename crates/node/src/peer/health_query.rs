@@ -5,7 +5,7 @@ use holdfast_types::{DiskId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a node knows about its health beside its report, without measuring anything.
+/// The health information that a node has without a probe, in addition to its report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Vitals {
     /// The peers that renew their leases.
@@ -80,6 +80,6 @@ pub(crate) struct Task {
     pub(crate) mark: u64,
     /// The Unix time of the first survey with this mark.
     pub(crate) progressed_ms: u64,
-    /// The most replicas that a drain has had left.
+    /// The highest count of remaining replicas that a drain has had.
     pub(crate) total: u64,
 }

@@ -1,4 +1,4 @@
-//! Takes the connections of other nodes.
+//! Accepts and dispatches connections from other nodes.
 
 use super::{NodeIdentity, level_of, query};
 use bytes::Bytes;
@@ -22,38 +22,38 @@ use holdfast_wire::{
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::{Semaphore, watch};
 
-/// Connections of other nodes at a time: a stream and a catch-up for each of a thousand
-/// volumes from each of a few nodes, and room for what is being given up.
+/// The limit on concurrent peer connections. It allows a stream and a catch-up for a thousand
+/// volumes from each of a few nodes, with headroom for connections that are closing.
 const CONNECTIONS_MAX: usize = 8192;
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// A node that relays, and what it knows of the volume.
+/// A relaying node and its view of the volume.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RelayOrigin {
     pub(crate) node: NodeId,
-    /// By which its clients came; zero if that has no number.
+    /// The attachment under which the relay's clients connected, or zero if it is unnumbered.
     pub(crate) attachment: AttachmentNo,
-    /// Of its reservations.
+    /// The fence number of the reservations that the relay has applied.
     pub(crate) fence: u64,
 }
 
-/// Who answers what other nodes ask on the control plane.
+/// Handles other nodes' requests on the control plane.
 pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Checks that a node that supports feature levels up to `supported` may take part.
     fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), String>;
-    /// A message of the metadata group, which checks the sender's level itself.
+    /// Passes a message to the metadata group, which checks the sender's level itself.
     fn meta(&self, supported: FeatureLevel, request: Bytes) -> BoxFuture<'_, Vec<u8>>;
-    /// A question of a member of this cluster.
+    /// Answers a query from a member of this cluster.
     fn ask(&self, question: super::PeerQuery) -> BoxFuture<'_, super::PeerResponse>;
-    /// Somebody with this key who asks for the cluster's.
+    /// Answers a request for the cluster's keys from a peer that holds `key`.
     fn apply(
         &self,
         key: Fingerprint,
         applicant: Option<Box<Applicant>>,
         from: SocketAddr,
     ) -> BoxFuture<'_, AdmissionReply>;
-    /// A node that passes on what its clients ask of a volume. It waits for a welcome.
+    /// Admits or refuses a relay connection. The peer is still waiting for the handshake's reply.
     fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: VolumeId)
     -> BoxFuture<'_, ()>;
 }
@@ -82,7 +82,7 @@ impl PeerListener {
 
     pub(crate) async fn accept(self, listener: Listener) {
         loop {
-            // Waiting peers stay in the kernel's queue while all places are taken.
+            // New connections wait in the listen backlog while all slots are in use.
             let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
             tokio::select! {
                 () = until_stopped(self.stopped.clone()) => return,
@@ -110,18 +110,19 @@ impl PeerListener {
     async fn connection(&self, mut stream: Stream, from: Address) {
         let Address::Tcp(from) = from else { return };
         let peer = from.to_string();
-        // In a plain cluster none can be told from a member, and members come by the thousand.
-        let (gate, mut place) = (&self.identity.gate, self.handshakes.enter());
+        // Only a secure cluster evicts pending handshakes. A plain cluster cannot tell strangers
+        // from members, which open thousands of connections at once.
+        let (gate, mut handshake) = (&self.identity.gate, self.handshakes.enter());
         let arrival = tokio::select! {
             arrival = gate.admit(&mut stream, &peer) => arrival,
-            () = place.lost(), if gate.is_secure() => return,
+            () = handshake.lost(), if gate.is_secure() => return,
         };
-        drop(place);
+        drop(handshake);
         let hello = match arrival {
             Ok(InboundPeer::Node(hello)) => hello,
             Ok(InboundPeer::Applicant(key, applicant)) => {
                 let reply = self.answers.apply(key, applicant, from).await;
-                // One that is not told asks again.
+                // An applicant that gets no reply retries.
                 let _ = tokio::time::timeout(
                     greeting::GREETING_MAX,
                     admission::send(&mut stream, &reply),
@@ -139,7 +140,7 @@ impl PeerListener {
         });
         if let Err(reason) = checked {
             tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
-            // Whoever does not wait for the reason does not get it.
+            // The peer may disconnect without reading the reason.
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
@@ -162,7 +163,7 @@ impl PeerListener {
         }
     }
 
-    /// Answers one question after the other until the other side closes.
+    /// Serves requests one at a time until the peer closes the connection.
     async fn serve_requests(&self, mut stream: Stream, hello: Hello, peer: String) {
         let me: NodeId = self.identity.node;
         if greeting::welcome(&mut stream, Welcome::Accepted { node: me }).await.is_err() {
@@ -176,12 +177,13 @@ impl PeerListener {
             };
             let supported = level_of(hello.version);
             if hello.cluster.is_some() && self.answers.check_peer(hello.from, supported).is_err() {
-                // The level has risen since the greeting. The next greeting gets the reason.
+                // The feature level has risen since the handshake. The peer learns the reason when
+                // it reconnects.
                 return;
             }
             let answer = match query::decode_request(request.into()) {
                 query::PeerRequest::Meta(request) => self.answers.meta(supported, request).await,
-                // Only members of the cluster may ask about it.
+                // Only members of the cluster may send queries.
                 query::PeerRequest::Query(question) if hello.cluster.is_some() => {
                     query::encode_response(&self.answers.ask(question).await)
                 }

@@ -1,5 +1,5 @@
-//! Asks other nodes: one request, one answer, over connections that are kept. Each
-//! connection carries one request at a time, so that a slow answer holds up no other.
+//! A connection pool for requests to other nodes. Each connection carries one request at a time,
+//! which avoids head-of-line blocking.
 
 use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of, query};
 use bytes::Buf;
@@ -19,11 +19,11 @@ use std::{
 };
 use tokio::{io::AsyncWriteExt as _, sync::oneshot, time::timeout};
 
-/// Idle connections kept to one address: what a leader has under way to a follower at a
-/// time, and a question or two of the API.
+/// The limit on idle connections per address. It covers a leader's concurrent requests to one
+/// follower, and one or two API queries.
 const IDLE_MAX: usize = 4;
-/// Addresses to which idle connections are kept: more than a cluster has nodes; beyond
-/// that all are closed and opened again when needed.
+/// The limit on addresses with idle connections, which exceeds any cluster's size. When it is
+/// reached, all idle connections are closed, and are reopened on demand.
 const ADDRESSES_MAX: usize = 1024;
 
 /// Connections to other nodes. Clones share them.
@@ -33,13 +33,13 @@ pub(crate) struct PeerPool {
     idle: Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>,
 }
 
-/// A greeted connection with nothing under way.
+/// A connection that has completed its handshake and has no request in flight.
 struct IdleConnection {
     stream: Stream,
     node: NodeId,
     /// The highest level that the other node may support.
     level: FeatureLevel,
-    /// What the greeting said; a node that joined since greets anew.
+    /// The cluster id sent in the handshake. After joining a cluster, this node must reconnect.
     cluster: Option<ClusterId>,
 }
 
@@ -48,10 +48,10 @@ impl PeerPool {
         Self { identity, idle: Arc::default() }
     }
 
-    /// Asks `node` at `address`; waits no longer than `within`.
+    /// Sends a query to `node` at `address`.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// The request fails, or no response arrives before `within` has elapsed.
     pub(crate) async fn query(
         &self,
         node: NodeId,
@@ -102,8 +102,8 @@ impl PeerPool {
         answer
     }
 
-    /// Goes on when the caller gives up, for the next one: Raft waits no longer than a heartbeat, and with TLS a
-    /// connection takes four round trips.
+    /// Opens a connection. If the caller gives up, the attempt continues and the connection is
+    /// pooled: Raft waits only one heartbeat, and a connection with TLS takes four round trips.
     async fn dial(&self, to: Option<NodeId>, address: &str) -> Result<IdleConnection, QueryError> {
         let cluster = self.identity.cluster();
         let hello = Hello {
@@ -143,7 +143,8 @@ impl PeerPool {
         let (cluster, version_min) = (self.identity.cluster(), self.identity.gate.version_min());
         let mut idle = self.idle();
         let list = idle.get_mut(address)?;
-        // What does not fit will not fit again: another node has the address now.
+        // A connection that does not match is obsolete, because the cluster id has been set or
+        // another node now has the address.
         list.retain(|idle| idle.cluster == cluster && to.is_none_or(|to| to == idle.node));
         list.retain(|idle| idle.level >= level_of(version_min));
         list.pop()

@@ -1,5 +1,5 @@
-//! What nodes ask each other beside the metadata group's messages: how things stand, and
-//! what replicas hold. Behind one byte that says which of the two a request is.
+//! The queries with which nodes ask each other about their state and their replicas. The first byte
+//! of a request distinguishes them from the metadata group's messages.
 //!
 //! The encoding is positional, so a released type never changes: a new field needs a new request.
 //! For the same reason, no type of the management API may appear here.
@@ -19,25 +19,27 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// First byte of a request: the rest is the metadata group's.
+/// The first byte of a message for the metadata group.
 const META: u8 = 0;
-/// First byte of a request: the rest is an [`PeerQuery`].
+/// The first byte of a [`PeerQuery`].
 const QUERY: u8 = 1;
-/// What a decoded question may take.
+/// The size limit for decoding a query.
 const QUERY_BYTES_MAX: usize = 64 << 10;
-/// What a decoded answer may take: a report about a few thousand volumes.
+/// The size limit for decoding a response, which fits a report on a few thousand volumes.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
-/// A question. Replicas are named by volume and copy, so that no copy answers for another.
+/// A query to a node. A replica is identified by both volume and replica id, so that a different
+/// replica of the volume cannot answer for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PeerQuery {
-    /// How do things stand on your node?
+    /// Reports the state of the node's disks, engines and replicas.
     Report,
-    /// Apply nothing more for a while; a second call only moves the end.
+    /// Stops the replica from applying records for the next `elapsed_ms`. Repeating the query only
+    /// moves the deadline.
     Hold { volume: VolumeId, replica: ReplicaId, elapsed_ms: u64 },
-    /// End that.
+    /// Ends a hold.
     Release { volume: VolumeId, replica: ReplicaId },
-    /// What do you hold at `at` of `count` slots from `from` on?
+    /// Reads the checksums of `count` slots starting at `from`, as of the LSN `at`.
     Digest { volume: VolumeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
     /// Reports how clients use the volume.
     Usage { volume: VolumeId },
@@ -127,20 +129,20 @@ impl PeerQuery {
     }
 }
 
-/// An answer.
+/// The response to a query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PeerResponse {
-    /// To [`PeerQuery::NodeReport`].
+    /// To [`PeerQuery::Report`].
     Report(Box<NodeReport>),
-    /// To [`PeerQuery::Hold`]: where the replica stands.
+    /// To [`PeerQuery::Hold`]: the replica's log positions.
     Held(ReplicaReport),
     /// To [`PeerQuery::Release`], [`PeerQuery::CatchUp`], [`PeerQuery::CanUnwrapKey`] and [`PeerQuery::RemoveDisk`].
     Done,
-    /// To [`PeerQuery::Digest`]: slots with something present, in address order.
+    /// To [`PeerQuery::Digest`]: the slots that contain data, in address order.
     Digest(Vec<SlotChecksums>),
     /// To [`PeerQuery::Digest`]: this block does not match its checksum.
     Corrupt(u64),
-    /// Why there is no answer.
+    /// The query failed with this error.
     Failed(String),
     /// To [`PeerQuery::Usage`].
     Usage(UsageReport),
@@ -154,7 +156,7 @@ pub(crate) enum PeerResponse {
     SurvivingState(SurvivingState),
     /// To [`PeerQuery::MetadataFault`].
     MetadataFault(Option<String>),
-    /// To [`PeerQuery::Portal`]: `HOST:PORT`, or nothing.
+    /// To [`PeerQuery::Portal`]: `HOST:PORT`, or empty if iSCSI is disabled.
     Portal(String),
     /// To [`PeerQuery::Space`].
     Space(Vec<SpaceReport>),
@@ -193,7 +195,7 @@ pub(crate) struct SlotChecksums {
     pub(crate) slot: SlotNo,
     /// Which blocks are present.
     pub(crate) mask: BlockMask,
-    /// Checksums of those, in address order.
+    /// The checksums of the present blocks, in address order.
     pub(crate) crcs: Vec<u32>,
 }
 
@@ -209,7 +211,7 @@ impl SlotChecksums {
     }
 }
 
-/// How things stand on a node.
+/// The state of a node's disks, engines and replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub(crate) version: String,
@@ -240,7 +242,7 @@ impl NodeReport {
     }
 }
 
-/// A disk of that node.
+/// The state of a disk on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskReport {
     pub(crate) disk: DiskId,
@@ -253,11 +255,11 @@ pub(crate) struct DiskReport {
     pub(crate) recovery: RecoveryReport,
 }
 
-/// An engine on that node.
+/// The state of an engine on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EngineReport {
     pub(crate) volume: VolumeId,
-    /// In words; `serving` when it does.
+    /// A human-readable state, such as `serving`.
     pub(crate) state: String,
     pub(crate) serving: bool,
     pub(crate) epoch: Epoch,
@@ -275,32 +277,32 @@ pub(crate) struct EngineReport {
 /// How a volume is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsageReport {
-    /// By machine.
+    /// One entry for each client host.
     pub(crate) clients: Vec<ClientReport>,
-    /// What is wrong with what they have made of it, for people.
+    /// Warnings about the volume's contents, such as a sector size mismatch.
     pub(crate) notes: Vec<String>,
 }
 
 /// A machine's connections to a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClientReport {
-    /// Its address, or in words.
+    /// The host's IP address, or a description if it is the local machine.
     pub(crate) machine: String,
     pub(crate) connected_s: u64,
     pub(crate) connections: u64,
 }
 
-/// A copy as its engine sees it.
+/// A replica as its engine sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberReport {
     pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
-    /// In words.
+    /// The replication state, such as `streaming`.
     pub(crate) state: String,
     pub(crate) matched: Lsn,
 }
 
-/// A replica on that node.
+/// The state of a replica on the reporting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaReport {
     pub(crate) volume: VolumeId,
@@ -314,16 +316,16 @@ pub(crate) struct ReplicaReport {
     pub(crate) suspect: bool,
 }
 
-/// How far a replica on that node is that is being filled.
+/// The progress of a replica that is being rebuilt on the reporting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RebuildReport {
     /// The work that is done, in bytes. Releases before 0.6 count slots.
     pub(crate) work_done: u64,
     /// The estimate of all work in the same unit, or zero while only records are needed.
     pub(crate) work_total: u64,
-    /// What was copied.
+    /// The amount of data copied so far.
     pub(crate) bytes: u64,
-    /// For how long.
+    /// The time since the rebuild started.
     pub(crate) elapsed_ms: u64,
 }
 
@@ -334,20 +336,20 @@ impl From<&CatchUpStatus> for RebuildReport {
     }
 }
 
-/// What there is of a volume in one replica on that node.
+/// The state of one replica, which determines what could be recovered from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SurvivingState {
     pub(crate) history: HistoryId,
     /// The last record of its log.
     pub(crate) last: LogEnd,
-    /// The last one that stays when the volume goes on from here: a damaged log is given up, but for what
-    /// is known to be committed.
+    /// The last record that a recovery from this replica would keep. A damaged log is truncated to
+    /// the records that are known to be committed.
     pub(crate) recoverable: LogEnd,
-    /// All up to here is known to be committed.
+    /// The highest LSN that the replica knows to be committed.
     pub(crate) commit: Lsn,
-    /// Its log may have lost what it acknowledged.
+    /// Whether the log may have lost acknowledged records.
     pub(crate) damaged: bool,
-    /// It was being filled: some of its blocks are newer than its log.
+    /// Whether an unfinished rebuild has left some blocks newer than the log.
     pub(crate) mixed: bool,
 }
 
@@ -373,40 +375,42 @@ impl SurvivingState {
     }
 }
 
-/// A record, by what decides which log is the better one.
+/// A log position. Its order, by epoch and then by LSN, decides which log is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LogEnd {
     pub(crate) epoch: Epoch,
     pub(crate) lsn: Lsn,
 }
 
-/// Something that happened.
+/// An entry in a node's event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalEvent {
-    /// Counts the events of its node.
+    /// The event's sequence number on its node.
     pub(crate) number: u64,
     /// Milliseconds since 1970.
     pub(crate) at_ms: u64,
-    /// One sentence that begins with what it is about.
+    /// One sentence that begins with the event's subject, such as a volume.
     pub(crate) what: String,
 }
 
-/// What is known of a volume's scrubs.
+/// The result of a volume's last scrub, and the progress of the current one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScrubRecord {
-    /// When the last one ended, in seconds since 1970, or when the volume was first seen here.
+    /// The Unix time at which the last scrub ended, or else at which this node first saw the
+    /// volume.
     pub(crate) at_s: u64,
-    /// Blocks that were compared; 0: there was none yet.
+    /// The number of blocks compared, or 0 before the first scrub.
     pub(crate) blocks: u64,
-    /// Bad copies of blocks that were written anew.
+    /// The number of corrupt block copies that were repaired.
     pub(crate) repaired: u64,
-    /// Other differences between replicas, and bad blocks that could not be written anew.
+    /// The number of other differences between replicas, including blocks that could not be
+    /// repaired.
     pub(crate) different: u64,
-    /// How much of the present one is done.
+    /// The progress of a scrub that is running or queued.
     pub(crate) percent: Option<u8>,
 }
 
-/// A request taken apart.
+/// A decoded request.
 pub(super) enum PeerRequest {
     Meta(Bytes),
     Query(PeerQuery),

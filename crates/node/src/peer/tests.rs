@@ -1,4 +1,4 @@
-//! Links and listener over real sockets.
+//! Tests of the connection pool and the listener over real sockets.
 
 use super::*;
 
@@ -22,7 +22,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// Answers with what it was asked, and counts.
+/// A handler that derives its responses from the requests, and counts them.
 #[derive(Default)]
 struct Echo {
     asked: AtomicUsize,
@@ -65,7 +65,7 @@ impl PeerHandler for Echo {
     }
 }
 
-/// A node that answers.
+/// A peer with a running listener.
 struct Other {
     identity: NodeIdentity,
     address: String,
@@ -125,7 +125,7 @@ fn question(count: u64) -> PeerQuery {
 }
 
 #[tokio::test]
-async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
+async fn queries_and_metadata_requests_reuse_pooled_connections() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let links = PeerPool::new(identity(1, Some(7)));
     let node = other.identity.node;
@@ -152,7 +152,7 @@ async fn questions_of_both_kinds_are_answered_over_connections_that_are_kept() {
 }
 
 #[tokio::test]
-async fn a_node_that_came_back_is_found_again() {
+async fn the_pool_reconnects_to_a_restarted_node() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let (node, address) = (other.identity.node, other.address.clone());
     let links = PeerPool::new(identity(1, Some(7)));
@@ -163,14 +163,14 @@ async fn a_node_that_came_back_is_found_again() {
     let again = Other::start(2, Some(7), &address).await;
     links.query(node, &address, &question(1), SOON).await.unwrap();
     again.stop().await;
-    // A connection is kept that died with its node; nobody notices.
+    // The pool now holds a dead connection, which it must replace transparently.
     let again = Other::start(2, Some(7), &address).await;
     links.query(node, &address, &question(1), SOON).await.unwrap();
     again.stop().await;
 }
 
 #[tokio::test]
-async fn nobody_answers_for_another_node_or_cluster() {
+async fn a_connection_for_another_node_or_cluster_is_refused() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let address = &other.address;
     let foreign = PeerPool::new(identity(1, Some(8)));
@@ -182,7 +182,7 @@ async fn nobody_answers_for_another_node_or_cluster() {
         .await
         .unwrap_err();
     assert!(refused.contains("this is node"), "{refused}");
-    // One without a cluster may ask to join, and nothing else.
+    // A node without a cluster may ask to join, but may not send queries.
     let newcomer = PeerPool::new(identity(3, None));
     assert_eq!(newcomer.call(None, address, FeatureLevel::V1, vec![1, 2]).await.unwrap(), [2, 1]);
     let node = other.identity.node;
@@ -192,7 +192,7 @@ async fn nobody_answers_for_another_node_or_cluster() {
 }
 
 #[tokio::test]
-async fn a_node_that_joined_greets_anew() {
+async fn a_node_repeats_the_handshake_after_joining_a_cluster() {
     let other = Other::start(2, Some(7), "127.0.0.1:0").await;
     let (node, address) = (other.identity.node, &other.address);
     let me = identity(3, None);
@@ -205,7 +205,7 @@ async fn a_node_that_joined_greets_anew() {
 }
 
 #[tokio::test]
-async fn a_connection_that_takes_longer_than_its_caller_waits_is_there_for_the_next() {
+async fn a_connection_that_opens_after_its_caller_timed_out_is_pooled() {
     let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap()).await.unwrap();
     let (address, links) = (listener.local_addr().to_string(), PeerPool::new(identity(1, None)));
     let (mut stream, _) = tokio::select! {

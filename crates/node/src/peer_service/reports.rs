@@ -1,4 +1,4 @@
-//! How things stand on this node, for whoever asks; and what its replicas hold.
+//! Answers queries about this node's state and the contents of its replicas.
 
 use crate::{
     api,
@@ -130,24 +130,25 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
     }
 }
 
-/// In a cluster whose catalogue was never brought back, what that does not know was deleted.
+/// Lists the replicas of volumes that a recovered catalogue lacks. Without a recovery there are no
+/// orphans, because any unknown volume was deleted.
 async fn orphans(member: &NodeContext) -> Result<Vec<OrphanReplica>, AnswerError> {
     let status = member.shard.status().await?;
     let catalogue = member.catalogue();
     let is_dropped = |held: &VolumeReport| {
         catalogue.dropped().any(|dropped| dropped.copy.replica == held.replica)
     };
-    let mut strays = Vec::new();
+    let mut orphaned = Vec::new();
     if member.meta.status().incarnation == Incarnation::FIRST {
-        return Ok(strays);
+        return Ok(orphaned);
     }
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
         let unknown =
             |held: &&VolumeReport| catalogue.volume(held.volume).is_none() && !is_dropped(held);
         let said = disk.replicas.iter().filter(unknown).map(label_report);
-        strays.extend(said.map(|said| OrphanReplica { disk: disk.disk, label: said }));
+        orphaned.extend(said.map(|said| OrphanReplica { disk: disk.disk, label: said }));
     }
-    Ok(strays)
+    Ok(orphaned)
 }
 
 fn usage(member: &NodeContext, volume: VolumeId) -> UsageReport {
@@ -215,7 +216,7 @@ async fn report(
     })))
 }
 
-/// Volumes attached here that do not answer, and why: what clients are told, too.
+/// Lists the volumes that are attached here but not serving, with the reason that clients also get.
 fn unavailable_volumes(
     member: &NodeContext,
     shard: &ShardStatus,
@@ -313,7 +314,7 @@ fn local_engine(member: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     }
 }
 
-/// The disk that holds this very copy.
+/// Finds the local replica with exactly this id. Its report names its disk.
 pub(super) async fn disk_of(
     member: &NodeContext,
     volume: VolumeId,

@@ -1,4 +1,4 @@
-//! What the replicas on a stopped node's disks know of their volumes.
+//! Reads the replica labels on a stopped node's disks.
 
 use super::{CatalogueSource, SearchPaths};
 use crate::{
@@ -14,18 +14,21 @@ use holdfast_replica::inventory::{InventoriedReplica, left_on};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, path::PathBuf};
 
-/// The disk that a data directory has if it was not told of others.
+/// The default disk inside the data directory, which is used if none is configured.
 const OWN_DISK: &str = "disk";
 
-/// A disk, and what is on it.
+/// A disk and the replicas that were found on it.
 pub(super) struct ScannedDisk {
     pub(super) disk: FoundDisk,
-    /// Replicas that may have lost what they acknowledged, or were being filled.
+    /// The replicas that may have lost acknowledged records, or were being rebuilt.
     suspect: Vec<InventoriedReplica>,
 }
 
-/// What the node's disks hold, and which could not be read.
-pub(super) fn read(data: &DataDir, places: SearchPaths<'_>) -> (Vec<ScannedDisk>, Vec<String>) {
+/// Scans the node's disks. Also returns a message for each disk that could not be read.
+pub(super) fn read(
+    data: &DataDir,
+    search_paths: SearchPaths<'_>,
+) -> (Vec<ScannedDisk>, Vec<String>) {
     let (mut found, mut unread) = (Vec::new(), Vec::new());
     let mut paths: BTreeSet<PathBuf> = match KnownDisks::load(data.join(known_disks::FILE)) {
         Ok(opened) => opened.paths().into_iter().collect(),
@@ -38,7 +41,7 @@ pub(super) fn read(data: &DataDir, places: SearchPaths<'_>) -> (Vec<ScannedDisk>
     if own.join("superblock").exists() && !paths.iter().any(|path| is_same(path, &own)) {
         paths.insert(own);
     }
-    for path in places.disks {
+    for path in search_paths.disks {
         if !paths.iter().any(|known| is_same(known, path)) {
             paths.insert(path.clone());
         }
@@ -46,7 +49,7 @@ pub(super) fn read(data: &DataDir, places: SearchPaths<'_>) -> (Vec<ScannedDisk>
     for path in paths {
         let read = || {
             let backend = BackendChoice::Threads;
-            let disk = holdfast_io::open_disk_with_log(&path, places.log_disk, backend, &[]);
+            let disk = holdfast_io::open_disk_with_log(&path, search_paths.log_disk, backend, &[]);
             let mut disk = disk.map_err(|error| error.to_string())?;
             left_on(&mut *disk).map_err(|error| error.to_string())
         };
@@ -85,7 +88,7 @@ fn label_report(left: &InventoriedReplica) -> LabelReport {
     }
 }
 
-/// The catalogue that the disks make, if there is anything on them.
+/// Reconstructs a catalogue from the replica labels, if there are any.
 pub(super) fn catalogue_from_labels(
     node: NodeId,
     found: &[ScannedDisk],
@@ -99,7 +102,7 @@ pub(super) fn catalogue_from_labels(
     Some(CatalogueSource { place, found })
 }
 
-/// Where the node's own replicas know better than the catalogue, or leave something open.
+/// Warns where the node's replicas are newer than the catalogue, or cannot confirm it.
 pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<String> {
     let catalogue = export.catalogue();
     let mut said = Vec::new();
@@ -143,7 +146,8 @@ fn compared(
     held: &LabelReport,
 ) -> Option<String> {
     let name = &volume.name;
-    let is_open = catalogue.unconfirmed_volume(volume.id).is_some_and(|doubt| doubt.is_open);
+    let is_open =
+        catalogue.unconfirmed_volume(volume.id).is_some_and(|unconfirmed| unconfirmed.is_open);
     if is_open {
         return Some(format!(
             "volume {name}: its replica was written by an earlier release and does not record \

@@ -1,7 +1,8 @@
-//! Who did what on this node: in `audit/` of the data directory, a JSON object a line, and in the log.
+//! The audit log. Entries go to the process's log, and as JSON lines to `audit/` in the data
+//! directory.
 //!
-//! A change is on disk before it is made, and again with its outcome. Each kind has files of its own, so that no
-//! stranger's tries push out what somebody did.
+//! A change is written to disk before it is made, and again with its outcome. Each kind of entry
+//! has its own files, so that a flood of refused requests cannot displace the record of changes.
 
 use crate::clock::{format_time, now};
 use holdfast_api::{AuditEvent, types::AuditEntry};
@@ -25,27 +26,29 @@ use tokio::{
     time::timeout,
 };
 
-/// In the data directory.
+/// The name of the audit directory within the data directory.
 pub(super) const DIR: &str = "audit";
 const CHANGES: &str = "changes";
 const OPENS: &str = "opens";
 const REFUSALS: &str = "refusals";
-/// Some ten thousand changes.
+/// The size at which a file is rotated. It holds on the order of ten thousand changes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Of each kind.
+/// The number of files that are kept for each kind of entry.
 const FILES_MAX: usize = 8;
-/// Entries of each kind that one answer holds.
+/// The maximum number of entries of each kind in one response.
 const RESPONSE_ENTRIES_MAX: usize = 1000;
-/// Of each text that others have chosen.
+/// The length limit for each field that a caller controls.
 const TEXT_CHARS_MAX: usize = 600;
-/// Entries that wait for the disk.
+/// The capacity of the write queue.
 const PENDING_MAX: usize = 1024;
-/// Refusals in a minute: strangers decide how many there are.
+/// The maximum number of refusals recorded per minute, because unauthenticated callers can cause
+/// any number of them.
 const REFUSALS_MAX: u32 = 120;
-/// A cluster whose disks hang or are full has to be managed all the more; the log has the entry then.
+/// How long a request waits for its entry to be written. A cluster with hung or full disks must
+/// remain manageable, and the process's log still gets the entry.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 
-/// An entry of a kind. The sender is dropped when it is written.
+/// A queued entry with its kind. Dropping the sender signals that the write has finished.
 type PendingEntry = (&'static str, AuditEntry, oneshot::Sender<()>);
 
 /// The node's audit log, stored as JSON lines under `audit/` in the data directory.
@@ -53,7 +56,7 @@ pub(crate) struct AuditLog {
     dir: PathBuf,
     node: String,
     count: AtomicU64,
-    /// In which minute how many.
+    /// The current minute, and the number of refusals in it.
     refusals: Mutex<(u64, u32)>,
     writer: mpsc::Sender<PendingEntry>,
 }
@@ -97,8 +100,8 @@ impl AuditLog {
         self.persist(kind, entry)
     }
 
-    /// Somebody is not let in, or may not do that.
-    pub(crate) fn refused(&self, deed: AuditEvent, why: &str) {
+    /// Records a failed authentication or authorization.
+    pub(crate) fn refused(&self, event: AuditEvent, why: &str) {
         let minute = now().as_secs() / 60;
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         *refusals = (minute, if refusals.0 == minute { refusals.1.saturating_add(1) } else { 1 });
@@ -107,28 +110,29 @@ impl AuditLog {
             REFUSALS_MAX => " (further refusals in this minute are not recorded)",
             _ => return,
         };
-        drop(self.log_entry(REFUSALS, self.entry(deed, &format!("refused: {why}{more}"))));
+        drop(self.log_entry(REFUSALS, self.entry(event, &format!("refused: {why}{more}"))));
     }
 
-    /// A client has opened a volume.
-    pub(crate) fn opened(&self, deed: AuditEvent) {
-        drop(self.log_entry(OPENS, self.entry(deed, "done")));
+    /// Records that a client has opened a volume.
+    pub(crate) fn opened(&self, event: AuditEvent) {
+        drop(self.log_entry(OPENS, self.entry(event, "done")));
     }
 
-    /// A change is about to be made.
-    pub(crate) async fn begun(&self, deed: AuditEvent) -> AuditEntry {
-        let entry = self.entry(deed, "begun");
+    /// Records a change before it is made.
+    pub(crate) async fn begun(&self, event: AuditEvent) -> AuditEntry {
+        let entry = self.entry(event, "begun");
         let _ = timeout(WRITE_MAX, self.persist(CHANGES, entry.clone())).await;
         entry
     }
 
-    /// The same entry, with its outcome.
+    /// Records a change again, with its outcome.
     pub(crate) async fn ended(&self, entry: AuditEntry) {
         let entry = AuditEntry { outcome: sanitize(&entry.outcome), ..entry };
         let _ = timeout(WRITE_MAX, self.log_entry(CHANGES, entry)).await;
     }
 
-    /// The first of those at this time or later; for 0 the last of all.
+    /// Returns the earliest entries at or after `at_ms`, or the most recent entries if `at_ms` is
+    /// 0.
     pub(crate) async fn since(&self, at_ms: u64) -> io::Result<Vec<AuditEntry>> {
         let dir = self.dir.clone();
         let all = move || {
@@ -141,7 +145,7 @@ impl AuditLog {
     }
 }
 
-/// Short, without tokens, and nothing that a terminal would obey.
+/// Redacts tokens, truncates the text and replaces control characters.
 fn sanitize(text: &str) -> String {
     redact(text)
         .chars()
@@ -150,12 +154,12 @@ fn sanitize(text: &str) -> String {
         .collect()
 }
 
-/// That of age 0 is being written.
+/// The path of a rotated file. Age 0 is the file that is being written.
 fn file(dir: &Path, kind: &str, age: usize) -> PathBuf {
     dir.join(format!("{kind}.{age}.jsonl"))
 }
 
-/// What waits together is written together.
+/// Writes queued entries in batches.
 async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<PendingEntry>) {
     let mut batch = Vec::new();
     while waiting.recv_many(&mut batch, PENDING_MAX).await > 0 {
@@ -191,7 +195,7 @@ fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
         0 => crashsafe::sync_dir(dir)?,
         _ => file.read_exact_at(&mut last, bytes - 1)?,
     }
-    // A line that was torn takes no other with it.
+    // Terminate a torn last line, so that it does not corrupt the next entry.
     if last != *b"\n" {
         file.write_all(b"\n")?;
     }
@@ -206,7 +210,8 @@ fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
-        // Backwards, so that an outcome is met before its beginning.
+        // Reading backwards finds a change's outcome before its `begun` entry, which is then
+        // ignored.
         let entries = text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
         for entry in entries.filter(|entry: &AuditEntry| entry.at_ms >= since_ms) {
             if since_ms == 0 && found.len() == RESPONSE_ENTRIES_MAX {
@@ -225,7 +230,7 @@ fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
 mod tests {
     use super::*;
 
-    fn deed(what: &str) -> AuditEvent {
+    fn event(what: &str) -> AuditEvent {
         AuditEvent { who: "w".to_owned(), from: "f".to_owned(), what: what.to_owned() }
     }
 
@@ -235,9 +240,9 @@ mod tests {
         let audit = AuditLog::new(dir.path().to_owned(), "n".to_owned());
         let torn = vec![b'{'; FILE_BYTES_MAX as usize - 1];
         fs::write(file(dir.path(), CHANGES, 0), torn).unwrap();
-        audit.begun(deed("cut\x1b[2J off")).await;
-        (0..10_000).for_each(|_| audit.refused(deed("try"), "no"));
-        let second = audit.begun(deed("second")).await;
+        audit.begun(event("cut\x1b[2J off")).await;
+        (0..10_000).for_each(|_| audit.refused(event("try"), "no"));
+        let second = audit.begun(event("second")).await;
         let _ = audit.persist(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
         let all = audit.since(0).await.unwrap();
         let said: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();

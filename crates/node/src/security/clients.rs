@@ -1,4 +1,4 @@
-//! Which volumes a client of NBD may open, and for how long.
+//! Authorizes NBD clients by their certificates, and disconnects them when their grants end.
 
 use super::Security;
 use holdfast_io::net::{Address, ShutdownHandle, Stream};
@@ -6,12 +6,12 @@ use holdfast_trust::{Fingerprint, Grants, Right, TrustError, key_of, now_s};
 use holdfast_types::VolumeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Whether a client of NBD has to begin TLS.
+/// Whether an NBD client at `peer` must use TLS.
 pub(crate) fn needs_tls(security: &Security, peer: &Address) -> bool {
     security.gate.is_secure() && !peer.is_local() && !security.exposure.nbd_plain
 }
 
-/// What a client has shown that has begun TLS. From then on that alone counts, wherever it comes from.
+/// The key that a TLS client presented. It alone determines the client's access, even on loopback.
 #[derive(Debug)]
 pub(crate) struct ClientCertificate(Result<Fingerprint, TrustError>);
 
@@ -25,13 +25,14 @@ impl ClientCertificate {
         Ok((name, &grant.right))
     }
 
-    /// As in the audit.
+    /// The client's name for the audit log.
     pub(crate) fn owner(&self, grants: &Grants) -> String {
         self.grant(grants)
             .map_or_else(|_| "anybody".to_owned(), |(name, _)| format!("client {name}"))
     }
 
-    /// Whether it may only read a volume, or why not even that. Of one that does not exist it is told the same.
+    /// Returns whether the client's access to a volume is read-only, or an error if it has no
+    /// access. A nonexistent volume produces the same error.
     pub(crate) fn only_reads(
         &self,
         grants: &Grants,
@@ -50,7 +51,7 @@ impl ClientCertificate {
     }
 }
 
-/// The connections that were let in by a certificate.
+/// The connections that were authorized by a certificate.
 #[derive(Debug, Default)]
 pub(super) struct CertifiedConnections(Mutex<Vec<(ClientCertificate, ShutdownHandle)>>);
 
@@ -59,7 +60,7 @@ impl CertifiedConnections {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends those whose grant has expired, or was revoked.
+    /// Closes the connections whose grant has expired or was revoked.
     pub(super) fn disconnect_revoked(&self, grants: &Grants) {
         let mut all = self.all();
         let over =
@@ -68,7 +69,7 @@ impl CertifiedConnections {
     }
 }
 
-/// Has a connection end with its grant, if it has begun TLS.
+/// Registers a TLS connection, so that it is closed when its grant ends.
 pub(crate) fn watch(security: &Security, stream: &Stream) {
     if stream.is_tls() {
         security.certified.all().push((ClientCertificate::of(stream), stream.cutter()));

@@ -1,5 +1,6 @@
-//! How a node comes by the roll and the authority's key, on either side: when it joins, when keys are renewed, and when
-//! it was away while others joined.
+//! Both sides of the exchange in which a node obtains the trust store and the certificate
+//! authority's key. It runs when the node joins, during a key rotation, and after other nodes have
+//! joined while it was offline.
 
 use super::{BARRIER_MAX, Security, SecurityError, TokenRejection, catch_up, follow};
 use crate::{
@@ -14,14 +15,14 @@ use holdfast_types::{Backoff, NodeId};
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use tokio::time::sleep;
 
-/// The first delay before repeating the round over all seeds.
+/// The first delay before all seeds are tried again.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 /// The maximum delay, which is short because the node waits for the result.
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// So many reasons for waiting are logged.
+/// The maximum number of distinct errors that are logged during a join.
 const CAUSES_MAX: usize = 64;
 
-/// Returns when this node's key is listed in the token's cluster.
+/// Enrols this node's key in the token's cluster, and returns when it is in the trust store.
 pub(crate) async fn join(
     security: &Security,
     token: &Result<Token, String>,
@@ -38,7 +39,7 @@ pub(crate) async fn join(
                 .to_owned(),
         ));
     }
-    // Durable before it is listed.
+    // The key must be durable before the cluster trusts it.
     security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
     let (name, address, cluster) =
         (me.name.clone(), me.peer.clone(), security.cluster.meta.cluster());
@@ -69,23 +70,23 @@ pub(crate) async fn join(
     }
 }
 
-/// Where other nodes may be.
+/// The addresses of the seeds and the known members, except this node's own.
 fn addresses(security: &Security, seeds: &[String]) -> BTreeSet<String> {
     let all = security.cluster.meta.status().addresses.into_values().chain(seeds.iter().cloned());
     all.filter(|at| !at.is_empty() && *at != security.cluster.me.peer).collect()
 }
 
 async fn take(security: &Security, reply: AdmissionReply) -> Result<(), SecurityError> {
-    let (roll, keys) = match reply {
-        AdmissionReply::Keys(roll, keys) => (roll, keys),
+    let (trust_store, keys) = match reply {
+        AdmissionReply::Keys(trust_store, keys) => (trust_store, keys),
         AdmissionReply::No(cause) | AdmissionReply::Later(cause) => {
             return Err(SecurityError::Withheld(cause));
         }
         AdmissionReply::Yes => return Err(QueryError::Unexpected.into()),
     };
     let keep = |key_store: &mut KeyStore| {
-        if roll.version() > key_store.trust_store().version() {
-            key_store.follow(security.cluster.me.id, &roll);
+        if trust_store.version() > key_store.trust_store().version() {
+            key_store.follow(security.cluster.me.id, &trust_store);
         }
         key_store.take_keys(keys);
         Ok(())
@@ -98,14 +99,14 @@ async fn fetch(security: &Security, address: &str) -> Result<(), SecurityError> 
     take(security, reply?).await
 }
 
-/// Asks one of these nodes.
+/// Fetches the certificate authority's key from the first of `holders` that provides it.
 pub(super) async fn fetch_authority(
     security: &Security,
     holders: Vec<NodeId>,
 ) -> Result<(), SecurityError> {
     let (catalogue, mut fetched) = (security.cluster.catalogue(), Ok(()));
     for holder in holders.into_iter().filter_map(|holder| catalogue.node(holder)) {
-        // It may not have heard of this node's key yet.
+        // The holder may not have applied this node's key yet.
         let _ = security.cluster.query(holder.id, PeerQuery::CatchUp, BARRIER_MAX).await;
         fetched = fetch(security, &holder.peer).await;
         if fetched.is_ok() {
@@ -115,7 +116,8 @@ pub(super) async fn fetch_authority(
     fetched
 }
 
-/// A stranger may be the leader, and have joined while this node was away: then those are asked that it does know.
+/// Fetches the trust store from known nodes after an unknown peer has connected. That peer may have
+/// joined and become the leader while this node was offline.
 pub(super) async fn refresh(security: &Security, seeds: &[String]) -> Result<(), SecurityError> {
     let gate = &security.gate;
     if gate.has_met_stranger()
@@ -131,7 +133,7 @@ pub(super) async fn refresh(security: &Security, seeds: &[String]) -> Result<(),
     Ok(())
 }
 
-/// What somebody with this key is told who asks for the cluster's keys.
+/// Answers a request for the cluster's keys from a peer that holds `key`.
 pub(crate) async fn answer(
     security: &Security,
     key: Fingerprint,
@@ -161,10 +163,10 @@ async fn admit(
     let Applicant { token, cluster, node, name, address } = applicant;
     let catalogue = security.cluster.catalogue();
     let what = format!("join as node {name} ({node}) at {address}");
-    let deed =
+    let event =
         |who: &str| AuditEvent { who: who.to_owned(), from: from.to_string(), what: what.clone() };
     let no = |who: &str, cause: String| {
-        security.audit.refused(deed(who), &cause);
+        security.audit.refused(event(who), &cause);
         Err(AdmissionReply::No(cause))
     };
     if catalogue.trust_store().version() < security.gate.key_store().trust_store().version() {
@@ -198,8 +200,8 @@ async fn admit(
     if changing() && !catalogue.trust_store().lists(node, key) {
         return Err(AdmissionReply::Later("the cluster's keys are being rotated".to_owned()));
     }
-    let mut entry = security.audit.begun(deed(&who)).await;
-    // It says the rest when it registers.
+    let mut entry = security.audit.begun(event(&who)).await;
+    // The node supplies these fields when it registers.
     let (zone, api, nbd) = Default::default();
     let enrol =
         SecurityChange::Enrol(NodeSpec { id: node, name, zone, peer: address, api, nbd }, key);

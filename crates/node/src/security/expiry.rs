@@ -23,7 +23,8 @@ pub(crate) fn warnings(grants: &Grants, now_s: u64) -> Vec<String> {
     all.into_iter().map(|(_, text)| text).collect()
 }
 
-/// Join tokens are short-lived by design, and no running node depends on one.
+/// Returns the warning for one grant. Join tokens get none: they are short-lived by design, and no
+/// running node depends on one.
 fn warning(name: &str, grant: &Grant, now_s: u64) -> Option<String> {
     if grant.right == Right::Join || now_s.saturating_sub(grant.until_s) > EXPIRED_REPORTED_S {
         return None;

@@ -1,20 +1,20 @@
-//! Where this node lets in anybody who reaches it.
+//! Warns of listeners that accept unauthenticated connections from the network.
 
 use crate::Config;
 use holdfast_io::net::{Address, Listener, ShutdownHandle, Stream};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Its addresses beyond loopback.
+/// The node's non-loopback listen addresses.
 #[derive(Debug)]
 pub(crate) struct Exposure {
     nbd: Option<Address>,
     api: Option<Address>,
     peer: Option<Address>,
-    /// If it has no secrets.
+    /// The iSCSI address, which is set only if there are no CHAP secrets.
     iscsi: Option<Address>,
-    /// Plain NBD was asked for by name.
+    /// Whether `--nbd-plain` explicitly allows NBD without TLS.
     pub(super) nbd_plain: bool,
-    /// Clients from beyond loopback that have shown nothing.
+    /// The non-loopback clients that connected without credentials.
     unauthenticated: Mutex<Vec<(String, ShutdownHandle)>>,
 }
 
@@ -39,12 +39,13 @@ impl Exposure {
         all
     }
 
-    /// Such a client was let in. It stays when the cluster is secured, and is warned of.
+    /// Records an unauthenticated client. It stays connected when the cluster is secured, and
+    /// causes a warning.
     pub(crate) fn track_unauthenticated(&self, peer: &str, stream: &Stream) {
         self.unauthenticated().push((peer.to_owned(), stream.cutter()));
     }
 
-    /// A sentence for each.
+    /// Returns one sentence for each exposure.
     pub(crate) fn warnings(&self, secure: bool) -> Vec<String> {
         const DATA: &str = "read and write every volume";
         const SECURE: &str = "run `holdfast cluster secure`";

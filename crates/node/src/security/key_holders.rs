@@ -1,5 +1,6 @@
-//! Which nodes can unwrap a volume's key, for the repair controller. It looks after all volumes in one loop, so
-//! a server of keys that hangs must not hold it up: questions run beside it, and answers are kept for a while.
+//! Tells the repair controller which nodes can unwrap a volume's key. That controller handles all
+//! volumes in one loop, which a hung key server must not block, so probes run in the background and
+//! their results are cached.
 
 use super::KeyUnavailable;
 use holdfast_types::{NodeId, VolumeId};
@@ -9,19 +10,19 @@ use std::{
 };
 use tokio::{task::JoinSet, time::timeout};
 
-/// Longest wait for answers; those that take longer count for the next look.
+/// How long a pass waits for probes. Later results are used in the next pass.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A node is asked again after this time: well above what it may take to answer.
+/// The time after which a node is probed again, which is well above a probe's timeout.
 const CACHE_TTL: Duration = Duration::from_secs(15);
-/// What nobody has asked about for so long is forgotten.
+/// The age at which a result that was not refreshed is evicted.
 const RETENTION: Duration = Duration::from_secs(60);
 
-/// A volume, and a node that its engine might go to.
+/// A volume and a candidate node for its engine.
 type VolumeOnNode = (VolumeId, NodeId);
 
 struct KeyProbe {
     asked: Instant,
-    /// Why it cannot, if so.
+    /// The error, if the node cannot unwrap the key.
     lacks: Option<KeyUnavailable>,
 }
 
@@ -35,10 +36,11 @@ pub(crate) struct KeyHolders {
 }
 
 impl KeyHolders {
-    /// Those of `homes` that are not known to have the key. `ask` finds out, and ends by itself.
+    /// Returns the `candidates` that are not known to have the key. `ask` probes one of them, and
+    /// must have its own timeout.
     pub(crate) async fn lacking<F>(
         &mut self,
-        homes: &[VolumeOnNode],
+        candidates: &[VolumeOnNode],
         now: Instant,
         ask: impl Fn(VolumeOnNode) -> F,
     ) -> Vec<VolumeOnNode>
@@ -50,43 +52,44 @@ impl KeyHolders {
         }
         self.answers.retain(|_, answer| now - answer.asked < RETENTION);
         let mut awaited = Vec::new();
-        for &home in homes {
-            if self.valid(home, now).is_some() || !self.probing.insert(home) {
+        for &candidate in candidates {
+            if self.valid(candidate, now).is_some() || !self.probing.insert(candidate) {
                 continue;
             }
-            let said = ask(home);
-            self.probes
-                .spawn(async move { (home, KeyProbe { asked: now, lacks: said.await.err() }) });
-            if self.answers.get(&home).is_none_or(|last| last.lacks.is_none()) {
-                awaited.push(home);
+            let said = ask(candidate);
+            self.probes.spawn(async move {
+                (candidate, KeyProbe { asked: now, lacks: said.await.err() })
+            });
+            if self.answers.get(&candidate).is_none_or(|last| last.lacks.is_none()) {
+                awaited.push(candidate);
             }
         }
         let _ = timeout(WAIT_MAX, self.answered(&awaited)).await;
-        let lacks = |home: &VolumeOnNode| {
-            self.valid(*home, now).is_none_or(|answer| answer.lacks.is_some())
+        let lacks = |candidate: &VolumeOnNode| {
+            self.valid(*candidate, now).is_none_or(|answer| answer.lacks.is_some())
         };
-        homes.iter().copied().filter(lacks).collect()
+        candidates.iter().copied().filter(lacks).collect()
     }
 
-    async fn answered(&mut self, homes: &[VolumeOnNode]) {
-        while homes.iter().any(|home| self.probing.contains(home))
+    async fn answered(&mut self, candidates: &[VolumeOnNode]) {
+        while candidates.iter().any(|candidate| self.probing.contains(candidate))
             && let Some(Ok(answered)) = self.probes.join_next().await
         {
             self.note(answered);
         }
     }
 
-    fn valid(&self, home: VolumeOnNode, now: Instant) -> Option<&KeyProbe> {
-        self.answers.get(&home).filter(|answer| now - answer.asked < CACHE_TTL)
+    fn valid(&self, candidate: VolumeOnNode, now: Instant) -> Option<&KeyProbe> {
+        self.answers.get(&candidate).filter(|answer| now - answer.asked < CACHE_TTL)
     }
 
-    fn note(&mut self, (home, answer): (VolumeOnNode, KeyProbe)) {
-        self.probing.remove(&home);
-        let before = self.answers.get(&home).and_then(|last| last.lacks.as_ref());
+    fn note(&mut self, (candidate, answer): (VolumeOnNode, KeyProbe)) {
+        self.probing.remove(&candidate);
+        let before = self.answers.get(&candidate).and_then(|last| last.lacks.as_ref());
         if let Some(cause) = answer.lacks.as_ref().filter(|cause| Some(*cause) != before) {
-            tracing::warn!(volume = %home.0, "the volume's engine cannot move to a node: {cause}");
+            tracing::warn!(volume = %candidate.0, "the volume's engine cannot move to a node: {cause}");
         }
-        self.answers.insert(home, answer);
+        self.answers.insert(candidate, answer);
     }
 }
 
@@ -96,9 +99,9 @@ mod tests {
     use std::sync::Arc;
     use tokio::{sync::Semaphore, task::yield_now};
 
-    const HOME: VolumeOnNode = (VolumeId::from_u128(1), NodeId::from_u128(2));
+    const CANDIDATE: VolumeOnNode = (VolumeId::from_u128(1), NodeId::from_u128(2));
 
-    /// A node whose server of keys answers as often as it is let.
+    /// A node whose key server answers once for each permit of the semaphore.
     struct Rig {
         holders: KeyHolders,
         now: Instant,
@@ -112,7 +115,7 @@ mod tests {
         }
 
         /// Whether the node counts as having the key.
-        async fn look(&mut self, has: bool) -> bool {
+        async fn has_key(&mut self, has: bool) -> bool {
             let ask = |_| {
                 let answers = self.answers.clone();
                 async move {
@@ -123,34 +126,34 @@ mod tests {
                     })
                 }
             };
-            self.holders.lacking(&[HOME], self.now, ask).await.is_empty()
+            self.holders.lacking(&[CANDIDATE], self.now, ask).await.is_empty()
         }
 
-        async fn look_at_once(&mut self, has: bool) -> bool {
-            timeout(Duration::ZERO, self.look(has)).await.expect("no wait")
+        async fn has_key_without_waiting(&mut self, has: bool) -> bool {
+            timeout(Duration::ZERO, self.has_key(has)).await.expect("no wait")
         }
     }
 
     #[tokio::test]
-    async fn a_slow_answer_holds_up_one_look_and_counts_for_a_later_one() {
+    async fn a_slow_probe_delays_one_pass_and_its_result_is_used_later() {
         let mut rig = Rig::new(0);
-        assert!(!rig.look(true).await);
-        assert!(!rig.look_at_once(true).await);
+        assert!(!rig.has_key(true).await);
+        assert!(!rig.has_key_without_waiting(true).await);
         rig.answers.add_permits(1);
         yield_now().await;
-        assert!(rig.look_at_once(true).await);
+        assert!(rig.has_key_without_waiting(true).await);
     }
 
     #[tokio::test]
-    async fn a_key_that_goes_is_noticed_and_one_that_comes_is_not_waited_for() {
+    async fn a_lost_key_is_detected_and_later_probes_of_that_node_do_not_block() {
         let mut rig = Rig::new(2);
-        assert!(rig.look(true).await);
+        assert!(rig.has_key(true).await);
         rig.now += CACHE_TTL;
-        assert!(!rig.look(false).await);
+        assert!(!rig.has_key(false).await);
         rig.now += CACHE_TTL;
-        assert!(!rig.look_at_once(true).await);
+        assert!(!rig.has_key_without_waiting(true).await);
         rig.answers.add_permits(1);
         yield_now().await;
-        assert!(rig.look_at_once(true).await);
+        assert!(rig.has_key_without_waiting(true).await);
     }
 }

@@ -1,4 +1,5 @@
-//! This node's part in changing the keys of all ([`holdfast_trust::TrustStore`]), and in shutting removed nodes out.
+//! This node's part in rotating the cluster's keys ([`holdfast_trust::TrustStore`]), and in
+//! revoking the keys of removed nodes.
 
 use super::{Security, SecurityError, enrol, follow};
 use holdfast_meta::{Command, SecurityChange};
@@ -7,8 +8,8 @@ use holdfast_types::NodeId;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Between the connections to one node and those to the next: streams and leases are back by then, so each volume keeps
-/// its quorum.
+/// The pause between reconnecting to one node and to the next. Streams and leases recover within
+/// this time, so each volume keeps its quorum.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(750);
 
 async fn propose(security: &Security, change: TrustStoreChange) -> Result<(), SecurityError> {
@@ -17,7 +18,8 @@ async fn propose(security: &Security, change: TrustStoreChange) -> Result<(), Se
     Ok(proposed.map(drop)?)
 }
 
-/// Begins a renewal unless one is under way, and returns when a later generation than `from` is in force here.
+/// Starts a key rotation unless one is in progress, and waits until this node uses a generation
+/// later than `from`.
 pub(crate) async fn renew(security: &Security, from: u64) -> Result<(), SecurityError> {
     let begin = |key_store: &mut KeyStore| {
         let is_due = key_store.trust_store().generation() == from
@@ -36,7 +38,7 @@ pub(crate) async fn renew(security: &Security, from: u64) -> Result<(), Security
     follow(security).await
 }
 
-/// Takes the key of a node off the roll.
+/// Removes a node's key from the trust store.
 pub(crate) async fn revoke_node_key(
     security: &Security,
     node: NodeId,
@@ -44,29 +46,29 @@ pub(crate) async fn revoke_node_key(
     propose(security, TrustStoreChange::RemoveNode(node)).await
 }
 
-/// Does what the cluster waits for.
+/// Revokes the keys of removed nodes, and performs this node's next rotation step if one is due.
 pub(super) async fn advance_rotation(security: &Security) -> Result<(), SecurityError> {
     let me = security.cluster.me.id;
     let (catalogue, group) = (security.cluster.catalogue(), security.cluster.meta.status());
     for node in catalogue.trust_store().nodes() {
-        // Until it has left the group, that may need its vote to let it go.
+        // A node keeps its key until it has left the group, which may need its vote to remove it.
         if catalogue.was_removed(node) && !group.changing && !group.addresses.contains_key(&node) {
             revoke_node_key(security, node).await?;
         }
     }
     follow(security).await?;
     let key_store = security.gate.key_store();
-    let roll = key_store.trust_store();
-    let (Some(step), Some(authority)) = (roll.due(me), roll.next_authority()) else {
+    let trust_store = key_store.trust_store();
+    let (Some(step), Some(authority)) = (trust_store.due(me), trust_store.next_authority()) else {
         return Ok(());
     };
     match step {
         RotationStep::Ready if key_store.key_of(authority).is_none() => {
-            enrol::fetch_authority(security, roll.holders()).await?;
+            enrol::fetch_authority(security, trust_store.holders()).await?;
             security.gate.key_store().key_of(authority).ok_or(SecurityError::NoAuthorityKey)?;
         }
         RotationStep::Moved => {
-            for peer in roll.nodes() {
+            for peer in trust_store.nodes() {
                 if security.gate.move_on(me, peer) {
                     sleep(RECONNECT_PAUSE).await;
                 }
@@ -74,7 +76,8 @@ pub(super) async fn advance_rotation(security: &Security) -> Result<(), Security
         }
         _ => {}
     }
-    // Persist before promise: the key, and a roll no older than the one that made this step due.
+    // Before the step is announced, persist the key and a trust store at least as new as the one
+    // that made the step due.
     let key = security.change(KeyStore::next_key).await?;
     propose(security, TrustStoreChange::Advance { authority: authority.key, node: me, key, step })
         .await

@@ -1,4 +1,5 @@
-//! The keys of encrypted volumes. The catalogue has them wrapped; a node unwraps one to serve clients, and sends it nowhere.
+//! The keys of encrypted volumes. The catalogue stores them wrapped. A node unwraps a key to serve
+//! clients, and never sends the unwrapped key to another node.
 
 use super::{KeyUnavailable, RewrapError, Security};
 use crate::{
@@ -13,15 +14,17 @@ use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
-/// Longer than a server of keys is given.
+/// The timeout for asking a node about a key. It exceeds that node's timeout for the key server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// That of a volume while it is attached here: an engine that starts again does not wait for a server of keys.
+/// Caches a volume's key while it is attached here, so that an engine restart does not wait for the
+/// key server.
 #[derive(Default)]
 pub(crate) struct CachedVolumeKey(Option<VolumeKey>);
 
 impl CachedVolumeKey {
-    /// An engine that serves neither clients nor a transfer gets none.
+    /// Returns the encryption mode for a new engine. An engine that serves neither clients nor a
+    /// transfer gets no key.
     pub(crate) async fn for_engine(
         &mut self,
         security: &Security,
@@ -42,17 +45,18 @@ impl CachedVolumeKey {
     }
 }
 
-/// The id that a volume's key is bound to. A clone has that of the volume that first had the key.
+/// The id that a volume's key is bound to. A clone uses the id of the key's original volume.
 fn key_id(cluster: &Cluster, volume: VolumeId) -> VolumeId {
     cluster.catalogue().volume(volume).map_or(volume, Volume::key_id)
 }
 
-/// A new key, wrapped.
+/// Generates a volume key and returns it wrapped.
 pub(crate) async fn generate(security: &Security, volume: VolumeId) -> Result<String, KeyError> {
     wrap(security, volume, &*holdfast_keys::generate()?).await
 }
 
-/// A server may wrap for somebody and refuse to unwrap: that is found out before anything depends on it.
+/// Wraps a key and checks that it can be unwrapped before anything depends on it, because a key
+/// server may permit only wrapping.
 pub(crate) async fn wrap(
     security: &Security,
     volume: VolumeId,
@@ -84,7 +88,7 @@ async fn can_unwrap(
     asked.map(drop).map_err(|cause| KeyUnavailable { node: name_of(cluster, node), cause })
 }
 
-/// Whether a node could serve a volume, as far as keys go: asked before it is taken from one that can.
+/// Checks that `node` can unwrap the volume's key, before the engine leaves a node that can.
 pub(crate) async fn can_serve(
     cluster: &Cluster,
     node: NodeId,
@@ -96,13 +100,13 @@ pub(crate) async fn can_serve(
     }
 }
 
-/// Those of the nodes that could not serve the volume named with them. All are asked at once.
+/// Checks all pairs concurrently, and returns those whose node cannot unwrap the volume's key.
 pub(crate) async fn nodes_without_key(
     cluster: &Cluster,
-    homes: impl IntoIterator<Item = (VolumeId, NodeId)>,
+    candidates: impl IntoIterator<Item = (VolumeId, NodeId)>,
 ) -> BTreeSet<(VolumeId, NodeId)> {
     let (catalogue, mut asked) = (cluster.catalogue(), JoinSet::new());
-    for (volume, node) in homes {
+    for (volume, node) in candidates {
         if catalogue.wrapped_key(volume).is_some() {
             let cluster = cluster.clone();
             asked.spawn(async move {
@@ -115,7 +119,8 @@ pub(crate) async fn nodes_without_key(
     asked.join_all().await.into_iter().flatten().collect()
 }
 
-/// Wraps a volume's key by this node's first wrapping key, unless one of `nodes` would lose the volume by that.
+/// Rewraps a volume's key with this node's first wrapping key. Fails if one of `nodes` can unwrap
+/// the old result but not the new one.
 pub(crate) async fn rewrap(
     security: &Security,
     volume: VolumeId,

@@ -1,4 +1,4 @@
-//! Bring-up, service and take-down of a node.
+//! Starts, runs and shuts down a node.
 
 use crate::{
     Config, DataDir, NodeError, Ready,
@@ -52,14 +52,14 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Longest wait, at a stop, for the metadata group to close its store.
+/// How long a shutdown waits for the metadata group to close its store.
 const META_CLOSE_MAX: Duration = Duration::from_secs(5);
-/// Longest wait, at a stop, for requests of the API under way.
+/// How long a shutdown waits for in-flight API requests.
 const TASKS_END_MAX: Duration = Duration::from_secs(3);
 
-/// Runs a node until `stop` resolves: brings it up, calls `on_ready` when it is part of a
-/// cluster and serves, and takes it down in the reverse order. A stop gives leases
-/// back; what is attached stays attached, and is served again by the next start.
+/// Runs a node until `stop` resolves. This starts the node, calls `on_ready` once it is serving as
+/// part of a cluster, and shuts it down in reverse order. A shutdown releases leases. Attached
+/// volumes stay attached, and are served again after the next start.
 pub async fn run(
     config: Config,
     on_ready: impl FnOnce(&Ready) + Send,
@@ -68,10 +68,10 @@ pub async fn run(
     run_until(config, Box::new(on_ready), Box::pin(stop)).await
 }
 
-/// Hears once of a node that is up.
+/// The callback that runs once, when the node is ready.
 type OnReady<'a> = Box<dyn FnOnce(&Ready) + Send + 'a>;
 
-/// Not generic, so that the whole node is compiled once, here, and not wherever it is run.
+/// This function is not generic, so the node is compiled once here instead of in every caller.
 fn run_until<'a>(
     config: Config,
     on_ready: OnReady<'a>,
@@ -82,7 +82,7 @@ fn run_until<'a>(
         loop {
             let ended = run_once(&config, &mut on_ready, &mut stop).await;
             let Err(NodeError::Meta(MetaError::Superseded)) = ended else { return ended };
-            // As a process that is started again: nothing of the old group is left in memory.
+            // As with a process restart, no state of the old group remains in memory.
             tracing::info!("restarting as a new member of the recovered metadata group");
         }
     })
@@ -115,7 +115,7 @@ async fn run_once(
     ended
 }
 
-/// A node whose parts are open.
+/// A node whose data directory, disks and metadata group are open.
 struct RunningNode {
     /// Holds the directory's lock.
     data: DataDir,
@@ -123,7 +123,7 @@ struct RunningNode {
     /// Keeps the handler of the node's queries to itself alive.
     _peer_handler: Arc<dyn PeerHandler>,
     identity: NodeIdentity,
-    /// Bound, and served when the node has come up.
+    /// The NBD listeners, which are bound early and served once the node is up.
     nbd: Vec<holdfast_io::net::Listener>,
     /// The iSCSI listener, which is bound early and served once the node is up.
     iscsi: Option<holdfast_io::net::Listener>,
@@ -132,13 +132,13 @@ struct RunningNode {
     acceptor: Acceptor,
     registered: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
-    /// What answers others.
+    /// The tasks that serve requests.
     tasks: JoinSet<Result<(), NodeError>>,
-    /// What acts by itself: ended before what it acts upon.
+    /// The controllers, which must stop before the components that they act on.
     reconciling: JoinSet<Result<(), NodeError>>,
 }
 
-/// Where it listens.
+/// The addresses that the listeners are bound to.
 struct ListenAddresses {
     nbd: Vec<Address>,
     api: Vec<Address>,
@@ -146,15 +146,15 @@ struct ListenAddresses {
 }
 
 impl RunningNode {
-    /// Opens everything, in this order: directory, listeners (so that a taken port is
-    /// noticed before anything is written), disks, metadata group. Then answers other nodes
-    /// and the API.
+    /// Opens the data directory, the listeners, the disks and the metadata group, in that order,
+    /// and starts serving peers and the API. Binding early detects a port conflict before anything
+    /// is written.
     async fn open(config: &Config) -> Result<Self, NodeError> {
         let mut data = DataDir::open_or_create(&config.data_dir)?;
         let listeners = Listeners::bind(config, &data).await?;
         let advertised = listeners.advertised(config)?;
         if let Some(file) = &config.iscsi.secrets {
-            // What is wrong with it is said now, and not to the first initiator.
+            // An invalid file should fail the start instead of the first login.
             iscsi_sessions::credentials(file)
                 .map_err(|error| NodeError::Secrets { reason: error.to_string() })?;
         }
@@ -214,7 +214,8 @@ impl RunningNode {
             replace_after_ms: config.timing.replace_after_ms,
         };
         let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
-        // Before anybody may connect: a disk that is away has promised what nobody here knows.
+        // Leases are suspended before any peer can connect, because the promises of replicas on a
+        // missing disk are unknown.
         let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk));
         opened.record(found).map_err(cannot)?;
         let replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
@@ -359,7 +360,7 @@ impl RunningNode {
         })
     }
 
-    /// Becomes part of a cluster and begins to do what it wants of this node.
+    /// Forms or joins a cluster, and starts the controllers and frontends.
     async fn start(&mut self, config: &Config) -> Result<Ready, NodeError> {
         let keys = security::run(self.member.security.clone(), config.seeds.clone());
         self.reconciling.spawn(super::controllers::infallible(keys));
@@ -367,8 +368,8 @@ impl RunningNode {
             enrol::join(&self.member.security, token, &config.seeds).await?;
         }
         self.join().await?;
-        let looks = self.acceptor.monitor_clients().await;
-        looks.map_err(|_| NodeError::shard_gone())?;
+        let monitoring = self.acceptor.monitor_clients().await;
+        monitoring.map_err(|_| NodeError::shard_gone())?;
         super::controllers::spawn(
             &mut self.reconciling,
             &self.member,
@@ -425,8 +426,7 @@ impl RunningNode {
         })
     }
 
-    /// Forms a cluster or joins one, by the seeds that it was started with or by those that
-    /// the API named since.
+    /// Forms or joins a cluster through the configured seeds, or those later set through the API.
     async fn join(&mut self) -> Result<(), NodeError> {
         let mut seeds = self.seeds.subscribe();
         loop {
@@ -440,7 +440,7 @@ impl RunningNode {
                     Err(MetaError::Forgotten) => return Err(foreign_disk(&self.member).await),
                     Err(error) => return Err(error.into()),
                 },
-                // The sender is this node's own.
+                // This cannot fail, because the node owns the sender.
                 _ = seeds.changed() => {}
             }
         }
@@ -452,7 +452,7 @@ impl RunningNode {
         told.map_err(|_| NodeError::shard_gone())
     }
 
-    /// Resolves when the node cannot go on.
+    /// Resolves when a task fails fatally.
     async fn failed(&mut self) -> NodeError {
         tokio::select! {
             failed = first_failure(&mut self.tasks) => failed,
@@ -466,9 +466,9 @@ impl RunningNode {
         self.member.meta.resign().await;
         // No receiver left means that every task has ended already.
         let _ = self.stopping.send(true);
-        // Otherwise what is detached below would be attached anew.
+        // The controllers stop first, or they would reattach the volumes that are detached below.
         self.reconciling.shutdown().await;
-        // Clients get the answers that they have coming while the engines still serve.
+        // Clients receive their pending replies while the engines are still serving.
         self.acceptor.close_connections().await;
         if self.member.shard.shutdown().await.is_err() {
             tracing::error!("a shard stopped unexpectedly; the next start recovers from its log");
@@ -488,7 +488,7 @@ impl RunningNode {
     }
 }
 
-/// The first task that ends with an error; those that end well are nobody's concern.
+/// Waits for the first task that fails or panics, and ignores tasks that succeed.
 async fn first_failure(tasks: &mut JoinSet<Result<(), NodeError>>) -> NodeError {
     loop {
         match tasks.join_next().await {
@@ -503,7 +503,6 @@ async fn first_failure(tasks: &mut JoinSet<Result<(), NodeError>>) -> NodeError 
     }
 }
 
-/// What the host calls itself.
 fn host_name() -> Result<String, NodeError> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
     name.map(|name| name.trim().to_owned()).map_err(|source| NodeError::System {

@@ -1,4 +1,4 @@
-//! Where a node listens, and what it tells others to connect to.
+//! Binds a node's listeners, and determines the addresses that it advertises.
 
 use crate::{Config, DataDir, NodeError, frontends::portals::LocalPortal};
 use holdfast_io::{
@@ -14,11 +14,10 @@ pub(crate) struct Listeners {
     /// The unix socket, then TCP if it is on.
     pub(crate) api: Vec<Listener>,
     pub(crate) peer: Option<Listener>,
-    /// For iSCSI initiators.
     pub(crate) iscsi: Option<Listener>,
 }
 
-/// What others are told to connect to; empty where nothing listens.
+/// The addresses that peers and clients should connect to. A disabled listener has an empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AdvertisedAddresses {
     pub(crate) peer: String,
@@ -28,7 +27,6 @@ pub(crate) struct AdvertisedAddresses {
 }
 
 impl Listeners {
-    /// Binds everything that `config` says.
     pub(crate) async fn bind(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let unix = config.nbd_socket.clone().unwrap_or_else(|| data.join("nbd.sock"));
         let mut nbd = vec![listen(&Address::Unix(unix), "--nbd-socket").await?];
@@ -66,14 +64,13 @@ impl Listeners {
         let told = &config.iscsi.advertise;
         let is_any = told.is_none() && bound.ip().is_unspecified();
         let address = match reachable(told, Some(bound), peer) {
-            // A node alone, which others cannot reach either.
+            // A standalone node has no peer address to take the host from.
             address if address.is_empty() => format!("127.0.0.1:{}", bound.port()),
             address => address,
         };
         LocalPortal { address, wildcard_port: is_any.then(|| bound.port()) }
     }
 
-    /// What others are told.
     pub(crate) fn advertised(&self, config: &Config) -> Result<AdvertisedAddresses, NodeError> {
         let peer = match (&config.advertise, tcp(self.peer.as_slice())) {
             (_, None) => String::new(),
@@ -118,7 +115,8 @@ fn tcp(listeners: &[Listener]) -> Option<SocketAddr> {
     })
 }
 
-/// What was told; else what is bound, by the host that other nodes use when all are.
+/// Returns the configured advertise address, or else the bound address. A wildcard IP address is
+/// replaced by the host of the peer address.
 fn reachable(told: &Option<String>, bound: Option<SocketAddr>, peer: &str) -> String {
     match (told, bound) {
         (_, None) => String::new(),
@@ -136,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_bound_to_all_addresses_is_told_by_the_host_of_the_node() {
+    fn a_wildcard_listener_is_advertised_with_the_peer_host() {
         let all: SocketAddr = "0.0.0.0:10829".parse().unwrap();
         let one: SocketAddr = "10.0.0.1:10829".parse().unwrap();
         let told = Some("lb:1".to_owned());

@@ -9,7 +9,6 @@ use holdfast_meta::{Catalogue, MetaError};
 use std::{path::PathBuf, time::Duration};
 use tokio::sync::watch;
 
-/// Between looks at whether the volume is served.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Refuses a volume that exists with another geometry.
@@ -36,7 +35,7 @@ pub(crate) async fn start(
     mut registered: watch::Receiver<bool>,
     wanted: Option<&VolumeConfig>,
 ) -> Result<Option<ReadyVolume>, NodeError> {
-    // The sender is the node's own.
+    // This cannot fail, because the node owns the sender.
     let _ = registered.wait_for(|registered| *registered).await;
     let Some(wanted) = wanted else { return Ok(None) };
     refuse_foreign_disk(member).await?;
@@ -77,7 +76,7 @@ pub(crate) async fn start(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let (size_bytes, logical_block_bytes) = (volume.size_bytes, volume.logical_block_bytes);
-    // As it is attached now.
+    // The catalogue is read again, because the target's portals depend on the new attachment.
     let catalogue = member.catalogue();
     let attached = catalogue.volume(volume.id);
     let iscsi = attached.and_then(|volume| {
@@ -86,7 +85,7 @@ pub(crate) async fn start(
     Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, created }))
 }
 
-/// Names the disk with the volumes that this data directory knows nothing of.
+/// Builds the error for a disk whose volumes are unknown to this data directory.
 pub(crate) async fn foreign_disk(member: &NodeContext) -> NodeError {
     let Ok(status) = member.shard.status().await else { return NodeError::shard_gone() };
     match status.disks.into_iter().find(|disk| !disk.replicas.is_empty()) {
@@ -99,7 +98,8 @@ pub(crate) async fn foreign_disk(member: &NodeContext) -> NodeError {
     }
 }
 
-/// Whoever starts a node by itself on a disk that is not its own has mixed them up.
+/// Fails if a disk was rejected. In a quick start, that means that the user has combined the wrong
+/// disk and data directory.
 async fn refuse_foreign_disk(member: &NodeContext) -> Result<(), NodeError> {
     let Ok(status) = member.shard.status().await else { return Err(NodeError::shard_gone()) };
     for disk in status.disks {

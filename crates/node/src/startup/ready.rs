@@ -1,26 +1,25 @@
-//! What a node says when it has come up.
+//! The information that a node reports when it is ready.
 
 use holdfast_io::net::Address;
 use holdfast_types::NodeId;
 use std::path::PathBuf;
 
-/// Where others find a node that has come up: it is part of a cluster, and its
-/// listeners answer.
+/// The identity and addresses of a node that is part of a cluster and accepts connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// The data directory.
+    /// The data directory that the node has locked.
     pub data_dir: PathBuf,
-    /// The node.
+    /// The node's id, which is stored in the data directory.
     pub node: NodeId,
-    /// Its name.
+    /// The configured node name, or else the host name.
     pub name: String,
     /// Where NBD is served: the unix socket, then TCP if it is on.
     pub nbd: Vec<Address>,
     /// Where the management API is served: the unix socket, then TCP if it is on.
     pub api: Vec<Address>,
-    /// Where other nodes connect, if they can.
+    /// The listen address for peers, unless the node is standalone.
     pub peer: Option<Address>,
-    /// What carries the disks' I/O.
+    /// A description of the disk I/O backend.
     pub backend: String,
     /// The volume of [`crate::Config::volume`], which is served.
     pub volume: Option<ReadyVolume>,
@@ -29,14 +28,14 @@ pub struct Ready {
 /// The volume of a quick start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadyVolume {
-    /// Its name.
+    /// The volume's name, which is also its NBD export name.
     pub name: String,
-    /// Its size.
+    /// The size that clients see.
     pub size_bytes: u64,
-    /// Its logical block size.
+    /// The smallest unit that clients can address.
     pub logical_block_bytes: u32,
-    /// Its iSCSI URL, when it has one.
+    /// The volume's iSCSI URL, if it has a portal.
     pub iscsi: Option<String>,
-    /// Whether it was made by this start.
+    /// Whether this start created the volume.
     pub created: bool,
 }

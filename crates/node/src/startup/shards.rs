@@ -84,7 +84,7 @@ pub(super) async fn start(
     Ok(shards)
 }
 
-/// Deals disks to the shards in turn, given the ids of those that are formatted. The first shard
+/// Assigns disks to shards round-robin, given the ids of those that are formatted. The first shard
 /// comes last, because it also renews the leases. A copy of a disk goes to the shard of the
 /// original, so that the path that is listed first is the one that opens.
 fn deal(ids: &[Option<DiskId>], count: usize) -> Vec<usize> {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_dealt_in_turn_and_a_copy_follows_its_original() {
+    fn disks_are_assigned_round_robin_and_a_copy_follows_its_original() {
         let id = |n| Some(DiskId::from_u128(n));
         assert_eq!(deal(&[id(1), None, None, id(1), id(2)], 2), [1, 0, 1, 1, 1]);
     }

@@ -1,7 +1,7 @@
-//! The disks that were added while the node ran, so that its next start opens them too.
+//! Persists the disks that were added at run time, so that the next start opens them too.
 //!
-//! The file `disks` in the data directory: its version, then a line for each disk with the
-//! most bytes that data may take (0: all) and the path.
+//! The file `disks` in the data directory has a version line, followed by one line per disk with
+//! its capacity limit in bytes (0 for no limit) and its path.
 
 use crate::{DiskConfig, storage::data_dir::restore_file};
 use holdfast_io::{crashsafe, text};
@@ -11,7 +11,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The file's name.
+/// The name of the list in the data directory.
 pub(crate) const FILE: &str = "disks";
 const FIRST_LINE: &str = "holdfast disks 1";
 
@@ -23,7 +23,7 @@ pub fn added_disks(data_dir: &Path) -> io::Result<Vec<DiskConfig>> {
     AddedDisks::load(data_dir.join(FILE)).map(|list| list.disks())
 }
 
-/// The list. Clones share it.
+/// The list of added disks. Clones share it.
 #[derive(Clone)]
 pub(crate) struct AddedDisks {
     file: Arc<PathBuf>,
@@ -31,7 +31,7 @@ pub(crate) struct AddedDisks {
 }
 
 impl AddedDisks {
-    /// Reads the list; none is an empty one.
+    /// Reads the list. A missing file counts as empty.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
         let held = match read_list(&file, FIRST_LINE) {
             Ok(text) => parse(&text).ok_or_else(|| {
@@ -45,12 +45,11 @@ impl AddedDisks {
         Ok(Self { file: Arc::new(file), entries: Arc::new(Mutex::new(held)) })
     }
 
-    /// The disks in it.
     pub(crate) fn disks(&self) -> Vec<DiskConfig> {
         self.entries().clone()
     }
 
-    /// Adds a disk, durably; whether it was not there. Blocks.
+    /// Durably adds a disk, and returns whether it was new. This call blocks.
     pub(crate) fn add(&self, disk: &DiskConfig) -> io::Result<bool> {
         let lines = disk.path.to_str().is_some_and(|path| !path.contains('\n'));
         if !disk.path.is_absolute() || !lines {
@@ -68,7 +67,7 @@ impl AddedDisks {
         Ok(true)
     }
 
-    /// Takes a disk out, durably. Blocks.
+    /// Durably removes a disk. This call blocks.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
         let mut held = self.entries();
         let mut new = held.clone();
@@ -114,7 +113,7 @@ pub(crate) fn read_list(file: &Path, first_line: &str) -> io::Result<String> {
     }
 }
 
-/// A damaged line costs only its own disk.
+/// Parses the list. A damaged line is skipped, so that the other disks still open.
 fn parse(text: &str) -> Option<Vec<DiskConfig>> {
     let mut lines = text.split('\n').filter(|line| !line.trim().is_empty());
     if lines.next() != Some(FIRST_LINE) {
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_is_there_at_the_next_start() {
+    fn added_disks_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         let disk = |path: &str, capacity_bytes| DiskConfig { path: path.into(), capacity_bytes };

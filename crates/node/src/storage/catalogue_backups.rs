@@ -1,5 +1,6 @@
-//! Copies of the catalogue in the data directory, for the day on which the metadata group is lost
-//! ([`holdfast_meta::CatalogueExport`]): `catalogue/latest.json`, and the last of each day before.
+//! Backs up the catalogue in the data directory, for recovery after the loss of the metadata group
+//! ([`holdfast_meta::CatalogueExport`]). It keeps `catalogue/latest.json` and the last copy of each
+//! recent day.
 
 mod erase;
 
@@ -14,25 +15,25 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The directory.
+/// The name of the backup directory within the data directory.
 const DIR: &str = "catalogue";
-/// The newest copy in it.
+/// The file name of the newest copy.
 const LATEST: &str = "latest.json";
-/// Days that are kept.
+/// The number of daily copies that are kept.
 const DAYS_MAX: usize = 14;
 /// The least time between two daily copies, on the monotonic clock. Each one pushes out the oldest, so a
 /// wall clock that jumps from day to day must not be able to add many.
 const ROTATE_MIN: Duration = Duration::from_secs(12 * 3600);
-/// What changes together is written together: a new volume and its replicas, say.
+/// The delay that batches related changes, such as a new volume and its replicas, into one write.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// From one copy to the next, at least.
+/// The minimum time between two copies.
 const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// A larger catalogue is copied less often, so that copies take a constant share of the CPU.
 const WRITE_INTERVAL_PER_VOLUME: Duration = Duration::from_millis(10);
-/// Without any change it is looked so often whether a day has begun.
+/// How often the date is checked while the catalogue does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Where a node keeps its copies.
+/// The directory of a node's catalogue backups.
 #[must_use]
 pub fn dir(data: &DataDir) -> PathBuf {
     data.join(DIR)
@@ -45,10 +46,10 @@ pub fn latest(data_dir: &Path) -> PathBuf {
     data_dir.join(DIR).join(LATEST)
 }
 
-/// The newest copy in `dir`, then those of days, the latest first.
+/// Lists the latest copy in `dir`, followed by the daily copies, newest first.
 ///
 /// # Errors
-/// The directory cannot be read; one that is not there has none.
+/// The directory exists but cannot be read.
 pub fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut days = daily_backups(dir)?;
     days.reverse();
@@ -86,7 +87,7 @@ fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Resul
     let over = day_of(&latest).filter(|day| may_rotate && !at.starts_with(day));
     let daily = over.map(|day| dir.join(format!("{day}.json"))).filter(|daily| !daily.exists());
     if let Some(daily) = &daily {
-        // A crash here leaves it under its new name: it is found there as well.
+        // After a crash at this point, recovery still finds the copy under its new name.
         std::fs::rename(&latest, daily)?;
         let days = daily_backups(dir)?;
         for old in &days[..days.len().saturating_sub(DAYS_MAX)] {
@@ -116,7 +117,7 @@ fn day_of(copy: &Path) -> Option<String> {
     day.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-').then(|| day.to_owned())
 }
 
-/// The time now, as text.
+/// The current time in RFC 3339 format.
 #[must_use]
 pub(crate) fn now_text() -> String {
     let now = i64::try_from(crate::clock::now_s()).unwrap_or(i64::MAX);
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_is_text_that_begins_with_the_day() {
+    fn the_timestamp_begins_with_the_date() {
         let now = now_text();
         assert_eq!((now.len(), &now[10..11]), ("2026-12-22T21:50:43Z".len(), "T"));
     }

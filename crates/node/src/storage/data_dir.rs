@@ -1,11 +1,9 @@
-//! The data directory: whose it is, which format it has, and that one process
-//! at a time uses it.
+//! Identifies a data directory, checks its format, and locks it for one process.
 //!
-//! A directory is ours when it holds the file `holdfast`, whose first line says
-//! `holdfast data format N` and whose second line is the node's id. It is written
-//! last when a directory is made, atomically, so a half-made one is still empty
-//! to the next start. A directory with other things in it is left alone, and so is one on which
-//! a file system belongs that is not mounted.
+//! A data directory contains the marker file `holdfast`, whose first line is
+//! `holdfast data format N` and whose second line is the node's id. The marker is written last and
+//! atomically, so the next start treats a partly created directory as empty. The node refuses a
+//! directory that has other contents, or whose expected file system is not mounted.
 
 use crate::{FORMAT_VERSION, NodeError, check_path, storage::mounts};
 use holdfast_io::{DirLock, FileIdentity, crashsafe, dirlock::LOCK_FILE};
@@ -15,12 +13,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The file that says whose directory it is.
+/// The name of the file that identifies a data directory and its node.
 pub const MARKER: &str = "holdfast";
 const MARKER_START: &str = "holdfast data format ";
-/// What a start that did not finish may have left behind.
+/// The entries that an interrupted first start may have left behind.
 const LEFTOVERS: [&str; 4] = [LOCK_FILE, "holdfast.new", "disk", "lost+found"];
-/// The metadata group's part of it.
+/// The subdirectory of the metadata store.
 const META: &str = "meta";
 
 /// An open, locked data directory.
@@ -33,10 +31,10 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory, making it if there is none, and locks it.
+    /// Opens and locks the directory, and creates it if necessary.
     pub fn open_or_create(path: &Path) -> Result<Self, NodeError> {
         let cannot = |source| NodeError::DirectoryAccess { path: path.to_owned(), source };
-        // Before anything is written to what may be a bare mount point.
+        // This check precedes all writes, because the path may be an unmounted mount point.
         check_mounted(path)?;
         if !path.join(MARKER).exists() {
             check_path(path)?;
@@ -45,7 +43,7 @@ impl DataDir {
             fs::create_dir_all(path.parent().unwrap_or(path)).map_err(cannot)?;
             crashsafe::create_dir(path).map_err(cannot)?;
         }
-        // Whose it is comes before the lock: a foreign directory gets no lock file.
+        // This check precedes the lock, so that a foreign directory gets no lock file.
         let marker = read_marker(path)?;
         if marker.is_none() {
             refuse_foreign(path)?;
@@ -77,8 +75,8 @@ impl DataDir {
         Self::locked(path, node, lock(path)?)
     }
 
-    /// Gives the node another id when the metadata group's state is not (any more) there:
-    /// what a node has voted for and cannot remember, it must never vote on again.
+    /// Assigns a new node id if the metadata store is missing. A node that has forgotten its Raft
+    /// votes must never vote again under the same id.
     pub fn renew_id_if_metadata_lost(&mut self) -> Result<(), NodeError> {
         if !self.has_metadata()? {
             let cannot = |source| NodeError::DirectoryAccess { path: self.path.clone(), source };
@@ -102,13 +100,13 @@ impl DataDir {
         self.join(META)
     }
 
-    /// The node whose data this is.
+    /// The id of the node that owns the directory.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// A file or directory in it.
+    /// Returns the path of an entry in the data directory.
     #[must_use]
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
@@ -142,7 +140,7 @@ fn read_marker(path: &Path) -> Result<Option<NodeId>, NodeError> {
     node.map(Some).ok_or_else(foreign)
 }
 
-/// Refuses a place that holds no node's data because what belongs there is not mounted.
+/// Rejects a path that has no marker because its file system is not mounted.
 pub fn check_mounted(path: &Path) -> Result<(), NodeError> {
     match mounts::missing(path).filter(|_| !path.join(MARKER).exists()) {
         Some(missing) => Err(NodeError::NotMounted { path: path.to_owned(), missing }),
@@ -161,7 +159,7 @@ fn refuse_foreign(path: &Path) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Tells a node's directory that has lost its marker from somebody else's directory.
+/// Distinguishes a data directory that has lost its marker from an unrelated directory.
 fn without_marker(path: &Path) -> NodeError {
     let path = path.to_owned();
     match path.join(META).join("meta.redb").exists() {
@@ -198,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_node_and_one_user() {
+    fn a_directory_keeps_its_node_id_and_is_locked_exclusively() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/data");
         let first = DataDir::open_or_create(&path).unwrap();
@@ -211,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_left_alone() {
+    fn a_foreign_directory_is_refused_and_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("notes.txt"), "mine").unwrap();
         let error = DataDir::open_or_create(dir.path()).unwrap_err();
@@ -229,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_mount_point_becomes_no_node() {
+    fn an_unmounted_mount_point_is_not_initialised() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("disk");
         fs::write(mounts::mark_of(&disk).unwrap(), "").unwrap();
@@ -243,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_forgot_its_votes_is_another_node() {
+    fn a_node_that_lost_its_metadata_gets_a_new_id() {
         let dir = tempfile::tempdir().unwrap();
         let mut data = DataDir::open_or_create(dir.path()).unwrap();
         let first = data.node();
@@ -262,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_format_is_named() {
+    fn an_older_format_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(MARKER), "holdfast data format 1\nwhatever\n").unwrap();
         let error = DataDir::open_or_create(dir.path()).unwrap_err();
@@ -271,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named_and_not_touched() {
+    fn a_newer_format_is_reported_and_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(MARKER), "holdfast data format 9\nwhatever\n").unwrap();
         let error = DataDir::open_or_create(dir.path()).unwrap_err();

@@ -1,4 +1,4 @@
-//! Lays out a disk that is empty, or one that there is leave to overwrite.
+//! Formats a disk that is blank, or that the operator has allowed to be overwritten.
 
 use crate::{DiskConfig, WalLayout};
 use holdfast_io::{
@@ -9,23 +9,23 @@ use holdfast_replica::{DiskStore, DiskStoreError, FormatOptions};
 use holdfast_types::DiskId;
 use std::path::Path;
 
-/// Formats a disk whose log is to have the shape `log`. Blocks.
+/// Formats a disk with the target WAL layout `log`. This call blocks.
 pub(crate) fn format(
     disk: &mut dyn Disk,
     config: &DiskConfig,
     log: WalLayout,
     overwrite: &[Fingerprint],
 ) -> Result<(), DiskStoreError> {
-    // A device's log is where it stays, and needs no zeroes.
+    // A device gets its final layout at once, because its log cannot move and needs no zeroing.
     let WalLayout { segment_bytes, segments } =
         if disk.is_device() { log } else { log.initial_layout() };
     let capacity_bytes = config.capacity_bytes;
     let options = FormatOptions { segment_bytes, segments, capacity_bytes };
-    let leave = WipeConsent { device: attachment(&config.path), given: overwrite.to_vec() };
-    let id = DiskStore::format_over(disk, DiskId::random(), &options, &leave)?;
+    let consent = WipeConsent { device: attachment(&config.path), given: overwrite.to_vec() };
+    let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
     let path = config.path.display();
     tracing::info!(disk = %id, %path, "disk formatted");
-    // The system may still offer the partitions that were on it.
+    // The kernel may still list the device's old partitions.
     if disk.is_device()
         && let Err(error) = forget_partitions(&config.path)
     {
@@ -38,8 +38,8 @@ pub(crate) fn format(
     Ok(())
 }
 
-/// What else can be done with a disk that is another cluster's, if it is a device: for the end
-/// of a message.
+/// Returns an error message suffix that suggests `--overwrite` for another cluster's disk. It is
+/// empty unless the disk is a block device.
 pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
     let device = attachment(path);
     if device == DeviceInstance::default() {
@@ -50,6 +50,6 @@ pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
 }
 
 fn attachment(path: &Path) -> DeviceInstance {
-    // One that cannot be opened cannot be formatted either.
+    // The error can be ignored, because a device that cannot be opened cannot be formatted either.
     DeviceInstance::of(path).unwrap_or_default()
 }

@@ -54,8 +54,9 @@ fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec
         None if wanted > 1 && check_new_disk(path).is_ok() => wanted,
         None => return vec![disk],
     };
-    let place = absolute(path).unwrap_or_else(|_| path.clone());
-    let size_bytes = place.ancestors().find_map(|it| size_and_free(it).ok()).map(|(size, _)| size);
+    let absolute_path = absolute(path).unwrap_or_else(|_| path.clone());
+    let size_bytes =
+        absolute_path.ancestors().find_map(|it| size_and_free(it).ok()).map(|(size, _)| size);
     let whole_bytes = size_bytes.into_iter().chain(disk.capacity_bytes).min();
     if let Some((last, whole_bytes)) = last.filter(|last| last + 1 < count).zip(whole_bytes)
         && (0..=last).any(|number| used_bytes(&part(number)) > whole_bytes / u64::from(count))

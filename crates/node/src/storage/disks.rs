@@ -1,5 +1,4 @@
-//! A node's disks: whose they are, that one process at a time uses them, and how a
-//! shard opens them.
+//! Tracks a node's disks and their locks, and opens them on their shards.
 
 mod prepare;
 
@@ -28,14 +27,14 @@ use std::{
 /// Registered buffer memory of a shard: the write-ahead log's frames in flight, the
 /// payload cache and a few large requests fit without falling back to the heap.
 const ARENA_BYTES: usize = 128 << 20;
-/// Where the process may use little memory, the arenas together are one part of it in so many.
+/// All arenas together use at most the process's memory limit divided by this.
 const ARENA_SHARE: u64 = 8;
-/// Payload of unapplied records is kept in memory for each disk up to one part of the arena in so
-/// many: what was just written and is read at once. The log always has more than that, and requests
-/// in flight need the room.
+/// Each disk's payload cache is limited to the arena size divided by this. The cache serves reads
+/// of data that was just written. It could never hold all unapplied records, and requests in flight
+/// need the rest of the arena.
 const PAYLOAD_SHARE: usize = 8;
-/// Map pages are kept up to as many bytes as one part of the arena in so many: at 64 MiB these are
-/// the maps of about 46 GiB of mapped data.
+/// The map cache is limited to the arena size divided by this. A cache of 64 MiB covers about 46
+/// GiB of mapped data.
 const CACHE_SHARE: usize = 2;
 
 /// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
@@ -46,7 +45,7 @@ pub fn arena_bytes(shards: usize) -> usize {
     share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
 }
 
-/// What is known of a node's disks beside what the shard says. Clones share it.
+/// The control plane's state for each disk, which complements the shards' status. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct DiskInventory {
     disks: Arc<Mutex<BTreeMap<DiskId, InventoryEntry>>>,
@@ -67,9 +66,9 @@ struct InventoryEntry {
     fault: Option<String>,
     capacity_bytes: u64,
     open_took: Duration,
-    /// Why the cluster does not know it, if so.
+    /// Why the cluster rejected the disk, if it did.
     unregistered: Option<String>,
-    /// It is being taken out of use: the catalogue is not told of it meanwhile.
+    /// Whether the disk is being removed, in which case it must not be registered again.
     leaving: bool,
     _lock: Option<DirLock>,
 }
@@ -79,12 +78,12 @@ impl DiskInventory {
         self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What data may take on a disk at most, and how long opening it took.
+    /// Returns a disk's data capacity in bytes, and the time that it took to open.
     pub(crate) fn capacity_and_open_time(&self, disk: DiskId) -> Option<(u64, Duration)> {
         self.entries().get(&disk).map(|held| (held.capacity_bytes, held.open_took))
     }
 
-    /// Says why the cluster does not take a disk, or that it did. Whether that is news.
+    /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
     pub(crate) fn set_unregistered(&self, disk: DiskId, why: Option<String>) -> bool {
         match self.entries().get_mut(&disk) {
             Some(held) if held.unregistered != why => {
@@ -95,25 +94,25 @@ impl DiskInventory {
         }
     }
 
-    /// Why the cluster does not take a disk.
+    /// Why the cluster rejected a disk, if it did.
     pub(crate) fn unregistered(&self, disk: DiskId) -> Option<String> {
         self.entries().get(&disk).and_then(|held| held.unregistered.clone())
     }
 
-    /// A disk is being taken out of use, or is not any more.
+    /// Marks or unmarks a disk as being removed.
     pub(crate) fn set_leaving(&self, disk: DiskId, leaving: bool) {
         if let Some(held) = self.entries().get_mut(&disk) {
             held.leaving = leaving;
         }
     }
 
-    /// Whether a disk is being taken out of use, or has been: who saw it open a moment ago may
-    /// ask after it is closed.
+    /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
+    /// may ask about a closed disk.
     pub(crate) fn is_leaving(&self, disk: DiskId) -> bool {
         self.entries().get(&disk).is_none_or(|held| held.leaving)
     }
 
-    /// A disk is closed.
+    /// Forgets a closed disk, and releases its directory lock.
     pub(crate) fn remove(&self, disk: DiskId) {
         self.entries().remove(&disk);
     }
@@ -171,15 +170,15 @@ impl DiskInventory {
     }
 }
 
-/// Lays a disk out that is blank, or that may be overwritten. Takes seconds: a shard that did it
-/// would serve nothing meanwhile. Leaves one that is laid out as it is. Blocks.
+/// Formats a disk that is blank or may be overwritten, and leaves a formatted disk unchanged. This
+/// can block for seconds, during which a shard would serve no I/O.
 pub(crate) fn format_if_needed(
     prepared: &PreparedDisk,
     store: &StoreConfig,
 ) -> Result<(), NodeError> {
     let path = &prepared.config.path;
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
-    // The buffers that could be registered are the shard's.
+    // The buffers that could be registered belong to the shard, so none are registered here.
     let backend = match store.backend {
         BackendChoice::Uring => BackendChoice::UringUnregistered,
         other => other,
@@ -192,7 +191,7 @@ pub(crate) fn format_if_needed(
     }
 }
 
-/// Bytes that there are for a disk, and how many of them are free.
+/// The capacity and free space that are available to a disk.
 pub(crate) struct DiskSize {
     pub(crate) capacity_bytes: u64,
     free_bytes: u64,
@@ -201,7 +200,7 @@ pub(crate) struct DiskSize {
 }
 
 impl DiskSize {
-    /// Of the file system that a directory is in, or of a device.
+    /// Measures a block device, or the file system that contains a directory.
     pub(crate) fn of(config: &DiskConfig) -> io::Result<Self> {
         let is_directory = config.path.is_dir();
         let (size_bytes, free_bytes) = match is_directory {
@@ -216,20 +215,20 @@ impl DiskSize {
         Ok(Self { capacity_bytes: size_bytes.min(most), free_bytes, device_bytes })
     }
 
-    /// The shape that the disk's log is to have.
+    /// The configured WAL layout, or else the default for this size.
     fn log(&self, store: &StoreConfig) -> WalLayout {
         store.log.unwrap_or_else(|| WalLayout::for_disk(self.capacity_bytes, self.free_bytes))
     }
 }
 
-/// Bytes of the file system that a directory is in, and how many are free.
+/// Returns the total and free bytes of the file system that contains `directory`.
 pub(crate) fn size_and_free(directory: &Path) -> io::Result<(u64, u64)> {
     let fs = rustix::fs::statvfs(directory)?;
     let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
     Ok((bytes(fs.f_blocks), bytes(fs.f_bavail)))
 }
 
-/// Has a disk's log take the shape that it is to have, and go where it is to be.
+/// Requests the WAL layout and location that the configuration calls for.
 fn reconfigure_wal(
     disk_store: &mut DiskStore,
     disk: &mut dyn Disk,
@@ -305,7 +304,7 @@ pub(crate) fn open(
     if let Some(device_bytes) = extent.device_bytes {
         disk_store.enlarge(device_bytes, config.capacity_bytes);
     }
-    // A disk that is full, too, has to open.
+    // A failure is not fatal, because even a full disk must open.
     if let Err(error) = reconfigure_wal(&mut disk_store, &mut *disk, store, log_disk, &extent) {
         tracing::warn!(path = %path.display(), %error, "cannot reconfigure the write-ahead log; it keeps its size");
     }
@@ -341,7 +340,7 @@ pub(crate) fn volumes_with_missing_replicas(
     away.map(|volume| volume.id).collect()
 }
 
-/// Opens a disk of the node's start on its shard's thread.
+/// Opens a disk at startup, on its shard's thread.
 pub(crate) fn open_candidate(
     candidate: CandidateDisk,
     store: &StoreConfig,
@@ -349,7 +348,8 @@ pub(crate) fn open_candidate(
     inventory: &DiskInventory,
 ) -> Result<DiskParts, NodeError> {
     let prepared = candidate.prepared?;
-    // Another cluster's disk would be opened as it is.
+    // Formatting comes first, because another cluster's disk would otherwise open without being
+    // overwritten.
     if prepared.may_format && !store.overwrite.is_empty() {
         format_if_needed(&prepared, store)?;
     }
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_was_closed_is_not_registered_by_who_saw_it_open() {
+    fn a_closed_disk_is_not_registered_from_a_stale_status() {
         let (inventory, disk) = (DiskInventory::default(), DiskId::from_u128(1));
         let config = DiskConfig { path: PathBuf::new(), capacity_bytes: None };
         inventory.add(

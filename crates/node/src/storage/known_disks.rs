@@ -1,8 +1,8 @@
-//! Which disk was at which path, so that a blank one in its place is not taken for new: device
-//! names change places at a boot, and directories may be mount points.
+//! Records which disk was at each path, so that a blank disk at that path is not mistaken for a new
+//! one. Device names can change at boot, and a directory may be an unmounted mount point.
 //!
-//! The file `opened` in the data directory: its version, then a line for each disk with its id
-//! and its absolute path.
+//! The file `opened` in the data directory has a version line, followed by one line per disk with
+//! its id and its absolute path.
 
 use crate::{
     NodeError,
@@ -18,11 +18,11 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// The file's name.
+/// The name of the list in the data directory.
 pub(crate) const FILE: &str = "opened";
 const FIRST_LINE: &str = "holdfast opened disks 1";
 
-/// The list. Clones share it.
+/// The disk that was last opened at each path. Clones share the list.
 #[derive(Clone)]
 pub(crate) struct KnownDisks {
     file: Arc<PathBuf>,
@@ -30,7 +30,7 @@ pub(crate) struct KnownDisks {
 }
 
 impl KnownDisks {
-    /// Reads the list; none is an empty one, and so is that of a later version.
+    /// Reads the list. A missing file, or one with an unknown version, counts as empty.
     pub(crate) fn load(file: PathBuf) -> io::Result<Self> {
         let held = match read_list(&file, FIRST_LINE) {
             Ok(text) => parse(&text),
@@ -40,7 +40,7 @@ impl KnownDisks {
         Ok(Self { file: Arc::new(file), entries: Arc::new(Mutex::new(held)) })
     }
 
-    /// Refuses a disk that would be formatted although data of this node is somewhere else now.
+    /// Refuses a blank path if its file system is not mounted or it previously held a disk.
     pub(crate) fn check(&self, path: &Path) -> Result<(), NodeError> {
         if !is_blank(path) {
             return Ok(());
@@ -55,18 +55,19 @@ impl KnownDisks {
         }
     }
 
-    /// Where disks were.
+    /// The paths at which disks have been opened.
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
 
-    /// The disk that was there last.
+    /// The disk that was last opened at `path`.
     pub(crate) fn at(&self, path: &Path) -> Option<DiskId> {
         let held = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         held.get(&absolute(path).ok()?).copied()
     }
 
-    /// Notes what is open where, also where it shows when it is not mounted. Blocks.
+    /// Records the paths of open disks, and writes markers that reveal a missing mount. This call
+    /// blocks.
     pub(crate) fn record(
         &self,
         disks: impl IntoIterator<Item = (PathBuf, DiskId)>,
@@ -84,7 +85,7 @@ impl KnownDisks {
         })
     }
 
-    /// A disk is given up: whatever stands in its place is new. Blocks.
+    /// Forgets a removed disk, so that a blank disk at its path counts as new. This call blocks.
     pub(crate) fn forget(&self, path: &Path) -> io::Result<()> {
         self.change(|held| {
             absolute(path).map(|path| held.remove(&path)).ok();
@@ -109,13 +110,13 @@ impl KnownDisks {
     }
 }
 
-/// Whether a directory or device holds nothing of ours or, at its beginning, of others. One that
-/// cannot be read is for those to judge who open it.
+/// Whether a directory has no superblock, or a device starts with zeroes. An unreadable device does
+/// not count as blank, so that opening it reports the error.
 fn is_blank(path: &Path) -> bool {
-    /// Where a device has its superblocks.
+    /// The size of the area at the start of a device that holds the superblocks.
     const SUPERBLOCK_AREA_BYTES: usize = 8192;
     if !path.exists() {
-        // A name that no device has is another mistake.
+        // A nonexistent device is reported with a different error.
         return !path.starts_with("/dev");
     }
     if path.is_dir() {
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_start_knows_what_was_where() {
+    fn disk_paths_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         let (one, two) = (DiskId::from_u128(1), DiskId::from_u128(2));
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_blank_where_a_disk_was_is_not_the_disk() {
+    fn a_blank_path_that_held_a_disk_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, device) = (dir.path().join("disk"), dir.path().join("device"));
         std::fs::write(&device, [0; 8192]).unwrap();

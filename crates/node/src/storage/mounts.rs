@@ -1,11 +1,12 @@
-//! Whether the file system that belongs at a path is there.
+//! Detects that the file system expected at a path is not mounted.
 //!
-//! A disk that is mounted late, or not at all, leaves its mount point: an empty directory, on
-//! which a node would begin a new life. Two things tell it from a place that is new:
+//! A disk that is mounted late or not at all leaves an empty mount point, in which a node would
+//! start from scratch. Either of two signs distinguishes it from a new directory:
 //!
-//! - `/etc/fstab` names a file system for it that is not mounted;
-//! - a mark stands beside it: `/srv/.disk.holdfast` for `/srv/disk`. A node whose data is on a file
-//!   system that that table does not mount leaves one there, if it may write there.
+//! - `/etc/fstab` lists a file system for it that is not mounted.
+//! - A marker file exists next to it, such as `/srv/.disk.holdfast` for `/srv/disk`. A node writes
+//!   that marker, if it has permission, when its data is on a mount that `/etc/fstab` does not
+//!   list.
 
 use crate::NotMounted;
 use holdfast_io::{
@@ -18,29 +19,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a mark says to whoever finds it.
+/// The marker's content, which explains the file to an operator.
 const MARK_TEXT: &str = "\
 A file system with data of a Holdfast node is mounted beside this file. While it is not, no node
 begins anew in its place. Delete this file when that data is gone for good.
 ";
 const FSTAB: &str = "/etc/fstab";
-/// File systems that are empty after each boot: what is on them is not meant to last.
+/// File systems that are empty after each boot, and therefore get no marker.
 const VOLATILE_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// What should be mounted at `path` or above, and is not.
+/// Returns the missing mount at or above `path`, if there is one.
 pub(crate) fn missing(path: &Path) -> Option<NotMounted> {
     let path = resolved(path);
     let mounted = mountinfo::all().ok()?;
     let on = mount_of(&path, &mounted)?;
-    let below = path.ancestors().take_while(|place| **place != on.dir);
-    for (place, mark) in below.filter_map(|place| Some((place, mark_of(place)?))) {
+    let below = path.ancestors().take_while(|dir| **dir != on.dir);
+    for (dir, mark) in below.filter_map(|dir| Some((dir, mark_of(dir)?))) {
         if mark.is_file() {
             let remedy = format!(
                 "a file system with node data belongs there; mount it, or delete {} if it is \
                  permanently lost",
                 mark.display()
             );
-            return Some(NotMounted { mount_point: place.to_owned(), remedy });
+            return Some(NotMounted { mount_point: dir.to_owned(), remedy });
         }
     }
     let mount_point = expected_by_fstab(&path, &fs::read(FSTAB).ok()?, on)?;
@@ -49,14 +50,14 @@ pub(crate) fn missing(path: &Path) -> Option<NotMounted> {
     Some(NotMounted { mount_point, remedy })
 }
 
-/// Leaves a mark beside the mount that `path` is on, if that can be away without the table of the
-/// system saying so. What goes wrong is no reason not to serve.
+/// Writes a marker next to the mount that contains `path`, unless it is the root, volatile or
+/// listed in `/etc/fstab`. Errors are not fatal.
 pub(crate) fn mark(path: &Path) {
     let path = resolved(path);
     let Ok(mounted) = mountinfo::all() else { return };
     let Some(on) = mount_of(&path, &mounted) else { return };
     let table = fs::read(FSTAB).unwrap_or_default();
-    let is_in_table = fstab_mount_points(&table).any(|place| place == on.dir);
+    let is_in_table = fstab_mount_points(&table).any(|dir| dir == on.dir);
     if on.dir.parent().is_none() || VOLATILE_FILE_SYSTEMS.contains(&on.kind.as_str()) || is_in_table
     {
         return;
@@ -67,7 +68,7 @@ pub(crate) fn mark(path: &Path) {
     }
 }
 
-/// Durable on return: it is for the boot after a cut of power.
+/// Writes the marker durably, because it is needed at the boot after a power failure.
 fn put_mark(mount_point: &Path) -> io::Result<()> {
     match mark_of(mount_point) {
         Some(mark) if !mark.is_file() => crashsafe::atomic_write(&mark, MARK_TEXT.as_bytes()),
@@ -75,7 +76,8 @@ fn put_mark(mount_point: &Path) -> io::Result<()> {
     }
 }
 
-/// The mark of a mount point. What that is in is there when it is not.
+/// The path of a mount point's marker. It is in the parent directory, which exists without the
+/// mount.
 pub(crate) fn mark_of(mount_point: &Path) -> Option<PathBuf> {
     let mut name = OsString::from(".");
     name.push(mount_point.file_name()?);
@@ -89,40 +91,39 @@ pub fn file_system_of(path: &Path) -> Option<MountEntry> {
     mount_of(&resolved(path), &mountinfo::all().ok()?).cloned()
 }
 
-/// The path without links, as far as it exists.
+/// Resolves symbolic links in the part of `path` that exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    for place in path.ancestors() {
-        if let (Ok(real), Ok(rest)) = (place.canonicalize(), path.strip_prefix(place)) {
+    for dir in path.ancestors() {
+        if let (Ok(real), Ok(rest)) = (dir.canonicalize(), path.strip_prefix(dir)) {
             return if rest.as_os_str().is_empty() { real } else { real.join(rest) };
         }
     }
     path
 }
 
-/// The mount that a path is on. Of two on the same place the later one is seen.
+/// The mount that contains `path`. Of two mounts on one directory, the later hides the earlier.
 fn mount_of<'a>(path: &Path, mounted: &'a [MountEntry]) -> Option<&'a MountEntry> {
     let on = mounted.iter().filter(|mount| path.starts_with(&mount.dir));
     on.max_by_key(|mount| mount.dir.as_os_str().len())
 }
 
-/// The deepest place at or above `path` for which the table has a file system, and which is below
-/// the mount that the path is on.
+/// Returns the deepest mount point in `table` that contains `path` and lies below the mount `on`.
 fn expected_by_fstab(path: &Path, table: &[u8], on: &MountEntry) -> Option<PathBuf> {
     let wanted = fstab_mount_points(table)
-        .filter(|place| path.starts_with(place) && place.starts_with(&on.dir) && *place != on.dir);
-    wanted.max_by_key(|place| place.as_os_str().len())
+        .filter(|dir| path.starts_with(dir) && dir.starts_with(&on.dir) && *dir != on.dir);
+    wanted.max_by_key(|dir| dir.as_os_str().len())
 }
 
-/// Where the table (fstab(5)) has the system mount something at boot.
+/// The mount points that `table`, in fstab(5) format, mounts at boot.
 fn fstab_mount_points(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     table.split(|&byte| byte == b'\n').filter_map(|line| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
         fields.next().filter(|device| !device.starts_with(b"#"))?;
-        let place = unescaped(fields.next()?);
+        let dir = unescaped(fields.next()?);
         let options = fields.nth(1).unwrap_or_default();
         let by_hand = options.split(|&byte| byte == b',').any(|option| option == b"noauto");
-        (place.is_absolute() && !by_hand).then_some(place)
+        (dir.is_absolute() && !by_hand).then_some(dir)
     })
 }
 
@@ -147,12 +148,12 @@ mod tests {
         };
         let mounted: Vec<MountEntry> = points.iter().map(mounted).collect();
         let on = mount_of(Path::new(path), &mounted).unwrap();
-        let place = expected_by_fstab(Path::new(path), TABLE, on)?;
-        Some(place.to_str().unwrap().to_owned())
+        let dir = expected_by_fstab(Path::new(path), TABLE, on)?;
+        Some(dir.to_str().unwrap().to_owned())
     }
 
     #[test]
-    fn the_table_says_what_is_missing() {
+    fn fstab_reveals_a_missing_mount() {
         let disk = "/srv/a disk";
         for (path, there, missing) in [
             ("/srv/a disk/node", &["/", "/srv"][..], Some("/srv/a disk")),
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_beside_a_place_above_is_found() {
+    fn a_marker_next_to_an_ancestor_reveals_a_missing_mount() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().canonicalize().unwrap().join("disk");
         let data = disk.join("deep/data");
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_followed_as_far_as_they_lead() {
+    fn symlinks_are_resolved_in_the_existing_part_of_a_path() {
         let dir = tempfile::tempdir().unwrap();
         let real = dir.path().canonicalize().unwrap();
         std::os::unix::fs::symlink(&real, real.join("link")).unwrap();

@@ -1,4 +1,4 @@
-//! How much this node's disks have left for data: what they have at hand, and what is free below them.
+//! Reports each disk's free space, including the file system space that the disk can grow into.
 
 use crate::storage::disks::size_and_free;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, time::Duration};
 use tokio::time::timeout;
 
-/// Longest wait for a file system to say what it has: one that hangs is not asked for more.
+/// The timeout for `statvfs`. A file system that hangs counts as having no free space.
 const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
 
-/// How much of a disk is taken.
+/// A disk's space usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SpaceReport {
     pub(crate) disk: DiskId,
     pub(crate) used_bytes: u64,
-    /// What data can still take, also by what is free on the file system below.
+    /// The space available for data, including growth into the underlying file system.
     pub(crate) free_bytes: u64,
     /// The data of each replica. Release 0.5 reports an estimate.
     pub(crate) replicas: Vec<(ReplicaId, u64)>,
@@ -28,7 +28,6 @@ impl SpaceReport {
         capacity_bytes.saturating_sub(self.used_bytes).saturating_sub(self.free_bytes)
     }
 
-    /// How much of the disk is taken.
     pub(crate) fn space(&self) -> DiskUtilization {
         DiskUtilization { used_bytes: self.used_bytes, free_bytes: self.free_bytes }
     }
@@ -53,7 +52,8 @@ pub(crate) async fn of_disks(
     Ok(found)
 }
 
-/// Bytes that the file system of a disk has; a device has what it has.
+/// The free bytes of a disk's file system. A block device has no such limit, and returns
+/// `u64::MAX`.
 async fn file_system_free_bytes(path: PathBuf) -> u64 {
     let asked = tokio::task::spawn_blocking(move || match path.metadata() {
         Ok(found) if !found.is_dir() => u64::MAX,

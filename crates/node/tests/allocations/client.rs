@@ -1,4 +1,4 @@
-//! A client that keeps as many requests under way as it is told, on a thread of its own.
+//! An NBD client that keeps a fixed queue depth, and runs on its own thread.
 
 use holdfast_testkit::nbd::{self, Mode, READ, WRITE};
 use std::path::Path;
@@ -8,7 +8,7 @@ const CHUNK: u32 = 0x668e_33ef;
 const OFFSET_DATA: u16 = 1;
 const DONE: u16 = 1;
 
-/// What to ask for.
+/// A workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Job {
     pub(crate) name: &'static str,
@@ -16,18 +16,18 @@ pub(crate) struct Job {
     pub(crate) depth: usize,
     pub(crate) bytes: u32,
     pub(crate) reads_percent: u64,
-    /// One after the other from the front of the volume, else anywhere.
+    /// Whether offsets are sequential from the start of the volume, instead of random.
     pub(crate) in_order: bool,
 }
 
-/// A connection with structured replies, which are what clients ask for today.
+/// A connection with structured replies, as current NBD clients use.
 pub(crate) struct Client {
     nbd: nbd::Client,
     size_bytes: u64,
     random: u64,
     sent: Vec<u8>,
     got: Vec<u8>,
-    /// Received and not yet taken up.
+    /// `got[from..until]` has been received but not yet parsed.
     from: usize,
     until: usize,
 }
@@ -48,7 +48,6 @@ impl Client {
         }
     }
 
-    /// Carries out a job.
     pub(crate) fn run(&mut self, job: Job) {
         let (mut begun, mut done) = (0, 0);
         while done < job.operations {
@@ -70,17 +69,17 @@ impl Client {
     }
 
     fn request(&mut self, job: Job, number: u64) {
-        let places = self.size_bytes / u64::from(job.bytes);
-        let place = if job.in_order { number } else { self.next_random() } % places;
+        let positions = self.size_bytes / u64::from(job.bytes);
+        let position = if job.in_order { number } else { self.next_random() } % positions;
         let reads = self.next_random() % 100 < job.reads_percent;
         let (command, len) = (if reads { READ } else { WRITE }, u64::from(job.bytes));
-        self.sent.extend(self.nbd.header(command, 0, number, place * len, len));
+        self.sent.extend(self.nbd.header(command, 0, number, position * len, len));
         if !reads {
             self.sent.resize(self.sent.len() + job.bytes as usize, number as u8);
         }
     }
 
-    /// Waits for replies; how many requests they end.
+    /// Waits for replies, and returns the number of requests that they complete.
     fn replies(&mut self) -> u64 {
         let mut ended = 0;
         while ended == 0 {
@@ -98,7 +97,8 @@ impl Client {
     }
 }
 
-/// Bytes of the first reply, and whether it is its request's last; `None` if more must come.
+/// Returns the first reply's length and whether it completes its request, or `None` if the reply is
+/// incomplete.
 fn reply(got: &[u8]) -> Option<(usize, bool)> {
     let magic = u32::from_be_bytes(*got.first_chunk()?);
     if magic == SIMPLE {

@@ -1,5 +1,5 @@
-//! Three shards with one volume, joined by TCP and served by NBD as a node does it, but
-//! without a control plane: what their threads take from the heap, the data path takes.
+//! Three shards that replicate one volume over TCP and serve it over NBD. There is no control
+//! plane, so every heap allocation on their threads comes from the data path.
 
 use holdfast_block::BlockDevice as _;
 use holdfast_engine::runtime::{
@@ -36,7 +36,7 @@ const VOLUME: VolumeId = VolumeId::from_u128(7);
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(9);
 const MAX_WAIT: Duration = Duration::from_secs(40);
-/// Longer than from the last write to the round that follows it.
+/// A wait that exceeds the delay between the last write and the apply pass that follows it.
 const QUIET: Duration = Duration::from_millis(300);
 
 fn node(n: usize) -> NodeId {
@@ -47,7 +47,7 @@ fn replica(n: usize) -> ReplicaId {
     ReplicaId::from_u128(200 + n as u128)
 }
 
-/// The first has the engine.
+/// Three shards, of which the first runs the engine.
 pub(crate) struct Cluster {
     dir: TempDir,
     shards: Vec<ShardHandle>,
@@ -90,12 +90,12 @@ impl Cluster {
         cluster
     }
 
-    /// Where its clients connect.
+    /// The path of the NBD socket.
     pub(crate) fn socket(&self) -> PathBuf {
         self.dir.path().join("nbd.sock")
     }
 
-    /// Waits until all replicas have all that was written.
+    /// Waits until all replicas are in sync.
     pub(crate) async fn until_level(&self) {
         let attempt = async || {
             let status = self.shards[0].status().await.unwrap().volumes.remove(0);
@@ -107,7 +107,7 @@ impl Cluster {
         Wait::new(MAX_WAIT, 20).until_ok("level replicas", attempt).await;
     }
 
-    /// Waits until no shard takes anything for a while, but for being asked.
+    /// Waits until no shard allocates for a while, apart from the cost of reading its counter.
     pub(crate) async fn until_quiet(&self) {
         let began = Instant::now();
         loop {
@@ -121,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// What each shard's thread has taken from the heap, asking included.
+    /// The allocation count of each shard's thread, including the cost of this call.
     pub(crate) async fn taken(&self) -> [u64; NODES] {
         let mut all = [0; NODES];
         for (taken, shard) in all.iter_mut().zip(&self.shards) {
@@ -130,7 +130,7 @@ impl Cluster {
         all
     }
 
-    /// Has every shard print where it takes memory next.
+    /// Makes every shard print the origins of its next `count` allocations.
     pub(crate) async fn show(&self, count: u32) {
         for shard in &self.shards {
             shard
@@ -165,7 +165,7 @@ fn attach(members: Vec<MemberSpec>) -> AttachVolume {
     }
 }
 
-/// A log so small that rounds and checkpoints are part of what is counted.
+/// Opens a disk with a small log, so that the measurement includes apply passes and checkpoints.
 fn open(root: &Path, n: usize) -> Result<ShardParts, DiskStoreError> {
     let pool = BufPool::new(64 << 20);
     let mut disk = open_disk(root, BackendChoice::Auto, std::slice::from_ref(&pool)).unwrap();
@@ -180,7 +180,7 @@ fn open(root: &Path, n: usize) -> Result<ShardParts, DiskStoreError> {
     };
     let (disk_store, recovery) = DiskStore::open(&mut *disk, pool.clone(), options)?;
     let label = root.display().to_string();
-    // Nobody leaves the set, so nothing is proposed.
+    // The replica set never changes, so nothing is proposed.
     let (proposals, _) = mpsc::channel(1);
     Ok(ShardParts {
         pool,
@@ -199,7 +199,7 @@ fn open(root: &Path, n: usize) -> Result<ShardParts, DiskStoreError> {
     })
 }
 
-/// What a node does with connections of others.
+/// Accepts peer connections, as a node would.
 async fn accept(listener: Listener, shard: ShardHandle, n: usize) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let shard = shard.clone();
@@ -219,7 +219,7 @@ impl Exports for One {
     }
 }
 
-/// What a node does with clients.
+/// Serves NBD clients, as a node would.
 async fn serve(listener: Listener, shard: ShardHandle) {
     let geometry =
         shard.first().run(|shard| async move { shard.volume(VOLUME).unwrap().geometry() });

@@ -1,9 +1,9 @@
-//! Three nodes take nothing from the heap for a read or a write, when they are warm: neither
-//! engine nor replicas, log, rounds, checkpoints and leases included.
+//! After a warm-up, reads and writes cause no heap allocation on any of three nodes. This covers
+//! the engine, the replicas, the log, apply passes, checkpoints and leases.
 //!
-//! What still does is a list that has to be longer than ever before, since more happened to come
-//! together; that is why a few are let pass, and none for each operation or each hundred.
-//! `HOLDFAST_SHOW_ALLOCATIONS=20` prints from where each node takes the next twenty.
+//! A list still grows when a batch is larger than any before, so the test tolerates a few
+//! allocations, but far fewer than one per hundred operations. `HOLDFAST_SHOW_ALLOCATIONS=20`
+//! prints the origins of each node's next twenty allocations.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod client;
@@ -16,7 +16,7 @@ use holdfast_io::counting_allocator::CountingAllocator;
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// All 4 KiB jobs together: so many operations for one allocation of a node at most.
+/// Across all 4 KiB jobs, a node may allocate at most once per this many operations.
 const OPERATIONS_PER_ALLOCATION: u64 = 400;
 
 const fn job(name: &'static str, operations: u64, depth: usize, reads_percent: u64) -> Job {
@@ -32,7 +32,7 @@ const FILL: Job = Job {
     in_order: true,
 };
 
-/// A hundred thousand operations.
+/// The 4 KiB jobs, which total 100,000 operations.
 const SMALL: [Job; 5] = [
     job("4 KiB writes, 32 at a time", 40_000, 32, 0),
     job("4 KiB reads, 32 at a time", 30_000, 32, 100),
@@ -41,8 +41,8 @@ const SMALL: [Job; 5] = [
     job("4 KiB reads, one at a time", 2_500, 1, 100),
 ];
 
-/// Requests of many blocks, and the allocations for a hundred of them that are let pass: those of
-/// more than 256 KiB take a few short lists.
+/// Jobs with large requests, each with the allocations allowed per hundred requests. A request
+/// above 256 KiB allocates a few short lists.
 const LARGE: [(Job, u64); 4] = [
     (Job { bytes: 64 << 10, ..job("64 KiB writes, 16 at a time", 3_000, 16, 0) }, 20),
     (Job { bytes: 64 << 10, ..job("64 KiB reads, 16 at a time", 3_000, 16, 100) }, 20),
@@ -59,12 +59,12 @@ async fn run(client: &mut Option<Client>, job: Job) {
     *client = Some(run.await.unwrap());
 }
 
-/// What a job takes from each node's heap.
+/// Counts the allocations that a job causes on each node.
 async fn taken_by(cluster: &Cluster, client: &mut Option<Client>, job: Job) -> [u64; NODES] {
     cluster.until_level().await;
-    // What was written is put in its place behind that, which is not this job's.
+    // The apply pass for earlier writes must not be charged to this job.
     cluster.until_quiet().await;
-    // Asking takes something, too.
+    // Reading the counters allocates too, so that overhead is measured and subtracted.
     let first = cluster.taken().await;
     let second = cluster.taken().await;
     run(client, job).await;
@@ -76,11 +76,11 @@ async fn taken_by(cluster: &Cluster, client: &mut Option<Client>, job: Job) -> [
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn reads_and_writes_take_nothing_from_the_heap() {
+async fn reads_and_writes_do_not_allocate() {
     let cluster = Cluster::start().await;
     let mut client = Some(Client::connect(&cluster.socket(), NAME, SIZE_BYTES));
     let large = LARGE.map(|(job, _)| job);
-    // Twice: how much comes together depends on what else the machine does.
+    // The warm-up runs the small jobs twice, because batch sizes depend on the machine's load.
     for job in [FILL].into_iter().chain(SMALL).chain(large).chain(SMALL) {
         run(&mut client, job).await;
     }

@@ -1,5 +1,4 @@
-//! Nodes in this process, on addresses of their own, and the little of NBD that it
-//! takes to write a block and read it back.
+//! In-process nodes on private loopback addresses, and a minimal NBD client.
 
 use holdfast_api::client::Client;
 use holdfast_io::{
@@ -23,10 +22,10 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// What does not happen in this time does not happen.
+/// The timeout of every wait.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// An address of this process alone, in 127/8.
+/// Returns a new address in 127/8 that is specific to this process.
 pub(crate) fn address() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let pid = std::process::id();
@@ -34,7 +33,7 @@ pub(crate) fn address() -> Ipv4Addr {
     Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// A small node on `dir`, alone, with nothing but unix sockets.
+/// The configuration of a small standalone node that listens only on Unix sockets.
 pub(crate) fn config(dir: &Path) -> Config {
     Config {
         security: Default::default(),
@@ -72,7 +71,7 @@ pub(crate) fn config(dir: &Path) -> Config {
     }
 }
 
-/// With the volume of a quick start.
+/// Adds a quick start volume to `config`.
 pub(crate) fn with_volume(mut config: Config, size_bytes: u64) -> Config {
     config.volume = Some(VolumeConfig {
         name: "demo".parse().unwrap(),
@@ -82,7 +81,7 @@ pub(crate) fn with_volume(mut config: Config, size_bytes: u64) -> Config {
     config
 }
 
-/// Nodes of one cluster in directories below `dir`.
+/// The configurations of a cluster's nodes, with data directories below `dir`.
 pub(crate) fn cluster(dir: &Path, nodes: usize) -> Vec<Config> {
     let addresses: Vec<Ipv4Addr> = (0..nodes).map(|_| address()).collect();
     let seeds: Vec<String> = addresses.iter().map(|ip| format!("{ip}:7600")).collect();
@@ -97,7 +96,6 @@ pub(crate) fn cluster(dir: &Path, nodes: usize) -> Vec<Config> {
     addresses.iter().enumerate().map(node).collect()
 }
 
-/// A running node.
 pub(crate) struct Running {
     pub(crate) config: Config,
     pub(crate) client: Client,
@@ -107,7 +105,7 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Starts it and does not wait.
+    /// Starts a node without waiting for it to be ready.
     pub(crate) fn start(config: Config) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let (came_up, ready) = oneshot::channel();
@@ -123,7 +121,6 @@ impl Running {
         Self { config, client, stop, ready, ended }
     }
 
-    /// Waits until it is up.
     pub(crate) async fn ready(&mut self) -> Ready {
         match tokio::time::timeout(LONG, &mut self.ready).await.expect("up in time") {
             Ok(ready) => ready,
@@ -131,12 +128,12 @@ impl Running {
         }
     }
 
-    /// How it ended by itself.
+    /// Waits for the node to exit on its own, and returns its result.
     pub(crate) async fn ended(self) -> Result<(), NodeError> {
         tokio::time::timeout(LONG, self.ended).await.expect("ends in time").unwrap()
     }
 
-    /// Stops it the clean way.
+    /// Shuts the node down gracefully, and returns its configuration for a restart.
     pub(crate) async fn stop(self) -> Config {
         drop(self.stop);
         tokio::time::timeout(LONG, self.ended).await.expect("stops in time").unwrap().unwrap();
@@ -148,7 +145,7 @@ impl Running {
     }
 }
 
-/// Waits until `done` finds what it looks for.
+/// Polls `done` until it returns a value.
 pub(crate) async fn eventually<T>(what: &str, mut done: impl AsyncFnMut() -> Option<T>) -> T {
     Wait::new(LONG, 50).until_ok(what, async || done().await.ok_or("not yet")).await
 }
@@ -200,7 +197,7 @@ impl Nbd {
         Ok(error)
     }
 
-    /// Writes; the error number of the reply.
+    /// Writes `data` at `offset`, and returns the reply's error number.
     pub(crate) async fn write(&mut self, offset: u64, data: &[u8]) -> std::io::Result<u32> {
         self.request(1, offset, data.len() as u32, data).await
     }

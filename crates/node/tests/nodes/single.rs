@@ -78,7 +78,7 @@ async fn a_quick_start_serves_the_same_bytes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_s_life() {
+async fn the_api_manages_a_volume_from_creation_to_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Running::start(config(dir.path()));
     assert_eq!(node.ready().await.volume, None);
@@ -166,7 +166,7 @@ async fn a_disk_of_another_directory_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_comes_and_goes() {
+async fn a_disk_can_be_added_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Running::start(config(&dir.path().join("data")));
     node.ready().await;
@@ -198,9 +198,9 @@ async fn a_disk_comes_and_goes() {
     node.stop().await;
 }
 
-/// What a controller does that asks twice, and late.
+/// Models a controller whose duplicate requests arrive late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_repetition_harms_nobody() {
+async fn preconditions_make_late_duplicate_requests_harmless() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Running::start(config(dir.path()));
     node.ready().await;

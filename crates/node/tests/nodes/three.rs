@@ -1,5 +1,4 @@
-//! Three nodes in one process: they find each other, replicate, hand a volume over,
-//! and one of them may be away.
+//! Tests of three in-process nodes: bootstrap, replication, moving a volume, and node outages.
 
 use crate::common::{Running, cluster, eventually};
 use holdfast_api::types::{
@@ -77,7 +76,7 @@ async fn a_volume_on_three_nodes() {
     assert_eq!(report.verdict, Verdict::Identical, "{report:?}");
     assert_eq!((report.blocks_compared, report.replicas.len()), (128, 3));
 
-    // Handed over: the old session ends, the new engine has another epoch and all the data.
+    // Attaching elsewhere ends the old session. The new engine has a higher epoch and all the data.
     nodes[0].client.attach_volume("demo", &on("node2")).await.unwrap();
     assert!(first.read(0, 4096).await.is_err(), "its session ended");
     let mut second = nodes[1].nbd("demo").await;
@@ -85,7 +84,8 @@ async fn a_volume_on_three_nodes() {
     let after = whole(&nodes[2]).await;
     assert!(after.epoch > before.epoch);
 
-    // One node away: I/O goes on, the set shrinks, changes go on; it returns and counts again.
+    // With one node down, the set shrinks, and I/O and metadata changes continue. The replica votes
+    // again after its node returns.
     let away = nodes.pop().unwrap().stop().await;
     assert_eq!(second.write(1 << 20, &[9; 4096]).await.unwrap(), 0);
     eventually("a set of two", async || {
@@ -102,7 +102,7 @@ async fn a_volume_on_three_nodes() {
     let report = nodes[0].client.verify_volume("demo").await.unwrap();
     assert_eq!(report.verdict, Verdict::Identical, "{report:?}");
 
-    // All stop, all start, in another order: what is attached is served again.
+    // After all nodes restart in a different order, the attached volume is served again.
     let mut configs = Vec::new();
     for node in nodes {
         configs.push(node.stop().await);
@@ -119,9 +119,9 @@ async fn a_volume_on_three_nodes() {
     }
 }
 
-/// Whatever the size is by then, the log that the late replica takes over begins with another.
+/// The log that the late replica receives starts with the volume's old size, not its current one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
+async fn a_replica_created_after_a_resize_becomes_a_voter() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Running> = cluster(dir.path(), 3).into_iter().map(Running::start).collect();
     formed(&mut nodes).await;
@@ -144,7 +144,7 @@ async fn a_replica_that_is_created_after_its_volume_has_grown_counts() {
         };
         here.create_volume(&create).await.unwrap();
     }
-    // One grows in its log, one in the catalogue alone.
+    // The attached volume's resize is a log record, while the idle one's is only in the catalogue.
     here.attach_volume("demo", &on("node1")).await.unwrap();
     for mib in [8, 12] {
         here.resize_volume("demo", &ResizeVolume { size_bytes: mib << 20 }).await.unwrap();

@@ -116,7 +116,8 @@ impl Standby<'_> {
         Ok(outlook)
     }
 
-    /// What a promotion would keep that does without the target, for the reason `cause`.
+    /// Predicts what a promotion would keep without the target, which is unusable because of
+    /// `cause`.
     async fn assess_locally(&self, cause: &str) -> Result<Promotion, ErrorBody> {
         let Some(held_ms) = self.held_ms().await else {
             let cause = self.report().await.and_then(|it| it.error).unwrap_or(cause.to_owned());
@@ -176,8 +177,8 @@ impl Standby<'_> {
     }
 }
 
-/// Without protection, the old cluster attaches and writes the volume without a trace in the target.
-/// A lost root or log object may have been such a trace.
+/// Whether the target reflects every write. Without protection, the old cluster can attach and
+/// write the volume without a trace in the target. A lost root or log object may also hide writes.
 fn shows_every_write(timeline: &Timeline) -> bool {
     stored_settings(&timeline.root).protection_keep_s.is_some() && timeline.uncertainty().is_none()
 }

@@ -126,8 +126,8 @@ pub(super) async fn restore(
     Ok((name, volumes::both(notice, damage)))
 }
 
-/// Whether `held` is the result of the same request. The newest state changes, and the name of a
-/// deleted backup can be used again.
+/// Whether `held` is the result of the same request. This compares the restored state too, because
+/// the newest state changes over time and the name of a deleted backup can be reused.
 fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Point) -> bool {
     let running = held.inflow().and_then(|it| match &it.stage {
         InflowStage::Restore { point, .. } => Some(point),

@@ -10,7 +10,8 @@ use holdfast_types::VolumeId;
 
 /// The repositories that are read at the same time.
 const READS_MAX: usize = 32;
-/// How long the deletion of a damaged backup waits for the status to follow. It does so later otherwise.
+/// How long the deletion of a damaged backup waits for the damage status to be refreshed. After a
+/// timeout, the status is refreshed later.
 const RECHECK_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A repository and its current contents.
@@ -53,8 +54,9 @@ impl Opened<'_> {
         Ok(all)
     }
 
-    /// Finds the stored volume that has the name or id `volume` and satisfies `has`. That of this
-    /// cluster's volume of that name comes first. If none satisfies it, returns one that does not.
+    /// Finds the stored volume that has the name or id `volume` and satisfies `has`. It prefers the
+    /// repository of this cluster's volume of that name. If no match satisfies `has`, it returns
+    /// one that does not.
     pub(super) async fn find(
         &self,
         volume: &str,
@@ -69,7 +71,8 @@ impl Opened<'_> {
             if !stored.timeline.root.is_empty() && has(&stored.timeline) {
                 return Ok(stored);
             }
-            // What is lost may have had it, so a namesake must not stand in.
+            // A lost object may have held the match, so another volume of the same name must not be
+            // substituted.
             if let Some(error) = stored.timeline.uncertainty() {
                 return Err(failed(error));
             }
@@ -253,7 +256,7 @@ pub(super) async fn list(
 
 pub(super) async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus, ErrorBody> {
     let (volume, name) = split(text)?;
-    // A job ends only after its backup is in the target, so this order misses neither.
+    // A job ends only after its backup is in the target, so checking jobs first cannot miss it.
     if let Some(running) = running(&opened.member.catalogue(), &opened.name, volume, name) {
         return Ok(running.status);
     }

@@ -61,7 +61,7 @@ pub(super) async fn stored(
     Ok(all)
 }
 
-/// Also finds a stored volume of which nothing is left.
+/// Resolves a name or id to a stored volume, even one whose objects have all been lost.
 async fn find(opened: &Opened<'_>, volume: &str) -> Result<VolumeId, ErrorBody> {
     let catalogue = opened.member.catalogue();
     let record = catalogue.find_volume(volume).and_then(|it| it.backup_check(&opened.name));

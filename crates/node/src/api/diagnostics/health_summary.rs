@@ -17,7 +17,7 @@ pub(super) struct ClusterHealth {
     pub(super) conditions: Conditions,
     /// The volumes of [`HealthSummary::unhealthy`].
     pub(super) worst: Vec<VolumeId>,
-    /// The volumes with which a list of activity is filled up.
+    /// The volumes that pad an activity list when too few are active.
     pub(super) first_by_name: Vec<VolumeId>,
 }
 

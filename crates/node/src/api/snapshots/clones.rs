@@ -79,7 +79,7 @@ async fn create_new(
     }))
 }
 
-/// Completes the request with the source's settings, and refuses what cannot be.
+/// Completes the request with the source's settings, and validates the result.
 fn specify(
     member: &NodeContext,
     name: &VolumeName,
@@ -113,14 +113,14 @@ fn specify(
         return invalid(format!("a volume must have 1 to {} replicas", holdfast_meta::MEMBERS_MAX));
     }
     let rules = rules(create, &source.rules)?;
-    // Counts and rules that the source does not have must be reachable.
+    // A higher replica count or different rules must be satisfiable.
     if (replicas > source.replicas || rules != source.rules) && !create.allow_degraded {
         let catalogue = member.catalogue();
         let request = placement::PlacementRequest { replicas, size_bytes, rules: &rules };
-        let places = placement::select_disks(&catalogue, request, &|disk| {
+        let selected = placement::select_disks(&catalogue, request, &|disk| {
             placement::is_open(&catalogue, source, disk)
         });
-        places.map_err(|rejected| errors::refused(member, rejected.into()))?;
+        selected.map_err(|rejected| errors::refused(member, rejected.into()))?;
     }
     Ok((VolumeSummary { size_bytes, replicas, min_replicas, ..fresh(name.clone(), source) }, rules))
 }

@@ -83,7 +83,8 @@ pub(in crate::api) async fn clean_up(
     }
     let notice = detached?;
     if let Some(idle) = catalogue.find_volume(name).filter(|it| it.is_internal()) {
-        // This is refused if it has been attached again. After any other failure, the leader deletes it.
+        // The deletion is rejected if the export was attached again. After any other failure, the
+        // leader deletes the export.
         let _ = member.propose(Command::DeleteVolume { volume: idle.id }).await;
     }
     Ok(notice)

@@ -58,7 +58,8 @@ pub(super) async fn revert(member: &NodeContext, text: &str) -> Result<VolumeNam
     };
     let mut catalogues = member.meta.catalogue();
     let ended = async {
-        // A node that is cut off may not have the intent yet, and would take that for its end.
+        // A partitioned node may not have applied the intent yet, and would mistake its absence for
+        // completion.
         errors::catch_up(member).await.ok()?;
         catalogues.wait_for(has_ended).await.ok().map(|catalogue| catalogue.clone())
     };

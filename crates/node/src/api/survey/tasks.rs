@@ -1,6 +1,6 @@
-//! Lists the work that was requested and has not finished, each with a mark of its progress.
+//! Lists unfinished tasks, each with a mark that changes whenever the task makes progress.
 //!
-//! Work that waits in a queue has the mark of the whole queue, so it stalls only when that does.
+//! A queued task uses the mark of its whole queue, so it stalls only when the queue does.
 
 use crate::{
     api::{
@@ -126,7 +126,7 @@ impl Finder<'_> {
         }
     }
 
-    /// A transfer with an error is a condition already.
+    /// Adds the transfers, except those with an error, which already have a condition.
     fn transfers(&mut self) {
         let evidence = self.evidence;
         let all = || {

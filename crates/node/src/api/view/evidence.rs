@@ -158,7 +158,8 @@ impl ClusterView {
         )
     }
 
-    /// A restored volume has the label of another one, which the id tells.
+    /// Reads the NFS share's error from its label. The label includes the volume id, so that a
+    /// restored volume ignores the label that it inherited from its source.
     fn share_error(&self, volume: &Volume) -> Option<String> {
         let label = volume.labels.get(SHARE_STATE_LABEL)?;
         let (attachment, error) =

@@ -7,14 +7,15 @@ use holdfast_reconcile::{LabelAction, label_action};
 use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 
-/// Of which state of their volumes replicas have said already what they remember: it is said once.
+/// The catalogue state for which each replica has reported its label, so that it reports only once.
 pub(super) type ReportedLabels = BTreeMap<ReplicaId, CatalogueState>;
 
-/// The set that a volume has in the catalogue, and the node that the replica's disk belongs to there.
+/// Identifies a volume's replica set in the catalogue, and the owner of the replica's disk.
 type CatalogueState = (Option<Incarnation>, Generation, HistoryId, Option<NodeId>);
 
 impl Reconciler {
-    /// Whether the metadata group answered, or was not needed.
+    /// Reports or updates the local replicas' labels. Returns `false` if the metadata group was
+    /// needed but unavailable.
     pub(super) async fn update_label(
         &mut self,
         catalogue: &Catalogue,
@@ -35,8 +36,9 @@ impl Reconciler {
                             catalogue.unconfirmed_volume(volume.id).map(|it| it.incarnation);
                         let state = (restored, volume.set.generation, volume.history, owner);
                         if self.reported_labels.get(&held.replica) != Some(&state) {
-                            // The report may confirm the volume, after which this is refused.
-                            // The first engine must also know whether to check the snapshots.
+                            // These steps precede the report, which may confirm the volume, after
+                            // which they are rejected. The first engine must also know whether to
+                            // check the snapshots.
                             if !self.restore_lineage(catalogue, &report).await
                                 || !self
                                     .search_for_snapshots(

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 /// The retained replicas that an event has reported.
 pub(super) type ReportedReplicas = Arc<Mutex<BTreeSet<ReplicaId>>>;
 
-/// Why a retired replica was not deleted in this round.
+/// Why a retired replica was not deleted in this pass.
 #[derive(Debug, thiserror::Error)]
 enum RetireError {
     #[error("its disk has failed or was removed")]
@@ -46,17 +46,18 @@ impl Reconciler {
     }
 }
 
-/// Includes dropped replicas that are no longer on the disk: the catalogue waits to hear that.
+/// Lists the disk's retired replicas. This includes dropped replicas that are already deleted,
+/// because the catalogue still needs the confirmation.
 fn candidates(catalogue: &Catalogue, disk: &DiskStatus, me: NodeId) -> Vec<DroppedReplica> {
     let dropped = catalogue.dropped().filter(|dropped| dropped.copy.disk == disk.disk).copied();
-    let revenants = disk.replicas.iter().filter_map(|held| {
+    let reappeared = disk.replicas.iter().filter_map(|held| {
         catalogue.reappeared_replica(disk.disk, (held.volume, held.replica), held.suspect)
     });
-    dropped.chain(revenants).filter(|retired| retired.copy.node == me).collect()
+    dropped.chain(reappeared).filter(|retired| retired.copy.node == me).collect()
 }
 
 async fn retire_all(cluster: Cluster, retired: Vec<DroppedReplica>, reported: ReportedReplicas) {
-    // A node that is down then costs one timeout, not one for each replica.
+    // Checking reachability first makes a failed node cost one timeout, not one for each replica.
     let reachable: BTreeSet<NodeId> = cluster.summaries().await.into_keys().collect();
     for retired in retired {
         let DroppedReplica { volume, copy } = retired;
@@ -104,7 +105,7 @@ fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {
     ReplicaState { replica, history, last: last.lsn, commit, intact: !damaged && !mixed }
 }
 
-/// Deletes one replica, or returns the reason to keep it. The next round retries after an error.
+/// Deletes one replica, or returns the reason to keep it. The next pass retries after an error.
 async fn retire(
     cluster: &Cluster,
     DroppedReplica { volume, copy }: DroppedReplica,
@@ -131,7 +132,8 @@ async fn retire(
                 deleted?;
                 tracing::info!(%volume, %replica, disk = %copy.disk, "superseded replica deleted");
             }
-            // Only its entry among the dropped replicas is obsolete.
+            // The volume still lists the replica, so only its entry among the dropped replicas is
+            // removed.
             Err(RetainReason::Listed) => {}
             Err(reason) => return Ok(Some(reason)),
         }

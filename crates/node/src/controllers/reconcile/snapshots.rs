@@ -102,7 +102,7 @@ impl Reconciler {
         report: &LabelReport,
     ) -> bool {
         let Some(restore) = catalogue.lineage_to_restore(report) else { return true };
-        // A level that cannot rise must not keep the volume from being confirmed.
+        // A feature level that cannot be raised must not block the volume's confirmation.
         let result = self.cluster.propose(restore).await;
         !matches!(result, Err(ProposeError::Unavailable(_) | ProposeError::Unknown))
     }

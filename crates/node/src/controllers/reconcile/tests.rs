@@ -1,4 +1,4 @@
-//! What the loop decides, without a group or a shard.
+//! Tests and fixtures that need neither a metadata group nor a shard.
 
 use super::*;
 use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
@@ -46,9 +46,9 @@ pub(crate) fn one_volume() -> Catalogue {
     catalogue
 }
 
-/// What it has promised is not known: no lease is granted before that is told.
+/// A missing replica's promises are unknown, so the node grants no lease until it has a floor.
 #[test]
-fn a_replica_that_is_on_no_open_disk_at_the_start_is_away() {
+fn a_replica_on_no_open_disk_at_startup_counts_as_missing() {
     let catalogue = one_volume();
     let away = |node, held: &[u128]| {
         let held = held.iter().map(|n| copy(*n).replica).collect();

@@ -10,17 +10,21 @@ use holdfast_meta::{
     repair_controller::{Footprint, ObservedState},
 };
 
-/// Completes `sight`. The `spaces` must list all replicas.
-pub(super) async fn observe(cluster: &Cluster, spaces: &[SpaceReport], sight: &mut ObservedState) {
+/// Adds space attribution to `observed`. `spaces` must list all replicas.
+pub(super) async fn observe(
+    cluster: &Cluster,
+    spaces: &[SpaceReport],
+    observed: &mut ObservedState,
+) {
     for space in spaces {
         let data = space.replicas.iter().map(|(_, bytes)| bytes).sum();
-        sight.unattributed_bytes.insert(space.disk, space.used_bytes.saturating_sub(data));
+        observed.unattributed_bytes.insert(space.disk, space.used_bytes.saturating_sub(data));
     }
     let catalogue = cluster.catalogue();
     if catalogue.volumes().all(|it| it.origin.is_none()) {
         return;
     }
-    let answering = catalogue.nodes().filter(|it| !sight.silent_ms.contains_key(&it.id));
+    let answering = catalogue.nodes().filter(|it| !observed.silent_ms.contains_key(&it.id));
     let ask = |node| {
         let cluster = cluster.clone();
         async move { cluster.query(node, PeerQuery::SharedSpace(SpaceQuery::Layers), REPORT_MAX).await }
@@ -30,7 +34,7 @@ pub(super) async fn observe(cluster: &Cluster, spaces: &[SpaceReport], sight: &m
         let Ok(PeerResponse::SharedSpace(SpaceResponse::Layers(disks))) = answer else { continue };
         for (disk, replicas) in disks {
             for (replica, own_bytes, layers) in replicas {
-                sight.sharing.insert(disk, replica, Footprint { own_bytes, layers });
+                observed.sharing.insert(disk, replica, Footprint { own_bytes, layers });
             }
         }
     }
@@ -39,7 +43,7 @@ pub(super) async fn observe(cluster: &Cluster, spaces: &[SpaceReport], sight: &m
 /// Describes the cost of the move that `command` starts, if it needs more space than it frees.
 pub(super) fn extra_cost(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     command: &Command,
 ) -> Option<String> {
     let (Command::AddReplica { volume, member, .. }
@@ -50,8 +54,8 @@ pub(super) fn extra_cost(
     let volume = catalogue.volume(*volume)?;
     let old =
         volume.set.members.iter().find(|it| it.node == member.node || catalogue.is_leaving(it))?;
-    let needed = sight.needed_bytes(catalogue, volume, member.disk);
-    cost_warning(needed, sight.freed_bytes(volume, old))
+    let needed = observed.needed_bytes(catalogue, volume, member.disk);
+    cost_warning(needed, observed.freed_bytes(volume, old))
 }
 
 /// Returns a warning if moving needs more space than it frees.

@@ -1,5 +1,5 @@
-//! Compares the replicas of a volume while it goes on being served: carries the questions of a [`Walk`] to
-//! their nodes. A replica that cannot be asked to the end makes the result incomplete, never identical.
+//! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
+//! replica cannot be read to the end, the result is incomplete, never identical.
 
 use crate::{
     cluster::{Cluster, name_of},
@@ -21,12 +21,11 @@ use tokio::task::{AbortHandle, JoinSet};
 
 /// How often a hold is renewed.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(8);
-/// Longest wait for a question to a replica's node that reads nothing.
+/// The timeout for a query that reads no data.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a range of slots to be read.
 const READ_MAX: Duration = Duration::from_secs(300);
 
-/// A replica that is compared.
 #[derive(Clone)]
 pub(crate) struct ComparedReplica {
     cluster: Cluster,
@@ -78,18 +77,18 @@ impl ComparedReplica {
         }
     }
 
-    /// Renews its hold until this is dropped.
+    /// Renews the hold on the replica until the future is dropped.
     async fn renew(self) {
         loop {
             tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
-            // If it ended, reading says so.
+            // If the hold has expired, the next read reports that.
             self.query(WalkRequest::Hold).await;
         }
     }
 
     async fn release(self) {
         let (volume, replica) = (self.volume, self.replica);
-        // It ends by itself when its node cannot be told.
+        // If the node is unreachable, the hold expires on its own.
         let _ = self
             .cluster
             .query(self.node, PeerQuery::Release { volume, replica }, QUERY_TIMEOUT)

@@ -1,5 +1,5 @@
-//! Volumes that nobody uses are read and compared, too: by the node of their first replica, without an engine.
-//! One is begun only when a block has to be written anew, or a replica is behind the others.
+//! Scrubs detached volumes. The node of the first replica does this without an engine. An engine is
+//! started only to repair a block or to catch up a lagging replica.
 
 use crate::cluster::Cluster;
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, Volume};
@@ -7,18 +7,17 @@ use holdfast_types::{BlockNo, NodeId, VolumeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Longest wait for an engine: fences, and leases of an earlier one.
+/// The timeout for an engine to fence the replicas and wait for earlier leases to expire.
 const SERVED_MAX: Duration = Duration::from_secs(20);
-/// Between two looks at it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The node that reads and compares a volume's replicas: that of its engine, else that of its first replica.
+/// The node that scrubs a volume: its engine's node, or else the node of its first ready replica.
 pub(crate) fn scrubbing_node(catalogue: &Catalogue, volume: &Volume) -> Option<NodeId> {
     let first = || volume.set.members.iter().find(|copy| copy.ready).map(|copy| copy.node);
     catalogue.engine_node(volume).or_else(first)
 }
 
-/// Those that this node reads.
+/// The detached volumes that this node scrubs.
 pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item = VolumeId> {
     let mine = move |volume: &&Volume| {
         volume.phase == LifecyclePhase::Active
@@ -29,7 +28,8 @@ pub(super) fn volumes(catalogue: &Catalogue, me: NodeId) -> impl Iterator<Item =
     catalogue.volumes_on(me).filter(mine).map(|volume| volume.id)
 }
 
-/// Has blocks written anew, by an engine without clients if there is none. Whether they will be.
+/// Requests a repair of `bad`, and starts a maintenance engine if necessary. Returns whether an
+/// engine accepted the request.
 pub(super) async fn repair_blocks(cluster: &Cluster, volume: VolumeId, bad: Vec<BlockNo>) -> bool {
     let began = Instant::now();
     loop {
@@ -39,14 +39,14 @@ pub(super) async fn repair_blocks(cluster: &Cluster, volume: VolumeId, bad: Vec<
         let catalogue = cluster.catalogue();
         let Some(known) = catalogue.volume(volume) else { return false };
         match catalogue.engine_node(known) {
-            // Whoever serves it will find them.
+            // The engine's node now scrubs the volume, and will find the bad blocks.
             Some(node) if node != cluster.me.id => return false,
             Some(_) => {}
             None => {
-                // The repair controller ends that when nothing is missing.
+                // The repair controller ends the maintenance attach when no work remains.
                 let (epoch, node) = (known.epoch, Some(cluster.me.id));
-                let tend = Command::MaintenanceAttach { volume, epoch, node };
-                if cluster.propose(tend).await.is_err() {
+                let attach = Command::MaintenanceAttach { volume, epoch, node };
+                if cluster.propose(attach).await.is_err() {
                     return false;
                 }
             }

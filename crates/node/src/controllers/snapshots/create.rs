@@ -189,7 +189,7 @@ async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateErr
 async fn pause(parts: &[Part]) -> Result<(), CreateError> {
     let prepare = |part: &Part| {
         let action = match part.has_clients {
-            // Ending a pause that does not exist only shows that the engine is there.
+            // Resuming a nonexistent pause has no effect, and checks that the engine is running.
             true => SnapshotAction::Resume { id: SnapshotId::random() },
             false => SnapshotAction::Pause { id: part.snapshot.id, for_ms: PAUSE_MS_MAX },
         };

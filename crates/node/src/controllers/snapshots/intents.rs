@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::sleep};
 /// The first and the longest pause after a step has failed.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// The lost snapshots that an event names.
+/// The maximum number of lost snapshots that one event names.
 const NAMED_MAX: usize = 10;
 
 /// Works for the engine of `epoch`, and returns only if that engine has to be replaced. `touched`
@@ -76,7 +76,8 @@ impl Worker<'_> {
         Ok(propose(self.engine.cluster, SnapshotChange::Forget(snapshots)).await?)
     }
 
-    /// Without room the revert is given up, because it keeps the volume from being attached.
+    /// Performs a revert. It is abandoned if free space is short, because a pending revert keeps
+    /// the volume from being attached.
     async fn revert(
         &mut self,
         catalogue: &Catalogue,
@@ -95,7 +96,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Returns whether the revert is committed. Otherwise the replicas have no room for it.
+    /// Returns `true` if the revert is committed, and `false` if the replicas lack free space for
+    /// it.
     async fn log_revert(
         &mut self,
         catalogue: &Catalogue,

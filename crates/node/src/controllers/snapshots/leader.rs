@@ -67,7 +67,7 @@ struct Leader {
 }
 
 impl Leader {
-    /// Updates a volume's place in the queue.
+    /// Updates a volume's position in the queue.
     fn plan(&mut self, id: VolumeId) {
         if let Some(due_s) = self.due.remove(&id) {
             self.queue.remove(&(due_s, id));

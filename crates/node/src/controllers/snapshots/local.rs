@@ -71,7 +71,7 @@ impl LocalEngine<'_> {
     }
 
     pub(crate) async fn revert(&self, id: SnapshotId) -> Result<(), StepError> {
-        /// An engine needs ascending numbers, whichever task asks it.
+        /// The engine requires increasing serial numbers across all tasks that request reverts.
         static SERIAL: AtomicU64 = AtomicU64::new(1);
         self.check_room().await?;
         self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
@@ -89,7 +89,8 @@ impl LocalEngine<'_> {
             let mut volume = self.record()?;
             volume.set.members.sort_by_key(|member| member.node != self.cluster.me.id);
             for member in &volume.set.members {
-                // A replica that is reset or refilled meanwhile lists too few, which would count as lost.
+                // The replica is checked twice: if it were reset or rebuilt meanwhile, the
+                // snapshots missing from its list would count as lost.
                 if self.holds(&volume, member, commit).await
                     && let Ok(held) = self.cluster.replica_snapshots(volume.id, member).await
                     && self.holds(&volume, member, commit).await

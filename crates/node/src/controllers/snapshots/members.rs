@@ -35,7 +35,7 @@ pub(crate) async fn export_of(
     let members =
         choose_members(cluster, snapshot, source, &source.rules, Some(near), source.replicas)
             .await?;
-    // It holds no data of its own, so a missing replica is not worth a rebuild.
+    // An export holds no data of its own, so a missing replica is not worth a rebuild.
     let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
     let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
     let volume = with_members(wanted, members);

@@ -17,7 +17,7 @@ pub(crate) const FULL_BELOW_BYTES: u64 = 4 << 20;
 pub(super) fn nodes(report: &mut Report<'_>) {
     let evidence = report.evidence;
     // A node is running if it has responded, or answers the pings of one that has. Without probes,
-    // it is also running if it renews its leases with other nodes than this one.
+    // it also counts as running if it renews its leases with any other node.
     let is_running = |node: NodeId| {
         evidence.is_up(node)
             || evidence.probes().any(|(_, probe)| answers(probe, node))
@@ -26,7 +26,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     };
     let voters = || evidence.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id);
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
-    // A node that is cut off from the leader knows of none, although the others have a quorum.
+    // A node that is cut off from the leader sees no leader, although the others have a quorum.
     let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter));
     let has_quorum =
         (evidence.stale.is_none() || is_cut_off) && lost.len() * 2 < voters().count().max(1);
@@ -100,8 +100,8 @@ fn misses(evidence: &Evidence, from: NodeId, to: NodeId) -> bool {
     vitals.is_some_and(|it| it.unreachable.iter().any(|(peer, _)| *peer == to))
 }
 
-/// Finds seeds that have never joined. A seed's address may be spelt otherwise than its node's, so
-/// the numbers decide.
+/// Finds seeds that have never joined. A seed's address may be spelt differently from its node's
+/// advertised address, so this compares counts instead of addresses.
 pub(super) fn seeds(report: &mut Report<'_>) {
     let evidence = report.evidence;
     let joined: BTreeSet<&str> =
@@ -141,7 +141,8 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
         cuts.extend(cut.map(|(to, error)| (from, *to, error)));
     }
     for (from, vitals) in unprobed(evidence) {
-        // A node that has just restarted is missed until the others reconnect, but misses nobody.
+        // Between responding nodes, the loss must be mutual: a restarted node looks unreachable to
+        // the others until they reconnect, but reports no unreachable peers itself.
         let cut = vitals.unreachable.iter().filter(|(to, _)| {
             is_running(*to) && (!evidence.is_up(*to) || misses(evidence, *to, from))
         });

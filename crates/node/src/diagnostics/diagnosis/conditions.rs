@@ -88,7 +88,8 @@ impl Conditions {
         listed.cloned().collect()
     }
 
-    /// The list without symptoms. With `merge`, volumes with the same condition share the first.
+    /// Lists the conditions that are not symptoms. With `merge`, matching conditions of several
+    /// volumes are merged into the first one.
     pub(super) fn causes(&self, merge: bool) -> Vec<Condition> {
         let (mut causes, mut positions) = (Vec::<Condition>::new(), BTreeMap::new());
         for it in self.iter().filter(|it| !it.symptom) {
@@ -112,7 +113,8 @@ impl Conditions {
         self.by_volume.get(&id).into_iter().flatten().map(|at| &self.entries[*at].condition)
     }
 
-    /// The first condition decides, and a rebuild comes before the replica that it replaces.
+    /// A volume's health is that of its first relevant condition. A rebuild sorts before the
+    /// condition of the replica that it replaces.
     pub(crate) fn state(&self, id: VolumeId) -> HealthState {
         self.of_volume(id).find_map(Condition::health).unwrap_or(HealthState::Healthy)
     }

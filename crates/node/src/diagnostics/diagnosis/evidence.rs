@@ -71,7 +71,7 @@ pub(crate) struct DiskEvidence {
     pub(crate) used_percent: Option<u8>,
     pub(crate) available_bytes: Option<u64>,
     pub(crate) fullness: DiskFullness,
-    /// Set if snapshots are a cause of that.
+    /// A warning, if snapshots contribute to the disk's fullness.
     pub(crate) snapshot_warning: Option<String>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct VolumeEvidence {
     /// The node that it is attached to.
     pub(crate) engine: Option<NodeId>,
     pub(crate) relays: Vec<NodeId>,
-    /// Whether users see it, which they do not if the cluster keeps it for itself.
+    /// Whether users see the volume. They do not see the cluster's internal volumes.
     pub(crate) is_shown: bool,
     /// Whether it is attached for writing.
     pub(crate) is_writable: bool,
@@ -129,7 +129,7 @@ pub(crate) struct BackupEvidence {
 pub(crate) struct DrainEvidence {
     pub(crate) replicas: u64,
     pub(crate) engines: u64,
-    /// Why one of them cannot leave.
+    /// Why a remaining replica or engine cannot be moved.
     pub(crate) obstacle: Option<String>,
 }
 

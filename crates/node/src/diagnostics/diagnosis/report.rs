@@ -11,7 +11,7 @@ use holdfast_api::types::{
 use holdfast_types::{DiskId, NodeId};
 use std::collections::BTreeSet;
 
-/// Where a cause lies.
+/// The component in which a cause lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Place {
     Cluster,
@@ -19,7 +19,7 @@ pub(super) enum Place {
     Disk(DiskId),
 }
 
-/// A condition that is being written.
+/// A builder for a condition.
 pub(super) struct Draft {
     place: Place,
     condition: Condition,
@@ -98,7 +98,7 @@ impl<'a> Report<'a> {
         Self { evidence, entries: Vec::new(), problems: BTreeSet::new() }
     }
 
-    /// Adds a condition about its place, which affects all volumes that use that.
+    /// Adds a condition about the draft's component, and names the volumes that use that component.
     pub(super) fn add(&mut self, mut draft: Draft) {
         let affected =
             self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(draft.place));

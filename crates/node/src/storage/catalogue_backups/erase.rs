@@ -1,5 +1,6 @@
-//! The keys of deleted volumes leave the copies. A copy may have the last key of a volume that a recovered
-//! group has forgotten, so a key goes only when its own group confirms that it was deleted.
+//! Erases the keys of deleted volumes from the catalogue backups. A backup may hold the only key of
+//! a volume that a recovered group has forgotten, so a key is erased only when the volume's own
+//! group confirms the deletion.
 
 use super::list;
 use holdfast_io::{crashsafe, text};
@@ -14,7 +15,7 @@ use std::{
 };
 use tokio::task::spawn_blocking;
 
-/// For the leader's word that this node's catalogue is the present one.
+/// The timeout for the read barrier that confirms that the local catalogue is current.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
 /// Erases the keys of deleted volumes from this node's copies of the catalogue.
@@ -26,14 +27,14 @@ pub(super) struct KeyEraser {
 }
 
 impl KeyEraser {
-    /// This becomes a copy.
+    /// Starts watching the encrypted volumes of an export that is about to be saved.
     pub(super) fn note(&mut self, export: &CatalogueExport) {
         if let Some(watched) = &mut self.watched {
             watched.extend(export.catalogue().encrypted());
         }
     }
 
-    /// Erases what was deleted. `false`: to be called again soon.
+    /// Erases the keys of deleted volumes. Returns `false` if the pass must be retried soon.
     pub(super) async fn run_pass(&mut self, meta: &MetaGroup, dir: &Path) -> bool {
         let present: BTreeSet<_> = meta.catalogue().borrow().encrypted().collect();
         if self.watched.as_ref().is_some_and(|watched| watched.is_subset(&present)) {
@@ -51,7 +52,7 @@ impl KeyEraser {
     }
 }
 
-/// Returns the volumes that are to be watched; `None` without the group's word.
+/// Returns the volumes to keep watching, or `None` if the group could not confirm the catalogue.
 async fn erase(
     meta: &MetaGroup,
     dir: PathBuf,
@@ -69,7 +70,8 @@ async fn erase(
     Ok(Some(present.catalogue().encrypted().collect()))
 }
 
-/// The oldest first: the newest say what was deleted, so they are the last to forget it.
+/// Reads the copies that contain keys, oldest first. The newest copies are the evidence of a
+/// deletion, so they must be rewritten last.
 fn with_keys(dir: &Path) -> io::Result<Vec<(PathBuf, CatalogueExport)>> {
     let mut copies = Vec::new();
     for path in list(dir)?.into_iter().rev() {

@@ -185,7 +185,7 @@ mod tests {
     use std::path::PathBuf;
 
     #[test]
-    fn a_device_that_is_not_there_becomes_no_directory() {
+    fn no_directory_is_created_for_a_missing_device() {
         let path = PathBuf::from("/dev/holdfast-no-such-device");
         let config = DiskConfig { path: path.clone(), capacity_bytes: None };
         let Err(error) = prepare(config) else { panic!("prepared") };

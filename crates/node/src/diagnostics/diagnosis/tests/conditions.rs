@@ -7,7 +7,7 @@ use crate::{
 };
 use HealthState::{Degraded, Healthy, InDanger, Rebuilding};
 
-/// The evidence that `status` has.
+/// Evidence without probes, as `holdfast status` collects it.
 fn unprobed() -> Evidence {
     let mut evidence = Evidence { focus: Focus::Cluster(1), ..healthy() };
     evidence.nodes.values_mut().for_each(|node| node.probe = None);
