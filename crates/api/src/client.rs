@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_read_as_written() {
+    fn api_endpoints_are_parsed() {
         let tcp = |address: &str| Ok(ApiEndpoint::Tcp(address.to_owned()));
         assert_eq!("node1:10829".parse(), tcp("node1:10829"));
         assert_eq!("http://[::1]:7/".parse(), tcp("[::1]:7"));

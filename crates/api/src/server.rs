@@ -40,7 +40,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const FINISH_MAX: Duration = Duration::from_secs(2);
 /// The timeout for the TLS handshake, and for the header of each request.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
-/// Many times the header size of any known client.
+/// The header size limit, which is many times what any known client sends.
 pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
 /// The limit on a listener's connections that have made an authorized request. A
 /// [`HandshakeLimiter`] limits the others separately, so they cannot displace these.

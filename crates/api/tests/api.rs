@@ -28,7 +28,7 @@ fn code<T>(result: Result<T, ClientError>) -> ErrorCode {
 }
 
 #[tokio::test]
-async fn every_question_reaches_the_daemon_as_it_was_asked() {
+async fn every_request_reaches_the_service_unchanged() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
     let client = &served.client;
     assert_eq!(code(client.ready().await), ErrorCode::Unavailable);
@@ -232,7 +232,7 @@ async fn the_document_and_the_server_agree() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_understood_is_answered_in_the_same_form() {
+async fn invalid_requests_get_the_standard_error_body() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
     for (method, path, body, expected, says) in [
         ("GET", "/v2/status", "", 404, "openapi.json"),
@@ -266,7 +266,7 @@ async fn what_cannot_be_understood_is_answered_in_the_same_form() {
 
 /// Controllers time out after seconds and retry, so a change must outlive its connection.
 #[tokio::test]
-async fn a_change_goes_on_when_its_caller_has_left() {
+async fn a_change_completes_after_its_caller_disconnects() {
     let served = Served::on(&"127.0.0.1:0".parse().unwrap()).await;
     let asked = || served.fake.asked.lock().unwrap().clone();
     let soon = async |what: &str| {
@@ -291,7 +291,7 @@ async fn a_change_goes_on_when_its_caller_has_left() {
 }
 
 #[tokio::test]
-async fn an_absent_node_is_told_from_one_that_refuses() {
+async fn an_unreachable_node_is_distinguished_from_a_refusal() {
     let dir = tempfile::tempdir().unwrap();
     let absent = Client::of_dir(dir.path()).status().await.unwrap_err();
     assert!(matches!(absent, ClientError::NotRunning { .. }), "{absent}");
@@ -305,7 +305,7 @@ async fn an_absent_node_is_told_from_one_that_refuses() {
 }
 
 #[tokio::test]
-async fn half_a_request_holds_no_stop_up() {
+async fn a_partial_request_does_not_block_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::on(&Address::Unix(dir.path().join("api"))).await;
     let mut client = Stream::connect(&served.address).await.unwrap();

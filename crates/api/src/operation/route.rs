@@ -103,7 +103,7 @@ impl Route {
         Self { audited: true, cancellable: false, ..self }
     }
 
-    /// Keeps all other fields of the body out of the audit log, also misspelled ones.
+    /// Keeps all other fields of the body out of the audit log, including misspelled ones.
     pub(crate) const fn audits_only(self, fields: &'static [&'static str]) -> Self {
         Self { audited_fields: Some(fields), ..self }
     }

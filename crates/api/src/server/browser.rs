@@ -61,7 +61,8 @@ fn is_browser(headers: &HeaderMap) -> bool {
         || (agent.starts_with("Mozilla/") && !agent.contains("PowerShell/"))
 }
 
-/// Whether no stranger's DNS server decides where `host` leads (for `localhost`, RFC 6761 §6.3).
+/// Whether `host` is safe from DNS rebinding: an IP address, `localhost` (RFC 6761 §6.3) or the
+/// advertised name.
 fn is_own(host: &str, advertised: &str) -> bool {
     let name = |address: &str| {
         let authority = address.parse::<Authority>().ok()?;

@@ -22,7 +22,7 @@ use hyper::body::Body as _;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// Several times the largest valid request body.
+/// The body size limit, which is several times the largest valid request.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// The timeout from the end of the header to the end of the body.
 const BODY_WAIT: Duration = Duration::from_secs(10);
@@ -181,7 +181,8 @@ async fn handle(
 }
 
 fn authorize(caller: &Caller, route: &Route, call: &Call<'_>) -> Result<(), ErrorBody> {
-    // The comparison is not decoded: a volume's name never needs percent-encoding.
+    // The parameter is compared without decoding, because a volume's name never needs
+    // percent-encoding.
     let names_other = |own: &str| call.parameters().any(|(_, value)| value != own);
     let own_token = || "use a token for this volume, or one with the role operator".to_owned();
     let (cause, remedy) = match (caller.role, &caller.volume) {
@@ -198,7 +199,7 @@ fn authorize(caller: &Caller, route: &Route, call: &Call<'_>) -> Result<(), Erro
     Err(ErrorBody::new(ErrorCode::Forbidden, message, remedy))
 }
 
-/// RFC 6750 §2.1; the scheme is case-insensitive (RFC 9110 §11.1).
+/// Extracts the bearer token (RFC 6750 §2.1). The scheme is case-insensitive (RFC 9110 §11.1).
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token)

@@ -42,7 +42,7 @@ impl Fake {
     }
 
     /// Blocks until the test notifies `gate`.
-    async fn dawdle(&self) {
+    async fn wait_for_gate(&self) {
         self.asked.lock().unwrap().push("begun".to_owned());
         self.gate.notified().await;
         self.asked.lock().unwrap().push("done".to_owned());
@@ -205,7 +205,7 @@ impl VolumeApi for Fake {
         let changed = Changed { volume, notice: None };
         if name == "slow" {
             return Box::pin(async move {
-                self.dawdle().await;
+                self.wait_for_gate().await;
                 Ok(changed)
             });
         }
