@@ -1,6 +1,6 @@
-//! Block checksums: CRC-32 (IEEE) of the 4 KiB payload, computed once where the
-//! data enters the engine, and mixed with the block's place before it is stored
-//! in a map, so that a block read from the wrong place never verifies.
+//! Block checksums. The engine computes the CRC-32 (IEEE) of each 4 KiB block once, when the data
+//! enters it. A map stores the checksum mixed with the block's address, so that a misdirected read
+//! fails verification.
 
 use crate::{BLOCK_BYTES, BlockNo, VolumeId};
 
@@ -14,7 +14,7 @@ pub fn block_crc(block: &[u8]) -> u32 {
     crc32fast::hash(block)
 }
 
-/// `crc` bound to the address it belongs to; what map records store.
+/// Binds `crc` to the block's volume and address. Map records store checksums in this form.
 #[must_use]
 pub fn bound_crc(crc: u32, volume: VolumeId, block: BlockNo) -> u32 {
     crc ^ address_crc(volume, block)
@@ -27,10 +27,10 @@ pub fn unbind_crc(bound: u32, volume: VolumeId, block: BlockNo) -> u32 {
 }
 
 fn address_crc(volume: VolumeId, block: BlockNo) -> u32 {
-    let mut place = [0u8; 24];
-    place[..16].copy_from_slice(&volume.to_bytes());
-    place[16..].copy_from_slice(&block.get().to_le_bytes());
-    crc32fast::hash(&place)
+    let mut address = [0u8; 24];
+    address[..16].copy_from_slice(&volume.to_bytes());
+    address[16..].copy_from_slice(&block.get().to_le_bytes());
+    crc32fast::hash(&address)
 }
 
 #[cfg(test)]

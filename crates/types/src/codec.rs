@@ -1,12 +1,12 @@
-//! serde values as bytes: the only module that names bincode.
+//! Binary encoding of serde values. This is the only module that uses bincode directly.
 //!
-//! bincode 2 with its standard configuration (little-endian, variable-length
-//! integers). Enums so stored or sent are append-only; a changed struct raises the
-//! version of whatever carries it.
+//! It uses bincode 2 with the standard configuration (little-endian, variable-length integers). An
+//! enum that is stored or sent in this encoding may only gain variants at its end. Changing a
+//! struct requires a new version of the format or protocol that carries it.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Why bytes are not the value that they should be.
+/// The reason why a value could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CodecError(String);
 
@@ -18,7 +18,7 @@ impl std::fmt::Display for CodecError {
 
 impl std::error::Error for CodecError {}
 
-/// The bytes of `value`.
+/// Encodes `value` into a new vector.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -26,7 +26,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Puts the bytes of `value` behind those that are there.
+/// Appends the encoding of `value` to `into`.
 pub fn encode_into<T: Serialize>(value: &T, into: &mut Vec<u8>) {
     let config = bincode::config::standard();
     if let Err(error) = bincode::serde::encode_into_std_write(value, into, config) {
@@ -34,10 +34,10 @@ pub fn encode_into<T: Serialize>(value: &T, into: &mut Vec<u8>) {
     }
 }
 
-/// The value whose bytes are exactly `bytes`. Allocates at most about `LIMIT` bytes.
+/// Decodes a value that occupies all of `bytes`. Allocates at most about `LIMIT` bytes.
 ///
 /// # Errors
-/// They are cut short, too long, or no such value.
+/// Fails if `bytes` is truncated, has trailing bytes, or is not a valid encoding.
 pub fn decode<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<LIMIT>();
     match bincode::serde::decode_from_slice(bytes, config) {

@@ -11,7 +11,7 @@ macro_rules! counter {
         pub struct $name(u64);
 
         impl $name {
-            /// Before the first.
+            /// The initial value, which precedes the first one that is assigned.
             pub const ZERO: Self = Self(0);
 
             /// Wraps a raw value.
@@ -26,7 +26,7 @@ macro_rules! counter {
                 self.0
             }
 
-            /// The one after this.
+            /// Returns the next value.
             ///
             /// # Panics
             /// On overflow, which no real history reaches.
@@ -35,7 +35,7 @@ macro_rules! counter {
                 Self(self.0 + 1)
             }
 
-            /// The one before this, or `None` at zero.
+            /// Returns the previous value, or `None` at zero.
             #[must_use]
             pub const fn prev(self) -> Option<Self> {
                 match self.0 {
@@ -54,12 +54,13 @@ macro_rules! counter {
 }
 
 counter! {
-    /// The engine's right to write a volume; granted by the metadata group, ever growing.
+    /// An engine's right to write a volume, like a Raft term. The metadata group grants epochs in
+    /// increasing order.
     Epoch
 }
 counter! {
-    /// Log sequence number: a volume's records are numbered 1, 2, 3 … without gaps.
-    /// Zero stands before the first record.
+    /// Log sequence number: a volume's records are numbered 1, 2, 3 … without gaps. Zero precedes
+    /// the first record.
     Lsn
 }
 counter! {
@@ -67,14 +68,15 @@ counter! {
     Generation
 }
 counter! {
-    /// Counts the times that any volume was taken, so each names one attachment of one volume. Zero names none.
+    /// Counts the attachments of all volumes, so each value identifies one attachment of one
+    /// volume. Zero identifies no attachment.
     AttachmentNo
 }
 
 /// One entry of an epoch history: the first LSN that was written under `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EpochSpan {
-    /// The epoch.
+    /// The epoch in which the span's records were created.
     pub epoch: Epoch,
     /// LSN of its first record.
     pub first: Lsn,

@@ -1,16 +1,16 @@
-//! Maps whose keys are ids and numbers of ours. The hot path looks into a dozen of them for each
-//! write, and the standard library's keyed hash costs more than the rest of a look. One
-//! multiplication by a large odd constant and a fold spread such keys well enough; the worst that
-//! a client can do with its choice of blocks is slow its own volume.
+//! Hash maps for internal ids and numbers. The hot path makes about a dozen lookups per write, and
+//! the standard library's keyed hash costs more than the rest of a lookup. One multiplication by a
+//! large odd constant and a fold distribute such keys well enough. At worst, a client that chooses
+//! colliding block numbers slows down its own volume.
 
 use std::{
     collections::{HashMap, HashSet},
     hash::{BuildHasherDefault, Hasher},
 };
 
-/// A map by an id or a number; made with `default()`.
+/// A map whose keys are ids or numbers. Create it with `default()`.
 pub type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
-/// A set of ids or numbers; made with `default()`.
+/// A set of ids or numbers. Create it with `default()`.
 pub type IdSet<K> = HashSet<K, BuildHasherDefault<IdHasher>>;
 
 /// A fast, unkeyed hasher for internal ids and numbers. Do not use it for keys that an attacker
@@ -64,7 +64,8 @@ mod tests {
         BuildHasherDefault::<IdHasher>::default().hash_one(key)
     }
 
-    /// The map takes the place from the low bits and a tag from the highest seven.
+    /// Counts the distinct buckets and tags. The map takes the bucket index from the low bits of a
+    /// hash, and a tag from the highest seven.
     fn spread(hashes: impl Iterator<Item = u64> + Clone) -> (usize, usize) {
         let low: HashSet<u64> = hashes.clone().map(|hash| hash & 0xfff).collect();
         let high: HashSet<u64> = hashes.map(|hash| hash >> 57).collect();

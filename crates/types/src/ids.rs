@@ -30,7 +30,7 @@ macro_rules! id {
                 Self(Uuid::from_bytes(bytes))
             }
 
-            /// The stored form.
+            /// Returns the 16 bytes that represent the id on disk and on the wire.
             #[must_use]
             pub const fn to_bytes(self) -> [u8; 16] {
                 self.0.into_bytes()
@@ -60,16 +60,16 @@ macro_rules! id {
 }
 
 id! {
-    /// A volume.
+    /// Identifies a volume independently of its name.
     VolumeId
 }
 id! {
-    /// One copy of a volume on one disk. A blank or restored store never
-    /// answers under the id of the copy it replaces.
+    /// Identifies one replica of a volume on one disk. A blank or restored store never takes over
+    /// the id of the replica that it replaces.
     ReplicaId
 }
 id! {
-    /// A volume's history: changes only when data was declared lost.
+    /// Identifies a volume's history. It changes only when data is declared lost.
     HistoryId
 }
 id! {
@@ -77,7 +77,7 @@ id! {
     SnapshotId
 }
 id! {
-    /// A node. Lives with the node's data.
+    /// Identifies a node. The id is stored with the node's data.
     NodeId
 }
 id! {
@@ -85,6 +85,6 @@ id! {
     DiskId
 }
 id! {
-    /// A cluster: chosen once, when its first nodes agree to form it.
+    /// Identifies a cluster. The id is chosen once, when the first nodes form the cluster.
     ClusterId
 }

@@ -1,6 +1,6 @@
-//! The vocabulary that every other crate shares: identifiers, the two counters
-//! that order a volume's history ([`Epoch`], [`Lsn`]), block and slot
-//! arithmetic, and the checksum that binds a block to its place.
+//! The vocabulary that every other crate shares: identifiers, the two counters that order a
+//! volume's history ([`Epoch`], [`Lsn`]), block and slot arithmetic, and the checksum that binds a
+//! block to its address.
 //!
 //! Nothing here does I/O.
 
@@ -30,12 +30,12 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const SLOT_BYTES: usize = 65536;
 /// Blocks in a slot; a [`BlockMask`] has one bit for each.
 pub const SLOT_BLOCKS: usize = SLOT_BYTES / BLOCK_BYTES;
-/// Payload of one log record at most. A larger request becomes several records.
+/// The maximum payload of one log record. A larger request is split into several records.
 pub const RECORD_BYTES_MAX: usize = 256 * 1024;
-/// Blocks of payload in one log record at most.
+/// The maximum number of payload blocks in one log record.
 pub const RECORD_BLOCKS_MAX: usize = RECORD_BYTES_MAX / BLOCK_BYTES;
-/// Slots that one discard or write-zeroes record covers at most (1 GiB): bounds
-/// the index entries that a single record can create.
+/// The maximum number of slots in one discard or write-zeroes record (1 GiB). It bounds the index
+/// entries that a single record can create.
 pub const DISCARD_SLOTS_MAX: u64 = 16384;
 /// The smallest addressable unit that any volume offers, in bytes.
 pub const SECTOR_BYTES: usize = 512;

@@ -1,34 +1,33 @@
-//! Test-only mutants: deliberate faults, each of which a named invariant must
-//! catch. Without the `mutants` feature [`active`] is the constant `false` and
-//! the compiler removes the mutated branch; release builds lack it.
+//! Test-only mutants: deliberate faults, each of which a named invariant must catch. Without the
+//! `mutants` feature [`active`] is the constant `false` and the compiler removes the mutated
+//! branch. Release builds do not enable the feature.
 
 /// A deliberate fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutant {
     /// The WAL acknowledges a record before its frame is on stable storage. Breaks I5.
     AckBeforeFlush,
-    /// Recovery accepts a frame from a segment's earlier life. Breaks I3.
+    /// Recovery accepts a stale frame from a recycled segment. Breaks I3.
     StaleFrameAccepted,
-    /// Recovery takes a hole below a durable mark for the log's tail. Breaks I5.
+    /// Recovery treats a gap below a durable mark as a torn tail. Breaks I5.
     HoleTakenForTail,
-    /// A freed slot is handed out again before the checkpoint that holds the free is durable.
-    /// Breaks I5.
+    /// A freed slot is reallocated before the checkpoint that frees it is durable. Breaks I5.
     SlotReusedBeforeCheckpoint,
     /// A checkpoint recycles one segment more than it has made redundant. Breaks I5.
     RecyclesOneTooMany,
     /// A replica answers a fence before its promise is on stable storage. Breaks I8.
     PromiseNotPersisted,
-    /// A replica accepts an append without comparing the epoch of the record before. Breaks I2.
+    /// A replica accepts an append without comparing the epoch of the preceding record. Breaks I2.
     PrevEpochIgnored,
-    /// Recovery compares logs by length alone and not by epoch history. Breaks liveness: the
-    /// replicas' own comparison of the record before (see [`Self::PrevEpochIgnored`]) still keeps
-    /// I2.
+    /// Recovery compares logs by length alone and not by epoch history. Breaks liveness only,
+    /// because the replicas' own check of the preceding record (see [`Self::PrevEpochIgnored`])
+    /// still preserves I2.
     EpochHistoryIgnored,
     /// The engine answers a write when one member has it. Breaks I4.
     AckBeforeQuorum,
-    /// A replica applies what it holds and not only what is committed. Breaks I7.
+    /// A replica also applies uncommitted records. Breaks I7.
     ApplyBeforeCommit,
-    /// Recovery counts a log that may have lost what it acknowledged. Breaks I3.
+    /// Recovery counts a log that may have lost acknowledged records. Breaks I3.
     SuspectLogCounted,
     /// An engine serves before its epoch's first record is committed. Breaks I6.
     ServesBeforeEpochStart,
@@ -36,38 +35,38 @@ pub enum Mutant {
     LeaseFromReceipt,
     /// A renewal extends the lease of an engine that was fenced off. Breaks I6.
     LeaseRenewedAfterFence,
-    /// A replica answers a read with a version above what is committed. Breaks I6.
+    /// A replica answers a read with a version above the commit LSN. Breaks I6.
     UncommittedRead,
     /// A fresh slot is acknowledged when it is written, not when it is on stable storage. Breaks
     /// I5.
     FreshNotSynced,
     /// A discard is applied over a newer write of the same log. Breaks I5.
     DiscardOverNewer,
-    /// Recovery does not ask which frame a frame says that it follows. Breaks I3.
+    /// Recovery does not check a frame's link to its predecessor. Breaks I3.
     FrameChainIgnored,
-    /// What a peer sends is not compared with its checksums. Breaks I9.
+    /// Payload from a peer is not verified against its checksums. Breaks I9.
     PeerChecksumIgnored,
-    /// A replica that restarts owes nothing of what it granted before. Breaks I6.
+    /// A replica that restarts forgets the leases that it has granted. Breaks I6.
     LeaseForgottenAtRestart,
-    /// Catch-up fetches what changed above the record after the last, not above the last. Breaks
+    /// A catch-up fetches the changes above its last LSN plus one, and so skips a record. Breaks
     /// I7.
     CatchUpOffByOne,
-    /// A log goes on where its source stood before all slots up to there are in place. Breaks I7.
+    /// A catch-up advances the log to its source's LSN before it has stored all slots up to that
+    /// LSN. Breaks I7.
     JumpBeforeComplete,
     /// The engine counts acknowledgements of older streams. Breaks I3.
     OldSessionAcked,
-    /// A truncation that was asked for once is not asked for again after the connection was lost.
-    /// Breaks liveness.
+    /// The engine does not resend a truncation after a lost connection. Breaks liveness.
     TruncationNotResent,
-    /// A read goes to a replica that lags, and it answers. Breaks I6.
+    /// A lagging replica receives a read and answers it. Breaks I6.
     LaggingRead,
     /// Records of earlier epochs commit by counting, before the epoch's first record. Breaks I7.
     OldEpochCommitted,
-    /// While the set changes, a quorum of the new one commits alone. Breaks I4.
+    /// During a replica set change, a quorum of the new set commits without the old set. Breaks I4.
     JointAsksNewSet,
-    /// A set is proposed before a quorum of it holds what is committed. Breaks I3.
+    /// A set is proposed before a quorum of it holds every committed record. Breaks I3.
     ProposedIncomplete,
-    /// The longest log is taken for the best, whatever epoch it ends with. Breaks I3.
+    /// Recovery selects the longest log, regardless of its last epoch. Breaks I3.
     LongestLogChosen,
     /// Recovery asks one member and not a quorum. Breaks I3.
     RecoversFromOne,
@@ -75,20 +74,21 @@ pub enum Mutant {
     LeaseFromOne,
     /// A new engine serves before the lease of the old one is over. Breaks I6.
     OwedLeaseIgnored,
-    /// The superblock is written before what it names is on stable storage. Breaks I5.
+    /// The superblock is written before the maps that it references are on stable storage. Breaks
+    /// I5.
     SuperblockBeforeMaps,
     /// A checkpoint forgets records that are not applied yet. Breaks I5.
     CarrySkipped,
-    /// A round overwrites slots in place up to a commit LSN that the log does not name yet.
-    /// Breaks I7.
+    /// An apply pass overwrites slots in place up to a commit LSN that the log has not recorded
+    /// yet. Breaks I7.
     AppliesAheadOfLog,
-    /// A replica promises a lower epoch than it has. Breaks I8.
+    /// A replica promises a lower epoch than it has promised before. Breaks I8.
     PromiseRegresses,
     /// A checkpoint that recycles a promise's entry does not keep the promise. Breaks I8.
     PromiseNotInCheckpoint,
-    /// The metadata group grants an epoch again. Breaks I1.
+    /// The metadata group grants the same epoch twice. Breaks I1.
     EpochGrantedTwice,
-    /// The metadata group takes a change of the set from an engine of an older epoch. Breaks I4.
+    /// The metadata group accepts a replica set change from an engine of an older epoch. Breaks I4.
     StaleProposalAccepted,
     /// A block is not compared with its checksum when it is read. Breaks I9.
     ReadUnverified,
@@ -96,24 +96,27 @@ pub enum Mutant {
     IndexLacksNewest,
     /// The log moves to a new ring though some of it is not applied. Breaks I5.
     LogLeftUnapplied,
-    /// A log of the first release's format is given up before the superblocks name the one in its place. Breaks I5.
+    /// A log in the first release's format is abandoned before the superblocks reference its
+    /// replacement. Breaks I5.
     HalfConverted,
-    /// A read takes what it finds in a log segment that was reused meanwhile. Breaks I9.
+    /// A read returns data from a log segment that was recycled during the read. Breaks I9.
     ReusedSegmentRead,
-    /// A bad copy of a block is written anew without asking what the good ones hold. Breaks I9.
+    /// A repair rewrites a corrupt block without reading a good copy. Breaks I9.
     MendedBlind,
-    /// A manager asks the metadata group to drop a replica that counts, and it does. Breaks I4.
+    /// The repair controller asks to drop a voting replica, and the metadata group accepts. Breaks
+    /// I4.
     DropsWhatCounts,
-    /// Space of a freed slot is given back before the checkpoint that holds the free is durable.
-    /// Breaks I7.
+    /// The space of a freed slot is released before the checkpoint that frees it is durable. Breaks
+    /// I7.
     GivenBackBeforeCheckpoint,
-    /// A replica that has fetched what it lacked counts as one that has all that was written meanwhile,
-    /// too. Breaks I4.
+    /// After a catch-up, the engine assumes that the replica also holds the records that were
+    /// written during it. Breaks I4.
     CountedBeforeWhole,
-    /// A catch-up asks for what changed above its engine's commit LSN, not above the last record here.
-    /// Breaks I7.
+    /// A catch-up requests the changes above the engine's commit LSN instead of those above the
+    /// replica's last LSN. Breaks I7.
     DeltaBaseTooHigh,
-    /// A catch-up takes slots also from a source that has applied less than the first. Breaks I7.
+    /// A catch-up accepts slots from a source whose applied LSN is lower than that of its first
+    /// source. Breaks I7.
     OtherSourceBehind,
     /// A catch-up source omits the blocks that changed before its latest catch-up began.
     ChangedBlocksForgotten,
@@ -121,42 +124,48 @@ pub enum Mutant {
     SharedSlotPatched,
     /// A catch-up overwrites blocks before the replica is durably marked as incomplete.
     PatchedBeforeMarked,
-    /// A node that relays answers writes itself when it loses the engine's node. Breaks I6.
+    /// A relay acknowledges writes itself when it loses its connection to the engine's node. Breaks
+    /// I6.
     RelayAnswersForEngine,
     /// A client's new generation leaves its previous connection open. Breaks I6.
     OlderGenerationServed,
-    /// A relay keeps identified clients connected when it loses the engine that admitted them. Breaks I6.
-    IdentityOutlivesEngine,
-    /// A discard leaves no mark in the map, so that a replica that was away does not hear of it. Breaks I7.
-    DiscardUnmarked,
-    /// The metadata group carries out what a manager decided before another one's command. Breaks liveness.
-    OvertakenPlanAccepted,
-    /// An engine that is to end gives its leases back, and goes on serving, whatever it hears of another one.
+    /// A relay keeps identified clients connected when it loses the engine that admitted them.
     /// Breaks I6.
+    IdentityOutlivesEngine,
+    /// A discard leaves no tombstone in the map, so a replica that was offline never learns of it.
+    /// Breaks I7.
+    DiscardUnmarked,
+    /// The metadata group executes a repair controller's plan although another controller's command
+    /// has made it stale. Breaks liveness.
+    OvertakenPlanAccepted,
+    /// A detaching engine releases its leases but keeps serving, even after it learns of a newer
+    /// engine. Breaks I6.
     AnswersAfterHandOver,
-    /// Replicas of the history before data was declared lost stay with the volume. Breaks I7.
+    /// Replicas of the old history remain in the volume after data was declared lost. Breaks I7.
     OldHistoryLetIn,
-    /// A superseded replica is deleted without asking whether its successors still exist. Breaks I13.
+    /// A superseded replica is deleted without asking whether its successors still exist. Breaks
+    /// I13.
     DeletesWithoutEvidence,
-    /// A replica that is to move leaves its set before another counts in its place. Breaks I11.
+    /// A replica that is being moved leaves the set before its replacement votes. Breaks I11.
     LeavesBeforeOther,
-    /// Replicas move for the sake of use also where that makes nothing better. Breaks liveness.
+    /// Rebalancing moves replicas even if that does not improve the balance. Breaks liveness.
     MovesForNothing,
-    /// A scrub does not read again where it had bad blocks written anew. Breaks liveness.
+    /// A scrub does not verify the blocks that it has repaired. Breaks liveness.
     ScrubTrustsRepair,
     /// A scrub counts as done although a replica did not answer. Breaks liveness.
     ScrubSkipsAbsent,
-    /// A block of which a part becomes zero is stamped, and not encrypted. Breaks I12.
+    /// A partially zeroed block gets authentication metadata but is stored as plaintext. Breaks
+    /// I12.
     EdgeInClear,
     /// Engines of a volume encrypt under the same salt. Breaks I12.
     SaltRepeated,
-    /// Every version of a block that was ever written passes for the present one. Breaks I9.
+    /// A read accepts any earlier version of a block as the current one. Breaks I9.
     VersionUnchecked,
-    /// The first replica that names a block's version is believed. Breaks I9.
+    /// A version poll trusts the first replica that answers. Breaks I9.
     PollBelievesOne,
-    /// An engine without the key mends from the first copy that matches its checksum. Breaks I9.
+    /// An engine without the key repairs from the first copy that matches its checksum. Breaks I9.
     LockedMendsFromOne,
-    /// A slot that is fetched keeps the stamps that it had. Breaks I7.
+    /// A slot that a catch-up fetches keeps its old authentication metadata. Breaks I7.
     StampsNotFetched,
     /// An apply pass overwrites a slot that a snapshot shares. Breaks I14.
     FrozenSlotOverwritten,
@@ -264,8 +273,7 @@ impl Mutant {
     ];
 }
 
-/// Whether the switch is there at all. Programs that are given to users assert that it is
-/// not, when they are compiled.
+/// Whether this build supports mutants. Released binaries assert at compile time that it does not.
 pub const COMPILED_IN: bool = cfg!(feature = "mutants");
 
 /// Whether `mutant` is switched on in this thread.
@@ -276,7 +284,7 @@ pub const fn active(_mutant: Mutant) -> bool {
     false
 }
 
-// Without the feature, no mutant can be switched on: known when this is compiled.
+// Verify at compile time that no mutant can be active without the feature.
 #[cfg(not(feature = "mutants"))]
 const _: () = {
     let mut at = 0;
@@ -298,7 +306,7 @@ pub fn active(mutant: Mutant) -> bool {
     ACTIVE.get() == Some(mutant)
 }
 
-/// Switches one mutant on in this thread, or all off.
+/// Activates one mutant in this thread, or deactivates all with `None`.
 #[cfg(feature = "mutants")]
 pub fn set(mutant: Option<Mutant>) {
     ACTIVE.set(mutant);

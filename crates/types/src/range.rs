@@ -11,7 +11,7 @@ use std::fmt;
 #[serde(transparent)]
 pub struct BlockNo(u64);
 
-/// Number of a 64 KiB slot within a volume (its logical address, not its place on a disk).
+/// Number of a 64 KiB slot within a volume (its logical address, not its location on a disk).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -115,7 +115,7 @@ impl BlockRange {
         Self { start: BlockNo(start), count: end - start }
     }
 
-    /// The block after the last.
+    /// Returns the first block after the range.
     #[must_use]
     pub const fn end(self) -> BlockNo {
         BlockNo(self.start.0 + self.count)
@@ -146,7 +146,7 @@ impl BlockRange {
     pub fn slots(self) -> impl Iterator<Item = (SlotNo, BlockMask)> {
         let (start, end) = (self.start.0, self.end().0);
         let per = SLOT_BLOCKS as u64;
-        // Nothing touches no slot, also in the middle of one.
+        // An empty range touches no slot, even if it starts in the middle of one.
         let end_slot = if self.count == 0 { start / per } else { end.div_ceil(per) };
         (start / per..end_slot).map(move |slot| {
             let first = start.max(slot * per) - slot * per;

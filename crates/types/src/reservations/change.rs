@@ -1,4 +1,4 @@
-//! How initiators change the table (SPC-4, 5.13.7 to 5.13.11, and 6.16).
+//! Changes that initiators make to the reservation table (SPC-4, 5.13.7 to 5.13.11, and 6.16).
 
 use super::{
     ActiveReservation, InitiatorNexus, REGISTRANTS_MAX, Registrant, ReservationType, Reservations,
@@ -8,69 +8,71 @@ use serde::{Deserialize, Serialize};
 /// A service action of PERSISTENT RESERVE OUT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReservationChange {
-    /// Registers a key, changes it, or gives it up by naming zero.
+    /// Registers a key, replaces it, or unregisters if the new key is zero.
     Register {
-        /// The key that is registered; zero if none is. `None` is any.
+        /// The currently registered key, or zero if there is none. `None` skips this check.
         key: Option<u64>,
-        /// The new one.
+        /// The new key, or zero to unregister.
         new: u64,
-        /// The ports that it is for beside the one that was asked.
+        /// The target ports to register on, in addition to the one that received the command.
         ports: Vec<u16>,
-        /// Whether it is to outlast a loss of power.
+        /// Whether the registration must persist through power loss (`APTPL`).
         persists: bool,
     },
     /// Reserves the volume.
     Reserve {
         /// The registered key.
         key: u64,
-        /// What for.
+        /// The type of the new reservation.
         kind: ReservationType,
     },
-    /// Gives a reservation up.
+    /// Releases a reservation.
     Release {
         /// The registered key.
         key: u64,
-        /// Its kind.
+        /// The reservation type, which must match the current reservation.
         kind: ReservationType,
     },
-    /// Takes all registrations and the reservation away.
+    /// Removes all registrations and the reservation.
     Clear {
         /// The registered key.
         key: u64,
     },
-    /// Takes the registrations with another key away, and the reservation if that key holds it.
+    /// Removes the registrations with the victim's key, and takes over the reservation if that key
+    /// holds it.
     Preempt {
         /// The registered key.
         key: u64,
-        /// Whose registrations go; zero for everybody's but the own, where all hold the reservation.
+        /// The key whose registrations are removed. Under an all-registrants reservation, zero
+        /// selects every registration except the caller's.
         victim: u64,
-        /// What is reserved if the reservation is taken over.
+        /// The type of the new reservation, if the current one is taken over.
         kind: ReservationType,
     },
 }
 
-/// Why nothing was changed.
+/// The reason why a reservation change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ReservationError {
     /// The key is not the one that is registered, or the volume is reserved.
     #[error("the key is not registered, or another initiator has reserved the volume")]
     Conflict,
-    /// Another kind is in force than was to be given up.
+    /// The release names a different type than the current reservation has.
     #[error("the volume has a reservation of a different type")]
     OtherKind,
-    /// Zero is nobody's key.
+    /// The key to preempt is zero, which is valid only under an all-registrants reservation.
     #[error("zero is not a valid reservation key")]
     NoVictim,
-    /// There is no room for another registration.
+    /// The table has reached its limit on registrations.
     #[error("the limit of {REGISTRANTS_MAX} registered initiators has been reached")]
     Full,
 }
 
 impl Reservations {
-    /// Carries a change out that an initiator asked for at a port.
+    /// Applies a change that the nexus `by` has requested.
     ///
     /// # Errors
-    /// Nothing was changed.
+    /// Returns the reason for rejecting the change, and leaves the table unchanged.
     pub fn apply(
         &mut self,
         by: &InitiatorNexus,
@@ -102,7 +104,8 @@ impl Reservations {
         Ok(())
     }
 
-    /// Whether somebody may do less than `before`, or lost a registration to another initiator.
+    /// Returns whether any initiator has fewer rights than in `before`, or whether a nexus other
+    /// than `by` has lost its registration.
     fn narrows(&self, before: &Self, by: &InitiatorNexus) -> bool {
         let nobody = InitiatorNexus { initiator: String::new(), isid: [0; 6], port: 0 };
         let lost =
@@ -157,7 +160,8 @@ impl Reservations {
         Ok(())
     }
 
-    /// Takes a registration out, and the reservation with its last holder (SPC-4, 5.13.11.3).
+    /// Removes a registration, and releases the reservation if that was its last holder (SPC-4,
+    /// 5.13.11.3).
     fn remove(&mut self, at: usize) {
         let Registrant { claimant, .. } = self.registrants.remove(at);
         let Some(held) = &mut self.held else { return };
@@ -202,7 +206,7 @@ impl Reservations {
         Ok(())
     }
 
-    /// SPC-4, 5.13.11.2 and table 66.
+    /// Implements PREEMPT (SPC-4, 5.13.11.2 and table 66).
     fn preempt(
         &mut self,
         by: &InitiatorNexus,

@@ -1,7 +1,8 @@
 //! Persistent reservations of a volume: which initiators may read and write it (SPC-4, 5.13).
 //!
-//! The table is a value that the metadata group keeps and every node that serves the volume has a copy of.
-//! Initiators change it through [`Reservations::apply`] alone; what may be done, [`Reservations::rights`] says.
+//! The metadata group stores the table, and every node that serves the volume has a copy.
+//! Initiators change it only through [`Reservations::apply`], and [`Reservations::rights`] returns
+//! the access that it allows.
 
 mod change;
 mod rights;
@@ -18,31 +19,31 @@ use serde::{Deserialize, Serialize};
 pub struct InitiatorNexus {
     /// The initiator's name.
     pub initiator: String,
-    /// Tells its ports apart (iSCSI: the ISID).
+    /// Distinguishes the ports of one initiator. In iSCSI, this is the ISID.
     pub isid: [u8; 6],
     /// The relative identifier of the volume's port.
     pub port: u16,
 }
 
-/// What is reserved, and for whom (SPC-4, table 61).
+/// The type of a reservation, which determines who may read and write (SPC-4, table 61).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReservationType {
     /// Only the holder writes.
     WriteExclusive,
     /// Only the holder reads and writes.
     ExclusiveAccess,
-    /// Only those who are registered write.
+    /// Only registered initiators write.
     WriteExclusiveRegistrants,
-    /// Only those who are registered read and write.
+    /// Only registered initiators read and write.
     ExclusiveAccessRegistrants,
-    /// The same, and each of them holds the reservation.
+    /// Only registered initiators write, and each of them holds the reservation.
     WriteExclusiveAll,
-    /// The same, and each of them holds the reservation.
+    /// Only registered initiators read and write, and each of them holds the reservation.
     ExclusiveAccessAll,
 }
 
 impl ReservationType {
-    /// Its code, as commands have it.
+    /// Returns the type code that SCSI commands use.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -55,7 +56,7 @@ impl ReservationType {
         }
     }
 
-    /// The kind with this code.
+    /// Returns the type with this SCSI type code, if there is one.
     #[must_use]
     pub fn of_code(code: u8) -> Option<Self> {
         const ALL: [ReservationType; 6] = [
@@ -69,18 +70,18 @@ impl ReservationType {
         ALL.into_iter().find(|kind| kind.code() == code)
     }
 
-    /// Whether every registered initiator holds it.
+    /// Returns whether every registered initiator holds a reservation of this type.
     #[must_use]
     pub fn is_of_all(self) -> bool {
         matches!(self, Self::WriteExclusiveAll | Self::ExclusiveAccessAll)
     }
 
-    /// Whether registered initiators may do what the holder may.
+    /// Returns whether registered initiators have the same rights as the holder.
     fn is_for_registrants(self) -> bool {
         !matches!(self, Self::WriteExclusive | Self::ExclusiveAccess)
     }
 
-    /// Whether it keeps others from reading, too.
+    /// Returns whether the reservation restricts reads as well as writes.
     fn is_exclusive_access(self) -> bool {
         matches!(
             self,
@@ -89,7 +90,7 @@ impl ReservationType {
     }
 }
 
-/// Registrations of a volume at most: sixteen initiators through eight ports each.
+/// The maximum number of registrations per volume: sixteen initiators with eight ports each.
 pub const REGISTRANTS_MAX: usize = 128;
 
 /// An initiator that has registered.
@@ -97,16 +98,17 @@ pub const REGISTRANTS_MAX: usize = 128;
 pub struct Registrant {
     /// The initiator that registered.
     pub claimant: InitiatorNexus,
-    /// What it has to name to change anything.
+    /// The reservation key that the initiator must present to change the table.
     pub key: u64,
 }
 
 /// A reservation in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveReservation {
-    /// What is reserved.
+    /// The type, which determines the rights of other initiators.
     pub kind: ReservationType,
-    /// By whom; for the kinds that all hold, who began it.
+    /// The holder. For an all-registrants type, this is the nexus that made the reservation, or
+    /// another registrant once that nexus has unregistered.
     pub holder: InitiatorNexus,
 }
 
@@ -115,13 +117,14 @@ pub struct ActiveReservation {
 pub struct Reservations {
     /// Counts changes of registrations, for initiators (`PRGENERATION`).
     pub generation: u32,
-    /// Counts changes that took a right or a registration away.
+    /// Counts the changes that revoked an access right or another nexus's registration.
     pub fence: u64,
-    /// Who has registered, in the order in which they did.
+    /// The registrations, oldest first.
     pub registrants: Vec<Registrant>,
     /// The reservation, if there is one.
     pub held: Option<ActiveReservation>,
-    /// The last registration asked that all this outlast a loss of power (`APTPL`). It always does.
+    /// Whether the last registration requested persistence through power loss (`APTPL`). The table
+    /// is persistent regardless.
     pub persists: bool,
 }
 

@@ -1,13 +1,13 @@
-//! What an initiator may do (SPC-4, table 67; SBC-3, table 13).
+//! The access rights of an initiator (SPC-4, table 67; SBC-3, table 13).
 
 use super::{InitiatorNexus, Reservations};
 
-/// What reservations allow.
+/// The access that a volume's reservation allows to one initiator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessRights {
-    /// To read, and to learn what matters only to those who may.
+    /// Whether the initiator may read, and run the queries that require read access.
     pub read: bool,
-    /// To write, and to change how others are served.
+    /// Whether the initiator may write, and run the commands that affect other initiators.
     pub write: bool,
 }
 
@@ -15,7 +15,7 @@ impl AccessRights {
     /// Both reads and writes are allowed.
     pub const ALL: Self = Self { read: true, write: true };
 
-    /// Whether something that these allow is not allowed by `others`.
+    /// Returns whether these rights include one that `others` lacks.
     #[must_use]
     pub fn exceed(self, others: Self) -> bool {
         self.read && !others.read || self.write && !others.write
@@ -23,7 +23,7 @@ impl AccessRights {
 }
 
 impl Reservations {
-    /// What this initiator may do at this port.
+    /// Returns the access rights of a nexus.
     #[must_use]
     pub fn rights(&self, claimant: &InitiatorNexus) -> AccessRights {
         let Some(held) = &self.held else { return AccessRights::ALL };

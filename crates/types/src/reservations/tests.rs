@@ -21,7 +21,7 @@ fn register(key: Option<u64>, new: u64) -> ReservationChange {
     ReservationChange::Register { key, new, ports: vec![], persists: false }
 }
 
-/// Initiators 1 and 2 are registered with these keys, 3 is not.
+/// Returns a table in which initiators 1 and 2 are registered with keys 1 and 2.
 fn registered() -> Reservations {
     let mut table = Reservations::default();
     table.apply(&who(1), &register(Some(0), 1)).unwrap();
@@ -37,7 +37,8 @@ fn reserved(kind: ReservationType) -> Reservations {
 
 #[test]
 fn the_access_matrix() {
-    // Holder, registered, not registered: what each may do.
+    // Each row gives the rights of a registered and an unregistered initiator. The holder has all
+    // rights.
     let (all, read, none) = ("rw", "r-", "--");
     for (kind, registrant, other) in [
         (WriteExclusive, read, read),
@@ -58,7 +59,7 @@ fn the_access_matrix() {
 }
 
 #[test]
-fn a_key_is_registered_changed_and_given_up() {
+fn a_key_is_registered_replaced_and_unregistered() {
     let mut table = registered();
     assert_eq!(table.generation, 2);
     assert_eq!(table.apply(&who(3), &register(Some(7), 3)), Err(ReservationError::Conflict));
@@ -111,7 +112,7 @@ fn a_reservation_is_held_until_it_is_released_or_its_last_holder_leaves() {
 }
 
 #[test]
-fn who_preempts_the_holder_has_the_reservation() {
+fn preempting_the_holder_takes_over_the_reservation() {
     for kind in [WriteExclusive, ExclusiveAccessRegistrants] {
         let mut table = reserved(kind);
         let preempt = ReservationChange::Preempt { key: 2, victim: 1, kind: ExclusiveAccess };
@@ -124,7 +125,7 @@ fn who_preempts_the_holder_has_the_reservation() {
 }
 
 #[test]
-fn who_preempts_others_leaves_the_reservation_as_it_is() {
+fn preempting_another_registrant_keeps_the_reservation() {
     let mut table = reserved(WriteExclusive);
     table.apply(&who(3), &register(None, 3)).unwrap();
     let preempt = |key, victim| ReservationChange::Preempt { key, victim, kind: ExclusiveAccess };
@@ -133,7 +134,7 @@ fn who_preempts_others_leaves_the_reservation_as_it_is() {
     assert_eq!((table.registrants.len(), table.fence), (2, 2));
     assert_eq!(table.apply(&who(3), &preempt(3, 0)), Err(ReservationError::NoVictim));
 
-    // Where all hold it, zero is everybody else.
+    // Under an all-registrants reservation, key zero preempts all other initiators.
     let mut table = reserved(ExclusiveAccessAll);
     table.apply(&who(3), &register(None, 3)).unwrap();
     table.apply(&who(3), &preempt(3, 1)).unwrap();
@@ -154,10 +155,10 @@ fn clear_leaves_nothing() {
     assert_eq!((table.registrants.len(), &table.held, table.generation), (0, &None, 3));
 }
 
-/// Whatever is asked in whatever order: the holder is registered, keys are not zero, nobody has two
-/// registrations at a port, and the fence moves when somebody may do less.
+/// After any sequence of changes, the holder is registered, no key is zero, and no nexus is
+/// registered twice. The fence counter advances whenever an initiator loses a right.
 #[test]
-fn any_changes_leave_a_table_that_makes_sense() {
+fn random_changes_preserve_the_table_invariants() {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = |below: u64| {
         state ^= state << 13;
