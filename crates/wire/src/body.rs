@@ -1,17 +1,18 @@
-//! Fixed layouts: putting numbers down one after the other, and taking them up
-//! again with every bound checked. Little-endian throughout.
+//! Encodes and decodes frame bodies with a fixed layout. Numbers are little-endian, and the decoder
+//! checks every bound.
 
 use holdfast_types::{BlockNo, BlockRange, Epoch, HistoryId, Lsn, SnapshotId, VolumeId};
 
-/// No volume has a block from here on: bytes are counted in 63 bits.
+/// The exclusive limit on block numbers, which keeps byte offsets within 63 bits.
 pub(crate) const BLOCKS_MAX: u64 = 1 << 51;
-/// No counter gets as far as this; whoever adds to one need not fear that it overflows.
+/// The exclusive limit on counters. No real counter reaches it, and adding to a smaller value
+/// cannot overflow.
 pub(crate) const COUNTER_MAX: u64 = 1 << 62;
 
-/// What is wrong with a body.
+/// A description of why a body is malformed.
 pub(crate) type BodyError = String;
 
-/// Takes a body apart.
+/// Decodes the fields of a body in order.
 pub(crate) struct BodyReader<'a> {
     rest: &'a [u8],
 }
@@ -49,7 +50,7 @@ impl<'a> BodyReader<'a> {
         self.take().map(u64::from_le_bytes)
     }
 
-    /// An LSN, an epoch or a generation.
+    /// Reads an LSN, an epoch or a generation, and checks its bound.
     pub(crate) fn counter(&mut self) -> Result<u64, BodyError> {
         let value = self.u64()?;
         if value >= COUNTER_MAX { Err(format!("a counter of {value}")) } else { Ok(value) }
@@ -81,8 +82,8 @@ impl<'a> BodyReader<'a> {
         Ok(range)
     }
 
-    /// How many items follow that take at least `each` bytes: so that nothing is allocated
-    /// for what cannot be there.
+    /// Reads the length of a list whose items take at least `each` bytes. It fails if they cannot
+    /// fit in the rest of the body, so that a false length causes no allocation.
     pub(crate) fn count(&mut self, each: usize) -> Result<usize, BodyError> {
         let count = self.u32()? as usize;
         if count.saturating_mul(each) > self.rest.len() {
@@ -91,7 +92,7 @@ impl<'a> BodyReader<'a> {
         Ok(count)
     }
 
-    /// All that is left.
+    /// Returns the unread part of the body.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.rest
     }
@@ -104,7 +105,7 @@ impl<'a> BodyReader<'a> {
     }
 }
 
-/// Whether a range lies within what a volume may have, and is not empty.
+/// Checks that a range is not empty and lies within the maximum volume size.
 pub(crate) fn check_range(range: BlockRange) -> Result<(), BodyError> {
     let (start, count) = (range.start.get(), range.count);
     if count == 0 || start >= BLOCKS_MAX || count > BLOCKS_MAX - start {
@@ -113,7 +114,7 @@ pub(crate) fn check_range(range: BlockRange) -> Result<(), BodyError> {
     Ok(())
 }
 
-/// Puts a body together.
+/// Appends fields to a body.
 pub(crate) trait BodyWriter {
     fn bytes(&mut self, bytes: &[u8]);
 

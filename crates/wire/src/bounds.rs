@@ -1,4 +1,4 @@
-//! What a message that serde took up must be, beside well-formed.
+//! Range checks for messages that serde has decoded.
 
 use crate::{
     FromReplica, ToReplica,
@@ -8,8 +8,8 @@ use crate::{
 };
 use holdfast_types::{EpochSpan, SLOT_BLOCKS};
 
-/// Whether the numbers of a serde message are ones that the other side can calculate with. Those of
-/// fixed layouts are looked at as they are taken up.
+/// Checks that the numbers in a serde message cannot overflow the receiver's arithmetic. Messages
+/// with a fixed layout are checked while they are decoded.
 pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
     let mut highest = 0;
     let mut counter = |value: u64| highest = highest.max(value);
@@ -106,7 +106,7 @@ pub(crate) fn check(frame: &Frame) -> Result<(), BodyError> {
     if highest >= COUNTER_MAX { Err(format!("a number of {highest}")) } else { Ok(()) }
 }
 
-/// An epoch history ascends in both columns.
+/// Checks that both the epochs and the first LSNs of an epoch history are strictly ascending.
 fn spans(epochs: &[EpochSpan], counter: &mut impl FnMut(u64)) -> Result<(), BodyError> {
     for pair in epochs.windows(2) {
         if pair[0].epoch >= pair[1].epoch || pair[0].first >= pair[1].first {

@@ -1,6 +1,6 @@
-//! How a replica that lacks records gets level again: from a peer's log as long as
-//! that reaches back far enough, else every slot that changed above what it
-//! has. The replica asks, the peer answers one question at a time.
+//! The catch-up protocol. A lagging replica (the *sink*) fetches its missing records from the log
+//! of a peer (the *source*). If that log does not reach back far enough, the sink fetches every
+//! slot that has changed since its last LSN. The source answers one request at a time.
 
 use crate::{
     BlockCrcs, Record,
@@ -14,26 +14,26 @@ use std::sync::Arc;
 /// The first protocol version in which a sink accepts [`SlotCopy::kept`].
 pub const PARTIAL_SLOTS_SINCE: u16 = 6;
 
-/// Engine to replica: become level with what is committed.
+/// Engine to replica: an instruction to catch up with the committed log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUp {
     /// The stream's session.
     pub session: crate::StreamSession,
-    /// The epoch in force.
+    /// The engine's epoch.
     pub epoch: Epoch,
-    /// All up to here is committed; the engine still holds every record above, as far as its
-    /// window reaches. Slots are to be fetched as of at least here.
+    /// A committed LSN. The engine retains later records for as long as its window allows. Fetched
+    /// slots must reflect at least this LSN.
     pub settle: Lsn,
-    /// Complete members to fetch from, the nearest first.
+    /// The members that hold every record up to `settle`, nearest first.
     pub sources: Vec<CatchUpSource>,
 }
 
 /// A replica to fetch from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatchUpSource {
-    /// Its node.
+    /// The node to connect to.
     pub node: NodeId,
-    /// The copy.
+    /// The replica on that node.
     pub replica: ReplicaId,
 }
 
@@ -43,32 +43,35 @@ pub enum CatchUpError {
     /// No source could be reached, or all failed.
     #[error("no usable catch-up source: {0}")]
     NoSource(String),
-    /// The disk has no room for what is missing.
+    /// The disk lacks free space for the missing data.
     #[error("the disk is full")]
     Full,
-    /// The replica refuses.
+    /// The replica refused to catch up.
     #[error(transparent)]
     Refused(#[from] crate::Refusal),
 }
 
-/// Replica to source.
+/// A catch-up request from a sink to its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatchUpRequest {
-    /// Where does your log begin? If above `above + 1`, first apply all up to `settle`.
+    /// Asks where the source's log begins. If it begins after `above + 1`, the source first applies
+    /// all records up to `settle`.
     Open {
-        /// The asker's last record.
+        /// The sink's last LSN.
         above: Lsn,
         /// See [`CatchUp::settle`].
         settle: Lsn,
     },
-    /// Slots from `from` on whose LSN is above `above`, as many as fit an answer.
+    /// Requests the slots whose LSN is above `above`, starting at `from`, as many as fit in one
+    /// response.
     Slots {
-        /// First slot to look at.
+        /// The first slot to examine.
         from: SlotNo,
-        /// The asker has all up to here.
+        /// The sink has all changes up to this LSN.
         above: Lsn,
     },
-    /// Records from `from` on that the source's engine has matched, as many as fit an answer.
+    /// Requests the records that are known to match the log of the source's engine, starting at
+    /// `from`, as many as fit in one response.
     Records {
         /// First LSN wanted.
         from: Lsn,
@@ -94,49 +97,52 @@ pub enum CatchUpRequest {
     },
 }
 
-/// Source to replica.
+/// A catch-up source's response to its sink.
 #[derive(Debug)]
 pub enum CatchUpResponse {
-    /// To [`CatchUpRequest::Open`].
+    /// The response to [`CatchUpRequest::Open`].
     Opened(SourceState),
-    /// To [`CatchUpRequest::Slots`].
+    /// The response to [`CatchUpRequest::Slots`].
     Slots {
-        /// In address order.
+        /// The changed slots in address order.
         slots: Vec<SlotCopy>,
-        /// Where to go on; `None`: that was all.
+        /// The slot to continue from, or `None` at the end.
         next: Option<SlotNo>,
-        /// The source had applied up to here when it answered: no slot is newer.
+        /// The source's applied LSN when it responded. No slot is newer.
         applied: Lsn,
     },
-    /// To [`CatchUpRequest::Records`]; none when the log does not reach back (any more), or not so far yet.
+    /// The response to [`CatchUpRequest::Records`]. It has no records if the requested LSN has left
+    /// the log or has not arrived yet.
     Records {
-        /// In LSN order, from the one asked for on. Records that the source's engine has matched,
-        /// committed or not: before an engine serves, the last ones may be in one log only.
+        /// The records in LSN order, starting at the requested one. They match the log of the
+        /// source's engine but may be uncommitted, because during recovery only one log may hold
+        /// the last records.
         records: Vec<Record>,
-        /// Epoch of the record before the first: if the asker's is another, the logs differ.
+        /// The epoch of the preceding record. If the sink has a different epoch there, the logs
+        /// have diverged.
         prev_epoch: Epoch,
-        /// All up to here is committed *in the source's log*. The asker takes it no further than the
-        /// last of these records: the source may have promised a newer epoch than the asker,
-        /// and what an engine that was replaced sends to the asker next is not committed by it.
+        /// The commit LSN *of the source's log*. The sink caps it at the last of these records. The
+        /// source may have promised a newer epoch than the sink, so this LSN must not commit
+        /// records that a superseded engine sends to the sink later.
         commit: Lsn,
     },
     /// The source cannot answer.
     Failed(String),
 }
 
-/// Where a source stands.
+/// The log position of a catch-up source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceState {
-    /// All up to here is in its store, so its log begins above.
+    /// The source's applied LSN. Its log begins after this LSN.
     pub applied: Lsn,
-    /// Epoch of that record.
+    /// The epoch of the record at `applied`.
     pub applied_epoch: Epoch,
-    /// Epoch history up to there.
+    /// The epoch history up to `applied`.
     pub epochs: Vec<EpochSpan>,
     /// Size in blocks at `applied`.
     pub blocks: u64,
-    /// Known to be committed in the source's log; for the asker only as far as its own log is
-    /// the same, by `epochs` (see [`CatchUpResponse::Records::commit`]).
+    /// The commit LSN of the source's log. It is valid for the sink only as far as `epochs` shows
+    /// that the two logs match (see [`CatchUpResponse::Records::commit`]).
     pub commit: Lsn,
     /// The snapshots as of `applied`. If there are any, the frame has a kind of its own.
     #[serde(skip)]

@@ -1,17 +1,18 @@
-//! The checksums of a record's blocks. A few stand in the record itself; more are shared by
-//! all of its clones (one for each member of a replica set), in lists that are used again.
+//! The checksums of a record's blocks. A short list is stored inline. A longer one comes from a
+//! pool and is shared by the record's clones, of which there is one for each member of the replica
+//! set.
 
 use crate::BlockAuths;
 use holdfast_types::RECORD_BLOCKS_MAX;
 use std::{cell::RefCell, fmt, ops::Deref, rc::Rc};
 
-/// So many stand in the record: what a random write has.
+/// The number of checksums that are stored inline, enough for a typical random write.
 const INLINE: usize = 4;
-/// Lists that a thread keeps: about as many as a round gives back that applies records of a
-/// slot each, when the disk is slow and the next ones come meanwhile (some 2 MiB in all).
+/// The maximum number of pooled lists per thread (about 2 MiB in total). An apply pass over
+/// slot-sized records frees about this many if the disk is slow and records keep arriving.
 const SPARE_MAX: usize = 8192;
 
-/// Room for any record's.
+/// A list with capacity for the checksums of the largest record.
 #[derive(Clone)]
 struct CrcList {
     len: usize,
@@ -19,11 +20,12 @@ struct CrcList {
 }
 
 thread_local! {
-    /// Nobody else has them.
+    /// The pool of unshared lists that are ready for reuse.
     static SPARE: RefCell<Vec<Rc<CrcList>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Checksums of a record's blocks, in address order. Those of encrypted blocks bring the stamps along.
+/// The checksums of a record's blocks in address order. For encrypted blocks, it also carries their
+/// authentication metadata.
 #[derive(Clone)]
 pub struct BlockCrcs(Repr, BlockAuths);
 
@@ -40,35 +42,36 @@ impl BlockCrcs {
         Self(Repr::Inline(0, [0; INLINE]), BlockAuths::NONE)
     }
 
-    /// The same, of blocks with these stamps.
+    /// Attaches the blocks' authentication metadata.
     #[must_use]
-    pub fn with_auth(mut self, stamps: BlockAuths) -> Self {
-        self.1 = stamps;
+    pub fn with_auth(mut self, auths: BlockAuths) -> Self {
+        self.1 = auths;
         self
     }
 
-    /// One for each block, or none.
+    /// Returns the authentication metadata, which has one entry per block or is empty.
     #[must_use]
     pub fn auth(&self) -> &BlockAuths {
         &self.1
     }
 
-    /// Whether the stamps are those that blocks of such a volume have.
+    /// Returns whether the authentication metadata suits the volume: one entry per block if it is
+    /// `encrypted`, and none otherwise.
     #[must_use]
     pub fn suit(&self, encrypted: bool) -> bool {
         self.1.len() == if encrypted { self.len() } else { 0 }
     }
 
-    /// `count` times the same.
+    /// Creates a list that repeats `crc` `count` times.
     #[must_use]
     pub fn from_elem(crc: u32, count: usize) -> Self {
         std::iter::repeat_n(crc, count).collect()
     }
 
-    /// Adds that of the next block.
+    /// Appends the checksum of the next block.
     ///
     /// # Panics
-    /// If these are those of [`RECORD_BLOCKS_MAX`] blocks already.
+    /// If the list already has [`RECORD_BLOCKS_MAX`] checksums.
     pub fn push(&mut self, crc: u32) {
         match &mut self.0 {
             Repr::Inline(len, crcs) if usize::from(*len) < INLINE => {
@@ -155,7 +158,7 @@ impl Drop for BlockCrcs {
         if Rc::get_mut(&mut list).is_none() {
             return;
         }
-        // A thread that ends keeps nothing.
+        // If the thread is exiting, its pool may be gone, and the list is simply freed.
         let _ = SPARE.try_with(|spare| {
             let mut spare = spare.borrow_mut();
             if spare.len() < SPARE_MAX {
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_what_was_put_in() {
+    fn a_list_returns_the_checksums_that_were_added() {
         for count in 0..20 {
             let crcs: BlockCrcs = (0..count).collect();
             assert!(crcs.iter().copied().eq(0..count));
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn clones_share_a_list_and_part_when_one_changes() {
+    fn clones_share_a_list_until_one_is_modified() {
         let first: BlockCrcs = (0..6).collect();
         let mut second = first.clone();
         assert_eq!(first.as_ptr(), second.as_ptr());
@@ -197,7 +200,7 @@ mod tests {
     #[test]
     fn a_list_is_used_again_when_its_last_owner_is_gone() {
         let first: BlockCrcs = (0..64).collect();
-        let place = first.as_ptr();
+        let address = first.as_ptr();
         let second = first.clone();
         let before = kept();
         drop(first);
@@ -205,12 +208,12 @@ mod tests {
         drop(second);
         assert_eq!(kept(), before + 1);
         let third: BlockCrcs = (7..50).collect();
-        assert_eq!((third.as_ptr(), kept()), (place, before));
+        assert_eq!((third.as_ptr(), kept()), (address, before));
         assert!(third.iter().copied().eq(7..50));
     }
 
     #[test]
-    fn what_is_kept_is_bounded() {
+    fn the_pool_of_lists_is_bounded() {
         let all: Vec<BlockCrcs> = (0..2 * SPARE_MAX).map(|_| (0..5).collect()).collect();
         drop(all);
         assert_eq!(kept(), SPARE_MAX);

@@ -1,4 +1,4 @@
-//! What every frame begins with, and how large each kind may be.
+//! The frame header, the frame kinds and their size limits.
 //!
 //! ```text
 //!  0       2      3      4           8             12       16
@@ -16,42 +16,44 @@ use holdfast_types::BLOCK_BYTES;
 
 /// Length of a header.
 pub const HEADER_BYTES: usize = 16;
-/// `HF`, as the bytes stand.
+/// The first two bytes of every frame.
 const MAGIC: u16 = u16::from_le_bytes(*b"HF");
 /// Version of the header's layout and of every fixed body.
 pub const FRAME_VERSION: u8 = 1;
 
-/// Bytes that a greeting may have: ids, a number, a sentence.
+/// The maximum body of a greeting, which holds ids, a version or a short error message.
 const GREETING_BODY_MAX: u32 = 4 << 10;
-/// Bytes of a message without payload: the longest are an epoch history (some ten bytes an
-/// epoch), a list of extents (8192 of them) and a list of fenced volumes.
+/// The maximum body of a control message. The longest ones hold an epoch history (about ten bytes
+/// per epoch), up to 8192 extents, or a list of fenced volumes.
 const CONTROL_BODY_MAX: u32 = 1 << 20;
-/// Bytes of a fixed body without a list.
+/// The maximum size of a fixed-layout body without a list.
 const FIXED_BODY_MAX: u32 = 128;
-/// Bytes that describe the records of a frame: 32 Ki of them, as many as an engine
-/// retains, and a checksum for each block.
+/// The maximum body of a frame with records. It fits the 32 Ki records that an engine retains, and
+/// a checksum for each block.
 const RECORDS_BODY_MAX: u32 = 2 << 20;
-/// Payload of a frame with records or slots: an append has 8 MiB and one record at most,
-/// an answer to a catch-up question 4 MiB and one record.
+/// The maximum payload of a frame with records or slots. An append carries at most 8 MiB plus one
+/// record, and a catch-up response 4 MiB plus one record.
 const RECORDS_PAYLOAD_MAX: u32 = 16 << 20;
-/// Payload of an answer to a read: the largest request, and its first and last block in full.
+/// The maximum payload of a read reply: the largest request, rounded out to whole blocks at both
+/// ends.
 const READ_PAYLOAD_MAX: u32 = (32 << 20) + 2 * BLOCK_BYTES as u32;
-/// A checksum and a stamp for each block of the largest read, and its pieces.
+/// The maximum body of a read reply. It fits the largest read's list of pieces, and a checksum and
+/// authentication metadata for each block.
 const READ_BODY_MAX: u32 = 512 << 10;
 /// A source's list of maps: 1,024 snapshots with labels, and a cluster's worth of ancestors.
 const MAPS_BODY_MAX: u32 = 16 << 20;
-/// A message of the metadata group: a snapshot of the catalogue is the longest.
+/// The maximum size of a metadata group message. The longest is a snapshot of the catalogue.
 const META_BODY_MAX: u32 = 32 << 20;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $body:expr, $payload:expr;)*) => {
-        /// What a frame holds. The numbers never change their meaning.
+        /// The type of a frame's message. A kind's number never changes its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Kind { $($(#[$doc])* $name = $number,)* }
 
         impl Kind {
-            /// All there are.
+            /// Every frame kind.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
             fn from_number(number: u8) -> Option<Self> {
@@ -61,13 +63,13 @@ macro_rules! kinds {
                 }
             }
 
-            /// Bytes of the body at most.
+            /// Returns the maximum body size in bytes.
             #[must_use]
             pub const fn body_max(self) -> u32 {
                 match self { $(Self::$name => $body,)* }
             }
 
-            /// Bytes of the payload at most.
+            /// Returns the maximum payload size in bytes.
             #[must_use]
             pub const fn payload_max(self) -> u32 {
                 match self { $(Self::$name => $payload,)* }
@@ -81,7 +83,7 @@ kinds! {
     Hello = 1, GREETING_BODY_MAX, 0;
     /// A frame that carries [`peer::Welcome`].
     Welcome = 2, GREETING_BODY_MAX, 0;
-    /// The metadata group's own.
+    /// A message of the metadata group, which this crate treats as opaque bytes.
     Meta = 3, META_BODY_MAX, 0;
     /// A frame that carries [`peer::LeaseRenewal`].
     Renew = 4, CONTROL_BODY_MAX, 0;
@@ -147,22 +149,22 @@ kinds! {
     Share = 44, FIXED_BODY_MAX, 0;
 }
 
-/// A set of kinds: what one side of a connection takes.
+/// The frame kinds that one side of a connection accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KindSet(u64);
 
 impl KindSet {
-    /// The first frame of the one who connects.
+    /// The first frame from the connecting node.
     pub const HELLO: Self = Self::of(&[Kind::Hello]);
-    /// The first frame back.
+    /// The first frame from the accepting node.
     pub const WELCOME: Self = Self::of(&[Kind::Welcome]);
-    /// Between members of the metadata group, both ways.
+    /// The frames that members of the metadata group exchange in both directions.
     pub const META: Self = Self::of(&[Kind::Meta]);
-    /// What the granter of leases takes.
+    /// The frames that a lease granter accepts.
     pub const RENEW: Self = Self::of(&[Kind::Renew]);
-    /// What their holder takes.
+    /// The frames that a lease holder accepts.
     pub const GRANT: Self = Self::of(&[Kind::Grant]);
-    /// What a replica takes.
+    /// The frames that a replica accepts from an engine.
     pub const TO_REPLICA: Self = Self::of(&[
         Kind::Fence,
         Kind::Truncate,
@@ -178,7 +180,7 @@ impl KindSet {
         Kind::Stamps,
         Kind::Load,
     ]);
-    /// What an engine takes.
+    /// The frames that an engine accepts from a replica.
     pub const FROM_REPLICA: Self = Self::of(&[
         Kind::Promised,
         Kind::Truncated,
@@ -191,13 +193,13 @@ impl KindSet {
         Kind::CaughtUp,
         Kind::Share,
     ]);
-    /// What a source of a catch-up takes.
+    /// The frames that a catch-up source accepts.
     pub const QUESTION: Self = Self::of(&[Kind::Question]);
-    /// What the one who catches up takes.
+    /// The frames that a catch-up sink accepts.
     pub const ANSWER: Self =
         Self::of(&[Kind::Opened, Kind::OpenedWithMaps, Kind::Slots, Kind::Records, Kind::Failed]);
 
-    /// These kinds.
+    /// Creates a set of exactly these kinds.
     #[must_use]
     pub const fn of(kinds: &[Kind]) -> Self {
         let (mut bits, mut at) = (0, 0);
@@ -208,7 +210,7 @@ impl KindSet {
         Self(bits)
     }
 
-    /// Whether `kind` is one of them.
+    /// Returns whether `kind` is in the set.
     #[must_use]
     pub const fn contains(self, kind: Kind) -> bool {
         self.0 & (1 << kind as u8) != 0
@@ -220,9 +222,9 @@ impl KindSet {
 pub enum Frame {
     /// Opens a connection.
     Hello(peer::Hello),
-    /// The answer to that.
+    /// Accepts or refuses a connection.
     Welcome(peer::Welcome),
-    /// The metadata group's own.
+    /// A message of the metadata group, which this crate treats as opaque bytes.
     Meta(Vec<u8>),
     /// Asks for leases.
     Renew(peer::LeaseRenewal),
@@ -232,61 +234,61 @@ pub enum Frame {
     ToReplica(ToReplica),
     /// Replica to engine.
     FromReplica(FromReplica),
-    /// Replica to source.
+    /// A catch-up request from a sink to its source.
     Question(catchup::CatchUpRequest),
-    /// Source to replica.
+    /// A catch-up source's response to its sink.
     Answer(catchup::CatchUpResponse),
 }
 
-/// Why bytes are no frame, or a message makes none.
+/// The reason why a frame could not be decoded or encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Not this protocol at all.
+    /// The magic bytes are wrong, so the peer speaks another protocol.
     #[error("the peer does not speak Holdfast's node protocol; check the address")]
     Magic,
-    /// Another version of it.
+    /// The frame has an unsupported version.
     #[error(
         "received frame version {0}, but this node supports {FRAME_VERSION}; run the same release on every node"
     )]
     Version(u8),
-    /// A kind that does not exist, or has no place on this connection.
+    /// The kind is unknown, or is not allowed on this connection.
     #[error("unexpected frame of kind {0}")]
     Kind(u8),
-    /// Longer than the kind may be.
+    /// The body or the payload exceeds the limit for its kind.
     #[error(
         "{kind:?} with a body of {body_bytes} and a payload of {payload_bytes} bytes is out of bounds"
     )]
     TooLarge {
-        /// The kind.
+        /// The kind of the rejected frame.
         kind: Kind,
         /// Bytes of its body.
         body_bytes: u64,
         /// Bytes of its payload.
         payload_bytes: u64,
     },
-    /// The header or the body was changed on the way.
+    /// The header or the body was corrupted in transit.
     #[error("{0:?} does not match its checksum")]
     Checksum(Kind),
-    /// A block of the payload was.
+    /// A payload block was corrupted in transit.
     #[error("block {block} of the payload of {kind:?} does not match its checksum")]
     Payload {
-        /// The kind.
+        /// The kind of the rejected frame.
         kind: Kind,
-        /// Which block of the payload, from 0.
+        /// The index of the corrupt block within the payload, from 0.
         block: usize,
     },
-    /// Intact, and yet no such message.
+    /// The frame is not a valid message of its kind.
     #[error("{kind:?} is malformed: {why}")]
     Malformed {
-        /// The kind.
+        /// The kind of the rejected frame.
         kind: Kind,
-        /// What is wrong.
+        /// A description of the defect.
         why: String,
     },
 }
 
 impl Frame {
-    /// Its kind.
+    /// Returns the kind that identifies this message in a frame header.
     #[must_use]
     pub fn kind(&self) -> Kind {
         use catchup::CatchUpResponse;
@@ -335,7 +337,7 @@ impl Frame {
     }
 }
 
-/// A header, its lengths within the kind's bounds.
+/// A parsed header whose lengths are within the limits of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) kind: Kind,
@@ -345,7 +347,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Reads a header and refuses what is out of place or out of bounds.
+    /// Parses a header. It rejects kinds outside `kinds` and lengths that exceed the limits.
     pub(crate) fn parse(bytes: &[u8; HEADER_BYTES], kinds: KindSet) -> Result<Self, FrameError> {
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
@@ -368,7 +370,7 @@ impl Header {
         Ok(Self { kind, body_bytes, payload_bytes, crc: word(12) })
     }
 
-    /// Compares the checksum.
+    /// Verifies the checksum of the header and the body.
     pub(crate) fn verify(
         &self,
         header: &[u8; HEADER_BYTES],
@@ -381,7 +383,7 @@ impl Header {
         }
     }
 
-    /// The header of a message.
+    /// Builds the header for a message.
     pub(crate) fn make(
         kind: Kind,
         body: &[u8],

@@ -68,7 +68,7 @@ pub enum RecordOp {
         range: BlockRange,
         /// The data, in one 4096-aligned buffer.
         data: Buf,
-        /// `block_crc` of each block, and its stamp if it is encrypted.
+        /// `block_crc` of each block, and its authentication metadata if it is encrypted.
         crcs: BlockCrcs,
     },
     /// Makes whole blocks read as zeroes and frees what space it can. At most
@@ -79,7 +79,7 @@ pub enum RecordOp {
     },
     /// The first record of an epoch; committed before the volume is served.
     EpochStart,
-    /// The volume has this many blocks from here on.
+    /// Sets the volume's size from this record on.
     Resize {
         /// The new size in blocks.
         blocks: u64,
@@ -89,7 +89,7 @@ pub enum RecordOp {
 }
 
 impl Record {
-    /// The blocks that it changes.
+    /// Returns the blocks that a write or discard changes.
     #[must_use]
     pub fn range(&self) -> Option<BlockRange> {
         match &self.op {
@@ -102,7 +102,7 @@ impl Record {
 /// Engine to replica: consecutive records. May be empty to carry `commit_lsn`.
 #[derive(Debug)]
 pub struct Append {
-    /// The volume.
+    /// The volume that the records belong to.
     pub volume: VolumeId,
     /// The volume's history identifier.
     pub history: HistoryId,
@@ -110,7 +110,7 @@ pub struct Append {
     pub epoch: Epoch,
     /// The generation of the current replica set.
     pub generation: Generation,
-    /// The stream that this travels on.
+    /// The session of the stream that carries the append.
     pub session: StreamSession,
     /// Epoch of the record before the first.
     pub prev_epoch: Epoch,
@@ -126,7 +126,7 @@ pub struct Append {
 /// `durable_lsn`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// The volume.
+    /// The volume that the records belong to.
     pub volume: VolumeId,
     /// The epoch of the appends.
     pub epoch: Epoch,
@@ -188,7 +188,7 @@ pub enum Refusal {
 /// Engine to replica: a request to promise `epoch`, that is, to reject all older epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// The volume.
+    /// The volume whose older engines are to be rejected.
     pub volume: VolumeId,
     /// The volume's history identifier.
     pub history: HistoryId,
@@ -204,7 +204,7 @@ pub struct Fence {
 /// Replica to engine: the reply to a fence, sent once the promise is on stable storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// The volume.
+    /// The volume that the promise applies to.
     pub volume: VolumeId,
     /// The epoch promised.
     pub epoch: Epoch,
@@ -232,7 +232,7 @@ pub struct Promise {
 /// Engine to replica: drop all records above `last`. Durable before it is confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Truncate {
-    /// The volume.
+    /// The volume whose log is truncated.
     pub volume: VolumeId,
     /// The engine's epoch.
     pub epoch: Epoch,

@@ -1,6 +1,6 @@
-//! The body of each kind. What passes for every operation (appends, acknowledgements,
-//! commits, reads, reservations, credits) and what has a payload stands in a fixed layout,
-//! written and read without an allocation of its own; the rest is serde's.
+//! Encodes and decodes the body of each frame kind. Messages on the hot path (appends,
+//! acknowledgements, commits, reads, reservations, credits) and those with payload have a fixed
+//! layout, whose encoding and decoding need no allocation of their own. All others use serde.
 //!
 //! ```text
 //! Append     volume 16 │ history 16 │ epoch │ generation │ session │ prev epoch │ prev LSN │ commit │ records
@@ -13,9 +13,10 @@
 //! Credits    as of │ slots │ WAL bytes
 //! ReadDone   tag │ 0 u8 │ pieces u32 │ per piece: blocks u16 (bit 15: a hole, no payload) │ CRC-32 of each block
 //!            tag │ 1 u8 │ the failure (serde)
-//!            tag │ 2 u8 │ blocks u16 │ per run: blocks u16 (bit 15: holes) │ stamp of each block │ pieces, as above
+//!            tag │ 2 u8 │ blocks u16 │ per run: blocks u16 (bit 15: holes)
+//!                │ BlockAuth of each block │ pieces, as above
 //! Slots      applied │ more u8 │ next slot │ count u32 │ per slot: number │ LSN │ mask u16 │ CRC-32 of each block
-//!            with bit 1 of "more" set, each slot ends with the stamp of each block
+//!            with bit 1 of "more" set, each slot ends with the BlockAuth of each block
 //!            with bit 2 set, each mask is followed by the mask of the kept blocks, u16
 //! Records    LSN before the first │ its epoch │ commit │ records
 //! ```
@@ -41,16 +42,17 @@ use smallvec::SmallVec;
 
 /// Marks a piece that has no payload and reads as zeroes.
 const HOLE: u16 = 1 << 15;
-/// Added to a yes or no: stamps are in the body.
+/// A flag that is combined with a boolean byte if the body has authentication metadata.
 const HAS_AUTH: u8 = 2;
 /// Added to the flags of a list of slots if each has a mask of kept blocks.
 const HAS_KEPT: u8 = 4;
-/// The shortest slot.
+/// The minimum encoded size of a slot.
 const SLOT_BYTES_MIN: usize = 18;
-/// What a serde value may take in memory: a list of extents takes eight times its bytes.
+/// The memory limit for a decoded serde value. A list of extents takes eight times its encoded
+/// size.
 const DECODED_MAX: usize = 16 << 20;
 
-/// Puts the body of `frame` down, and its payload piece by piece.
+/// Appends the body of `frame` to `into`, and passes each payload buffer to `payload`.
 pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Buf)) {
     match frame {
         Frame::Hello(hello) => serde(hello, into),
@@ -68,9 +70,9 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::Answer(CatchUpResponse::Failed(why)) => serde(why, into),
         Frame::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
             into.number(applied.get());
-            let stamped = slots.iter().any(|copy| !copy.crcs.auth().is_empty());
+            let has_auth = slots.iter().any(|copy| !copy.crcs.auth().is_empty());
             let partial = slots.iter().any(|copy| copy.kept != 0);
-            let flags = u8::from(next.is_some()) | if stamped { HAS_AUTH } else { 0 };
+            let flags = u8::from(next.is_some()) | if has_auth { HAS_AUTH } else { 0 };
             into.push(flags | if partial { HAS_KEPT } else { 0 });
             into.number(next.map_or(0, SlotNo::get));
             into.bytes(&(slots.len() as u32).to_le_bytes());
@@ -83,7 +85,7 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
                 }
                 assert_eq!(copy.crcs.len() as u32, copy.mask.count_ones(), "a slot's shape");
                 copy.crcs.iter().for_each(|crc| into.bytes(&crc.to_le_bytes()));
-                assert!(copy.crcs.suit(stamped), "a slot's stamps");
+                assert!(copy.crcs.suit(has_auth), "a slot's stamps");
                 copy.crcs.auth().put(into);
                 let bytes: usize = copy.data.iter().map(|piece| piece.len()).sum();
                 assert_eq!(bytes, copy.crcs.len() * BLOCK_BYTES, "a slot's data");
@@ -177,8 +179,8 @@ fn put_from_replica(message: &FromReplica, into: &mut Vec<u8>, payload: impl FnM
     }
 }
 
-/// The data of a read: its checksums are computed here, since a replica has compared
-/// it with what it stores, and what it stores is bound to the place.
+/// Encodes the data of a read reply. The checksums are computed here, because the replica has
+/// already verified the data, and its stored checksums are bound to block addresses.
 fn put_segments(segments: &[Buf], into: &mut Vec<u8>, mut payload: impl FnMut(&Buf)) {
     const PIECE_BYTES: usize = PIECE_BLOCKS_MAX * BLOCK_BYTES;
     let zeroes = Buf::zeroes(RECORD_BYTES_MAX);
@@ -210,8 +212,8 @@ fn value<T: DeserializeOwned>(body: &[u8]) -> Result<T, BodyError> {
     codec::decode::<T, DECODED_MAX>(body).map_err(|error| error.to_string())
 }
 
-/// Takes a body up. The payload that it announces is noted in `payload`; [`attach_payload`] puts
-/// it in when it is there. `records` is an empty list to use.
+/// Decodes a body, and registers the payload that it announces in `payload`. [`attach_payload`]
+/// inserts the payload once it has arrived. `records` is an empty list whose allocation is reused.
 pub(crate) fn take(
     kind: Kind,
     body: &[u8],
@@ -312,11 +314,11 @@ pub(crate) fn take(
         Kind::ReadDone => {
             let tag = StreamTag(read.u64()?);
             match flag_with_auth(read.u8()?)? {
-                (false, stamped) => {
-                    let stamps =
-                        if stamped { BlockAuths::take_runs(read)? } else { BlockAuths::NONE };
+                (false, has_auth) => {
+                    let auths =
+                        if has_auth { BlockAuths::take_runs(read)? } else { BlockAuths::NONE };
                     let result =
-                        Ok(ReadSegments { data: take_segments(read, payload)?, auth: stamps });
+                        Ok(ReadSegments { data: take_segments(read, payload)?, auth: auths });
                     Frame::FromReplica(FromReplica::ReadDone { tag, result })
                 }
                 (true, true) => {
@@ -340,9 +342,9 @@ pub(crate) fn take(
         Kind::Slots => {
             let applied = read.lsn()?;
             let flags = read.u8()?;
-            let (more, stamped) = flag_with_auth(flags & !HAS_KEPT)?;
+            let (more, has_auth) = flag_with_auth(flags & !HAS_KEPT)?;
             let next = SlotNo::new(read.u64()?);
-            let slots = take_slots(read, stamped, flags & HAS_KEPT != 0, payload)?;
+            let slots = take_slots(read, has_auth, flags & HAS_KEPT != 0, payload)?;
             Frame::Answer(CatchUpResponse::Slots { slots, next: more.then_some(next), applied })
         }
         Kind::Records => {
@@ -365,7 +367,7 @@ fn flag(reader: &mut BodyReader<'_>) -> Result<bool, BodyError> {
     }
 }
 
-/// A yes or no, and whether stamps are in the body.
+/// Splits a byte into its boolean value and the `HAS_AUTH` flag.
 fn flag_with_auth(flags: u8) -> Result<(bool, bool), BodyError> {
     match flags {
         0..=3 => Ok((flags & 1 != 0, flags & HAS_AUTH != 0)),
@@ -399,7 +401,7 @@ fn take_segments(
 
 fn take_slots(
     reader: &mut BodyReader<'_>,
-    stamped: bool,
+    has_auth: bool,
     partial: bool,
     payload: &mut PayloadReceiver,
 ) -> Result<Vec<SlotCopy>, BodyError> {
@@ -416,7 +418,7 @@ fn take_slots(
         for _ in 0..mask.count_ones() {
             crcs.push(reader.u32()?);
         }
-        if stamped {
+        if has_auth {
             crcs = crcs.with_auth(BlockAuths::take(reader, mask.count_ones() as usize)?);
         }
         let mut data = SmallVec::new();
@@ -428,7 +430,7 @@ fn take_slots(
     Ok(slots)
 }
 
-/// Puts received payload in the places that [`take`] left.
+/// Replaces the placeholders that [`take`] left with the received payload.
 pub(crate) fn attach_payload(frame: &mut Frame, payload: &mut PayloadReceiver) {
     match frame {
         Frame::ToReplica(ToReplica::Append(append)) => {

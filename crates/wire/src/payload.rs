@@ -1,5 +1,5 @@
-//! The payload of a frame while it is received: straight into buffers that go to
-//! the disk or the client, each piece one buffer, every block verified.
+//! Receives a frame's payload directly into the buffers that go on to the disk or the client. Each
+//! piece of the payload gets one buffer, and every block is verified.
 
 use crate::frame::{FrameError, Kind};
 use holdfast_io::{Buf, BufMut, BufPool};
@@ -9,15 +9,15 @@ use holdfast_types::{
 };
 use std::collections::VecDeque;
 
-/// Blocks of one piece at most: a buffer as large as the pool's arena gives.
+/// The maximum number of blocks in one piece, which fills the largest buffer of the pool's arena.
 pub(crate) const PIECE_BLOCKS_MAX: usize = RECORD_BLOCKS_MAX;
 
-/// The pieces of one frame. Used again and again.
+/// The payload pieces of the current frame. The receiver is reused for every frame.
 #[derive(Debug, Default)]
 pub(crate) struct PayloadReceiver {
     /// Expected checksums, block by block.
     crcs: Vec<u32>,
-    /// Blocks of each piece.
+    /// The number of blocks in each piece.
     blocks: Vec<u16>,
     filling: VecDeque<BufMut>,
     /// Bytes received.
@@ -25,7 +25,7 @@ pub(crate) struct PayloadReceiver {
 }
 
 impl PayloadReceiver {
-    /// Notes that a piece with these checksums will come. Returns what stands in for it.
+    /// Registers an expected piece with these checksums, and returns an empty placeholder for it.
     pub(crate) fn expect(&mut self, crcs: &[u32]) -> Buf {
         debug_assert!((1..=PIECE_BLOCKS_MAX).contains(&crcs.len()));
         self.crcs.extend_from_slice(crcs);
@@ -33,12 +33,12 @@ impl PayloadReceiver {
         Buf::zeroes(0)
     }
 
-    /// Bytes that were announced.
+    /// Returns the payload size that the body has announced.
     pub(crate) fn bytes(&self) -> usize {
         self.crcs.len() * BLOCK_BYTES
     }
 
-    /// Allocates what was announced.
+    /// Allocates a buffer for each expected piece.
     pub(crate) fn begin(&mut self, pool: &BufPool) {
         debug_assert!(self.filling.is_empty());
         self.filled = 0;
@@ -46,7 +46,7 @@ impl PayloadReceiver {
         self.filling.extend(pieces.map(|blocks| pool.alloc(usize::from(blocks) * BLOCK_BYTES)));
     }
 
-    /// Forgets everything.
+    /// Resets the receiver for the next frame.
     pub(crate) fn clear(&mut self) {
         self.crcs.clear();
         self.blocks.clear();
@@ -58,7 +58,7 @@ impl PayloadReceiver {
         self.bytes() - self.filled
     }
 
-    /// The places of the missing bytes, in order.
+    /// Returns the unfilled parts of the buffers, in order.
     pub(crate) fn rest(&mut self) -> impl Iterator<Item = &mut [u8]> {
         let mut skip = self.filled;
         self.filling.iter_mut().filter_map(move |piece| {
@@ -69,7 +69,7 @@ impl PayloadReceiver {
         })
     }
 
-    /// That many of the missing bytes were put in place.
+    /// Records that `bytes` more bytes have been written to the buffers.
     pub(crate) fn received(&mut self, bytes: usize) {
         assert!(bytes <= self.missing(), "more than was missing");
         self.filled += bytes;
@@ -86,7 +86,7 @@ impl PayloadReceiver {
         bad.map_or(Ok(()), |block| Err(FrameError::Payload { kind, block }))
     }
 
-    /// The next piece, complete.
+    /// Removes and returns the next piece, which must be complete.
     pub(crate) fn next(&mut self) -> Buf {
         let Some(piece) = self.filling.pop_front() else {
             unreachable!("a message has as many places as it announced");

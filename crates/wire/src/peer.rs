@@ -1,5 +1,5 @@
-//! Between nodes: the greeting that opens every connection, and the leases that a
-//! pair of nodes renews for all of its volumes at once.
+//! Messages between nodes: the greeting that opens every connection, and the leases that a pair of
+//! nodes renews for all of its volumes at once.
 
 use holdfast_types::{AttachmentNo, ClusterId, Epoch, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -11,57 +11,64 @@ pub const PROTOCOL_VERSION: u16 = 6;
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloPurpose {
-    /// The metadata group's messages, and what a node without a cluster asks.
+    /// The connection carries the metadata group's messages, and the requests of a node that has no
+    /// cluster yet.
     Meta,
-    /// Leases and heartbeats: the one who connects is the holder.
+    /// The connection carries leases and heartbeats. The connecting node is the lease holder.
     Pair,
-    /// A replica's stream: [`crate::ToReplica`] there, [`crate::FromReplica`] back.
+    /// A replication stream. The connecting node sends [`crate::ToReplica`] and receives
+    /// [`crate::FromReplica`].
     Stream {
-        /// The volume.
+        /// The volume that the replica belongs to.
         volume: VolumeId,
-        /// Which copy of it.
+        /// The replica that receives the stream.
         replica: ReplicaId,
     },
-    /// Catch-up: the one who connects asks, see [`crate::catchup`].
+    /// A catch-up in which the connecting node is the sink (see [`crate::catchup`]).
     CatchUp {
-        /// The volume.
+        /// The volume that the replica belongs to.
         volume: VolumeId,
-        /// The copy that is asked.
+        /// The source replica.
         replica: ReplicaId,
     },
-    /// A volume's clients, through the one who connects: it speaks NBD with extended headers from here on.
+    /// The connecting node relays a volume's clients. After the greeting, it speaks NBD with
+    /// extended headers.
     Volume {
-        /// The volume, whose engine is asked.
+        /// The volume whose engine receives the requests.
         volume: VolumeId,
     },
-    /// The same for a volume that initiators have reserved, or whose attachment has a number.
+    /// Like `Volume`, for a volume that has persistent reservations or a numbered attachment.
     Reserved {
-        /// The volume, whose engine is asked.
+        /// The volume whose engine receives the requests.
         volume: VolumeId,
-        /// What the one who connects knows of its reservations: it passes nothing on that was taken
-        /// away up to there ([`Reservations::fence`](holdfast_types::reservations::Reservations::fence)).
+        /// The relay's reservation fence counter
+        /// ([`Reservations::fence`](holdfast_types::reservations::Reservations::fence)). The relay
+        /// forwards no request whose rights were revoked up to that value.
         fence: u64,
-        /// By which attachment its clients came: it passes nothing on to a later one. Zero if that has no number.
+        /// The attachment under which the relay admitted its clients, or zero if it has no number.
+        /// The relay forwards nothing to a later attachment.
         attachment: AttachmentNo,
     },
 }
 
-/// First frame of the one who connects.
+/// The first frame that the connecting node sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's [`PROTOCOL_VERSION`], or the receiver's after that has refused a higher one.
+    /// The sender's [`PROTOCOL_VERSION`], or the receiver's if the receiver has refused a higher
+    /// one.
     pub version: u16,
-    /// The sender's cluster; `None` before it has one (then only [`HelloPurpose::Meta`]).
+    /// The sender's cluster. It is `None` until the sender has joined one, which allows only
+    /// [`HelloPurpose::Meta`].
     pub cluster: Option<ClusterId>,
-    /// The sender.
+    /// The connecting node.
     pub from: NodeId,
-    /// Whom it takes the other for; `None` when it knows only the address.
+    /// The node that the sender expects to reach, or `None` if it knows only the address.
     pub to: Option<NodeId>,
     /// The purpose of the connection.
     pub purpose: HelloPurpose,
 }
 
-/// First frame back.
+/// The accepting node's reply to the greeting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Welcome {
     /// The connection is accepted.
@@ -69,43 +76,44 @@ pub enum Welcome {
         /// The node that accepted it.
         node: NodeId,
     },
-    /// No; the connection closes.
+    /// The connection is refused and will be closed.
     Refused {
-        /// Cause and remedy.
+        /// A message that states the cause and the remedy.
         reason: String,
     },
 }
 
-/// Holder to granter: extend my leases.
+/// Holder to granter: a request to extend the holder's leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRenewal {
-    /// Counts the holder's renewals on this connection.
+    /// An increasing sequence number, which the grant echoes.
     pub seq: u64,
-    /// Fenced epochs that the holder has been told of and has acted upon.
+    /// The fenced volumes and epochs from earlier grants whose engines the holder has stopped.
     pub confirmed: Vec<(VolumeId, Epoch)>,
 }
 
-/// Each side takes an eighth off a lease, for the other's clock: the granter tells the holder of less than it
-/// owes, and the holder counts on less than it was told of. Either eighth is enough beside a node of the first release,
-/// whose clock may be slewed by 10 % and which takes off 2 % as a holder and nothing as a granter.
+/// Each side deducts an eighth of a lease as a margin for clock drift. The granter announces a
+/// shorter lease than it honours, and the holder relies on less than was announced. One margin is
+/// enough if the other node runs the first release. Such a node's clock may be slewed by 10 %, and
+/// it deducts 2 % as a holder and nothing as a granter.
 pub const LEASE_MARGIN_DIVISOR: u64 = 8;
 
-/// A lease less the margin of one side.
+/// Returns the lease duration minus one side's margin.
 #[must_use]
 pub const fn less_margin_ms(lease_ms: u64) -> u64 {
     lease_ms - lease_ms.div_ceil(LEASE_MARGIN_DIVISOR)
 }
 
-/// Granter to holder: for every volume except those listed, no engine of another
-/// node is promised anything for `lease_ms` from the receipt of the renewal on,
-/// or it is told to wait.
+/// Granter to holder: a lease on every volume except those in `fenced`. For `lease_ms` after it
+/// received the renewal, the granter makes no promise to another node's engine without telling that
+/// engine to wait for the lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// The renewal that is answered.
+    /// The sequence number of the renewal that this grant answers.
     pub seq: u64,
-    /// Length of the lease: what the granter owes, less its margin.
+    /// The duration for which the granter honours the lease, minus its margin.
     pub lease_ms: u64,
-    /// Volumes that were fenced off since, with the epoch promised to someone else.
-    /// Listed until confirmed; a grant never extends them.
+    /// The volumes that another engine has fenced, each with the epoch promised to that engine.
+    /// They stay listed until the holder confirms them, and a grant never extends their leases.
     pub fenced: Vec<(VolumeId, Epoch)>,
 }

@@ -1,4 +1,5 @@
-//! Frames without payload, in one piece: for those who need no buffers of a shard.
+//! Encodes and decodes frames without payload as contiguous bytes, for callers that do not use a
+//! shard's buffer pool.
 
 use crate::{
     bounds,
@@ -11,7 +12,7 @@ use bytes::{Buf, BufMut as _};
 /// Length of a header.
 pub const HEADER_BYTES: usize = frame::HEADER_BYTES;
 
-/// The bytes of a frame.
+/// Encodes a frame into a new vector.
 ///
 /// # Errors
 /// The message is larger than a frame of its kind may be, or has payload.
@@ -21,7 +22,7 @@ pub fn encode(frame: &Frame) -> Result<Vec<u8>, FrameError> {
     Ok(bytes)
 }
 
-/// Puts the bytes of a frame in the place of what is in `bytes`.
+/// Encodes a frame into `bytes`, replacing its contents.
 ///
 /// # Errors
 /// As [`encode`].
@@ -54,10 +55,10 @@ pub fn encode_meta(body: impl Buf) -> Result<Vec<u8>, FrameError> {
     Ok(bytes)
 }
 
-/// How many bytes of body follow a header.
+/// Returns the length of the body that follows a header.
 ///
 /// # Errors
-/// It is no header of a frame of `kinds`, or of one with payload.
+/// The header is invalid, has a kind outside `kinds`, or announces payload.
 pub fn body_bytes(header: &[u8; HEADER_BYTES], kinds: KindSet) -> Result<usize, FrameError> {
     let header = Header::parse(header, kinds)?;
     if header.payload_bytes > 0 {
@@ -70,10 +71,10 @@ pub fn body_bytes(header: &[u8; HEADER_BYTES], kinds: KindSet) -> Result<usize, 
     Ok(header.body_bytes)
 }
 
-/// The frame with this header, for which [`body_bytes`] was asked, and this body.
+/// Decodes a frame from its header and a body of the length that [`body_bytes`] returned.
 ///
 /// # Errors
-/// They do not match, or make no message.
+/// The checksum does not match, or the message is malformed.
 pub fn decode(
     header: &[u8; HEADER_BYTES],
     body: &[u8],

@@ -1,6 +1,6 @@
-//! Frames on their way in. A read brings whatever the socket has; the payload of a
-//! small frame is copied once from what was read, that of a large one is read straight into
-//! its buffers. Nothing is handed out before its checksums were compared.
+//! Decodes incoming frames. Each read takes as much as the socket has. A small payload is copied
+//! once from the receive buffer, and a large one is read directly into its own buffers. The decoder
+//! returns a frame only after it has verified all of its checksums.
 
 use crate::{
     Record, bounds,
@@ -12,24 +12,27 @@ use holdfast_io::BufPool;
 use smallvec::SmallVec;
 use std::io::IoSliceMut;
 
-/// Bytes that one read takes besides payload that goes into place: fifteen appends of
-/// 4 KiB. A stream has a buffer of this size.
+/// The size of a stream's receive buffer, which fits fifteen appends of 4 KiB. Payload that is read
+/// directly into its own buffers does not count towards it.
 pub const RECEIVE_BYTES: usize = 64 << 10;
-/// A payload of which so much is missing is read with little room for what follows it,
-/// so that the next payload, too, is read into place.
+/// If at least this much payload is missing, the read takes only a few bytes beyond it, so that the
+/// next payload is also read directly into its buffers.
 const LARGE_BYTES: usize = 16 << 10;
-/// Room behind a large payload: for headers and bodies, not for data.
+/// The bytes that a read may take beyond a large payload. They suffice for headers and bodies, but
+/// not for data.
 const BEHIND_LARGE_BYTES: usize = 1 << 10;
-/// Buffers of a payload that one read fills: 4 MiB, more than a socket holds.
+/// The maximum number of payload buffers that one read fills. They hold up to 4 MiB, which is more
+/// than a socket buffers.
 const PIECES_MAX: usize = 16;
-/// Emptied lists of records kept for the next appends: about as many as one read brings.
+/// The maximum number of record lists that are kept for reuse. One read brings about this many
+/// appends.
 const SPARE_MAX: usize = 16;
 
-/// Places for one scattered read.
+/// The destination buffers of one vectored read.
 pub type ReadSlices<'a> = SmallVec<[IoSliceMut<'a>; PIECES_MAX + 1]>;
 
-/// Puts one connection's frames together from the bytes that come. After an error
-/// the connection is of no more use.
+/// Reassembles the frames of one connection from its byte stream. After an error, the connection
+/// must be closed.
 pub struct Decoder {
     pool: BufPool,
     kinds: KindSet,
@@ -58,31 +61,32 @@ impl Decoder {
         }
     }
 
-    /// Where the next bytes go: never empty. Call [`Self::frame`] first until it has no more.
+    /// Returns the buffers for the next read, which are never empty. First call [`Self::frame`]
+    /// until it returns `None`.
     pub fn read_slices(&mut self) -> ReadSlices<'_> {
         self.reserve_space();
-        let mut room = ReadSlices::new();
+        let mut slices = ReadSlices::new();
         let free = &mut self.buffer[self.end..];
         if self.partial.is_none() {
-            room.push(IoSliceMut::new(free));
-            return room;
+            slices.push(IoSliceMut::new(free));
+            return slices;
         }
         debug_assert_eq!(self.start, self.end, "payload comes before what follows it");
         let missing = self.payload.missing();
         let mut direct = 0;
         for piece in self.payload.rest().take(PIECES_MAX) {
             direct += piece.len();
-            room.push(IoSliceMut::new(piece));
+            slices.push(IoSliceMut::new(piece));
         }
         if direct == missing {
             let behind = if missing < LARGE_BYTES { free.len() } else { BEHIND_LARGE_BYTES };
             let behind = behind.min(free.len());
-            room.push(IoSliceMut::new(&mut free[..behind]));
+            slices.push(IoSliceMut::new(&mut free[..behind]));
         }
-        room
+        slices
     }
 
-    /// That many bytes were put into the room last given, in order.
+    /// Records that a read has put `bytes` bytes into the buffers that `read_slices` returned last.
     pub fn received(&mut self, bytes: usize) {
         let mut placed = 0;
         if self.partial.is_some() {
@@ -93,10 +97,10 @@ impl Decoder {
         assert!(self.end <= self.buffer.len(), "more than there was room for");
     }
 
-    /// The next frame, or `None` until more was received.
+    /// Returns the next frame, or `None` if more bytes are needed.
     ///
     /// # Errors
-    /// What came is no frame of the kinds that this connection takes.
+    /// The received bytes are not a valid frame of a kind that this connection accepts.
     pub fn frame(&mut self) -> Result<Option<Frame>, FrameError> {
         if self.partial.is_none() && !self.begin()? {
             return Ok(None);
@@ -120,7 +124,8 @@ impl Decoder {
         }
     }
 
-    /// Takes up the header and the body of a frame, if they are there in full.
+    /// Decodes the header and the body of the next frame. Returns `false` if they are still
+    /// incomplete.
     fn begin(&mut self) -> Result<bool, FrameError> {
         let unread = &self.buffer[self.start..self.end];
         let Some((head, rest)) = unread.split_first_chunk::<HEADER_BYTES>() else {
@@ -151,12 +156,12 @@ impl Decoder {
         Ok(true)
     }
 
-    /// Copies what is there of the payload.
+    /// Copies the payload bytes that are in the receive buffer to the payload's own buffers.
     fn fill(&mut self) {
         let mut at = self.start;
-        for place in self.payload.rest() {
-            let take = place.len().min(self.end - at);
-            place[..take].copy_from_slice(&self.buffer[at..at + take]);
+        for slice in self.payload.rest() {
+            let take = slice.len().min(self.end - at);
+            slice[..take].copy_from_slice(&self.buffer[at..at + take]);
             at += take;
             if at == self.end {
                 break;
@@ -166,12 +171,12 @@ impl Decoder {
         self.start = at;
     }
 
-    /// Moves what is unread to the front when the room behind it runs out, and sees to
-    /// it that the frame at hand fits.
+    /// Compacts the receive buffer when its free space runs low, and grows it if the current frame
+    /// does not fit.
     fn reserve_space(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-            // A long body is rare; what it took is given back.
+            // Long bodies are rare, so release the extra memory.
             if self.buffer.len() > RECEIVE_BYTES {
                 self.buffer.truncate(RECEIVE_BYTES);
                 self.buffer.shrink_to_fit();
@@ -179,7 +184,8 @@ impl Decoder {
             return;
         }
         let unread = &self.buffer[self.start..self.end];
-        // What stands there was parsed before; it is incomplete, not wrong.
+        // The unread bytes have been parsed before, so they are an incomplete frame and not an
+        // invalid one.
         let needed = unread
             .first_chunk::<HEADER_BYTES>()
             .and_then(|head| Header::parse(head, self.kinds).ok())
@@ -192,7 +198,8 @@ impl Decoder {
             self.start = 0;
         }
         if needed > self.buffer.len() {
-            // As much again as has come, not all at once: a header alone gets no memory.
+            // Grow the buffer only when it is full, and at most double it, so that a header alone
+            // cannot cause a large allocation.
             let grown = (2 * self.buffer.len()).min(needed.next_multiple_of(RECEIVE_BYTES));
             if self.end == self.buffer.len() {
                 self.buffer.resize(grown, 0);

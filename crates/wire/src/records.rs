@@ -1,4 +1,4 @@
-//! Records as they stand in the body of a frame; their data is the frame's payload.
+//! The encoding of log records in a frame's body. Their data is the frame's payload.
 //!
 //! ```text
 //! record:  op u8 │ epoch u64 │ …
@@ -6,13 +6,13 @@
 //!   2 discard      start u64 │ blocks u64
 //!   3 epoch start
 //!   4 resize       blocks u64
-//!   5 encrypted    as a write │ stamp of each block
+//!   5 encrypted    as a write │ BlockAuth of each block
 //!   6 snapshot     id 16 │ label length u16 │ label
 //!   7 delete       id 16
 //!   8 revert       id 16
 //! ```
 //!
-//! A record's LSN is not sent: it is that of its predecessor and one.
+//! A record's LSN is not sent, because it is its predecessor's LSN plus one.
 
 use crate::{
     BlockAuths, BlockCrcs, Record, RecordOp,
@@ -32,14 +32,15 @@ const SNAPSHOT_CREATE: u8 = 6;
 const SNAPSHOT_DELETE: u8 = 7;
 const SNAPSHOT_REVERT: u8 = 8;
 
-/// The shortest record.
+/// The minimum encoded size of a record.
 const RECORD_BYTES_MIN: usize = 9;
-/// Lists of records have room for a multiple of so many: more than most appends have.
+/// The capacity of a record list is rounded up to a multiple of this, which is more than most
+/// appends need.
 const RECORDS_STEP: usize = 64;
-/// Blocks that a discard covers at most: it may begin and end within a slot.
+/// The maximum number of blocks in a discard, which need not be aligned to slots.
 const DISCARD_BLOCKS_MAX: u64 = DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64;
 
-/// Puts records down.
+/// Encodes the records without their data.
 pub(crate) fn put(records: &[Record], into: &mut Vec<u8>) {
     into.bytes(&(records.len() as u32).to_le_bytes());
     for record in records {
@@ -89,7 +90,7 @@ pub(crate) fn data(records: &[Record]) -> impl Iterator<Item = &Buf> {
     })
 }
 
-/// Takes records up, the first of which follows `prev`; notes what payload they need.
+/// Decodes the records that follow LSN `prev`, and registers their expected data in `payload`.
 pub(crate) fn take(
     reader: &mut BodyReader<'_>,
     prev: Lsn,
@@ -100,7 +101,7 @@ pub(crate) fn take(
     if prev.get() + count as u64 >= COUNTER_MAX {
         return Err(format!("{count} records behind LSN {prev}"));
     }
-    // A list is used again, and should not have to grow with every append that is a little larger.
+    // The list is reused, so round up to avoid reallocating for each slightly larger append.
     records.reserve(count.next_multiple_of(RECORDS_STEP));
     let mut lsn = prev;
     for _ in 0..count {
@@ -152,7 +153,7 @@ pub(crate) fn take(
     Ok(())
 }
 
-/// Puts received data in the places that [`take`] left.
+/// Replaces the placeholders that [`take`] left with the received payload.
 pub(crate) fn attach_payload(records: &mut [Record], payload: &mut PayloadReceiver) {
     for record in records {
         if let RecordOp::Write { data, .. } = &mut record.op {

@@ -1,6 +1,6 @@
-//! Frames on their way out: headers and bodies copied into one ring of bytes, payload
-//! by reference, many frames in one gathered write. Allocates nothing once it has
-//! grown to what a turn sends.
+//! Queues outgoing frames. Headers and bodies are copied into a ring buffer and payload is held by
+//! reference, so one vectored write sends many frames. The queue stops allocating once it has grown
+//! to the size of a turn's output.
 
 use crate::{
     frame::{Frame, FrameError, Header},
@@ -15,7 +15,7 @@ use holdfast_io::{
 #[derive(Debug, Default)]
 pub struct SendQueue {
     outbox: Outbox,
-    /// The body being put together, and its payload.
+    /// Scratch space for the body and the payload of the frame that is being encoded.
     body: Vec<u8>,
     payload: Vec<Buf>,
 }
@@ -42,28 +42,28 @@ impl SendQueue {
         Ok(())
     }
 
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.outbox.bytes()
     }
 
-    /// Whether none do.
+    /// Returns whether all queued bytes have been sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.outbox.is_empty()
     }
 
-    /// What one write should send, in order, and how many bytes that is.
+    /// Returns the slices for the next vectored write, and their total length.
     #[must_use]
     pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.outbox.gather()
     }
 
-    /// Takes `sent` bytes off the front.
+    /// Removes `sent` bytes from the front of the queue.
     ///
     /// # Panics
-    /// If that is more than there is.
+    /// If `sent` exceeds the number of queued bytes.
     pub fn advance(&mut self, sent: usize) {
         self.outbox.advance(sent, |never| match never {});
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The depth of one small request.
 pub const REQUEST_DEPTH: u32 = 100;
 
-/// Engine to replica: what the volume has recently asked of the replica's disk.
+/// Engine to replica: the volume's recent load on the replica's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientLoad {
     /// The volume's weight.

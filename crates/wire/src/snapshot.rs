@@ -66,7 +66,7 @@ impl SnapshotOp {
 /// One snapshot of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotReport {
-    /// The snapshot.
+    /// The id under which the snapshot was logged.
     pub id: SnapshotId,
     /// The LSN of its record.
     pub lsn: Lsn,
@@ -154,7 +154,7 @@ pub struct FrozenMap {
     pub id: SnapshotId,
     /// The snapshot's volume. The ancestors of a clone belong to other volumes.
     pub volume: VolumeId,
-    /// The history in which `lsn` counts.
+    /// The history that `lsn` belongs to.
     pub history: HistoryId,
     /// The LSN of the snapshot's record.
     pub lsn: Lsn,
@@ -182,7 +182,8 @@ pub enum SourceMap {
 }
 
 impl SourceMaps {
-    /// Whether the list says nothing, so that releases without snapshots can take part.
+    /// Returns whether the list is empty, in which case the catch-up is compatible with releases
+    /// that lack snapshots.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.since == Lsn::ZERO && self.frozen.is_empty()

@@ -127,7 +127,7 @@ pub enum FromReplica {
     Ack(Ack),
     /// An append of this session was refused; nothing of it was logged.
     Refused(StreamSession, Refusal),
-    /// Exactly the blocks asked for, in address order.
+    /// The reply to a read, with exactly the requested blocks in address order.
     ReadDone {
         /// The tag of the request.
         tag: StreamTag,
@@ -157,7 +157,7 @@ pub enum FromReplica {
         /// The payload bytes that its WAL can accept.
         wal_bytes: u64,
     },
-    /// A catch-up of this session ended: the last record that the replica holds now.
+    /// A catch-up of this session has ended. On success, the result is the replica's new last LSN.
     CaughtUp(StreamSession, Result<Lsn, crate::catchup::CatchUpError>),
     /// The volume's share of the disk.
     Share(crate::DiskShare),

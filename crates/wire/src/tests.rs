@@ -1,5 +1,5 @@
-//! Frames there and back: any way to cut the stream, every bit that can flip, every
-//! length that can lie, and the bytes as they are written down.
+//! Tests of the frame codec: round trips with any fragmentation, bit flips, false lengths, and the
+//! documented byte layout.
 
 use crate::snapshot::{FrozenMap, SnapshotOp, SourceMap, SourceMaps};
 use crate::{
@@ -87,7 +87,7 @@ fn promise() -> Promise {
     }
 }
 
-/// Messages of every kind, with and without what is optional.
+/// Returns messages of every kind, with and without their optional parts.
 fn samples() -> Vec<Frame> {
     use FromReplica as From;
     use ToReplica as To;
@@ -282,7 +282,7 @@ fn drain(queue: &mut SendQueue, step: usize) -> Vec<u8> {
     sent
 }
 
-/// Feeds bytes in reads of at most `step` bytes; what was decoded, and the end.
+/// Feeds the decoder in reads of at most `step` bytes. Returns the decoded frames and any error.
 fn feed(
     decoder: &mut Decoder,
     mut bytes: &[u8],
@@ -302,9 +302,9 @@ fn feed(
         }
         let mut left = step().min(bytes.len());
         let mut got = 0;
-        for place in &mut decoder.read_slices() {
-            let now = left.min(place.len());
-            place[..now].copy_from_slice(&bytes[..now]);
+        for buffer in &mut decoder.read_slices() {
+            let now = left.min(buffer.len());
+            buffer[..now].copy_from_slice(&bytes[..now]);
             bytes = &bytes[now..];
             (left, got) = (left - now, got + now);
         }
@@ -318,7 +318,7 @@ fn decode(kinds: KindSet, bytes: &[u8]) -> (Vec<Frame>, Result<(), FrameError>) 
 }
 
 #[test]
-fn every_message_comes_back_as_it_was() {
+fn every_message_survives_a_round_trip() {
     let mut seen = Vec::new();
     for frame in samples() {
         let bytes = bytes_of(&frame);
@@ -326,7 +326,7 @@ fn every_message_comes_back_as_it_was() {
         assert_eq!(end, Ok(()), "{frame:?}");
         let back = back.pop().unwrap();
         assert_eq!(back.kind(), frame.kind());
-        // Segments may be cut otherwise; the bytes are the same.
+        // Compare the encodings, because the segments may be split differently.
         assert_eq!(bytes_of(&back), bytes, "{frame:?}");
         if !seen.contains(&frame.kind()) {
             seen.push(frame.kind());
@@ -346,8 +346,6 @@ fn an_append_is_the_same_field_by_field() {
     assert_eq!(data.as_ptr() as usize % BLOCK_BYTES, 0, "ready for the disk");
 }
 
-/// Every way to cut the stream yields the same frames, however they are written
-/// and read.
 #[test]
 fn any_way_to_cut_the_stream_yields_the_same_frames() {
     let mut rng = ChaCha8Rng::seed_from_u64(5);
@@ -372,7 +370,7 @@ fn any_way_to_cut_the_stream_yields_the_same_frames() {
     }
 }
 
-/// A body that is longer than the buffer of a read.
+/// The body is longer than the receive buffer.
 #[test]
 fn a_long_body_is_received_and_its_memory_given_back() {
     let confirmed = vec![(VolumeId::from_u128(u128::MAX), Epoch::new(1 << 40)); 30_000];
@@ -383,26 +381,26 @@ fn a_long_body_is_received_and_its_memory_given_back() {
     let mut decoder = Decoder::new(pool(), ALL);
     let (frames, end) = feed(&mut decoder, &bytes, || 9000);
     assert_eq!((frames.len(), end), (2, Ok(())));
-    let room: usize = decoder.read_slices().iter().map(|place| place.len()).sum();
+    let room: usize = decoder.read_slices().iter().map(|buffer| buffer.len()).sum();
     assert_eq!(room, crate::RECEIVE_BYTES);
 }
 
-/// In steady state the queue and the decoder work in the memory that they have.
+/// In steady state, the queue and the decoder reuse their memory.
 #[test]
 fn appends_reuse_lists_and_buffers() {
     let (pool, mut queue) = (pool(), SendQueue::default());
     let mut decoder = Decoder::new(pool.clone(), KindSet::TO_REPLICA);
-    let mut places = Vec::new();
+    let mut buffers = Vec::new();
     for _ in 0..50 {
         queue.push(&append(vec![write(7, 1, 1), write(8, 1, 2)])).unwrap();
         let stream = drain(&mut queue, usize::MAX);
         let (mut frames, _) = feed(&mut decoder, &stream, || usize::MAX);
         let Some(Frame::ToReplica(ToReplica::Append(append))) = frames.pop() else { panic!() };
         assert_eq!(append.records.len(), 2);
-        places.push(append.records.as_ptr());
+        buffers.push(append.records.as_ptr());
         decoder.recycle(append.records);
     }
-    assert!(places[1..].iter().all(|place| *place == places[0]));
+    assert!(buffers[1..].iter().all(|buffer| *buffer == buffers[0]));
     assert_eq!(pool.stats().overflow_total, 0);
     assert_eq!(pool.stats().arena_bytes_used, 0);
 }

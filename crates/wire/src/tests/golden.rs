@@ -1,9 +1,9 @@
-//! Frames as they stand in `docs/format/wire.md`: a change here is a new version.
+//! Pins the encoding that `docs/format/wire.md` documents. A change here requires a new version.
 
 use super::*;
 
-/// Every sample's frame, as a checksum of its bytes; a kind that is added gets a line of
-/// its own, the others stay.
+/// Compares a checksum of each sample's encoding. A new kind adds a line, and existing lines must
+/// not change.
 #[test]
 fn no_frame_changes_by_accident() {
     let sums: Vec<String> = samples()

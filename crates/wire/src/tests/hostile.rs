@@ -1,5 +1,5 @@
-//! What a broken or hostile peer may send: never accepted, never a panic, never
-//! memory for what did not come.
+//! Input from a broken or hostile peer. The decoder must not accept it, panic, or allocate memory
+//! for bytes that have not arrived.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn every_flipped_bit_is_noticed() {
         let step = if bytes.len() > 1000 { 13 } else { 1 };
         for bit in (0..bytes.len() * 8).filter(|bit| *bit < 2000 || bit % step == 0) {
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // A frame that now says it is longer waits for more; none comes through.
+            // If the flip increases a length, the decoder waits for more bytes instead of failing.
             let (frames, _) = decode(ALL, &bytes);
             assert!(frames.is_empty(), "bit {bit} of {frame:?}");
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -49,7 +49,7 @@ fn a_flipped_bit_of_the_payload_is_named() {
     assert_eq!(end, Err(FrameError::Payload { kind: Kind::Append, block: 2 }));
 }
 
-/// A header that is right in itself: the checksum is no secret.
+/// Builds a frame with arbitrary lengths and a valid checksum, which any peer can compute.
 fn sealed(kind: u8, body: &[u8], body_bytes: u32, payload_bytes: u32) -> Vec<u8> {
     let mut bytes = Vec::from(*b"HF");
     bytes.extend([crate::FRAME_VERSION, kind]);
@@ -82,13 +82,13 @@ fn absurd_lengths_are_refused_before_anything_is_allocated() {
     }
 }
 
-/// A header may announce the longest body there is; memory comes with the bytes.
+/// A header may announce the maximum body size, but the buffer grows only as the bytes arrive.
 #[test]
-fn a_header_alone_gets_no_memory() {
+fn a_header_alone_causes_no_allocation() {
     let bytes = sealed(Kind::Meta as u8, &[], Kind::Meta.body_max(), 0);
     let mut decoder = Decoder::new(pool(), ALL);
     assert_eq!(feed(&mut decoder, &bytes, || usize::MAX).1, Ok(()));
-    let room: usize = decoder.read_slices().iter().map(|place| place.len()).sum();
+    let room: usize = decoder.read_slices().iter().map(|slice| slice.len()).sum();
     assert!(room <= crate::RECEIVE_BYTES, "{room}");
 }
 
@@ -106,9 +106,9 @@ fn other_versions_and_other_protocols_are_told_apart() {
     assert_eq!(decode(ALL, &beyond).1, Err(FrameError::Kind(200)));
 }
 
-/// Bodies that are intact and make no sense: each must be refused, none may panic.
+/// Invalid bodies with a valid checksum must be rejected without a panic.
 #[test]
-fn nonsense_under_a_right_checksum_is_refused() {
+fn malformed_bodies_with_a_valid_checksum_are_refused() {
     let mut rng = ChaCha8Rng::seed_from_u64(11);
     let samples: Vec<(Kind, Vec<u8>, u32)> = samples()
         .iter()
@@ -139,7 +139,7 @@ fn nonsense_under_a_right_checksum_is_refused() {
         bytes.resize(bytes.len() + *payload as usize, 0);
         let (frames, end) = decode(ALL, &bytes);
         refused += usize::from(end.is_err());
-        // What comes through says the same again, so that nothing was overlooked.
+        // An accepted frame must survive another round trip, which shows that no check was missed.
         for frame in frames {
             let again = bytes_of(&frame);
             let (back, end) = decode(ALL, &again);
@@ -165,9 +165,9 @@ fn noise_is_refused() {
     }
 }
 
-/// Numbers that would overflow what calculates with them.
+/// These numbers would overflow the receiver's arithmetic.
 #[test]
-fn numbers_that_no_history_reaches_are_refused() {
+fn out_of_range_numbers_are_refused() {
     let far = Lsn::new(u64::MAX);
     let commit = Frame::ToReplica(ToReplica::Commit(far));
     assert!(matches!(decode(ALL, &bytes_of(&commit)).1, Err(FrameError::Malformed { .. })));
