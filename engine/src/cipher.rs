@@ -1,14 +1,15 @@
-//! Blocks under AES-256-GCM (NIST SP 800-38D).
+//! Block encryption with AES-256-GCM (NIST SP 800-38D).
 //!
 //! ```text
-//! stamp         salt 12 │ count u64 │ tag 16
+//! BlockAuth     salt 12 │ count u64 │ tag 16
 //! working key   HMAC-SHA-256(volume key, "holdfast blocks 1" │ volume id │ salt │ count >> 28 as u64)
 //! nonce         count u64 │ 0 u32
-//! added data    block number u64
+//! AAD           block number u64
 //! ```
 //!
-//! Salt and count are the block's *version*. Each engine draws a salt and counts the blocks that it
-//! encrypts, so a nonce depends on nothing that is stored, or that a recovery can take back.
+//! The salt and the count form the block's *version*. Each engine draws a random salt and counts
+//! the blocks that it encrypts, so a nonce depends on no state that is stored or that a recovery
+//! could roll back.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -25,11 +26,12 @@ use zeroize::Zeroizing;
 
 const KEY_BYTES: usize = 32;
 const SALT_BYTES: usize = 12;
-/// Bytes at the front of a stamp that name the block's version.
+/// The length of the block's version, which is the first part of its authentication metadata.
 pub const VERSION_BYTES: usize = SALT_BYTES + 8;
-/// A working key encrypts 2^28 blocks, 1 TiB: that can be told from chance with an advantage below 2^-56.
+/// A working key encrypts 2^28 blocks (1 TiB). An attacker's advantage in distinguishing that much
+/// ciphertext from random data is below 2^-56.
 const COUNT_BITS: u32 = 28;
-/// Working keys that are kept ready. Making one takes about as long as decrypting a block.
+/// The number of cached working keys. Deriving one takes about as long as decrypting a block.
 const WORKING_KEYS_MAX: usize = 16;
 
 /// The key of one volume. Its bytes are wiped when the last clone is dropped.
@@ -41,7 +43,7 @@ pub struct VolumeKey {
 }
 
 impl VolumeKey {
-    /// A copy of these bytes, which are the caller's to wipe.
+    /// Copies the key from `bytes`. The caller must wipe the original.
     #[must_use]
     pub fn new(bytes: &[u8; KEY_BYTES]) -> Self {
         let mut key = Arc::new(Zeroizing::new([0; KEY_BYTES]));
@@ -72,21 +74,21 @@ impl fmt::Debug for VolumeKey {
 /// Whether a volume is encrypted, and whether its engine has the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Encryption {
-    /// It is not.
+    /// The volume is not encrypted.
     Plain,
-    /// It is, under this key.
+    /// The volume is encrypted with this key.
     Key(VolumeKey),
-    /// It is, and the key is not at hand: the engine recovers, rebuilds, resizes and mends, and
-    /// answers every request with an error.
+    /// The volume is encrypted, but the key is unavailable. The engine still recovers, rebuilds,
+    /// resizes and repairs the volume, but it fails every client request.
     Locked,
 }
 
-/// Sets an engine apart from all others of its volume. No two may have the same.
+/// The encryption salt of one engine. It must be unique among all engines of the volume.
 #[derive(Debug)]
 pub struct Salt(pub [u8; SALT_BYTES]);
 
 impl Salt {
-    /// From the kernel; `None` if that has no random numbers to give.
+    /// Draws a random salt. Returns `None` if the kernel cannot supply random bytes.
     #[must_use]
     pub fn random() -> Option<Self> {
         let mut salt = [0; SALT_BYTES];
@@ -94,7 +96,7 @@ impl Salt {
     }
 }
 
-/// A working key, with the salt and the upper bits of the count that it is for.
+/// A working key, with the salt and the upper count bits from which it was derived.
 struct WorkingKey(([u8; SALT_BYTES], u64), LessSafeKey);
 
 fn expand(key: &[u8]) -> LessSafeKey {
@@ -102,20 +104,22 @@ fn expand(key: &[u8]) -> LessSafeKey {
     LessSafeKey::new(key)
 }
 
-/// Encrypts the blocks that one engine writes, and decrypts those of all.
+/// Encrypts the blocks that one engine writes, and decrypts those that any engine of the volume has
+/// written.
 pub struct Cipher {
     key: VolumeKey,
     volume: VolumeId,
     salt: Salt,
-    /// Of the block encrypted last. The first has 1, so that no stamp is that of a hole.
+    /// The count of the last encrypted block. Counts start at 1, so that no block's metadata equals
+    /// that of a hole.
     count: u64,
     working: Box<[Option<WorkingKey>; WORKING_KEYS_MAX]>,
-    /// The working key that gives way next.
+    /// The index of the working key to evict next.
     oldest: usize,
 }
 
 impl Cipher {
-    /// That of a new engine.
+    /// Creates the cipher for a new engine.
     #[must_use]
     pub fn new(key: VolumeKey, volume: VolumeId, salt: Salt) -> Self {
         let salt = if active(Mutant::SaltRepeated) { Salt([1; SALT_BYTES]) } else { salt };
@@ -126,36 +130,36 @@ impl Cipher {
     /// Encrypts the next version of `block` in place.
     pub fn encrypt(&mut self, block: BlockNo, data: &mut [u8]) -> BlockAuth {
         self.count += 1;
-        let mut stamp = BlockAuth::HOLE;
-        stamp.0[..SALT_BYTES].copy_from_slice(&self.salt.0);
-        stamp.0[SALT_BYTES..VERSION_BYTES].copy_from_slice(&self.count.to_le_bytes());
-        let (key, nonce) = self.key_and_nonce(&stamp);
-        let place = Aad::from(block.get().to_le_bytes());
-        let Ok(tag) = key.seal_in_place_separate_tag(nonce, place, data) else {
+        let mut block_auth = BlockAuth::HOLE;
+        block_auth.0[..SALT_BYTES].copy_from_slice(&self.salt.0);
+        block_auth.0[SALT_BYTES..VERSION_BYTES].copy_from_slice(&self.count.to_le_bytes());
+        let (key, nonce) = self.key_and_nonce(&block_auth);
+        let aad = Aad::from(block.get().to_le_bytes());
+        let Ok(tag) = key.seal_in_place_separate_tag(nonce, aad, data) else {
             unreachable!("a block is not too long")
         };
-        stamp.0[VERSION_BYTES..].copy_from_slice(tag.as_ref());
-        stamp
+        block_auth.0[VERSION_BYTES..].copy_from_slice(tag.as_ref());
+        block_auth
     }
 
-    /// Decrypts in place. `false`, and nothing of use in `data`, unless an engine of this volume has
-    /// written just this, as that version of `block`.
+    /// Decrypts `data` in place. It succeeds only if an engine of this volume wrote exactly this
+    /// data as this version of `block`. Otherwise it returns `false`, and `data` must not be used.
     #[must_use]
-    pub fn decrypt(&mut self, block: BlockNo, stamp: &BlockAuth, data: &mut [u8]) -> bool {
-        let (key, nonce) = self.key_and_nonce(stamp);
-        let place = Aad::from(block.get().to_le_bytes());
-        key.open_in_place_separate_tag(nonce, place, &stamp.0[VERSION_BYTES..], data).is_ok()
+    pub fn decrypt(&mut self, block: BlockNo, block_auth: &BlockAuth, data: &mut [u8]) -> bool {
+        let (key, nonce) = self.key_and_nonce(block_auth);
+        let aad = Aad::from(block.get().to_le_bytes());
+        key.open_in_place_separate_tag(nonce, aad, &block_auth.0[VERSION_BYTES..], data).is_ok()
     }
 
-    /// A number that only this engine knows.
+    /// Derives the `nth` secret number of this engine from the volume key and the salt.
     pub(crate) fn secret(&self, nth: u8) -> u64 {
         let secret = self.key.derive(&[b"holdfast ledger 1", &self.salt.0, &[nth]]);
         u64::from_le_bytes(part(secret.as_ref(), 0))
     }
 
-    fn key_and_nonce(&mut self, stamp: &BlockAuth) -> (&LessSafeKey, Nonce) {
-        let count = part(&stamp.0, SALT_BYTES);
-        let name = (part(&stamp.0, 0), u64::from_le_bytes(count) >> COUNT_BITS);
+    fn key_and_nonce(&mut self, block_auth: &BlockAuth) -> (&LessSafeKey, Nonce) {
+        let count = part(&block_auth.0, SALT_BYTES);
+        let name = (part(&block_auth.0, 0), u64::from_le_bytes(count) >> COUNT_BITS);
         let kept =
             self.working.iter().position(|key| key.as_ref().is_some_and(|key| key.0 == name));
         let at = kept.unwrap_or(self.oldest);

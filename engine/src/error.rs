@@ -1,4 +1,4 @@
-//! What can go wrong when a shard is told to do something, each with its remedy.
+//! The errors of shard operations. Their messages state the remedy.
 
 use crate::core::StopReason;
 use holdfast_replica::DiskStoreError;
@@ -15,77 +15,77 @@ pub enum SpawnError<E> {
     /// The thread or its runtime could not be created.
     #[error("cannot start a shard thread: {0}")]
     Thread(std::io::Error),
-    /// What the caller's build closure said.
+    /// The caller's build closure failed.
     #[error(transparent)]
     Build(E),
 }
 
-/// Why a volume is not attached.
+/// The reason why an attach failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
     /// The shard's thread has ended.
     #[error(transparent)]
     Gone(#[from] ShardGone),
-    /// It is attached here already.
+    /// The volume is already attached on this shard.
     #[error("volume {0} is attached already; detach it first")]
     Attached(VolumeId),
-    /// The only member that counts is this node's, and the shard has no such disk.
+    /// The only voter is on this node, but its disk is not open.
     #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
-    /// The only member that counts is not on its disk, or is of another size.
+    /// The only voter is on this node, but its replica was not found.
     #[error(
         "replica {replica} of volume {volume} with {blocks} blocks is not on this disk; the disk may \
          have been replaced or restored"
     )]
     NoReplica {
-        /// The volume.
+        /// The volume that could not be attached.
         volume: VolumeId,
-        /// The replica asked for.
+        /// The missing replica.
         replica: ReplicaId,
-        /// The size asked for.
+        /// The requested size in blocks.
         blocks: u64,
     },
-    /// A list of members that makes no set.
+    /// The members do not form a valid replica set.
     #[error("the members of volume {volume} are not a valid replica set: {why}")]
     Members {
-        /// The volume.
+        /// The volume that could not be attached.
         volume: VolumeId,
-        /// What is wrong with them.
+        /// The rule that the member list violates.
         why: &'static str,
     },
-    /// The shard serves as many volumes as it can.
+    /// The shard has reached its limit on attached volumes.
     #[error("the shard already serves {0} volumes; use another shard")]
     TooMany(usize),
-    /// The engine cannot have a salt.
+    /// The kernel supplied no random bytes for the engine's salt.
     #[error("cannot get random bytes from the kernel; allow the system call getrandom")]
     NoRandomness,
     /// The engine stopped before it served.
     #[error("volume {volume} cannot be served: {reason}")]
     Stopped {
-        /// The volume.
+        /// The volume that could not be attached.
         volume: VolumeId,
-        /// Cause and remedy.
+        /// The reason why the engine stopped.
         reason: StopReason,
     },
-    /// Not serving within [`crate::runtime::ATTACH_MAX`].
+    /// The engine did not start serving within [`crate::runtime::ATTACH_MAX`].
     #[error(
         "volume {0} did not become ready in time; see the log for its replicas, then try again"
     )]
     TimedOut(VolumeId),
 }
 
-/// Why a volume is not detached.
+/// The reason why a detach failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DetachError {
     /// The shard's thread has ended.
     #[error(transparent)]
     Gone(#[from] ShardGone),
-    /// It is not attached here.
+    /// The volume is not attached on this shard.
     #[error("volume {0} is not attached here")]
     NotAttached(VolumeId),
 }
 
-/// Why a replica is not created or deleted.
+/// The reason why an operation on a replica failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// The shard's thread has ended.
@@ -94,63 +94,63 @@ pub enum ReplicaError {
     /// The shard has no such disk.
     #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
-    /// It is attached; deleting is refused.
+    /// A local engine uses the replica, so it cannot be deleted.
     #[error("volume {0} is attached; detach it first")]
     Attached(VolumeId),
-    /// What the replica's disk store said.
+    /// The replica's disk store returned an error.
     #[error(transparent)]
     DiskStore(#[from] DiskStoreError),
-    /// The replica refuses.
+    /// The replica refused the operation.
     #[error(transparent)]
     Refused(#[from] holdfast_wire::Refusal),
 }
 
-/// Why a volume does not grow.
+/// The reason why a resize failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ResizeError {
     /// The shard's thread has ended.
     #[error(transparent)]
     Gone(#[from] ShardGone),
-    /// It is not attached here.
+    /// The volume is not attached on this shard.
     #[error("volume {0} is not attached here")]
     NotAttached(VolumeId),
-    /// It has more blocks already.
+    /// The volume is already larger than the requested size.
     #[error("volume {volume} has {blocks} blocks already; a volume cannot shrink")]
     Shrinks {
-        /// The volume.
+        /// The volume that was to be resized.
         volume: VolumeId,
-        /// Its size.
+        /// The current size in blocks.
         blocks: u64,
     },
     /// The engine stopped before the new size was committed; the next one commits it.
     #[error("volume {volume} stopped before the resize completed: {reason}")]
     Stopped {
-        /// The volume.
+        /// The volume that was to be resized.
         volume: VolumeId,
-        /// Cause and remedy.
+        /// The reason why the engine stopped.
         reason: StopReason,
     },
 }
 
-/// Why a disk is not added or removed.
+/// The reason why a disk could not be added or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskChangeError<E> {
     /// The shard's thread has ended.
     #[error(transparent)]
     Gone(#[from] ShardGone),
-    /// What the caller's build closure said.
+    /// The caller's build closure failed.
     #[error(transparent)]
     Build(E),
-    /// The disk cannot be waited for.
+    /// The shard cannot register for the disk's completion events.
     #[error("the disk cannot be used: {0}")]
     Unusable(std::io::Error),
-    /// It is there already.
+    /// The disk is already open on this node.
     #[error("disk {0} is open already")]
     Present(DiskId),
-    /// It is not there.
+    /// The shard has no such disk.
     #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
-    /// It holds replicas.
+    /// The disk still holds replicas.
     #[error("disk {0} holds replicas; delete or move them first")]
     InUse(DiskId),
 }

@@ -1,4 +1,4 @@
-//! What a holder holds, answer by answer. Against a granter: `engine/tests/leases.rs`.
+//! Unit tests of the lease holder. `engine/tests/leases.rs` tests it together with a granter.
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn a_lease_counts_from_when_it_was_asked_for_less_the_margin() {
 }
 
 #[test]
-fn the_margin_is_never_less_than_it_says() {
+fn rounding_never_reduces_the_margin() {
     for lease_ms in 0..5000_u64 {
         let held = held_ms(lease_ms);
         assert!(held == 0 || (held + LEASE_GRANULARITY_MS) * 8 <= lease_ms * 7);
@@ -32,7 +32,7 @@ fn the_margin_is_never_less_than_it_says() {
 }
 
 #[test]
-fn an_answer_to_nothing_asked_extends_nothing() {
+fn an_unsolicited_grant_does_not_extend_the_lease() {
     let mut holder = LeaseHolder::new();
     let made_up = LeaseGrant {
         seq: 7,
@@ -43,7 +43,8 @@ fn an_answer_to_nothing_asked_extends_nothing() {
     let renew = holder.renewal(10, node(1));
     assert_eq!(holder.granted(11, node(1), &made_up), made_up.fenced);
     assert_eq!(holder.until_ms(node(1)), 0);
-    // Nor does an answer that comes twice, or to another's renewal, or behind a later one's.
+    // A grant also extends nothing if it is a duplicate, comes from the wrong node, or arrives
+    // after a later one.
     let later = holder.renewal(20, node(1));
     let _ = holder.granted(30, node(2), &grant(&later, &[]));
     assert_eq!(holder.until_ms(node(2)), 0);
@@ -66,7 +67,7 @@ fn a_longer_lease_is_not_cut_by_a_shorter_one() {
 }
 
 #[test]
-fn what_is_fenced_is_confirmed_once_it_was_handed_out() {
+fn the_next_renewal_confirms_the_fenced_volumes() {
     let mut holder = LeaseHolder::new();
     let fenced = [(VolumeId::from_u128(1), Epoch::new(8))];
     let renew = holder.renewal(100, node(1));
@@ -80,7 +81,7 @@ fn what_is_fenced_is_confirmed_once_it_was_handed_out() {
 }
 
 #[test]
-fn numbers_are_not_used_twice_even_across_a_restart() {
+fn sequence_numbers_are_not_reused_after_a_restart() {
     let mut holder = LeaseHolder::new();
     let mut last = 0;
     for now_ms in [100, 100, 100, 400] {
@@ -92,7 +93,7 @@ fn numbers_are_not_used_twice_even_across_a_restart() {
 }
 
 #[test]
-fn few_open_renewals_are_remembered_and_none_of_a_lost_connection() {
+fn open_renewals_are_bounded_and_dropped_on_disconnect() {
     let mut holder = LeaseHolder::new();
     let renewals: Vec<_> = (0..40).map(|i| holder.renewal(100 + i, node(1))).collect();
     let _ = holder.granted(200, node(1), &grant(&renewals[0], &[]));

@@ -1,9 +1,9 @@
-//! Both sides of a lease against each other: one granter, two nodes whose engines take the
-//! volume from each other, clocks with offsets and drift, messages that take as long as
-//! they like, pauses, lost connections and restarts of anyone.
+//! Tests the lease holder together with the granter. The engines of two nodes take a volume over
+//! from each other, with clock offsets and drift, arbitrary message delays, pauses, lost
+//! connections and restarts of any node.
 //!
-//! What must never be (I6): an engine believes that it may serve reads while a later
-//! engine of another node has been told that nothing is owed to anyone any more.
+//! The invariant (I6) is that no engine considers its lease valid once a later engine on another
+//! node has finished waiting for earlier leases.
 
 use holdfast_engine::lease::{LeaseHolder, held_ms};
 use holdfast_replica::LeaseGranter;
@@ -16,20 +16,20 @@ use std::collections::VecDeque;
 const LEASE_MS: u64 = 100;
 const VOLUME: VolumeId = VolumeId::from_u128(7);
 const GRANTER: usize = 2;
-/// What clocks may be off by when both sides take their margin off a lease: 13 %.
+/// The clock drift that is tolerated if both sides deduct their margin: 13 %.
 const APART_PPM: i64 = 130_000;
-/// How finely time passes: less than any clock shows.
+/// The step of simulated time, which is finer than the clocks' resolution.
 const GRAIN_US: u64 = 250;
 
 fn node(number: usize) -> NodeId {
     NodeId::from_u128(100 + number as u128)
 }
 
-/// A machine's clock: what it shows is a function of true time.
+/// A machine's clock, as a function of true time.
 #[derive(Clone, Copy)]
 struct Clock {
     offset_us: u64,
-    /// Parts in a million faster or slower.
+    /// The rate error in parts per million.
     drift_ppm: i64,
 }
 
@@ -39,7 +39,8 @@ impl Clock {
         (self.offset_us + drifted as u64) / 1000
     }
 
-    /// One that is off by at most so much, and as often as not by as much.
+    /// Draws a clock that drifts by at most `most_ppm`. Half of the clocks drift by exactly that
+    /// much.
     fn draw(most_ppm: i64, rng: &mut ChaCha8Rng) -> Self {
         let drift_ppm = match rng.random_range(0..4) {
             0 => -most_ppm,
@@ -50,26 +51,26 @@ impl Clock {
     }
 }
 
-/// What a node runs.
+/// The software release that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Release {
-    /// Each side of a lease takes its margin off; clocks are not slewed.
+    /// Both sides of a lease deduct their margin, and clocks are not slewed.
     This,
-    /// The holder takes 2 % off and the granter nothing; clocks are slewed.
+    /// The holder deducts 2 % and the granter nothing, and clocks are slewed.
     First,
 }
 
 impl Release {
     fn clock(self, rng: &mut ChaCha8Rng) -> Clock {
         let most_ppm = match self {
-            // What is measured of an oscillator at boot may be off by so much.
+            // The calibration of an oscillator at boot may be off by this much.
             Self::This => 10_000,
             Self::First => 100_000,
         };
         Clock::draw(most_ppm, rng)
     }
 
-    /// A grant as this release gives it.
+    /// Returns the grant that a granter of this release would send.
     fn given(self, grant: LeaseGrant) -> LeaseGrant {
         match self {
             Self::First if grant.lease_ms > 0 => LeaseGrant { lease_ms: LEASE_MS, ..grant },
@@ -77,7 +78,8 @@ impl Release {
         }
     }
 
-    /// A grant of which [`LeaseHolder`] makes as much as this release does of `grant`.
+    /// Adjusts `grant` so that [`LeaseHolder`] derives the same lease as a holder of this release
+    /// would.
     fn taken(self, grant: LeaseGrant) -> LeaseGrant {
         if self == Self::This || grant.lease_ms == 0 {
             return grant;
@@ -91,21 +93,21 @@ impl Release {
     }
 }
 
-/// An engine, as far as leases go.
+/// The part of an engine's state that concerns leases.
 #[derive(Clone, Copy)]
 struct Engine {
     epoch: u64,
-    /// Promised: from when on its own clock it may serve.
+    /// The local time from which the engine may serve, once it has received a promise.
     serve_after_ms: Option<u64>,
 }
 
-/// A node with an engine or without.
+/// A lease holder's node, which may run an engine.
 #[derive(Clone)]
 struct Peer {
     holder: LeaseHolder,
     engine: Option<Engine>,
-    /// Counts its connections to the granter; what is in flight on an older one is lost
-    /// when it arrives at the granter, and may come late at the node.
+    /// The number of the current connection to the granter. The granter drops messages from older
+    /// connections, but the node may still receive late ones.
     connection: u64,
 }
 
@@ -129,9 +131,9 @@ struct World {
     releases: [Release; 3],
     peers: [Peer; 2],
     granter: LeaseGranter,
-    /// On the granter's disk.
+    /// The promised epoch that is durable on the granter's disk.
     promised: u64,
-    /// Promises that are not on the disk yet: to whom, and which.
+    /// The node and the epoch of each promise that is not durable yet.
     persisting: Vec<(usize, u64)>,
     epochs: u64,
     to_granter: [VecDeque<(u64, ToGranter)>; 2],
@@ -188,7 +190,7 @@ impl World {
         }
     }
 
-    /// The granter takes the next message of a node.
+    /// Delivers a node's next message to the granter.
     fn granter_receives(&mut self, from: usize) {
         let Some((connection, message)) = self.to_granter[from].pop_front() else { return };
         if connection != self.peers[from].connection {
@@ -213,7 +215,7 @@ impl World {
         }
     }
 
-    /// The granter's disk is done with a promise, which is sent.
+    /// Makes the oldest pending promise durable and sends it.
     fn persisted(&mut self) {
         if self.persisting.is_empty() {
             return;
@@ -225,7 +227,7 @@ impl World {
         self.to_peer[to].push_back(ToPeer::Promise { epoch, owed_ms });
     }
 
-    /// A node takes the next message of the granter.
+    /// Delivers the granter's next message to a node.
     fn peer_receives(&mut self, at: usize) {
         let Some(message) = self.to_peer[at].pop_front() else { return };
         let now_ms = self.ms(at);
@@ -251,7 +253,7 @@ impl World {
         }
     }
 
-    /// A node loses its connections and makes new ones; its engine asks again for a promise.
+    /// Reconnects a node, whose engine then repeats its fence.
     fn reconnect(&mut self, at: usize) {
         self.peers[at].connection += 1;
         self.peers[at].holder.disconnected(node(GRANTER));
@@ -260,7 +262,7 @@ impl World {
         }
     }
 
-    /// The process of a node starts again; what was on its way to it may still come.
+    /// Restarts a node's process. Messages in flight to it may still arrive.
     fn restart(&mut self, at: usize) {
         self.peers[at].connection += 1;
         self.peers[at].holder = LeaseHolder::new();
@@ -313,7 +315,7 @@ impl World {
     }
 }
 
-/// One world of random events; how often an engine held its lease when it was looked at.
+/// Runs one random history. Returns the number of checks at which an engine held its lease.
 fn random_world(
     seed: u64,
     releases: [Release; 3],
@@ -321,7 +323,7 @@ fn random_world(
 ) -> Result<u64, String> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut world = World::new(releases.map(|release| clock(release, &mut rng)), releases);
-    // How fast things go in this world, in thousandths of what may be.
+    // The scale of this world's delays, in thousandths of the maximum.
     let haste = rng.random_range(1..=1000);
     world.attach(0);
     for _ in 0..400 {
@@ -336,7 +338,7 @@ fn random_world(
             810..830 => world.reconnect(at),
             830..840 => world.restart(at),
             840..860 => world.restart_granter(),
-            // Everything that is on its way arrives, as on a good day.
+            // Deliver all of this node's messages without delay.
             860..900 => {
                 while !world.to_granter[at].is_empty() {
                     world.granter_receives(at);
@@ -356,13 +358,13 @@ fn random_world(
     Ok(world.served)
 }
 
-/// How long the histories are that are all looked at.
+/// The length of the histories that are checked exhaustively.
 const STEPS_MAX: u32 = 8;
 
 type Possible = fn(&World) -> bool;
 type Step = fn(&mut World) -> Result<(), String>;
 
-/// What can happen next in [`every_history`].
+/// The steps of [`every_history`], each with its precondition.
 const STEPS: &[(Possible, Step)] = &[
     (
         |world| world.to_granter[0].len() < 2,
@@ -406,7 +408,7 @@ const STEPS: &[(Possible, Step)] = &[
     (|_| true, |world| world.pass(LEASE_MS * 1000)),
 ];
 
-/// Every history of up to `steps` steps from here on; returns how many there were.
+/// Checks every history of up to `steps` further steps, and returns their number.
 fn every_history(world: &World, steps: u32) -> Result<u64, String> {
     if steps == 0 {
         return Ok(1);
@@ -423,7 +425,7 @@ fn every_history(world: &World, steps: u32) -> Result<u64, String> {
     Ok(histories)
 }
 
-/// The first node serves; what comes then?
+/// Returns the initial state, in which the first node's engine has received its promise.
 fn served_by_the_first() -> World {
     let clock = |offset_us| Clock { offset_us, drift_ppm: 0 };
     let clocks = [clock(0), clock(5_000_400), clock(9_999_999_900)];
@@ -435,7 +437,7 @@ fn served_by_the_first() -> World {
     world
 }
 
-/// The two nodes that take the volume from each other, and the granter.
+/// Runs a random history for each seed. `releases` lists the two holders and then the granter.
 fn random_worlds(
     seeds: std::ops::Range<u64>,
     releases: [Release; 3],
@@ -449,36 +451,36 @@ fn random_worlds(
     Ok(served)
 }
 
-/// Worlds in which all clocks are as far apart as both margins together allow for.
+/// Runs random histories with as much clock drift as both margins together tolerate.
 fn worlds_apart(seeds: std::ops::Range<u64>) -> Result<u64, String> {
     random_worlds(seeds, [Release::This; 3], |_, rng| Clock::draw(APART_PPM, rng))
 }
 
 #[test]
-fn no_engine_believes_when_a_later_one_is_free() {
+fn no_lease_is_valid_once_a_later_engine_may_serve() {
     let served = worlds_apart(0..3000).unwrap();
     assert!(served > 1_000_000, "a lease is worth something: held {served} times");
 }
 
-/// Nodes are replaced one by one. One of the first release is safe beside others as soon as these are
-/// replaced, and one that is replaced is safe beside all others from then on.
+/// During a rolling upgrade, a node of the first release is safe once its peers are upgraded, and
+/// an upgraded node is safe with peers of either release.
 #[test]
-fn nor_while_nodes_of_the_first_release_are_left() {
+fn leases_are_safe_with_one_node_of_the_first_release() {
     use Release::{First, This};
     for releases in [[First, This, This], [This, This, First]] {
         random_worlds(0..600, releases, Release::clock).unwrap();
     }
 }
 
-/// What both margins are for.
+/// This violation is the reason for both margins.
 #[test]
-fn among_nodes_of_the_first_release_one_may() {
+fn leases_can_overlap_if_all_nodes_run_the_first_release() {
     let error = random_worlds(0..600, [Release::First; 3], Release::clock).unwrap_err();
     println!("{error}");
 }
 
 #[test]
-fn nor_in_any_short_history() {
+fn leases_are_safe_in_every_short_history() {
     let histories = every_history(&served_by_the_first(), STEPS_MAX).unwrap();
     assert!(histories > 300_000, "{histories} histories");
 }

@@ -205,7 +205,7 @@ async fn a_shard_that_is_dropped_loses_nothing_acknowledged() {
                 assert_eq!(data, vec![epoch as u8 - 1; 4096], "block {block}");
                 client.write(block * 4096, &[epoch as u8; 4096]).await.unwrap();
             }
-            // And some that are never answered.
+            // These writes are never acknowledged.
             for block in 200..300 {
                 client.submit(block, client.payload(block * 4096, &[9; 4096]));
             }
@@ -213,14 +213,15 @@ async fn a_shard_that_is_dropped_loses_nothing_acknowledged() {
             shard.stop();
         });
         let _ = work.await;
-        // It may have ended already.
+        // The shard may have stopped already.
         let _ = shard.shutdown().await;
     }
 }
 
 #[tokio::test]
 async fn an_owed_lease_runs_from_when_the_disk_was_locked() {
-    // Far more than an attach waits for; all but the last of it has passed while the disk was opened.
+    // The lease is far longer than the attach timeout, but all except `LEFT_MS` of it has elapsed
+    // since the disk was locked.
     const LEASE_MS: u64 = 600_000;
     const LEFT_MS: u64 = 700;
     let (root, clock) = (scratch(), BootClock::default());
@@ -238,7 +239,7 @@ async fn an_owed_lease_runs_from_when_the_disk_was_locked() {
 }
 
 #[tokio::test]
-async fn attaching_says_why_not() {
+async fn a_failed_attach_reports_its_cause() {
     let root = scratch();
     let (shard, disk) = start(root.path(), BackendChoice::Auto, None).await;
     let missing = shard.attach(attach(disk, 1, 1)).await;
@@ -317,7 +318,7 @@ async fn a_failed_disk_stops_its_volumes_and_closes_their_sessions() {
     });
     let (failed, write, read) = work.await.unwrap();
     assert!((1..100).contains(&failed), "{failed}");
-    // Clients get no errors: they come back, to whoever serves the volume then.
+    // Clients get closed sessions instead of errors, so they reconnect to the volume's next engine.
     assert_eq!((write, read), (Err(BlockError::Stopped), Err(BlockError::Stopped)));
     let status = shard.status().await.unwrap();
     assert!(status.disks[0].failure.is_some());
@@ -328,7 +329,7 @@ async fn a_failed_disk_stops_its_volumes_and_closes_their_sessions() {
     shard.shutdown().await.unwrap();
 }
 
-/// Clients with sectors of their own, in blocks that they share.
+/// Runs concurrent clients that use distinct sectors of the same blocks.
 async fn stress(shard: Shard, n: u128, clients: u64, rounds: u64) {
     let tasks: Vec<_> = (0..clients)
         .map(|me| {
@@ -375,14 +376,14 @@ async fn clients_that_share_blocks_and_volumes_that_share_a_disk() {
 }
 
 #[tokio::test]
-async fn writes_far_beyond_the_log_wait_for_it() {
+async fn writes_that_exceed_the_wal_wait_for_free_space() {
     let root = scratch();
     let (shard, disk) = start(root.path(), BackendChoice::Auto, None).await;
     shard.create_replica(disk, replica(1)).await.unwrap();
     shard.attach(attach(disk, 1, 1)).await.unwrap();
     let work = shard.first().run(|shard| async move {
         let client = Client::new(&shard, volume(1));
-        // Three times the ring, unaligned to slots so that it all goes through the log.
+        // Write three times the size of the WAL ring, at offsets that are not aligned to slots.
         let data = [7; 252 << 10];
         for round in 0..400u64 {
             let offset = round % 200 * (256 << 10) + 4096;
@@ -418,7 +419,7 @@ async fn a_full_disk_says_so_and_takes_writes_again_after_a_discard() {
         };
         assert_eq!(error, BlockError::NoSpace);
         assert!((64..384).contains(&written), "{written} slots of 24 MiB");
-        // What is mapped can still be written, all of it.
+        // Every mapped slot can still be overwritten.
         for n in 0..written {
             client.write(slot(n), &[(n % 255) as u8 + 1; 4096]).await.unwrap();
         }
@@ -438,7 +439,7 @@ async fn a_full_disk_says_so_and_takes_writes_again_after_a_discard() {
 }
 
 #[tokio::test]
-async fn grants_wait_for_no_replica_whose_epoch_was_told_though_its_disk_is_away() {
+async fn an_epoch_floor_resumes_lease_grants_although_the_disk_is_missing() {
     let root = scratch();
     let (shard, _) = start(root.path(), BackendChoice::Auto, None).await;
     let unfloored = async || shard.status().await.unwrap().unfloored;

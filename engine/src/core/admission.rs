@@ -159,8 +159,8 @@ impl Admission<'_> {
     }
 
     pub(super) fn reader(&mut self) -> ReadHandler<'_> {
-        let Self { volume, time, log, members, set, encryption: secrecy, requests, out, .. } = self;
-        ReadHandler { volume, time, log, members, set, encryption: secrecy, requests, out }
+        let Self { volume, time, log, members, set, encryption, requests, out, .. } = self;
+        ReadHandler { volume, time, log, members, set, encryption, requests, out }
     }
 }
 

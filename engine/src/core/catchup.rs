@@ -64,7 +64,8 @@ impl CatchUpDriver<'_> {
         }
         let voters = self.set.quorums().voters();
         for id in behind.and(voters).iter().chain(behind.without(voters).iter()) {
-            // A source keeps one connection per node and volume, so replicas on one node take turns.
+            // A source keeps one connection per node and volume, so replicas on one node take
+            // turns.
             let fetching = self.members.which(|member| member.fetches.is_some());
             if !self.set.colocated(id).and(fetching).is_empty() {
                 continue;

@@ -33,7 +33,7 @@ impl Requests {
                 if from >= to {
                     continue;
                 }
-                // Both parts are within one block, and the buffers hold whole ones.
+                // Each of the two ranges lies within one block, and therefore within one buffer.
                 let block = BlockNo::new(write.range.start.get() + (from / BLOCK_BYTES) as u64);
                 let (piece, start) = split::locate_block(write.range.start, block);
                 let start = start + from % BLOCK_BYTES;

@@ -44,7 +44,7 @@ struct Sample {
     written: u64,
 }
 
-/// One member's effort to catch up.
+/// The state of one member's catch-up, and the write limit that it needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Convergence {
     round: Option<Sample>,
@@ -153,7 +153,7 @@ impl Members {
                         member.lag_tracker.gained();
                     }
                 }
-                // It has fallen out of the window, and is fenced again.
+                // The member has fallen out of the window, and is being fenced again.
                 LinkState::Fencing | LinkState::Promised | LinkState::Truncating => {}
                 LinkState::Down if state.seen.is_some_and(|seen| at < seen + shrink_after) => {
                     continue;

@@ -68,7 +68,7 @@ impl EngineCore {
                     self.quorum_moved()?;
                 }
             }
-            EngineEvent::MembershipUpdate(roster) => self.apply_membership_update(roster),
+            EngineEvent::MembershipUpdate(update) => self.apply_membership_update(update),
             EngineEvent::Damaged { block } => {
                 self.requests.repairs.add(block, self.log.size().committed())
             }
@@ -333,9 +333,9 @@ impl EngineCore {
         }
     }
 
-    fn apply_membership_update(&mut self, roster: MembershipUpdate) {
+    fn apply_membership_update(&mut self, update: MembershipUpdate) {
         let Some(now) = self.time.now else { return };
-        roster.apply(&mut self.members, &mut self.set, now);
+        update.apply(&mut self.members, &mut self.set, now);
         self.remove_dropped_members();
     }
 

@@ -5,7 +5,7 @@ use holdfast_wire::Promise;
 
 #[derive(Debug, Default)]
 pub(super) struct EpochHistory {
-    /// First LSN of each epoch of the log, this one's included once it has started.
+    /// The first LSN of each epoch in the log, including the current epoch once it has started.
     spans: Vec<EpochSpan>,
     /// Spans that start below this LSN were copied from members that lag behind the best log's
     /// whole history.

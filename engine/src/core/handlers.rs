@@ -1,9 +1,9 @@
 //! Builds the engine's handlers. Each handler borrows only the parts of the engine that it needs,
 //! so its fields show what it reads and what it modifies.
 //!
-//! Calls between handlers go one way. `Admission` calls `ReadHandler`. `Admission`, `ReadHandler`, `SpaceReserver`
-//! and `IoTimeout` call `Responder`. `CatchUpDriver` calls `LogSender`. A handler returns every other
-//! consequence to `dispatch`.
+//! Calls between handlers go one way. `Admission` calls `ReadHandler`. `Admission`, `ReadHandler`,
+//! `SpaceReserver` and `IoTimeout` call `Responder`. `CatchUpDriver` calls `LogSender`. A handler
+//! returns every other consequence to `dispatch`.
 
 use super::{Admission, EngineCore, LogSender, ReadHandler, Responder};
 use super::{
@@ -29,26 +29,23 @@ impl EngineCore {
     }
 
     pub(super) fn reader(&mut self) -> ReadHandler<'_> {
-        let Self { volume, time, log, members, set, encryption: secrecy, requests, out, .. } = self;
-        ReadHandler { volume, time, log, members, set, encryption: secrecy, requests, out }
+        let Self { volume, time, log, members, set, encryption, requests, out, .. } = self;
+        ReadHandler { volume, time, log, members, set, encryption, requests, out }
     }
 
     pub(super) fn poller(&mut self) -> VersionPoller<'_> {
-        let Self { volume, time, log, members, encryption: secrecy, requests, out, .. } = self;
-        VersionPoller { volume, time, log, members, encryption: secrecy, requests, out }
+        let Self { volume, time, log, members, encryption, requests, out, .. } = self;
+        VersionPoller { volume, time, log, members, encryption, requests, out }
     }
 
     pub(super) fn admission(&mut self) -> Admission<'_> {
-        let Self {
-            volume, state, time, log, members, set, encryption: secrecy, requests, out, ..
-        } = self;
-        Admission { volume, state, time, log, members, set, encryption: secrecy, requests, out }
+        let Self { volume, state, time, log, members, set, encryption, requests, out, .. } = self;
+        Admission { volume, state, time, log, members, set, encryption, requests, out }
     }
 
     pub(super) fn sequencer(&mut self) -> Sequencer<'_> {
-        let Self { volume, state, set, log, members, encryption: secrecy, requests, out, .. } =
-            self;
-        Sequencer { volume, state, set, log, members, encryption: secrecy, requests, out }
+        let Self { volume, state, set, log, members, encryption, requests, out, .. } = self;
+        Sequencer { volume, state, set, log, members, encryption, requests, out }
     }
 
     pub(super) fn snapshot_sequencer(&mut self) -> SnapshotSequencer<'_> {
@@ -67,8 +64,8 @@ impl EngineCore {
     }
 
     pub(super) fn fencer(&mut self) -> Fencer<'_> {
-        let Self { volume, time, set, encryption: secrecy, members, out, .. } = self;
-        Fencer { volume, time, set, encryption: secrecy, members, out }
+        let Self { volume, time, set, encryption, members, out, .. } = self;
+        Fencer { volume, time, set, encryption, members, out }
     }
 
     pub(super) fn recovery(&mut self) -> LogRecovery<'_> {

@@ -22,7 +22,7 @@ const ALWAYS: Duration = Duration::MAX;
 /// The resource that an unanswered request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NeededResource {
-    /// A member that holds all that is committed, and leases.
+    /// Leases, and a member that holds every committed record.
     Read,
     /// A quorum of streaming members.
     Write,

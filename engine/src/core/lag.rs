@@ -99,54 +99,55 @@ mod tests {
 
     const SHRINK_AFTER: Duration = Duration::from_secs(5);
 
-    /// A member that confirms each record `late_ms` after the quorum, for `ms` from `at_ms` on.
-    fn run(pace: &mut LagTracker, from: Instant, at_ms: &mut u64, late_ms: u64, ms: u64) {
+    /// Simulates a member that acknowledges each record `late_ms` after the quorum, for `ms`
+    /// starting at `at_ms`.
+    fn run(tracker: &mut LagTracker, from: Instant, at_ms: &mut u64, late_ms: u64, ms: u64) {
         for at in (*at_ms..*at_ms + ms).step_by(10) {
             let matched = Lsn::new(10_000 + at - late_ms);
             let (commit, now) = (Lsn::new(10_000 + at), from + Duration::from_millis(at));
-            pace.update(matched, now, SHRINK_AFTER);
-            pace.committed(matched, commit, now);
+            tracker.update(matched, now, SHRINK_AFTER);
+            tracker.committed(matched, commit, now);
         }
         *at_ms += ms;
     }
 
     #[test]
-    fn slow_is_who_is_late_for_long_and_until_in_time_for_as_long() {
-        let (mut pace, from, mut at) = (LagTracker::default(), Instant::now(), 0);
-        run(&mut pace, from, &mut at, 400, 60_000);
-        assert!(!pace.is_slow(), "late by less than a tenth");
-        run(&mut pace, from, &mut at, 700, 25_000);
-        assert!(!pace.is_slow(), "not for long");
-        run(&mut pace, from, &mut at, 100, 1_000);
-        run(&mut pace, from, &mut at, 700, 25_000);
-        assert!(!pace.is_slow(), "not without a break");
-        run(&mut pace, from, &mut at, 700, 10_000);
-        assert!(pace.is_slow());
-        run(&mut pace, from, &mut at, 100, 25_000);
-        assert!(pace.is_slow());
-        run(&mut pace, from, &mut at, 100, 10_000);
-        assert!(!pace.is_slow());
+    fn the_slow_flag_is_set_and_cleared_only_after_a_sustained_period() {
+        let (mut tracker, from, mut at) = (LagTracker::default(), Instant::now(), 0);
+        run(&mut tracker, from, &mut at, 400, 60_000);
+        assert!(!tracker.is_slow(), "late by less than a tenth");
+        run(&mut tracker, from, &mut at, 700, 25_000);
+        assert!(!tracker.is_slow(), "not for long");
+        run(&mut tracker, from, &mut at, 100, 1_000);
+        run(&mut tracker, from, &mut at, 700, 25_000);
+        assert!(!tracker.is_slow(), "not without a break");
+        run(&mut tracker, from, &mut at, 700, 10_000);
+        assert!(tracker.is_slow());
+        run(&mut tracker, from, &mut at, 100, 25_000);
+        assert!(tracker.is_slow());
+        run(&mut tracker, from, &mut at, 100, 10_000);
+        assert!(!tracker.is_slow());
     }
 
     #[test]
-    fn one_that_stands_still_is_late_before_it_answers() {
-        let (mut pace, from) = (LagTracker::default(), Instant::now());
-        pace.committed(Lsn::new(1), Lsn::new(2), from);
+    fn a_stalled_member_becomes_slow_without_answering() {
+        let (mut tracker, from) = (LagTracker::default(), Instant::now());
+        tracker.committed(Lsn::new(1), Lsn::new(2), from);
         for second in 0..40 {
-            pace.update(Lsn::new(1), from + Duration::from_secs(second), SHRINK_AFTER);
+            tracker.update(Lsn::new(1), from + Duration::from_secs(second), SHRINK_AFTER);
         }
-        assert!(pace.is_slow());
+        assert!(tracker.is_slow());
     }
 
-    /// Two late answers in a minute are not slowness for half of one.
+    /// Idle time between late acknowledgements does not count as lateness.
     #[test]
-    fn rare_records_take_longer_to_judge_by() {
-        let (mut pace, from) = (LagTracker::default(), Instant::now());
+    fn infrequent_late_acks_do_not_make_a_member_slow() {
+        let (mut tracker, from) = (LagTracker::default(), Instant::now());
         for minute in 1..=10 {
             let now = from + Duration::from_secs(60 * minute);
-            pace.committed(Lsn::new(minute - 1), Lsn::new(minute), now);
-            pace.update(Lsn::new(minute), now + Duration::from_millis(700), SHRINK_AFTER);
+            tracker.committed(Lsn::new(minute - 1), Lsn::new(minute), now);
+            tracker.update(Lsn::new(minute), now + Duration::from_millis(700), SHRINK_AFTER);
         }
-        assert!(!pace.is_slow());
+        assert!(!tracker.is_slow());
     }
 }

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_counts_where_its_bound_is_the_first_that_holds_it() {
+    fn a_latency_is_counted_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::default();
         for us in [0, 50, 51, 30_000_000, 30_000_001] {
             histogram.note(Duration::from_micros(us));

@@ -64,7 +64,6 @@ const TRANSITIONS: &[(LinkState, LinkState)] = {
     ]
 };
 
-/// One member.
 #[derive(Debug)]
 pub(super) struct MemberProgress {
     pub(super) id: MemberId,
@@ -83,7 +82,7 @@ pub(super) struct MemberProgress {
     pub(super) next: Lsn,
     /// The last commit LSN sent to the member.
     pub(super) commit_sent: Lsn,
-    /// The time at which `told` was sent.
+    /// The time at which `commit_sent` was sent.
     pub(super) commit_sent_at: Option<Instant>,
     /// An append was sent on this stream, which tells the member that its log matches the engine's.
     pub(super) introduced: bool,
@@ -92,13 +91,12 @@ pub(super) struct MemberProgress {
     /// The member has reported credits on this connection. Until then, its credits do not limit
     /// what it is sent.
     pub(super) has_limit: bool,
-    /// Reservations that it has not answered.
+    /// The number of reservations that the member has not answered.
     pub(super) reserving: u32,
-    /// Polls that it has not answered.
+    /// The number of version polls that the member has not answered.
     pub(super) polled: u32,
     /// The boot clock time at which the lease from the member's node expires.
     pub(super) lease_until_ms: u64,
-    /// How it keeps up with the others.
     pub(super) lag_tracker: LagTracker,
     pub(super) convergence: Convergence,
     /// The time since which the member has not been streaming.

@@ -22,8 +22,8 @@ pub struct ReplicaTarget {
     pub colocated: Colocated,
 }
 
-/// For each member, the other members on its node. A node holds two replicas of a volume only while one
-/// moves between its disks.
+/// For each member, the other members on its node. A node holds two replicas of a volume only while
+/// one moves between its disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Colocated([MemberSet; MEMBERS_MAX as usize]);
 

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 /// The configuration of an engine.
 pub struct EngineConfig {
-    /// The volume.
+    /// The volume that the engine serves.
     pub volume: VolumeId,
     /// The volume's history identifier. Replicas of another history refuse the engine.
     pub history: HistoryId,
@@ -24,7 +24,7 @@ pub struct EngineConfig {
     pub blocks: u64,
     /// The logical block size in bytes: 512 or 4096.
     pub logical_block_bytes: u32,
-    /// Refuse writes.
+    /// Whether the engine refuses writes.
     pub read_only: bool,
     /// Whether blocks are encrypted.
     pub encryption: Encryption,
@@ -121,7 +121,7 @@ pub enum EngineEvent {
         member: MemberId,
         /// The tag of the command.
         tag: OpTag,
-        /// The blocks.
+        /// The blocks that were read, or the error.
         result: Result<ReadSegments, ReadError>,
     },
     /// Answer to [`EngineCommand::Status`].
@@ -130,7 +130,7 @@ pub enum EngineEvent {
         member: MemberId,
         /// The tag of the command.
         tag: OpTag,
-        /// The extents.
+        /// The allocated and unallocated extents, or the error.
         result: Result<Extents, ReadError>,
     },
     /// Answer to [`EngineCommand::Reserve`].
@@ -173,8 +173,8 @@ pub enum EngineEvent {
         /// The member's last durable LSN, or the reason why the catch-up failed.
         result: Result<Lsn, CatchUpError>,
     },
-    /// The definitive outcome of [`EngineCommand::ProposeSet`]. A rejection means that the proposal has
-    /// not taken effect and never will. A superseded epoch is reported separately, by
+    /// The definitive outcome of [`EngineCommand::ProposeSet`]. A rejection means that the proposal
+    /// has not taken effect and never will. A superseded epoch is reported separately, by
     /// [`EngineEvent::MemberLost`] with [`Refusal::Fenced`].
     SetDecided {
         /// The generation of the current replica set.
@@ -191,9 +191,10 @@ pub enum EngineEvent {
     },
     /// The volume's list of replicas, or the target for its replica set, has changed.
     MembershipUpdate(MembershipUpdate),
-    /// Grows the volume to this many blocks. It never shrinks. Answered by [`EngineCommand::Resized`].
+    /// Grows the volume to this many blocks. It never shrinks. Answered by
+    /// [`EngineCommand::Resized`].
     Resize {
-        /// Blocks wanted.
+        /// The new size in blocks.
         blocks: u64,
     },
     /// Requests a snapshot operation. Answered by [`EngineCommand::SnapshotDone`].
@@ -202,7 +203,7 @@ pub enum EngineEvent {
         tag: Tag,
         /// The epoch that the request is meant for. An engine of another epoch refuses it.
         epoch: Epoch,
-        /// The operation.
+        /// The operation to perform.
         action: SnapshotAction,
     },
     /// A member's stream is open. This event is not needed for a member that refused but stayed
@@ -273,7 +274,7 @@ pub enum EngineCommand {
         /// The last LSN to keep, with the volume and epoch.
         truncate: Truncate,
     },
-    /// Send records.
+    /// Sends log records to a member.
     Append {
         /// The destination member.
         member: MemberId,
@@ -288,7 +289,7 @@ pub enum EngineCommand {
         /// The commit LSN.
         lsn: Lsn,
     },
-    /// Read blocks. Answered by [`EngineEvent::ReadDone`].
+    /// Reads blocks from a member. Answered by [`EngineEvent::ReadDone`].
     Read {
         /// The member to read from.
         member: MemberId,
@@ -301,7 +302,7 @@ pub enum EngineCommand {
         /// The blocks to read.
         range: BlockRange,
     },
-    /// Reads only the authentication metadata (`ReadAuthMetadata`) of encrypted blocks. Answered by
+    /// Reads only the authentication metadata of encrypted blocks. Answered by
     /// [`EngineEvent::ReadDone`], without data.
     ReadAuthMetadata {
         /// The member to query.
@@ -315,7 +316,7 @@ pub enum EngineCommand {
         /// The blocks to query.
         range: BlockRange,
     },
-    /// Ask what is allocated. Answered by [`EngineEvent::StatusDone`].
+    /// Queries which blocks are allocated. Answered by [`EngineEvent::StatusDone`].
     Status {
         /// The member to query.
         member: MemberId,
@@ -337,7 +338,8 @@ pub enum EngineCommand {
         /// The blocks that will be written.
         range: BlockRange,
     },
-    /// Releases the space of a granted or pending [`EngineCommand::Reserve`] whose write was dropped.
+    /// Releases the space of a granted or pending [`EngineCommand::Reserve`] whose write was
+    /// dropped.
     Unreserve {
         /// The member that holds the reservation.
         member: MemberId,
@@ -373,7 +375,7 @@ pub enum EngineCommand {
     ProposeSet {
         /// The generation of the set to replace.
         generation: Generation,
-        /// The members wanted.
+        /// The members of the proposed set.
         members: MemberSet,
     },
     /// The engine has removed a member that no longer belongs to the volume. Further messages from
@@ -408,7 +410,7 @@ pub enum EngineCommand {
         /// The position of the committed record, or the reason for the failure.
         result: Result<SnapshotPoint, SnapshotError>,
     },
-    /// Answer a client.
+    /// Sends a reply to a client.
     Reply {
         /// The client's session.
         session: SessionId,

@@ -1,5 +1,6 @@
-//! The engine as a state machine without I/O: it consumes [`EngineEvent`]s and emits [`EngineCommand`]s. It
-//! uses no clock, socket, file or async code, so the simulator runs the production logic.
+//! The engine as a state machine without I/O: it consumes [`EngineEvent`]s and emits
+//! [`EngineCommand`]s. It uses no clock, socket, file or async code, so the simulator runs the
+//! production logic.
 //!
 //! The engine acts like a Raft leader that stores nothing. A *member* is one of the volume's
 //! replicas. To *sequence* a write is to assign log sequence numbers (LSNs) to its records. The
@@ -16,18 +17,18 @@
 //! 4. `write` sequences it once the window has capacity and a commit quorum has free space
 //!    (`space`).
 //! 5. `replicate` sends the records to all members in parallel and commits them on a quorum.
-//! 6. `answers` replies to the client.
+//! 6. `responder` replies to the client.
 //!
 //! A read (`read`) goes to the nearest member that holds every committed record, and only while
 //! leases (`lease`) guarantee that no other engine is serving. If it finds a corrupt copy of a
-//! block, `mend` repairs it.
+//! block, `repair` rewrites it.
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
 //! resynchronizes members that fell behind, and `convergence` slows writes down for those that do
-//! not gain. `sets` removes members from the replica set and adds
-//! them back, `roster` tracks new and dropped replicas, and `size` grows the volume. `snapshots`
-//! sequences snapshot records, `tap` copies committed records for continuous protection, and
-//! `encrypted` holds the logic specific to encrypted volumes.
+//! not gain. `sets` removes members from the replica set and adds them back, `membership` tracks
+//! new and dropped replicas, and `size` grows the volume. `snapshots` sequences snapshot records,
+//! `tap` copies committed records for continuous protection, and `encrypted` holds the logic
+//! specific to encrypted volumes.
 //!
 //! All state is in the fields of [`EngineCore`]. An operation on several fields is a method of a
 //! handler, a struct that borrows only the fields it needs (`handlers`). A handler never calls back

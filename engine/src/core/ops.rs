@@ -34,7 +34,7 @@ impl OpTag {
         Self(POLL | (nth % (1 << GENERATION_BITS)) << (INDEX_BITS + PART_BITS))
     }
 
-    /// Whether it names a [`Command::BlockAuths`](super::Command::BlockAuths).
+    /// Returns whether the tag belongs to a version poll (`EngineCommand::ReadAuthMetadata`).
     pub(crate) fn is_poll(self) -> bool {
         self.0 & POLL == POLL
     }
@@ -113,7 +113,7 @@ pub(super) enum InFlightKind {
         one: bool,
     },
     Write(Write),
-    /// Ends when everything up to the LSN is committed.
+    /// A flush, which completes when this LSN is committed.
     Flush(Lsn),
 }
 
@@ -155,13 +155,13 @@ pub(super) struct Write {
     /// The authentication metadata of the buffer encrypted last, or of the copy that a repair
     /// without the key has read.
     pub(super) auth_metadata: BlockAuths,
-    /// First byte.
+    /// The volume offset of the first byte.
     pub(super) offset: u64,
     /// The length in bytes.
     pub(super) len: u64,
     /// The blocks that it changes.
     pub(super) range: BlockRange,
-    /// The next block to give an LSN.
+    /// The first block that has not been sequenced.
     pub(super) next: BlockNo,
     /// The LSN of the last record sequenced so far.
     pub(super) last: Lsn,
@@ -170,7 +170,7 @@ pub(super) struct Write {
     pub(super) tail: Option<Fetch>,
     /// For a compare-and-write, the expected data and the read to compare it with.
     pub(super) compare: Option<Box<Compare>>,
-    /// How many of these reads have not ended.
+    /// The number of these reads that are still outstanding.
     pub(super) reading: u8,
     pub(super) stage: WriteStage,
     pub(super) reserve: SpaceReservation,
@@ -293,9 +293,9 @@ impl OpTable {
 
     pub(super) fn insert(&mut self, op: InFlightOp) -> OpId {
         if let Some(index) = self.free.pop() {
-            let place = &mut self.slots[index as usize];
-            place.1 = Some(op);
-            return OpId { index, generation: place.0 };
+            let slot = &mut self.slots[index as usize];
+            slot.1 = Some(op);
+            return OpId { index, generation: slot.0 };
         }
         let index = self.slots.len() as u32;
         assert!(index < 1 << INDEX_BITS, "callers keep to OPS_MAX");
@@ -332,12 +332,12 @@ impl OpTable {
     }
 
     pub(super) fn remove(&mut self, id: OpId) -> Option<InFlightOp> {
-        let place = self.slots.get_mut(id.index as usize)?;
-        if place.0 != id.generation {
+        let slot = self.slots.get_mut(id.index as usize)?;
+        if slot.0 != id.generation {
             return None;
         }
-        let op = place.1.take()?;
-        place.0 = (place.0 + 1) & ((1 << GENERATION_BITS) - 1);
+        let op = slot.1.take()?;
+        slot.0 = (slot.0 + 1) & ((1 << GENERATION_BITS) - 1);
         self.free.push(id.index);
         Some(op)
     }
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_names_its_op_and_part_and_nothing_that_came_later() {
+    fn a_tag_identifies_its_op_and_does_not_match_a_reused_entry() {
         let mut ops = OpTable::default();
         ops.insert(op(1));
         let second = ops.insert(op(2));

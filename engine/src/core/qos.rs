@@ -25,8 +25,8 @@ const BYTES_PER_REQUEST: usize = 32 << 10;
 /// A share is dropped unless its replica confirms it within this time.
 const SHARE_LIFETIME: Duration = Duration::from_millis(500);
 
-/// The bit that marks the id of a session whose requests take only what clients leave, such as the
-/// reads of a backup. They are exempt from the volume's limits.
+/// The bit that marks the id of a session whose requests use only the disk capacity that clients
+/// leave idle, such as the reads of a backup. They are exempt from the volume's limits.
 pub const BACKGROUND_SESSION: u64 = 1 << 62;
 
 /// What an engine needs to know for quality of service.
@@ -52,7 +52,7 @@ pub(super) struct LoadCharge(Option<(Direction, u32)>);
 /// The limits, shares and measured load of one volume.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The engine reports no load until it has this.
+    /// The settings. The engine reports no load until it has received them.
     config: Option<QosConfig>,
     requests: TokenBucket,
     bytes: TokenBucket,
@@ -65,7 +65,7 @@ pub(super) struct Throttle {
     shares: [Option<(DiskShare, Instant)>; MEMBERS_MAX as usize],
     /// The lowest depth among those shares.
     depth_max: Option<u32>,
-    /// Nothing is throttled until then.
+    /// The time until which throttling is suspended.
     lifted_until: Option<Instant>,
     /// Why the last attempt to start the queued client requests stopped.
     cause: Option<ThrottleCause>,

@@ -13,10 +13,10 @@ pub const MEMBERS_MAX: u8 = 16;
 pub struct MemberSet(u16);
 
 impl MemberSet {
-    /// No member.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
 
-    /// Whether `member` is in it.
+    /// Returns whether `member` is in the set.
     #[must_use]
     pub fn contains(self, member: MemberId) -> bool {
         self.0 & bit(member) != 0
@@ -27,7 +27,7 @@ impl MemberSet {
         self.0 |= bit(member);
     }
 
-    /// Takes `member` out.
+    /// Removes `member`.
     pub fn remove(&mut self, member: MemberId) {
         self.0 &= !bit(member);
     }
@@ -38,7 +38,7 @@ impl MemberSet {
         self.0.count_ones()
     }
 
-    /// Whether there are none.
+    /// Returns whether the set has no members.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.0 == 0
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn fencing_meets_every_commit_quorum() {
+    fn the_fenced_set_intersects_every_commit_quorum() {
         let one = Quorums::new(set(&[0]), None);
         assert!(
             !one.intersects_every_quorum(MemberSet::EMPTY)
@@ -223,7 +223,7 @@ mod tests {
 
     /// Brute force over every pair of subsets of five members.
     #[test]
-    fn what_meets_every_commit_quorum_is_disjoint_from_none() {
+    fn quorum_intersection_matches_a_brute_force_search() {
         for n in 1..=5u8 {
             let all: Vec<u8> = (0..n).collect();
             let quorums = Quorums::new(set(&all), None);

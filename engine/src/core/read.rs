@@ -54,9 +54,10 @@ impl ReadHandler<'_> {
             let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
             (member.is_complete(at) || lags) && !fetch.tried.contains(member.id)
         };
-        let brisk = |member: &&MemberProgress| complete(member) && !member.lag_tracker.is_slow();
+        let responsive =
+            |member: &&MemberProgress| complete(member) && !member.lag_tracker.is_slow();
         let nearest =
-            self.members.iter().find(brisk).or_else(|| self.members.iter().find(complete));
+            self.members.iter().find(responsive).or_else(|| self.members.iter().find(complete));
         let Some(member) = nearest.map(|member| member.id) else {
             let tried = fetch.tried;
             // An unreachable member may return. A client that cannot wait sets a timeout.

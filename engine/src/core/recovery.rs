@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_part_at_the_end_of_the_last_epoch_they_share() {
+    fn logs_diverge_at_the_end_of_their_last_common_epoch() {
         assert_eq!(common(&[(1, 1)], 10, &[(1, 1)], 10), 10, "equal");
         assert_eq!(common(&[(1, 1)], 10, &[(1, 1)], 7), 7, "shorter");
         assert_eq!(common(&[(1, 1)], 10, &[(1, 1)], 12), 10, "longer");

@@ -6,7 +6,7 @@
 //! committed record, and the joint quorum keeps that true. A change can be abandoned before it is
 //! proposed, but not afterwards.
 //!
-//! - A member that has not streamed for `shrink_after`, or is persistently slow (`pace`), is
+//! - A member that has not streamed for `shrink_after`, or is persistently slow (`lag`), is
 //!   removed, so that the set can survive another failure.
 //! - A member whose disk is full stays while the others have a quorum. Otherwise it may be removed
 //!   together with the absent members, regardless of `min_replicas` (`full`).
@@ -49,7 +49,6 @@ pub(super) struct ReplicaSet {
     dropped: MemberSet,
     shrink_after: Duration,
     quorums: Quorums,
-    /// A change that is under way.
     change: Option<PendingSetChange>,
     /// The earliest time for the next change.
     change_after: Option<Instant>,
@@ -57,10 +56,10 @@ pub(super) struct ReplicaSet {
 
 impl ReplicaSet {
     /// Creates a placeholder that `attach` fills in.
-    pub(super) fn new(aim: ReplicaTarget, shrink_after_ms: u64) -> Self {
+    pub(super) fn new(target: ReplicaTarget, shrink_after_ms: u64) -> Self {
         Self {
             generation: Generation::ZERO,
-            target: aim,
+            target,
             dropped: MemberSet::EMPTY,
             shrink_after: Duration::from_millis(shrink_after_ms),
             quorums: Quorums::new([MemberId(0)].into_iter().collect(), None),
@@ -189,10 +188,10 @@ impl ReplicaSet {
     pub(super) fn follow(
         &mut self,
         generation: Generation,
-        aim: ReplicaTarget,
+        target: ReplicaTarget,
         dropped: MemberSet,
     ) {
-        self.target = aim;
+        self.target = target;
         self.dropped = self.dropped.union(dropped);
         // A pending proposal is now outdated, and the answer to it will report that.
         if self.change.is_none() {
@@ -242,7 +241,8 @@ pub(super) struct SetChanger<'a> {
 }
 
 impl SetChanger<'_> {
-    /// Starts, proposes or abandons a set change. Returns [`VoteChange::Changed`] if it abandoned one.
+    /// Starts, proposes or abandons a set change. Returns [`VoteChange::Changed`] if it abandoned
+    /// one.
     pub(super) fn change_set(&mut self) -> VoteChange {
         let name = self.state.name();
         if matches!(name, StateName::Idle | StateName::Fencing | StateName::Stopped) {
@@ -317,36 +317,36 @@ impl SetChanger<'_> {
         let ids = gone.into_iter().map(|member| member.id).chain(spare);
         let smaller = ids.map(without).find(|set| Quorums::new(*set, None).commits(streaming));
         // Remove a slow member only if the rest has a quorum without any slow member.
-        let brisk = self.members.responsive_members();
-        let slow = streaming.without(brisk).and(dispensable);
+        let responsive = self.members.responsive_members();
+        let slow = streaming.without(responsive).and(dispensable);
         smaller.or_else(|| {
-            slow.iter().map(without).find(|set| Quorums::new(*set, None).commits(brisk))
+            slow.iter().map(without).find(|set| Quorums::new(*set, None).commits(responsive))
         })
     }
 
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers
     /// one that is leaving, and then the farthest.
     fn surplus_member(&self, streaming: MemberSet) -> Option<MemberId> {
-        let (current, aim) = (self.set.quorums.current(), self.set.target);
+        let (current, target) = (self.set.quorums.current(), self.set.target);
         let farthest = self.members.iter().rev().map(|member| member.id);
-        let leaving = farthest.clone().filter(|id| aim.leaving.contains(*id));
+        let leaving = farthest.clone().filter(|id| target.leaving.contains(*id));
         let mut first_leaving = leaving.chain(farthest).filter(|id| current.contains(*id));
         first_leaving.find(|id| {
             let rest = current.without([*id].into_iter().collect());
-            let moves = aim.leaving.contains(*id) && active(Mutant::LeavesBeforeOther);
-            moves || rest.and(streaming).without(aim.leaving).len() >= u32::from(aim.replicas)
+            let moves = target.leaving.contains(*id) && active(Mutant::LeavesBeforeOther);
+            moves || rest.and(streaming).without(target.leaving).len() >= u32::from(target.replicas)
         })
     }
 
-    /// The set with the nearest learner that has caught up: in place of a leaving member on the same node,
-    /// or as an additional member if more are wanted.
+    /// The set with the nearest learner that has caught up: in place of a leaving member on the
+    /// same node, or as an additional member if more are wanted.
     fn set_with_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
-        let (current, aim) = (self.set.quorums.current(), self.set.target);
-        let is_short = current.without(aim.leaving).len() < u32::from(aim.replicas);
+        let (current, target) = (self.set.quorums.current(), self.set.target);
+        let is_short = current.without(target.leaving).len() < u32::from(target.replicas);
         if !is_short || !self.state.serves() {
             return None;
         }
-        let unwanted = current.union(aim.leaving).union(self.set.dropped);
+        let unwanted = current.union(target.leaving).union(self.set.dropped);
         let commit = self.log.commit().get();
         let level = |member: &&MemberProgress| {
             !unwanted.contains(member.id)
@@ -359,7 +359,7 @@ impl SetChanger<'_> {
             let next = current.without(replaced).union([learner.id].into_iter().collect());
             // Majorities before and after a swap need not intersect, so both must witness it.
             let may_swap = || {
-                replaced.without(aim.leaving).is_empty()
+                replaced.without(target.leaving).is_empty()
                     && Quorums::new(current, Some(next)).commits(streaming)
             };
             (replaced.is_empty() || may_swap()).then_some(next)

@@ -58,7 +58,7 @@ pub enum SnapshotAction {
 /// the commit LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPoint {
-    /// The history in which `lsn` counts.
+    /// The history that `lsn` belongs to.
     pub history: HistoryId,
     /// The LSN of the record.
     pub lsn: Lsn,

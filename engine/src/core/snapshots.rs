@@ -143,7 +143,7 @@ impl SnapshotSequencer<'_> {
             SnapshotAction::Create { ref label, .. } if label.len() > SNAPSHOT_LABEL_BYTES_MAX => {
                 return Err(SnapshotError::LabelTooLong);
             }
-            // The id's fate answers these.
+            // The id was already created or has ended, and that outcome determines the reply.
             SnapshotAction::Create { id, .. }
             | SnapshotAction::Pause { id, .. }
             | SnapshotAction::Resume { id }

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn no_record_crosses_what_it_is_within() {
+    fn within_returns_a_record_boundary() {
         for start in 0..70 {
             for end in start + 1..start + 300 {
                 let until = within(BlockNo::new(start), BlockNo::new(end), 128).get();

@@ -16,7 +16,7 @@ pub enum StateName {
     Recovering,
     /// Waiting for the epoch's first record to commit and for earlier leases to expire.
     Starting,
-    /// Requests are carried out.
+    /// The engine serves client requests.
     Serving,
     /// Detaching: submitted requests are finished, and new ones are refused.
     Draining,
@@ -136,7 +136,7 @@ impl fmt::Display for StateName {
     }
 }
 
-/// Why an engine stopped: cause and remedy.
+/// The reason why an engine stopped. Its message states the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
     /// The volume was detached on request.
@@ -183,9 +183,9 @@ pub enum StopReason {
          until it has been examined"
     )]
     Contradiction {
-        /// The member.
+        /// The member whose report violates the invariant.
         member: MemberId,
-        /// What was seen.
+        /// A description of the contradiction.
         detail: String,
     },
 }

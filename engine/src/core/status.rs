@@ -7,7 +7,7 @@ use super::{
 use holdfast_types::{Epoch, Generation, Lsn, VolumeId};
 use holdfast_wire::Refusal;
 
-/// A snapshot of one member.
+/// The current status of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberView {
     /// The member that this view describes.
@@ -18,7 +18,7 @@ pub struct MemberView {
     pub link: LinkState,
     /// The highest LSN that it holds durably, or zero unless it streams or catches up.
     pub matched: Lsn,
-    /// Records that it has not confirmed; `None` while it does not stream.
+    /// The number of records that it has not acknowledged, or `None` unless it is streaming.
     pub lag: Option<u64>,
     /// The boot clock time in milliseconds at which its node's lease expires, or `u64::MAX` for
     /// never.
@@ -55,7 +55,7 @@ impl EngineCore {
         self.volume.id
     }
 
-    /// Generation of the set in force.
+    /// Returns the generation of the current replica set.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.set.generation()
@@ -111,7 +111,7 @@ impl EngineCore {
         self.log.commit()
     }
 
-    /// The last LSN given out, or found in the best log.
+    /// Returns the last LSN that was assigned, or inherited from the best log.
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         self.log.last()
@@ -155,8 +155,8 @@ impl EngineCore {
     }
 
     /// Returns whether the engine is idle: its requests, members, replica set and size are all
-    /// settled. [`EngineEvent::Tick`](super::EngineEvent::Tick) and [`Self::flush`] then emit nothing and may
-    /// be skipped. The next event must still be preceded by a tick.
+    /// settled. [`EngineEvent::Tick`](super::EngineEvent::Tick) and [`Self::flush`] then emit
+    /// nothing and may be skipped. The next event must still be preceded by a tick.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let last = self.log.last();

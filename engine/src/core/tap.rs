@@ -1,7 +1,7 @@
 //! Copies committed writes and discards for continuous protection (ADR 0054).
 //!
-//! The buffer is bounded and the engine never waits for its reader. When it overflows, or the volume
-//! is reverted, its contents are dropped, and the reader sees that by a jump in the LSNs.
+//! The buffer is bounded and the engine never waits for its reader. When it overflows, or the
+//! volume is reverted, its contents are dropped, and the reader sees that by a jump in the LSNs.
 
 use super::{EncryptionState, EngineCore};
 use holdfast_types::{BlockRange, Lsn};
@@ -17,7 +17,7 @@ use std::{
 const WAKE_BYTES: usize = 4 << 20;
 /// The limit on the buffer. One commit can add half of it.
 const BYTES_MAX: usize = 128 << 20;
-/// What a change counts as beside its data, which limits the buffer to half a million discards.
+/// The overhead charged for each change, which limits the buffer to half a million discards.
 const CHANGE_BYTES: usize = 256;
 
 /// A committed write or discard.
@@ -25,8 +25,8 @@ const CHANGE_BYTES: usize = 256;
 pub struct TappedChange {
     /// Its record's LSN.
     pub lsn: Lsn,
-    /// When it was sequenced, on the boot clock. A record that commits was sequenced before any later
-    /// engine served, which does not hold for the time at which its acknowledgements arrive.
+    /// When it was sequenced, on the boot clock. A record that commits was sequenced before any
+    /// later engine served, which does not hold for the time at which its acknowledgements arrive.
     pub boot_ms: u64,
     /// The blocks that it covers.
     pub range: BlockRange,
@@ -57,8 +57,8 @@ impl Commits {
     }
 }
 
-/// The buffer between an engine and its reader. It outlives the engine, and the engine stops copying
-/// when it is dropped.
+/// The buffer between an engine and its reader. It outlives the engine, and the engine stops
+/// copying when it is dropped.
 #[derive(Debug)]
 pub struct CommitTap {
     commits: Commits,
@@ -121,8 +121,9 @@ impl CommitTap {
 }
 
 impl EngineCore {
-    /// Starts to copy what this serving engine commits, in place of any earlier tap. With `unchanged`,
-    /// the caller knows that the engine has had no request yet, so the tap covers its whole epoch.
+    /// Starts to copy what this serving engine commits, in place of any earlier tap. With
+    /// `unchanged`, the caller knows that the engine has had no request yet, so the tap covers its
+    /// whole epoch.
     pub fn start_tap(&mut self, unchanged: bool) -> Rc<RefCell<CommitTap>> {
         let mut commits = Commits::after(self.log.commit());
         if let Some(before) = self.log.epoch_history().epoch_start().prev().filter(|_| unchanged) {

@@ -124,8 +124,8 @@ pub(super) struct Sequencer<'a> {
 impl Sequencer<'_> {
     /// Sequences ready writes as far as the window and free space allow.
     ///
-    /// It returns early with a `ReserveRequest` if members must be asked to reserve space. The next call
-    /// continues with the following write.
+    /// It returns early with a `ReserveRequest` if members must be asked to reserve space. The next
+    /// call continues with the following write.
     #[must_use]
     pub(super) fn sequence(&mut self) -> Option<ReserveRequest> {
         if !self.state.serves() || self.set.is_short_of_copies() {
@@ -242,9 +242,9 @@ impl Sequencer<'_> {
         let range = cut.range;
         let op = match cut.payload(write) {
             Some(data) if self.encryption.is_encrypted() => {
-                let (data, stamps) = self.encryption.encrypt(&self.volume.pool, write, range, data);
+                let (data, auths) = self.encryption.encrypt(&self.volume.pool, write, range, data);
                 let crcs: BlockCrcs = data.chunks_exact(BLOCK_BYTES).map(block_crc).collect();
-                RecordOp::Write { range, data, crcs: crcs.with_auth(stamps) }
+                RecordOp::Write { range, data, crcs: crcs.with_auth(auths) }
             }
             Some(data) => {
                 let crcs = match cut.data {

@@ -4,7 +4,8 @@ use crate::shard::RunQueue;
 use std::{cell::Cell, time::Instant};
 use tokio::{sync::Notify, time::timeout_at};
 
-/// One timer that can only be brought forward. A wake-up that is no longer needed costs an empty turn.
+/// One timer that can only be brought forward. A wake-up that is no longer needed costs an empty
+/// turn.
 #[derive(Default)]
 pub(super) struct Alarm {
     at: Cell<Option<Instant>>,

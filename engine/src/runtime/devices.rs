@@ -36,7 +36,7 @@ impl DiskBackend {
         let DiskParts { label, disk, disk_store, recovery, locked_ms: _ } = parts;
         let id = disk_store.disk_id();
         let (work, polled) = (DiskCounters::default(), None);
-        let fullness_told = false;
+        let fullness_logged = false;
         (
             Self {
                 id,
@@ -46,7 +46,7 @@ impl DiskBackend {
                 work,
                 ended: Vec::new(),
                 polled,
-                fullness_logged: fullness_told,
+                fullness_logged,
                 waker: None,
             },
             disk_store,
@@ -166,28 +166,28 @@ impl DiskBackends {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (DiskIndex, &DiskBackend)> {
-        let places = self.0.iter().enumerate();
-        places.filter_map(|(at, device)| Some((DiskIndex(at), device.as_ref()?)))
+        let disks = self.0.iter().enumerate();
+        disks.filter_map(|(at, device)| Some((DiskIndex(at), device.as_ref()?)))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (DiskIndex, &mut DiskBackend)> {
-        let places = self.0.iter_mut().enumerate();
-        places.filter_map(|(at, device)| Some((DiskIndex(at), device.as_mut()?)))
+        let disks = self.0.iter_mut().enumerate();
+        disks.filter_map(|(at, device)| Some((DiskIndex(at), device.as_mut()?)))
     }
 
-    pub(super) fn get_mut(&mut self, place: DiskIndex) -> Option<&mut DiskBackend> {
-        self.0.get_mut(place.0)?.as_mut()
+    pub(super) fn get_mut(&mut self, disk_index: DiskIndex) -> Option<&mut DiskBackend> {
+        self.0.get_mut(disk_index.0)?.as_mut()
     }
 
-    pub(super) fn put(&mut self, place: DiskIndex, device: DiskBackend) {
-        if self.0.len() <= place.0 {
-            self.0.resize_with(place.0 + 1, || None);
+    pub(super) fn put(&mut self, disk_index: DiskIndex, device: DiskBackend) {
+        if self.0.len() <= disk_index.0 {
+            self.0.resize_with(disk_index.0 + 1, || None);
         }
-        self.0[place.0] = Some(device);
+        self.0[disk_index.0] = Some(device);
     }
 
-    pub(super) fn remove(&mut self, place: DiskIndex) {
-        if let Some(device) = self.0.get_mut(place.0) {
+    pub(super) fn remove(&mut self, disk_index: DiskIndex) {
+        if let Some(device) = self.0.get_mut(disk_index.0) {
             *device = None;
         }
     }

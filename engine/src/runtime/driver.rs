@@ -202,7 +202,7 @@ impl ShardState {
             std::thread::yield_now();
             let now = Instant::now();
             looks = busy_poll.should_continue(now);
-            // The last, longer look may include a time slice that another thread has used.
+            // The last, longer iteration may include a time slice that another thread has used.
             if looks {
                 self.polling_time.set(self.polling_time.get() + (now - polled));
             }
@@ -217,10 +217,10 @@ impl ShardState {
     /// Passes disk completions to the core. Returns whether there were any.
     fn take_completions(&self, now: Instant) -> bool {
         let (mut done, mut any) = (self.done.borrow_mut(), false);
-        for (place, device) in self.devices.borrow_mut().iter_mut() {
+        for (disk_index, device) in self.devices.borrow_mut().iter_mut() {
             device.poll(now, &mut done);
             any |= !done.is_empty();
-            self.core.borrow_mut().complete(place, &mut done);
+            self.core.borrow_mut().complete(disk_index, &mut done);
         }
         any
     }
@@ -231,8 +231,9 @@ impl ShardState {
         let mut core = self.core.borrow_mut();
         let mut devices = self.devices.borrow_mut();
         core.tick(now_ms, &mut RuntimeIo { inner: self, devices: &mut devices });
-        for (place, device) in devices.iter_mut() {
-            device.log_if_full(core.disk_store(place).and_then(replica::DiskStore::lacks_space));
+        for (disk_index, device) in devices.iter_mut() {
+            device
+                .log_if_full(core.disk_store(disk_index).and_then(replica::DiskStore::lacks_space));
         }
         self.outgoing.close_stalled(now_ms);
     }

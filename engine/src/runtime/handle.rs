@@ -176,7 +176,7 @@ impl ShardHandle {
         self.first().run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
     }
 
-    /// Suspends all lease grants until the promises are known of these volumes, whose local
+    /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
     /// replicas are on no open disk. Call it before `set_cluster`.
     pub async fn suspend_leases(&self, volumes: Vec<VolumeId>) -> Result<(), ShardGone> {
         self.first().run(move |shard| async move { shard.suspend_leases(&volumes) }).await
@@ -322,7 +322,8 @@ impl ShardHandle {
     /// Hands over a connection that another node opened, after its first frame was read. The caller
     /// must have verified that the greeting is for this cluster and node
     /// ([`holdfast_link::greeting::check`]) and must not have answered it, since the shard does.
-    /// The shard does not serve [`holdfast_wire::peer::HelloPurpose::Meta`] or `Volume` connections.
+    /// The shard does not serve [`holdfast_wire::peer::HelloPurpose::Meta`] or `Volume`
+    /// connections.
     pub async fn accept(&self, connection: DetachedStream, hello: Hello) -> Result<(), ShardGone> {
         let thread = match hello.purpose {
             HelloPurpose::Stream { volume, replica }
@@ -332,8 +333,9 @@ impl ShardHandle {
         thread.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
     }
 
-    /// Finds the shard that holds a replica, or else returns the first, which refuses it. A greeting
-    /// names no disk, so this asks all shards. It does not wait for others once one has the replica.
+    /// Finds the shard that holds a replica, or else returns the first, which refuses it. A
+    /// greeting names no disk, so this asks all shards. It does not wait for others once one has
+    /// the replica.
     async fn of_replica(&self, volume: VolumeId, replica: ReplicaId) -> &ShardThread {
         if self.count() == 1 {
             return self.first();
@@ -352,8 +354,8 @@ impl ShardHandle {
         self.first()
     }
 
-    /// Adds a disk to the shard with the fewest. `build` runs there with the shard's buffer pool and
-    /// opens the disk. It blocks that shard for as long as the disk's recovery takes.
+    /// Adds a disk to the shard with the fewest. `build` runs there with the shard's buffer pool
+    /// and opens the disk. It blocks that shard for as long as the disk's recovery takes.
     pub async fn add_disk<E, F>(&self, build: F) -> Result<DiskId, DiskChangeError<E>>
     where
         E: Send + 'static,
@@ -372,8 +374,8 @@ impl ShardHandle {
     }
 
     /// Stops a replica from applying records beyond those it knows to be committed, for `for_ms`,
-    /// and returns that LSN ([`holdfast_replica::DiskStore::hold`]). This lets replicas be compared.
-    /// Another call changes the expiry time.
+    /// and returns that LSN ([`holdfast_replica::DiskStore::hold`]). This lets replicas be
+    /// compared. Another call changes the expiry time.
     pub async fn hold(
         &self,
         disk: DiskId,
@@ -410,13 +412,14 @@ impl ShardHandle {
         self.0.changes.clone()
     }
 
-    /// The state of all shards.
+    /// Returns the combined status of all shards.
     pub async fn status(&self) -> Result<ShardStatus, ShardGone> {
         Ok(self.each(|shard| async move { shard.status() }).await?.into_iter().collect())
     }
 
-    /// That state with only the engines, replicas and catch-ups of `volumes`, at a cost that does
-    /// not depend on the other volumes. It lists no inbound streams and no space per replica.
+    /// Returns the status with only the engines, replicas and catch-ups of `volumes`, at a cost
+    /// that does not depend on the other volumes. It lists no inbound streams and no space per
+    /// replica.
     pub async fn status_of(&self, volumes: Vec<VolumeId>) -> Result<ShardStatus, ShardGone> {
         Ok(self.each(|shard| async move { shard.status_of(&volumes) }).await?.into_iter().collect())
     }

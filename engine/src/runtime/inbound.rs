@@ -34,7 +34,7 @@ pub(super) struct ServerSockets {
 /// An inbound connection from a remote engine, or from a replica that is catching up.
 struct InboundConnection {
     link: Rc<Link>,
-    /// Set for a stream.
+    /// The volume and the replica, if the connection is a replication stream.
     stream: Option<(VolumeId, ReplicaId)>,
     from: NodeId,
 }

@@ -51,7 +51,7 @@ impl IoTotals {
 /// The load of a volume that is not idle.
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeLoad {
-    /// The volume.
+    /// The volume that was measured.
     pub volume: VolumeId,
     /// The index of its shard.
     pub shard: usize,
@@ -70,7 +70,7 @@ pub struct Census {
     pub lagging: Vec<(ReplicaId, String)>,
     /// The replicas on the shard's disks, sorted.
     pub held: Vec<ReplicaId>,
-    /// Those of them that may have lost acknowledged records.
+    /// The replicas in `held` that may have lost acknowledged records.
     pub suspect: Vec<ReplicaId>,
 }
 
@@ -96,7 +96,7 @@ pub struct ShardUsage {
     pub engines: usize,
     /// The number of its disks.
     pub disks: usize,
-    /// Absent if the kernel has no scheduler statistics.
+    /// The thread's CPU times, or `None` if the kernel has no scheduler statistics.
     pub cpu: Option<CpuTimes>,
 }
 
@@ -113,7 +113,8 @@ pub struct CpuTimes {
 
 impl Shard {
     /// Returns the load of each volume that has had requests since the previous call, without
-    /// visiting idle volumes. Each call starts a new interval, so a shard must have only one caller.
+    /// visiting idle volumes. Each call starts a new interval, so a shard must have only one
+    /// caller.
     #[must_use]
     pub fn take_volume_loads(&self) -> Vec<VolumeLoad> {
         let (mut core, attached) = (self.inner.core.borrow_mut(), self.inner.attached.borrow());

@@ -211,8 +211,8 @@ impl Shard {
         listen(&mut device, &inner.run_queue).map_err(DiskChangeError::Unusable)?;
         // Use the current time, not the lock time, because this process may have granted leases
         // since.
-        let place = core.add_disk(disk_store, inner.clock.now_ms());
-        inner.devices.borrow_mut().put(place, device);
+        let disk_index = core.add_disk(disk_store, inner.clock.now_ms());
+        inner.devices.borrow_mut().put(disk_index, device);
         inner.siblings.routes.lock().disks.insert(id, self.index());
         Ok(id)
     }
@@ -222,9 +222,9 @@ impl Shard {
     #[must_use]
     pub fn backing(&self, disk: DiskId) -> Option<Vec<BackingFile>> {
         let (core, devices) = (self.inner.core.borrow(), self.inner.devices.borrow());
-        let (place, device) = devices.iter().find(|(_, device)| device.id == disk)?;
+        let (disk_index, device) = devices.iter().find(|(_, device)| device.id == disk)?;
         let disk_store =
-            core.disk_store(place).filter(|disk_store| disk_store.failure().is_none())?;
+            core.disk_store(disk_index).filter(|disk_store| disk_store.failure().is_none())?;
         Some(disk_store.backing(&*device.disk))
     }
 
@@ -262,8 +262,8 @@ impl Shard {
                  the disk is next opened");
         }
         let removed = inner.core.borrow_mut().remove_disk(disk, inner.clock.now_ms());
-        let Some((place, _)) = removed else { return Err(DiskChangeError::NoDisk(disk)) };
-        inner.devices.borrow_mut().remove(place);
+        let Some((disk_index, _)) = removed else { return Err(DiskChangeError::NoDisk(disk)) };
+        inner.devices.borrow_mut().remove(disk_index);
         inner.siblings.routes.lock().disks.remove(disk);
         Ok(())
     }

@@ -76,11 +76,11 @@ const SEND_QUEUE_BYTES_MAX: usize = WINDOW_BYTES_MAX + 2 * APPEND_BYTES_MAX;
 /// The components of a shard. They are created on the shard's own thread, because buffers and disks
 /// cannot move between threads. All shards of a node must be given the same settings.
 pub struct ShardParts {
-    /// The shard's buffers.
+    /// The shard's buffer pool.
     pub pool: BufPool,
-    /// Its disks.
+    /// The disks that the shard owns.
     pub disks: Vec<DiskParts>,
-    /// The node that it belongs to.
+    /// The node that the shard belongs to.
     pub node: NodeId,
     /// Length of the leases that this node grants, in milliseconds.
     pub lease_ms: u64,
@@ -98,7 +98,7 @@ pub struct ShardParts {
 pub struct DiskParts {
     /// The disk's path, for logs and status.
     pub label: String,
-    /// The backend.
+    /// The I/O backend that executes the disk store's operations.
     pub disk: Box<dyn Disk>,
     /// The disk store, opened with the shard's buffer pool.
     pub disk_store: DiskStore,

@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 /// the proposal, until it gets an answer.
 #[derive(Debug)]
 pub struct SetProposal {
-    /// The volume.
+    /// The volume whose replica set is to change.
     pub volume: VolumeId,
     /// The engine's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
-    /// The generation of the set in force, which the change replaces.
+    /// The generation of the current set, which the change replaces.
     pub generation: Generation,
-    /// The members of the set that is wanted.
+    /// The members of the proposed set.
     pub members: Vec<ReplicaId>,
     /// The channel for the answer. Dropping it means that the outcome is unknown, and causes a
     /// retry.

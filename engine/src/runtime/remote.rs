@@ -12,8 +12,8 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// The time that a replica gets to read the last frames after the engine has stopped. A detach waits
-/// for that, so the limit is half of the default lease, which the next engine would wait out.
+/// The time that a replica gets to read the last frames after the engine has stopped. A detach
+/// waits for that, so the limit is half of the default lease, which the next engine would wait out.
 const FINISH_MAX: Duration = Duration::from_millis(500);
 
 /// One remote member of an attached volume.
@@ -30,8 +30,8 @@ pub(super) struct RemoteMember {
 
 impl RemoteMember {
     pub(super) fn new(member: MemberId, node: NodeId, replica: ReplicaId) -> Self {
-        let (link, error, parted) = (RefCell::default(), RefCell::default(), Cell::default());
-        Self { member, node, replica, link, error, removed: parted }
+        let (link, error, removed) = (RefCell::default(), RefCell::default(), Cell::default());
+        Self { member, node, replica, link, error, removed }
     }
 
     /// Closes the stream permanently. No further message from it reaches the engine.

@@ -1,4 +1,4 @@
-//! Carries out what the shard's core wants, on disks and connections.
+//! Executes the shard core's I/O on real disks and connections.
 
 use super::{
     devices::DiskBackends,
@@ -33,15 +33,15 @@ impl ShardIo for RuntimeIo<'_> {
         self.inner.outgoing.flush();
     }
 
-    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
-        match self.devices.get_mut(place) {
+    fn submit(&mut self, disk_index: DiskIndex, queue: &mut IoQueue) {
+        match self.devices.get_mut(disk_index) {
             Some(device) => device.disk.submit(queue),
             None => unreachable!("each place has its device"),
         }
     }
 
-    fn free_space(&mut self, place: DiskIndex) -> Option<u64> {
-        self.devices.get_mut(place)?.disk.free_space()
+    fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64> {
+        self.devices.get_mut(disk_index)?.disk.free_space()
     }
 
     fn send_to_member(
@@ -121,7 +121,7 @@ impl ShardIo for RuntimeIo<'_> {
         let attached = self.inner.attached.borrow().get(&attached_volume).cloned();
         if let Some(attached) = attached {
             attached.forget(member);
-            // Another copy on the same node may have waited for that.
+            // A new replica on the same node may have been waiting for this member's removal.
             let inner = self.inner.clone();
             spawn_local(async move { inner.follow_replicas(&attached) });
         }
@@ -187,7 +187,7 @@ impl ShardIo for RuntimeIo<'_> {
 
     fn call_completed(&mut self, tag: Tag, answer: Event) {
         if let Some(call) = self.inner.calls.borrow_mut().remove(&tag) {
-            // Whoever called may have stopped waiting.
+            // The caller may have stopped waiting.
             let _ = call.send(answer);
         }
     }
@@ -199,8 +199,8 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn disk_failed(&mut self, place: DiskIndex, error: &DiskError) {
-        if let Some(device) = self.devices.get_mut(place) {
+    fn disk_failed(&mut self, disk_index: DiskIndex, error: &DiskError) {
+        if let Some(device) = self.devices.get_mut(disk_index) {
             tracing::error!(
                 disk = %device.id,
                 path = %device.label,
@@ -211,8 +211,8 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn read_failed(&mut self, place: DiskIndex, volume: VolumeId, error: &ReadError) {
-        if let Some(device) = self.devices.get_mut(place) {
+    fn read_failed(&mut self, disk_index: DiskIndex, volume: VolumeId, error: &ReadError) {
+        if let Some(device) = self.devices.get_mut(disk_index) {
             tracing::error!(disk = %device.id, path = %device.label, %volume, %error, "read failed");
         }
     }

@@ -52,13 +52,13 @@ impl Shard {
         self.inner.siblings.index
     }
 
-    /// The shard's buffers.
+    /// Returns the shard's buffer pool.
     #[must_use]
     pub fn pool(&self) -> BufPool {
         self.inner.pool.clone()
     }
 
-    /// A volume that is attached here and served.
+    /// Returns a volume's request queue, if its engine is serving on this shard.
     #[must_use]
     pub fn volume(&self, volume: VolumeId) -> Option<Rc<RequestQueue>> {
         let core = self.inner.core.borrow();
@@ -160,8 +160,8 @@ impl Shard {
         attached.stopped().await;
         // Let the connections collect the last replies.
         yield_to_tasks().await;
-        // A replica closes its stream after it has read the `Release`. The engine stays listed until
-        // then, because its successor fences the replicas as soon as it is gone.
+        // A replica closes its stream after it has read the `Release`. The engine stays listed
+        // until then, because its successor fences the replicas as soon as it is gone.
         if attached.stop_reason() == Some(StopReason::Detached) {
             attached.request_queue.close_sessions();
             attached.open_streams.closed().await;
@@ -237,7 +237,8 @@ impl Shard {
 
     /// Removes an engine, including one that never served and whose streams are still connecting.
     fn retire(&self, attached: &VolumeRuntime) {
-        // A concurrent call may have removed it, and its number may belong to another engine by now.
+        // A concurrent call may have removed it, and its number may belong to another engine by
+        // now.
         if !self.inner.attached(attached.id()).is_some_and(|it| std::ptr::eq(&*it, attached)) {
             return;
         }
@@ -263,7 +264,7 @@ impl Shard {
         while detaching.join_next().await.is_some() {}
     }
 
-    /// Lets the disks apply and checkpoint what is left.
+    /// Waits for the disks to apply the rest of their logs and write a checkpoint.
     pub(super) async fn drain(&self) {
         self.inner.core.borrow_mut().drain(None);
         if !self.drained(None).await {

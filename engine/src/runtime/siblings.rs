@@ -1,4 +1,4 @@
-//! What connects a shard to the other shards of its node: lease updates, and streams to their
+//! The links between a shard and the other shards of its node: lease updates, and streams to their
 //! replicas (ADR 0060).
 
 use super::{ShardHandle, driver::ShardState, handle::Shards, routes::Routes};

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 impl ShardHandle {
     /// Has the volume's engine perform a snapshot operation, if the engine has `epoch`. Returns
-    /// once the operation's record is committed, which takes as long as a quorum is missing. An
-    /// operation continues when its caller stops waiting.
+    /// once the operation's record is committed, and waits indefinitely for a quorum. An operation
+    /// continues when its caller stops waiting.
     pub async fn snapshot_action(
         &self,
         volume: VolumeId,

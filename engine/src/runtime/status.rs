@@ -8,19 +8,19 @@ use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId
 use holdfast_wire::Credits;
 use std::{fmt, time::Duration};
 
-/// A snapshot of a shard. Those of a node's shards can be collected into one.
+/// The status of a shard. The statuses of a node's shards can be collected into one.
 #[derive(Clone, Debug, Default)]
 pub struct ShardStatus {
-    /// Its disks.
+    /// The disks that the shard owns.
     pub disks: Vec<DiskStatus>,
-    /// The volumes attached through it, and those that stopped by themselves and
-    /// were not detached yet.
+    /// The attached volumes, including those whose engine has stopped but has not been detached
+    /// yet.
     pub volumes: Vec<VolumeStatus>,
     /// The other nodes.
     pub peers: Vec<PeerStatus>,
-    /// Streams of other nodes' engines to replicas here.
+    /// The streams from remote engines to local replicas.
     pub streams: Vec<StreamStatus>,
-    /// Replicas here that are catching up.
+    /// The local replicas that are catching up.
     pub catch_ups: Vec<CatchUpStatus>,
     /// Volumes whose local replica may have lost a promise. No lease is extended until
     /// [`super::ShardHandle::floor_leases`] has been called for them.
@@ -44,7 +44,7 @@ impl FromIterator<Self> for ShardStatus {
     }
 }
 
-/// A snapshot of the connection to another node, as seen from this one.
+/// The status of the connection to another node, as seen from this one.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     /// The other node.
@@ -59,23 +59,23 @@ pub struct PeerStatus {
     pub error: Option<String>,
 }
 
-/// A stream of another node's engine to a replica here.
+/// A stream from a remote engine to a local replica.
 #[derive(Clone, Debug)]
 pub struct StreamStatus {
-    /// The volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The local replica.
     pub replica: ReplicaId,
     /// The engine's node.
     pub from: NodeId,
-    /// Bytes that wait to be sent to it.
+    /// The bytes that are queued for sending to the engine.
     pub queued_bytes: usize,
 }
 
 /// A local replica that is catching up.
 #[derive(Clone, Debug)]
 pub struct CatchUpStatus {
-    /// The volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The node that it fetches from.
     pub source: Option<NodeId>,
@@ -89,14 +89,14 @@ pub struct CatchUpStatus {
     pub for_ms: u64,
 }
 
-/// A snapshot of a disk.
+/// The status of a disk.
 #[derive(Clone, Debug)]
 pub struct DiskStatus {
-    /// The disk.
+    /// The id that is stored on the disk.
     pub disk: DiskId,
     /// The index of the shard that owns it.
     pub shard: usize,
-    /// Where it is, as the caller of [`super::ShardHandle::spawn`] named it.
+    /// The disk's path, as the caller of [`super::ShardHandle::spawn`] named it.
     pub label: String,
     /// A description of its I/O backend.
     pub backend: String,
@@ -132,10 +132,10 @@ pub struct DiskCounters {
     pub took: Duration,
 }
 
-/// A snapshot of an attached volume.
+/// The status of an attached volume.
 #[derive(Clone, Debug)]
 pub struct VolumeStatus {
-    /// The volume.
+    /// The volume that this status describes.
     pub volume: VolumeId,
     /// The index of the shard that runs its engine.
     pub shard: usize,
@@ -147,13 +147,13 @@ pub struct VolumeStatus {
     pub epoch: Epoch,
     /// The highest committed LSN.
     pub commit_lsn: Lsn,
-    /// The last record given an LSN.
+    /// The last LSN that was assigned.
     pub last_lsn: Lsn,
     /// Requests submitted and not yet answered.
     pub in_flight: usize,
     /// Open sessions.
     pub sessions: usize,
-    /// Generation of the replica set in force.
+    /// The generation of the current replica set.
     pub generation: Generation,
     /// Committed size in blocks.
     pub blocks: u64,
@@ -169,41 +169,42 @@ pub struct VolumeStatus {
     pub latencies: Latencies,
 }
 
-/// A snapshot of one replica of an attached volume.
+/// The status of one replica of an attached volume.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     /// The replica's identifier.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The node that holds the replica.
     pub node: NodeId,
-    /// Its disk.
+    /// The disk that holds the replica.
     pub disk: DiskId,
-    /// Whether it counts for quorums.
+    /// Whether the replica votes on commits.
     pub voter: bool,
     /// Its replication state.
     pub state: MemberState,
     /// The highest LSN that it is known to hold durably.
     pub matched: Lsn,
-    /// Records that it has not confirmed; `None` while it does not stream.
+    /// The number of records that it has not acknowledged, or `None` unless it is streaming.
     pub lag: Option<u64>,
-    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own shard.
+    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own
+    /// shard.
     pub lease_ms: Option<u64>,
-    /// Bytes that wait to be sent to it.
+    /// The bytes that are queued for sending to the replica.
     pub queued_bytes: usize,
-    /// What it refused, or why there is no stream to it.
+    /// The replica's last refusal, or the reason why it has no stream.
     pub error: Option<String>,
 }
 
 /// The replication state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// Cannot be reached.
+    /// The replica is unreachable, or is waiting for a retry after a refusal.
     Down,
     /// It is being fenced, or its log is being reconciled.
     Joining,
     /// It is fetching missing records from another replica.
     CatchingUp,
-    /// Has all records, or they are on the way to it.
+    /// The replica receives each record directly from the engine.
     Streaming,
     /// It cannot keep up with the writes, and is demoted to a learner where possible.
     Slow,

@@ -18,7 +18,8 @@ pub struct ShardThread {
 }
 
 impl ShardThread {
-    /// Also returns the thread's queue, and a value that it must drop last.
+    /// Creates the handle. It also returns the thread's call queue, and a guard that the thread
+    /// must drop last.
     pub(super) fn new() -> (Self, mpsc::Receiver<ShardCall>, watch::Sender<()>) {
         let ((calls, queue), (ended, end)) = (mpsc::channel(CALLS_MAX), watch::channel(()));
         (Self { calls, end }, queue, ended)

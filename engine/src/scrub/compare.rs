@@ -1,75 +1,77 @@
-//! Compares what replicas hold, slot by slot and block by block: presence and checksums.
+//! Compares the presence and the checksum of each block across replicas.
 
 use holdfast_replica::SlotDigest;
 use holdfast_types::{SLOT_BLOCKS, SlotNo};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Differences that are listed; the rest is counted.
+/// The maximum number of differences that are listed. Further ones are only counted.
 const LISTED_MAX: usize = 100;
 
-/// What one replica said of a range of slots.
+/// One replica's digests for a range of slots.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaDigests {
-    /// Slots with something present.
+    /// The digests of the slots that hold data.
     pub(super) sums: BTreeMap<SlotNo, SlotDigest>,
-    /// Blocks of the volume that do not match their checksums. Of the other blocks of such a
-    /// slot nothing is known.
+    /// The blocks that fail their checksums. The state of the other blocks in their slots is
+    /// unknown.
     pub(super) corrupt: BTreeSet<u64>,
 }
 
-/// What a replica holds of a block.
+/// The state of a block on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum BlockValue {
     Absent,
     Crc(u32),
     Unreadable,
-    /// Its slot has an unreadable block.
+    /// Another block of the slot is unreadable, or the replica did not answer.
     Unknown,
 }
 
 /// A block in which a replica differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockDifference {
-    /// Which replica, in the order of the chunks.
+    /// The index of the replica among those that were compared.
     pub replica: usize,
     /// The slot of the block.
     pub slot: SlotNo,
-    /// Of the volume.
+    /// The block's number within the volume.
     pub block: u64,
-    /// How it differs, for people.
+    /// A human-readable description of the difference.
     pub what: String,
 }
 
-/// The result so far.
+/// The accumulated result of comparing replicas.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// Blocks that some replica has.
+    /// The number of blocks that are present on at least one replica.
     pub blocks: u64,
-    /// Blocks that each has.
+    /// The number of present blocks on each replica.
     pub present: Vec<u64>,
-    /// All differences.
+    /// The total number of differences.
     pub differences: u64,
-    /// The first of them.
+    /// The first differences, up to a fixed limit.
     pub listed: Vec<BlockDifference>,
-    /// Blocks of which some replica has a copy that does not match its checksum.
+    /// The blocks that fail their checksum on at least one replica.
     pub unreadable: BTreeSet<u64>,
-    /// How many copies that are.
+    /// The number of corrupt copies of the blocks in `unreadable`.
     unreadable_copies: u64,
 }
 
 impl Comparison {
-    /// A comparison of so many replicas.
+    /// Creates an empty comparison of `replicas` replicas.
     pub(super) fn of(replicas: usize) -> Self {
         Self { present: vec![0; replicas], ..Self::default() }
     }
 
-    /// Differences of copies that match their checksums, which no fault of a disk explains.
+    /// Returns the number of differences between copies that pass their checksums. Disk corruption
+    /// cannot explain these.
     #[must_use]
     pub fn intact_differences(&self) -> u64 {
         self.differences.saturating_sub(self.unreadable_copies)
     }
 
-    /// Adds what all replicas said of the same slots; `None` for one that says nothing any more.
+    /// Compares the replicas' digests for one range of slots. `None` stands for a replica that no
+    /// longer takes part.
     pub(super) fn add(&mut self, chunks: &[Option<ReplicaDigests>]) {
         let said = || chunks.iter().flatten();
         for corrupt in said().map(|chunk| &chunk.corrupt) {
@@ -102,7 +104,7 @@ impl Comparison {
         if values.iter().any(|value| matches!(value, BlockValue::Crc(_) | BlockValue::Unreadable)) {
             self.blocks += 1;
         }
-        // What most hold; with no majority, what the first of them holds.
+        // The reference is the most common value. In a tie, the earliest replica wins.
         let most = votes.values().max().copied().unwrap_or(0);
         let reference = values.iter().find(|value| votes.get(value) == Some(&most)).copied();
         for (replica, value) in values.iter().enumerate() {
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_that_differs_from_most_is_named() {
+    fn the_replica_that_differs_from_the_majority_is_reported() {
         let good = || chunk(&[(1, &[(0, 7), (15, 8)])]);
         let bad = chunk(&[(1, &[(0, 7), (15, 9)])]);
         let found = compare(&[good(), bad, good()]);
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn presence_counts() {
+    fn a_missing_or_extra_block_is_a_difference() {
         let good = || chunk(&[(1, &[(0, 7)])]);
         let lacks = compare(&[good(), good(), chunk(&[])]);
         assert_eq!((lacks.differences, lacks.listed[0].replica), (1, 2));
@@ -212,13 +214,13 @@ mod tests {
     }
 
     #[test]
-    fn two_that_differ_are_one_difference() {
+    fn a_tie_between_two_replicas_is_one_difference() {
         let found = compare(&[chunk(&[(1, &[(0, 7)])]), chunk(&[(1, &[(0, 8)])])]);
         assert_eq!((found.differences, found.listed[0].replica), (1, 1));
     }
 
     #[test]
-    fn one_that_says_nothing_is_not_compared() {
+    fn a_replica_without_a_response_is_not_compared() {
         let found = compare(&[chunk(&[(1, &[(0, 7)])]), None, chunk(&[(1, &[(0, 7)])])]);
         assert_eq!((found.differences, found.blocks), (0, 1));
         assert_eq!(found.present, [1, 0, 1]);

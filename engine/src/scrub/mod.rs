@@ -1,10 +1,12 @@
-//! What a scrub decides: which slots of a volume's replicas are compared next, which blocks are written anew,
-//! and when it is done. Whoever drives it, a node or the simulator, carries the questions.
+//! The scrub state machine. It decides which slots of a volume's replicas to compare next, which
+//! blocks to repair, and when the scrub is complete. Its driver, a node or the simulator, performs
+//! the I/O.
 //!
-//! It goes through a volume a part at a time. Where a [`Walk`] found bad blocks they are written anew, and *read
-//! again*: a replica names only one bad block of a slot, and an engine may drop a repair. A scrub is done when
-//! every replica that counts was read everywhere. When one is away the others are read all the same, and the
-//! scrub goes on later from where that one was missed first.
+//! A scrub processes the volume one *part* at a time. If a [`Walk`] finds corrupt blocks, they are
+//! repaired and *read again*, because a replica reports only one corrupt block per slot and an
+//! engine may drop a repair. The scrub is complete when every voting replica has been read in full.
+//! If a replica is unavailable, the others are still read, and the scrub resumes later at the first
+//! part that the replica missed.
 //!
 //! Snapshots are scrubbed before the head, and each only in the slots that are newer than its
 //! parent, so a shared slot is read once. Their damaged blocks are rewritten in place, which also
@@ -29,7 +31,8 @@ use std::{
     ops::Range,
 };
 
-/// Slots that are compared at a time, at most: 64 MiB. Replicas apply nothing meanwhile.
+/// The maximum number of slots in a part of the head (64 MiB). Replicas apply no records while a
+/// part is compared.
 pub const PART_SLOTS: u64 = 1024;
 /// Parts of a head are halved while they take longer than this, and doubled again when they take
 /// less than a quarter of it. Holds thus stay short while disks pace the scrub.
@@ -38,44 +41,48 @@ const PART_MS: u64 = 400;
 const PART_SLOTS_MIN: u64 = 16;
 /// A snapshot's parts are this many times as long, because it needs no hold and owns few slots.
 const SNAPSHOT_PART_FACTOR: u64 = DIGEST_SLOTS / PART_SLOTS;
-/// Before slots are read again; twice as long after each walk that got no further.
+/// The initial delay before slots are read again. It doubles after each walk without progress.
 const AGAIN_MS: u64 = 100;
-/// Walks in a row that find the same bad blocks before those are left alone: 13 s, enough for a new engine.
+/// The number of consecutive walks that find the same corrupt blocks before the scrub gives up on
+/// them. Their delays add up to 13 s, which is enough for a new engine to start.
 const FUTILE_MAX: u32 = 7;
-/// Walks of a part that miss a replica before the scrub goes on without it. A full log ends a hold early.
+/// The number of walks of a part that may miss a replica before the scrub continues without it.
+/// Retries are needed because a full log ends a hold early.
 const MISSES_MAX: u32 = 3;
-/// Walks of a part at most, for a disk that spoils blocks as fast as they are written.
+/// The maximum number of walks per part, in case a disk corrupts blocks as fast as they are
+/// repaired.
 const WALKS_MAX: u32 = 8 * SLOT_BLOCKS as u32;
 
-/// What a scrub wants next.
+/// The next action that a scrub requires of its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScrubStep {
-    /// Walk over these slots of the replicas that count now, and call [`Scrub::compared`].
+    /// Walk over these slots of the current voters, and call [`Scrub::compared`].
     Compare(Range<u64>),
-    /// Have an engine write these blocks anew. With none, the engine is needed to get replicas level.
+    /// Have an engine repair these blocks. An empty list means that an engine is needed only so
+    /// that lagging replicas catch up.
     Repair(Vec<BlockNo>),
     /// Like `Compare`, with [`Walk::of_snapshot`].
     CompareSnapshot(SnapshotSlots, Range<u64>),
     /// Read each block from every replica, and rewrite its corrupt copies with an intact one.
     RepairSnapshot(SnapshotId, Vec<BlockNo>),
-    /// Wait so many milliseconds.
+    /// Wait for this many milliseconds.
     Pause(u64),
-    /// A replica could not be read, for this reason: go on after a good while.
+    /// A replica could not be read, for this reason. Resume the scrub after a long delay.
     Later(String),
     /// Every replica was read.
     Done,
 }
 
-/// What a scrub has found, in blocks.
+/// The results of a scrub, as numbers of blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubTotals {
     /// Blocks that were compared.
     pub blocks: u64,
-    /// Bad on some replica, and good when they were read again.
+    /// Blocks that were corrupt on some replica, and intact when they were read again.
     pub repaired: u64,
-    /// Bad on some replica, and still so.
+    /// Blocks that are still corrupt on some replica.
     pub unrepaired: u64,
-    /// Each in itself intact, and not what other replicas hold.
+    /// Copies that pass their checksum but differ from those of other replicas.
     pub different: u64,
 }
 
@@ -94,14 +101,14 @@ struct Position {
     slot: u64,
 }
 
-/// The slots that are being worked on.
+/// The state of the part that is being scrubbed.
 #[derive(Clone, Debug, Default)]
 struct ScrubPart {
-    /// Those that the next walk covers.
+    /// The slots that the next walk covers.
     slots: Range<u64>,
-    /// Blocks that were bad when they were read last.
+    /// The blocks that the last walk found corrupt.
     bad: BTreeSet<u64>,
-    /// The most that one walk has counted.
+    /// The highest block count of any walk of this part.
     blocks: u64,
     different: u64,
     walks: u32,
@@ -118,20 +125,22 @@ pub struct Scrub {
     /// The current length of a part of the head, at most `part_slots`.
     head_part_slots: u64,
     bytes_per_s: u64,
-    /// Where the part begins.
+    /// The start of the current part.
     from: Position,
     part: ScrubPart,
     totals: ScrubTotals,
-    /// The first part in which a replica was missed, the tally before it, and why.
+    /// The first part in which a replica could not be read, the totals before that part, and the
+    /// error.
     missed: Option<(Position, ScrubTotals, String)>,
-    /// It has been to the end once, and reads only for the sake of a replica that it missed.
+    /// Whether the scrub has reached the end once, and is repeating parts only for a replica that
+    /// it missed.
     makes_up: bool,
     steps: VecDeque<ScrubStep>,
 }
 
 impl Scrub {
-    /// A scrub of a volume of that size, in parts of `part_slots` (up to [`PART_SLOTS`]), that reads
-    /// `bytes_per_s` of each replica at most.
+    /// Creates a scrub that works in parts of `part_slots` (up to [`PART_SLOTS`]), and reads at
+    /// most `bytes_per_s` from each replica.
     #[must_use]
     pub fn new(size_bytes: u64, part_slots: u64, bytes_per_s: u64) -> Self {
         let mut scrub = Self {
@@ -172,13 +181,14 @@ impl Scrub {
         self
     }
 
-    /// What it has found so far.
+    /// Returns the results so far.
     #[must_use]
     pub fn totals(&self) -> ScrubTotals {
         self.totals
     }
 
-    /// How much of the volume lies behind it; at the end, how much before the place where it has to go on.
+    /// Returns the progress as a percentage. If the scrub has reached the end but missed a replica,
+    /// this is the position from which it will resume.
     #[must_use]
     pub fn percent(&self) -> u8 {
         let missed = self.missed.as_ref().filter(|_| self.from == self.end());
@@ -192,14 +202,14 @@ impl Scrub {
         }) as u8
     }
 
-    /// What comes next, once the step before is carried out.
+    /// Returns the next step. The driver must have completed the previous one.
     pub fn step(&mut self) -> ScrubStep {
         if let Some(step) = self.steps.pop_front() {
             return step;
         }
         let is_at_end = self.from == self.end();
         if let Some((from, before, _)) = self.missed.take_if(|_| is_at_end) {
-            // The rest is counted again.
+            // Restore the earlier totals, because the remaining parts are counted again.
             self.totals = ScrubTotals { repaired: self.totals.repaired, ..before };
             self.makes_up = true;
             self.go_to(from);
@@ -211,7 +221,7 @@ impl Scrub {
         }
     }
 
-    /// What came of [`ScrubStep::Compare`], and how long that took.
+    /// Records the result and the duration of a [`ScrubStep::Compare`].
     pub fn compared(&mut self, walked: &WalkResult, took_ms: u64) {
         let snapshot = self.snapshots.get(self.from.map).copied();
         if let Some(deleted) = snapshot.filter(|_| walked.deleted) {
@@ -228,25 +238,25 @@ impl Scrub {
         part.blocks = part.blocks.max(found.blocks);
         part.different = part.different.max(found.intact_differences());
         part.futile = if found.unreadable == part.bad { part.futile + 1 } else { 0 };
-        // A block is not good just because its replica has fallen silent.
+        // A block does not count as repaired merely because its replica has stopped answering.
         if unread.is_none() || part.misses > 0 {
             self.totals.repaired += part.bad.difference(&found.unreadable).count() as u64;
         }
         part.bad.clone_from(&found.unreadable);
         part.misses += u32::from(unread.is_some());
 
-        let mends = !part.bad.is_empty() && part.futile < FUTILE_MAX && part.walks < WALKS_MAX;
+        let repairs = !part.bad.is_empty() && part.futile < FUTILE_MAX && part.walks < WALKS_MAX;
         let waits = unread.is_some() && self.missed.is_none() && part.misses < MISSES_MAX;
         let mut bad: Vec<_> = part.bad.iter().copied().map(BlockNo::new).collect();
         if let Some(snapshot) = snapshot {
             let step = ScrubStep::RepairSnapshot(snapshot.own.id, std::mem::take(&mut bad));
-            self.steps.extend(mends.then_some(step));
+            self.steps.extend(repairs.then_some(step));
         }
-        if mends && snapshot.is_none() || waits && walked.behind {
+        if repairs && snapshot.is_none() || waits && walked.behind {
             self.steps.push_back(ScrubStep::Repair(bad));
         }
         let least_ms = found.blocks * BLOCK_BYTES as u64 * 1000 / self.bytes_per_s;
-        let again = waits || mends && !active(Mutant::ScrubTrustsRepair);
+        let again = waits || repairs && !active(Mutant::ScrubTrustsRepair);
         let again_ms = if again { AGAIN_MS << part.futile } else { 0 };
         let pause_ms = least_ms.saturating_sub(took_ms).max(again_ms);
         self.steps.extend((pause_ms > 0).then_some(ScrubStep::Pause(pause_ms)));

@@ -1,4 +1,4 @@
-//! Scrubs of three replicas that are nothing but lists of their bad blocks.
+//! Tests of scrubs over three fake replicas, each of which is only a list of corrupt blocks.
 
 use super::*;
 use holdfast_replica::SlotDigest;
@@ -11,7 +11,7 @@ const BLOCKS: u64 = 3 * PART_BLOCKS;
 struct Replicas {
     bad: [BTreeSet<u64>; 3],
     away: Option<usize>,
-    /// Until there is an engine.
+    /// The replica that lags until an engine is started.
     behind: Option<usize>,
     now_ms: u64,
     compared: Vec<Range<u64>>,
@@ -115,20 +115,20 @@ fn sound_replicas_are_read_once_at_the_rate_that_was_set() {
 }
 
 #[test]
-fn a_part_without_one_good_block_is_mended_by_one_scrub() {
+fn one_scrub_repairs_a_completely_corrupt_part() {
     let (mut replicas, mut scrub) = (Replicas::default(), scrub());
     replicas.bad[1].extend(0..PART_BLOCKS + 5);
     assert_eq!(replicas.run(&mut scrub), ScrubStep::Done);
     assert_eq!(replicas.bad[1].len(), 0);
-    let mended = PART_BLOCKS + 5;
+    let corrupt = PART_BLOCKS + 5;
     assert_eq!(
         scrub.totals(),
-        ScrubTotals { blocks: BLOCKS, repaired: mended, ..ScrubTotals::default() }
+        ScrubTotals { blocks: BLOCKS, repaired: corrupt, ..ScrubTotals::default() }
     );
 }
 
 #[test]
-fn a_block_that_is_bad_everywhere_is_not_called_mended() {
+fn a_block_that_is_corrupt_on_every_replica_counts_as_unrepaired() {
     let (mut replicas, mut scrub) = (Replicas::default(), scrub());
     replicas.bad = [[40].into(), [40, 90].into(), [40].into()];
     assert_eq!(replicas.run(&mut scrub), ScrubStep::Done);

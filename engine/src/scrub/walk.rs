@@ -1,9 +1,11 @@
-//! Reads the replicas of a volume at one LSN while it goes on being served.
+//! Compares the replicas of a volume at one LSN while the volume is being served.
 //!
-//! Each replica is told to apply nothing more for a while. Then an LSN is chosen that is committed, and waited
-//! for until each replica knows so. What a replica holds at that LSN is now the same everywhere, and stays
-//! readable: below in its store, above in its log. It is read from the devices a few thousand slots at a time
-//! and compared. A replica that cannot be asked to the end is named in the result.
+//! The walk first places a *hold* on each replica, which temporarily stops it from applying
+//! records. It then chooses a committed LSN, and waits until every replica knows that this LSN is
+//! committed. The contents at that LSN must then be identical on all replicas, and they stay
+//! readable from each replica's store and log. The walk reads them from the disks and compares
+//! them, a few thousand slots at a time. The result names each replica that could not be read to
+//! the end.
 //!
 //! A snapshot never changes, so a walk over one needs neither holds nor an engine.
 
@@ -12,38 +14,40 @@ use holdfast_replica::SlotDigest;
 use holdfast_types::{Lsn, SLOT_BLOCKS, SlotNo, SnapshotId};
 use std::ops::Range;
 
-/// How long a hold lasts when it is not renewed: if whoever compares dies, replicas go on soon.
+/// The duration of a hold that is not renewed, so that replicas resume soon if the walk's driver
+/// dies.
 pub const HOLD_MS: u64 = 30_000;
-/// Slots that one answer covers at most: keeps it near a megabyte.
+/// The maximum number of slots in one response, which keeps it near a megabyte.
 pub const DIGEST_SLOTS: u64 = 8192;
-/// Longest wait for a replica to have what is compared.
+/// The timeout for a replica to reach the LSN of the comparison.
 const SETTLE_MAX_MS: u64 = 15_000;
-/// Between two looks at it.
+/// The interval at which a lagging replica's position is polled.
 const LOOK_AGAIN_MS: u64 = 50;
-/// Unreadable slots of one replica after which it is not asked any more. A scrub never gets there.
+/// The number of corrupt slots after which a replica is excluded from the walk. A scrub's parts are
+/// too small to exceed it.
 const CORRUPT_MAX: u64 = DIGEST_SLOTS;
 
 /// The slots of a snapshot that are newer than an LSN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotSlots {
-    /// The snapshot.
+    /// The snapshot to read.
     pub id: SnapshotId,
     /// The LSN of its parent, or zero for all its slots.
     pub above: Lsn,
 }
 
-/// What a replica is asked.
+/// A request from a walk to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalkRequest {
-    /// Apply nothing more for [`HOLD_MS`], and say where you stand.
+    /// Stops the replica from applying records for [`HOLD_MS`], and requests its log position.
     Hold,
-    /// What do you hold?
+    /// Requests the checksums of the head.
     Digest {
-        /// At this LSN.
+        /// The LSN as of which the slots are read.
         at: Lsn,
-        /// From this slot on.
+        /// The first slot.
         from: SlotNo,
-        /// Of so many slots.
+        /// The number of slots.
         count: u64,
     },
     /// Requests the checksums of a snapshot.
@@ -57,59 +61,60 @@ pub enum WalkRequest {
     },
 }
 
-/// Where a replica stands.
+/// A replica's size and log position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaPosition {
-    /// Its size.
+    /// The volume's size in blocks.
     pub blocks: u64,
-    /// Its last record.
+    /// The replica's last LSN.
     pub last: Lsn,
-    /// What it knows to be committed.
+    /// The highest LSN that the replica knows to be committed.
     pub commit: Lsn,
-    /// The newest of what a catch-up has put into it.
+    /// The highest LSN of the data that a catch-up has fetched into the replica.
     pub fetched: Lsn,
 }
 
-/// What a replica answers.
+/// A replica's response to a walk's request.
 #[derive(Clone, Debug)]
 pub enum WalkResponse {
-    /// To [`WalkRequest::Hold`].
+    /// Answers [`WalkRequest::Hold`].
     Held(ReplicaPosition),
-    /// To [`WalkRequest::Digest`]: the slots with something present.
+    /// Answers [`WalkRequest::Digest`] with the slots that hold data.
     Digest(Vec<SlotDigest>),
-    /// To [`WalkRequest::Digest`]: this block does not match its checksum.
+    /// Answers [`WalkRequest::Digest`]: this block does not match its checksum.
     Corrupt(u64),
-    /// To [`WalkRequest::SnapshotDigest`]: the replica does not have the snapshot.
+    /// Answers [`WalkRequest::SnapshotDigest`]: the replica does not have the snapshot.
     NoSnapshot,
-    /// Why there is no answer.
+    /// The request failed with this error.
     Failed(String),
 }
 
-/// What a walk wants next.
+/// The next action that a walk requires of its driver.
 #[derive(Debug)]
 pub enum WalkStep {
     /// Ask these replicas, and give every answer to [`Walk::answered`].
     Ask(Vec<(usize, WalkRequest)>),
     /// Give the engine's commit LSN to [`Walk::committed`].
     AskEngine,
-    /// Wait so many milliseconds.
+    /// Wait for this many milliseconds.
     Pause(u64),
-    /// It is over: release the holds.
+    /// The walk has finished. Release the holds.
     Done(WalkResult),
 }
 
-/// What a walk has come to.
+/// The outcome of a walk.
 #[derive(Debug, Default)]
 pub struct WalkResult {
-    /// The LSN at which replicas were compared; none if no replica could be asked.
+    /// The LSN at which the head was compared. It is `None` for a snapshot, or if no replica
+    /// answered.
     pub at: Option<Lsn>,
-    /// Slots that were compared.
+    /// The number of slots that were compared.
     pub slots: u64,
-    /// What was found in them.
+    /// The blocks and differences that were found in those slots.
     pub found: Comparison,
-    /// For each replica why it was not read to the end.
+    /// For each replica, the reason why it was not read to the end, if any.
     pub errors: Vec<Option<String>>,
-    /// One of those answers, and lacks what only an engine can bring it.
+    /// Whether one of those replicas is reachable but lags, and needs an engine to catch up.
     pub behind: bool,
     /// No replica has the snapshot any more.
     pub deleted: bool,
@@ -120,10 +125,11 @@ struct WalkReplica {
     error: Option<String>,
     position: Option<ReplicaPosition>,
     chunk: ReplicaDigests,
-    /// Slots of the chunk that are still to be read, the next ones last.
+    /// A stack of the chunk's slot ranges that remain to be read.
     left: Vec<Range<u64>>,
     asked: Range<u64>,
-    /// Slots to ask for at once. Bad blocks lie together, and each spoils a whole answer.
+    /// The number of slots per request. It drops after a corrupt block, because corrupt blocks tend
+    /// to cluster and each one fails a whole request.
     stride: u64,
     corrupt: u64,
     lacks_snapshot: bool,
@@ -154,7 +160,8 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// A walk over these slots, as far as there are any, of so many replicas.
+    /// Creates a walk over `slots` on `replicas` replicas. The range is clipped to the volume's
+    /// size.
     #[must_use]
     pub fn new(replicas: usize, slots: Range<u64>) -> Self {
         let replica = |_| WalkReplica { stride: DIGEST_SLOTS, ..WalkReplica::default() };
@@ -181,7 +188,7 @@ impl Walk {
         !matches!(self.stage, WalkStage::Reading(WalkSource::Snapshot(_)))
     }
 
-    /// What comes next, once the step before is carried out.
+    /// Returns the next step. The driver must have completed the previous one.
     pub fn step(&mut self, now_ms: u64) -> WalkStep {
         if self.replicas.iter().all(|replica| replica.error.is_some()) {
             return self.end();
@@ -212,10 +219,12 @@ impl Walk {
         }
     }
 
-    /// The engine's commit LSN, asked for after the holds began; none if no engine serves.
+    /// Sets the engine's commit LSN, which must have been read after the holds began. Pass `None`
+    /// if no engine is serving.
     pub fn committed(&mut self, commit: Option<Lsn>, now_ms: u64) {
         let held = || self.replicas.iter().filter_map(|replica| replica.position);
-        // Detached: what any of them knows to be committed, the others have too.
+        // Without an engine, use the highest commit LSN of any replica. The others should hold
+        // those records too.
         let at = commit.or_else(|| held().map(|held| held.commit).max()).unwrap_or(Lsn::ZERO);
         let blocks = held().map(|held| held.blocks).max().unwrap_or(0);
         self.left.end = self.left.end.min(blocks.div_ceil(SLOT_BLOCKS as u64));
@@ -223,7 +232,8 @@ impl Walk {
         self.stage = WalkStage::Settling { at, since_ms: now_ms, paused: true };
     }
 
-    /// What the replica of that number has answered. One that fails is compared no longer.
+    /// Records the response of replica `index`. A replica that fails is excluded from the rest of
+    /// the walk.
     pub fn answered(&mut self, index: usize, answer: WalkResponse) {
         let replica = &mut self.replicas[index];
         match (answer, matches!(self.stage, WalkStage::Reading(_))) {
@@ -243,7 +253,7 @@ impl Walk {
         }
     }
 
-    /// The replicas that are compared no longer: their holds need not be renewed.
+    /// Returns the excluded replicas, whose holds need not be renewed.
     pub fn given_up(&self) -> impl Iterator<Item = usize> {
         (0..self.replicas.len()).filter(|index| self.replicas[*index].error.is_some())
     }
@@ -286,7 +296,7 @@ impl Walk {
 }
 
 impl WalkReplica {
-    /// Why it cannot be read at that LSN yet.
+    /// Returns the reason why the replica cannot be read at LSN `at` yet, if there is one.
     fn lacks(&self, at: Lsn) -> Option<String> {
         let ReplicaPosition { last, commit, fetched, .. } = self.position.unwrap_or_default();
         if fetched > last {

@@ -18,11 +18,11 @@ use std::{cell::RefCell, rc::Rc, time::Instant};
 pub struct MemberSpec {
     /// The replica's identifier.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The node that holds the replica.
     pub node: NodeId,
-    /// The disk that it is on.
+    /// The disk that holds the replica.
     pub disk: DiskId,
-    /// Whether it counts for quorums; a learner only receives the log.
+    /// Whether the replica votes on commits. A learner only receives the log.
     pub voter: bool,
     /// The replica is healthy but is to be replaced.
     pub leaving: bool,
@@ -45,7 +45,7 @@ pub struct ReplicaList {
 /// The volume to attach, with the epoch that authorizes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachVolume {
-    /// The volume.
+    /// The volume that the new engine will serve.
     pub volume: VolumeId,
     /// The volume's history.
     pub history: HistoryId,
@@ -55,11 +55,11 @@ pub struct AttachVolume {
     pub size_blocks: u64,
     /// The logical block size in bytes: 512 or 4096.
     pub logical_block_bytes: u32,
-    /// Refuse writes.
+    /// Whether the engine refuses writes.
     pub read_only: bool,
     /// The encryption mode. It must match what the replicas were created with.
     pub encryption: Encryption,
-    /// Its replicas.
+    /// The volume's replicas and the target for its replica set.
     pub replicas: ReplicaList,
 }
 
@@ -76,7 +76,7 @@ impl ShardCore {
         attach: AttachVolume,
         salt: Salt,
         now: TurnTime,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) -> Result<AttachedVolumeNo, AttachError> {
         let (volume, blocks) = (attach.volume, attach.size_blocks);
         if self.attached_volumes.find(volume).is_some() {
@@ -86,7 +86,7 @@ impl ShardCore {
             return Err(AttachError::TooMany(ATTACHED_VOLUMES_MAX));
         };
         let attached_volume =
-            AttachedVolume::new(attach, salt, no, self.engine_resources(), now, witness)
+            AttachedVolume::new(attach, salt, no, self.engine_resources(), now, observer)
                 .map_err(|why| AttachError::Members { volume, why })?;
         self.check_only_copy(&attached_volume, blocks)?;
         self.attached_volumes.insert(attached_volume);
@@ -221,7 +221,7 @@ impl ShardCore {
         }
     }
 
-    /// Whether requests to a volume are carried out.
+    /// Returns whether the volume's engine is serving requests.
     #[must_use]
     pub fn is_serving(&self, attached_volume: AttachedVolumeNo) -> bool {
         self.attached_volumes.get(attached_volume).is_some_and(AttachedVolume::is_serving)

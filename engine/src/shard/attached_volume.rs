@@ -1,4 +1,4 @@
-//! An attached volume (`AttachedVolume`): its engine, its request queue and the routes to its replicas.
+//! An attached volume: its engine, its request queue and the routes to its replicas.
 
 use super::{
     AttachVolume, AttachedVolumeNo, DiskIndex, MemberSpec, ReplicaList, ShardObserver, TurnTime,
@@ -24,7 +24,8 @@ use std::{cell::Cell, collections::BTreeSet, rc::Rc};
 
 /// The route to a replica.
 pub(super) enum Route {
-    /// By calls: it belongs on this shard. Holds its disk's index once the replica is found there.
+    /// The replica belongs to this shard and is reached by function calls. The disk index is set
+    /// once the replica has been found.
     Here(Option<DiskIndex>),
     /// The replica is on another node or shard, and has no open stream.
     Closed,
@@ -59,7 +60,7 @@ pub(super) struct AttachedVolume {
     epoch: Epoch,
     /// The members, indexed by [`MemberId`].
     pub(super) members: Vec<AttachedVolumeMember>,
-    /// The generation of the replicas that are known here.
+    /// The generation of the latest replica list that the shard has received.
     pub(super) generation: Generation,
     /// The target for the replica set that the engine was last given.
     pub(super) target: ReplicaTarget,
@@ -88,18 +89,18 @@ impl AttachedVolume {
         attach: AttachVolume,
         salt: Salt,
         no: AttachedVolumeNo,
-        means: EngineResources,
+        resources: EngineResources,
         now: TurnTime,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) -> Result<Self, &'static str> {
-        let EngineResources { reach, shrink_after_ms, pool, run_queue } = means;
+        let EngineResources { reach, shrink_after_ms, pool, run_queue } = resources;
         let node = reach.node;
         let ReplicaList { generation, mut members, wanted, least } = attach.replicas;
         members.sort_by_key(|member| (!reach.is_here(member), member.node != node));
         check(&members)?;
         let ids = || (0..).map(MemberId).zip(&members);
         let colocated = Colocated::of(ids().map(|(id, spec)| (id, spec.node)));
-        let aim = ReplicaTarget {
+        let target = ReplicaTarget {
             replicas: wanted,
             min_replicas: least,
             leaving: leaving(&members),
@@ -114,7 +115,7 @@ impl AttachedVolume {
             read_only: attach.read_only,
             encryption: attach.encryption,
             salt,
-            target: aim,
+            target,
             shrink_after_ms,
             pool,
         });
@@ -128,7 +129,7 @@ impl AttachedVolume {
             now: now.instant,
             boot_ms: now.boot_ms,
         });
-        witness.on_engine_event(&engine, &begin);
+        observer.on_engine_event(&engine, &begin);
         engine.handle(begin);
         let size = (attach.size_blocks, attach.logical_block_bytes);
         let request_queue = RequestQueue::new(attach.volume, no, size, attach.read_only, run_queue);
@@ -141,7 +142,7 @@ impl AttachedVolume {
                 .map(|spec| AttachedVolumeMember::new(spec, &reach))
                 .collect(),
             generation,
-            target: aim,
+            target,
             proposed: MemberSet::EMPTY,
             is_idle: Cell::new(false),
         })
@@ -154,8 +155,8 @@ impl AttachedVolume {
     }
 
     /// The member whose replica is on this disk of the shard.
-    pub(super) fn member_at(&self, place: DiskIndex) -> Option<MemberId> {
-        let is_there = |member: &AttachedVolumeMember| matches!(member.route, Route::Here(Some(at)) if at == place);
+    pub(super) fn member_at(&self, index: DiskIndex) -> Option<MemberId> {
+        let is_there = |member: &AttachedVolumeMember| matches!(member.route, Route::Here(Some(at)) if at == index);
         self.members.iter().position(is_there).map(|at| MemberId(at as u8))
     }
 
@@ -195,18 +196,19 @@ impl AttachedVolume {
         })
     }
 
-    /// Connects local members whose replica has appeared on a disk, and disconnects those whose disk was
-    /// removed. Leases within a process never expire. Returns whether all local members are connected.
-    pub(super) fn find_copies(&mut self, places: &DiskTable) -> bool {
-        for (member, AttachedVolumeMember { spec, route: way }) in
+    /// Connects local members whose replica has appeared on a disk, and disconnects those whose
+    /// disk was removed. Leases within a process never expire. Returns whether all local members
+    /// are connected.
+    pub(super) fn find_copies(&mut self, disks: &DiskTable) -> bool {
+        for (member, AttachedVolumeMember { spec, route }) in
             (0..).map(MemberId).zip(&mut self.members)
         {
-            let Route::Here(place) = way else { continue };
-            place.take_if(|place| places.get(*place).is_none());
-            if place.is_none()
-                && let Some(found) = places.holding(self.request_queue.volume(), spec.replica)
+            let Route::Here(index) = route else { continue };
+            index.take_if(|index| disks.get(*index).is_none());
+            if index.is_none()
+                && let Some(found) = disks.holding(self.request_queue.volume(), spec.replica)
             {
-                *place = Some(found);
+                *index = Some(found);
                 self.request_queue.queue_event(EngineEvent::Lease { member, until_ms: u64::MAX });
                 self.request_queue.queue_event(EngineEvent::MemberUp { member });
             }
@@ -214,14 +216,12 @@ impl AttachedVolume {
         !self.members.iter().any(|member| matches!(member.route, Route::Here(None)))
     }
 
-    /// Tells the engine the exact credits of its local members: everything that was sequenced for their
-    /// disks has reached them.
-    pub(super) fn update_credits(&mut self, places: &DiskTable, server: &ReplicaServer) {
-        for (member, AttachedVolumeMember { route: way, .. }) in
-            (0..).map(MemberId).zip(&self.members)
-        {
-            if let Route::Here(Some(place)) = way
-                && let Some(disk_store) = places.get(*place)
+    /// Tells the engine the exact credits of its local members: everything that was sequenced for
+    /// their disks has reached them.
+    pub(super) fn update_credits(&mut self, disks: &DiskTable, server: &ReplicaServer) {
+        for (member, AttachedVolumeMember { route, .. }) in (0..).map(MemberId).zip(&self.members) {
+            if let Route::Here(Some(index)) = route
+                && let Some(disk_store) = disks.get(*index)
             {
                 let held = disk_store.credits_of(self.request_queue.volume());
                 let slots = held.slots.saturating_sub(server.slots_lent(disk_store.disk_id()));
@@ -233,20 +233,19 @@ impl AttachedVolume {
 
     /// Records that the stream to a member has opened or closed, and notifies the engine.
     pub(super) fn set_stream(&mut self, member: MemberId, stream: Option<MemberStream>) {
-        let Some(AttachedVolumeMember { route: way, .. }) =
-            self.members.get_mut(usize::from(member.0))
+        let Some(AttachedVolumeMember { route, .. }) = self.members.get_mut(usize::from(member.0))
         else {
             return;
         };
         let event = match stream {
             Some(_) => EngineEvent::MemberUp { member },
-            None if matches!(way, Route::Open(_)) => EngineEvent::MemberDown { member },
+            None if matches!(route, Route::Open(_)) => EngineEvent::MemberDown { member },
             None => return,
         };
-        if matches!(way, Route::Gone) {
+        if matches!(route, Route::Gone) {
             return;
         }
-        *way = stream.map_or(Route::Closed, Route::Open);
+        *route = stream.map_or(Route::Closed, Route::Open);
         self.request_queue.queue_event(event);
     }
 
@@ -264,11 +263,11 @@ impl AttachedVolume {
 
     /// Handles a promise made to epoch `promised`. If this engine's epoch is lower, it stops before
     /// this returns, and so before it can serve another read.
-    pub(super) fn fence_off(&mut self, promised: Epoch, witness: &mut impl ShardObserver) {
+    pub(super) fn fence_off(&mut self, promised: Epoch, observer: &mut impl ShardObserver) {
         if self.epoch < promised && !active(Mutant::AnswersAfterHandOver) {
             let refusal = Refusal::Fenced { promised };
             let event = EngineEvent::MemberLost { member: MemberId(0), refusal };
-            witness.on_engine_event(&self.engine, &event);
+            observer.on_engine_event(&self.engine, &event);
             self.engine.handle(event);
             self.request_queue.schedule();
         }
@@ -299,10 +298,10 @@ impl AttachedVolume {
     }
 
     /// Passes the queued events to the engine.
-    pub(super) fn deliver_queued_events(&mut self, witness: &mut impl ShardObserver) {
+    pub(super) fn deliver_queued_events(&mut self, observer: &mut impl ShardObserver) {
         let Self { request_queue, engine, .. } = self;
         request_queue.drain_events(|event| {
-            witness.on_engine_event(engine, &event);
+            observer.on_engine_event(engine, &event);
             engine.handle(event);
         });
     }

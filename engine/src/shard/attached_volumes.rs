@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 /// The maximum number of volumes attached to one shard.
 pub const ATTACHED_VOLUMES_MAX: usize = 4096;
-/// A disk store tag has 15 bits for the attached volume number. Zero is reserved for control plane calls, and
-/// the 16th bit marks the replica server's tags.
+/// A disk store tag has 15 bits for the attached volume number. Zero is reserved for control plane
+/// calls, and the 16th bit marks the replica server's tags.
 const NUMBER_MAX: u16 = (1 << 15) - 1;
 
 /// The attached volumes, indexed by attached volume number and by volume identifier.
@@ -27,8 +27,8 @@ pub(super) struct AttachedVolumes {
 }
 
 impl AttachedVolumes {
-    /// Allocates an unused attached volume number, cycling through the range so that numbers are reused as
-    /// late as possible. A late reply to an earlier engine must not reach a newer one.
+    /// Allocates an unused attached volume number, cycling through the range so that numbers are
+    /// reused as late as possible. A late reply to an earlier engine must not reach a newer one.
     pub(super) fn free_no(&mut self) -> Option<AttachedVolumeNo> {
         if self.by_no.len() >= ATTACHED_VOLUMES_MAX {
             return None;
@@ -130,10 +130,10 @@ impl AttachedVolumes {
         &mut self,
         volume: VolumeId,
         promised: Epoch,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) {
         if let Some(attached_volume) = self.find(volume).and_then(|no| self.get_mut(no)) {
-            attached_volume.fence_off(promised, witness);
+            attached_volume.fence_off(promised, observer);
         }
     }
 }

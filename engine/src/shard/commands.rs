@@ -110,7 +110,7 @@ impl AttachedVolume {
         member: MemberId,
         command: EngineCommand,
         now: TurnTime,
-        outlet: &mut impl ShardIo,
+        io: &mut impl ShardIo,
     ) {
         let Some(AttachedVolumeMember { route: Route::Open(stream), .. }) =
             self.members.get_mut(usize::from(member.0))
@@ -157,14 +157,14 @@ impl AttachedVolume {
             | EngineCommand::Stopped { .. } => unreachable!("this is for no member"),
         };
         if let Some(records) =
-            outlet.send_to_member(self.request_queue.attached_volume(), member, message)
+            io.send_to_member(self.request_queue.attached_volume(), member, message)
         {
             self.engine.recycle(records);
         }
     }
 
     /// Executes a command that is not addressed to a member, such as a reply or a state change.
-    pub(super) fn execute_non_member(&mut self, command: EngineCommand, outlet: &mut impl ShardIo) {
+    pub(super) fn execute_non_member(&mut self, command: EngineCommand, io: &mut impl ShardIo) {
         let no = self.request_queue.attached_volume();
         match command {
             EngineCommand::Reply { session, tag, result } => {
@@ -173,29 +173,29 @@ impl AttachedVolume {
             EngineCommand::ProposeSet { generation, members } => {
                 self.proposed = members;
                 let specs = members.iter().filter_map(|member| self.spec(member));
-                outlet.propose_set(no, generation, specs.map(|spec| spec.replica).collect());
+                io.propose_set(no, generation, specs.map(|spec| spec.replica).collect());
             }
             EngineCommand::Dropped { member } => {
                 self.forget(member);
-                outlet.dropped(no, member);
+                io.dropped(no, member);
             }
-            EngineCommand::Repairing { block } => outlet.repairing(no, block),
+            EngineCommand::Repairing { block } => io.repairing(no, block),
             EngineCommand::Forged { member, block } => {
                 let spec = member.and_then(|member| self.spec(member));
-                outlet.forged(self.request_queue.volume(), spec, block);
+                io.forged(self.request_queue.volume(), spec, block);
             }
             EngineCommand::Resized { blocks } => {
                 self.request_queue.resized(blocks);
-                outlet.resized(no);
+                io.resized(no);
             }
-            EngineCommand::SnapshotDone { tag, result } => outlet.snapshot_done(tag, result),
+            EngineCommand::SnapshotDone { tag, result } => io.snapshot_done(tag, result),
             EngineCommand::Serving => {
                 self.request_queue.resized(self.engine.blocks());
-                outlet.serving(no, &self.engine);
+                io.serving(no, &self.engine);
             }
             EngineCommand::Stopped { reason } => {
                 self.request_queue.stop();
-                outlet.stopped(no, &self.engine, reason);
+                io.stopped(no, &self.engine, reason);
             }
             _ => unreachable!("this is for a member"),
         }

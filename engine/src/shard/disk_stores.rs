@@ -13,19 +13,19 @@ impl AttachedVolumes {
     /// Routes an event that the replica server did not consume.
     pub(super) fn route_disk_store_event(
         &mut self,
-        place: DiskIndex,
+        disk_index: DiskIndex,
         event: replica::Event,
         (server, node): (&ReplicaServer, NodeId),
         now: TurnTime,
-        outlet: &mut impl ShardIo,
+        io: &mut impl ShardIo,
     ) {
         use replica::Event as From;
         match event {
             From::Ack(ack) => {
-                self.to_engine_of(place, ack.volume, |member| EngineEvent::Ack { member, ack })
+                self.to_engine_of(disk_index, ack.volume, |member| EngineEvent::Ack { member, ack })
             }
             From::Refused { volume, session, refusal } => {
-                self.to_engine_of(place, volume, |member| EngineEvent::Refused {
+                self.to_engine_of(disk_index, volume, |member| EngineEvent::Refused {
                     member,
                     session,
                     refusal,
@@ -36,28 +36,31 @@ impl AttachedVolumes {
                     let (volume, epoch) = (promise.volume, promise.epoch);
                     promise.lease_owed_ms = server.owed_ms(volume, epoch, node, now.boot_ms);
                 }
-                self.to_caller(place, tag, |_, member, _| EngineEvent::Promised { member, result });
+                self.to_caller(disk_index, tag, |_, member, _| EngineEvent::Promised {
+                    member,
+                    result,
+                });
             }
             From::Truncated { tag, result } => {
-                self.to_caller(place, tag, |_, member, _| EngineEvent::Truncated {
+                self.to_caller(disk_index, tag, |_, member, _| EngineEvent::Truncated {
                     member,
                     result,
                 });
             }
             From::Read { tag, result } => {
-                self.to_caller(place, tag, |attached_volume, member, tag| {
-                    report(place, attached_volume, result.as_ref().err(), outlet);
+                self.to_caller(disk_index, tag, |attached_volume, member, tag| {
+                    report(disk_index, attached_volume, result.as_ref().err(), io);
                     EngineEvent::ReadDone { member, tag, result }
                 })
             }
             From::Status { tag, result } => {
-                self.to_caller(place, tag, |attached_volume, member, tag| {
-                    report(place, attached_volume, result.as_ref().err(), outlet);
+                self.to_caller(disk_index, tag, |attached_volume, member, tag| {
+                    report(disk_index, attached_volume, result.as_ref().err(), io);
                     EngineEvent::StatusDone { member, tag, result }
                 })
             }
             From::Reserved { tag, granted } => {
-                self.to_caller(place, tag, |_, member, tag| EngineEvent::Reserved {
+                self.to_caller(disk_index, tag, |_, member, tag| EngineEvent::Reserved {
                     member,
                     tag,
                     granted,
@@ -65,21 +68,21 @@ impl AttachedVolumes {
             }
             From::VolumeChanged { tag, .. }
             | From::Digest { tag, .. }
-            | From::Snapshot { tag, .. } => outlet.call_completed(tag, event),
+            | From::Snapshot { tag, .. } => io.call_completed(tag, event),
             From::CreditsGrew => self
                 .active()
-                .filter(|attached_volume| attached_volume.member_at(place).is_some())
+                .filter(|attached_volume| attached_volume.member_at(disk_index).is_some())
                 .for_each(|attached_volume| attached_volume.request_queue.schedule()),
             From::DiskFailed(error) => {
-                outlet.disk_failed(place, &error);
-                for (attached_volume, member) in self.at(place) {
+                io.disk_failed(disk_index, &error);
+                for (attached_volume, member) in self.at(disk_index) {
                     let refusal = Refusal::DiskFailed;
                     attached_volume
                         .request_queue
                         .queue_event(EngineEvent::MemberLost { member, refusal });
                 }
             }
-            // Only the server asks for these.
+            // Only the replica server makes the calls that cause these events.
             From::SourceOpened { .. }
             | From::SourceSlots { .. }
             | From::SourceRecords { .. }
@@ -93,12 +96,12 @@ impl AttachedVolumes {
     /// Queues an event from the local member for a volume's engine.
     pub(super) fn to_engine_of(
         &self,
-        place: DiskIndex,
+        disk_index: DiskIndex,
         volume: VolumeId,
         event: impl FnOnce(MemberId) -> EngineEvent,
     ) {
         if let Some(attached_volume) = self.of(volume)
-            && let Some(member) = attached_volume.member_at(place)
+            && let Some(member) = attached_volume.member_at(disk_index)
         {
             attached_volume.request_queue.queue_event(event(member));
         }
@@ -107,34 +110,34 @@ impl AttachedVolumes {
     /// Queues an event for the engine that issued the call `tag`.
     fn to_caller(
         &self,
-        place: DiskIndex,
+        disk_index: DiskIndex,
         tag: Tag,
         event: impl FnOnce(&AttachedVolume, MemberId, OpTag) -> EngineEvent,
     ) {
         let (no, call) = call_of(tag);
         if let Some(attached_volume) = self.get(no)
-            && let Some(member) = attached_volume.member_at(place)
+            && let Some(member) = attached_volume.member_at(disk_index)
         {
             attached_volume.request_queue.queue_event(event(attached_volume, member, call));
         }
     }
 
-    /// Returns the volumes with a replica on the disk at `place`, each with that replica's member.
-    fn at(&self, place: DiskIndex) -> impl Iterator<Item = (&AttachedVolume, MemberId)> {
+    /// Returns the volumes with a replica on this disk, each with that replica's member.
+    fn at(&self, disk_index: DiskIndex) -> impl Iterator<Item = (&AttachedVolume, MemberId)> {
         self.iter().filter_map(move |attached_volume| {
-            Some((attached_volume, attached_volume.member_at(place)?))
+            Some((attached_volume, attached_volume.member_at(disk_index)?))
         })
     }
 }
 
 /// Reports a read that failed on a disk. A refusal is reported only if it stops the engine.
 fn report(
-    place: DiskIndex,
+    disk_index: DiskIndex,
     attached_volume: &AttachedVolume,
     error: Option<&ReadError>,
-    outlet: &mut impl ShardIo,
+    io: &mut impl ShardIo,
 ) {
     if let Some(error) = error.filter(|error| !matches!(error, ReadError::Refused(_))) {
-        outlet.read_failed(place, attached_volume.request_queue.volume(), error);
+        io.read_failed(disk_index, attached_volume.request_queue.volume(), error);
     }
 }

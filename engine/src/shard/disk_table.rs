@@ -13,26 +13,28 @@ pub(super) struct DiskTable(Vec<Option<DiskStore>>);
 
 impl DiskTable {
     pub(super) fn iter(&self) -> impl Iterator<Item = (DiskIndex, &DiskStore)> {
-        let places = self.0.iter().enumerate();
-        places.filter_map(|(at, disk_store)| Some((DiskIndex(at), disk_store.as_ref()?)))
+        let disks = self.0.iter().enumerate();
+        disks.filter_map(|(at, disk_store)| Some((DiskIndex(at), disk_store.as_ref()?)))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (DiskIndex, &mut DiskStore)> {
-        let places = self.0.iter_mut().enumerate();
-        places.filter_map(|(at, disk_store)| Some((DiskIndex(at), disk_store.as_mut()?)))
+        let disks = self.0.iter_mut().enumerate();
+        disks.filter_map(|(at, disk_store)| Some((DiskIndex(at), disk_store.as_mut()?)))
     }
 
-    pub(super) fn get(&self, place: DiskIndex) -> Option<&DiskStore> {
-        self.0.get(place.0)?.as_ref()
+    pub(super) fn get(&self, disk_index: DiskIndex) -> Option<&DiskStore> {
+        self.0.get(disk_index.0)?.as_ref()
     }
 
-    pub(super) fn get_mut(&mut self, place: DiskIndex) -> Option<&mut DiskStore> {
-        self.0.get_mut(place.0)?.as_mut()
+    pub(super) fn get_mut(&mut self, disk_index: DiskIndex) -> Option<&mut DiskStore> {
+        self.0.get_mut(disk_index.0)?.as_mut()
     }
 
     /// Returns the index of a disk.
     pub(super) fn find(&self, disk: DiskId) -> Option<DiskIndex> {
-        self.iter().find(|(_, disk_store)| disk_store.disk_id() == disk).map(|(place, _)| place)
+        self.iter()
+            .find(|(_, disk_store)| disk_store.disk_id() == disk)
+            .map(|(disk_index, _)| disk_index)
     }
 
     pub(super) fn by_id(&mut self, disk: DiskId) -> Option<&mut DiskStore> {
@@ -46,7 +48,7 @@ impl DiskTable {
         let holds = |disk_store: &DiskStore| {
             disk_store.volume_report(volume).is_some_and(|report| report.replica == replica)
         };
-        self.iter().find(|(_, disk_store)| holds(disk_store)).map(|(place, _)| place)
+        self.iter().find(|(_, disk_store)| holds(disk_store)).map(|(disk_index, _)| disk_index)
     }
 
     pub(super) fn add(&mut self, disk_store: DiskStore) -> DiskIndex {
@@ -58,7 +60,7 @@ impl DiskTable {
         DiskIndex(free)
     }
 
-    pub(super) fn take(&mut self, place: DiskIndex) -> Option<DiskStore> {
-        self.0.get_mut(place.0)?.take()
+    pub(super) fn take(&mut self, disk_index: DiskIndex) -> Option<DiskStore> {
+        self.0.get_mut(disk_index.0)?.take()
     }
 }

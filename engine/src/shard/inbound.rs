@@ -1,5 +1,5 @@
-//! Routes the connections of the replica [`Server`](holdfast_replica::Server): streams from remote
-//! engines, and catch-up connections in both directions. The server holds the protocol logic.
+//! Routes the connections of the replica server: streams from remote engines, and catch-up
+//! connections in both directions. The server holds the protocol logic.
 
 use super::{ShardCore, ShardIo, TurnTime};
 use crate::core::EngineEvent;
@@ -58,8 +58,9 @@ impl ShardCore {
         replica: ReplicaId,
         from: NodeId,
     ) -> Result<(), Refusal> {
-        let place = self.disks.holding(volume, replica).and_then(|place| self.disks.get(place));
-        let disk_store = place.ok_or(Refusal::Unknown)?;
+        let found =
+            self.disks.holding(volume, replica).and_then(|disk_index| self.disks.get(disk_index));
+        let disk_store = found.ok_or(Refusal::Unknown)?;
         self.server.open_stream(conn, volume, replica, from, disk_store)?;
         self.inbound.conns.insert(conn, disk_store.disk_id());
         self.touch();
@@ -80,8 +81,9 @@ impl ShardCore {
         from: NodeId,
         protocol: u16,
     ) -> Result<(), Refusal> {
-        let place = self.disks.holding(volume, replica).and_then(|place| self.disks.get(place));
-        let disk_store = place.ok_or(Refusal::Unknown)?;
+        let found =
+            self.disks.holding(volume, replica).and_then(|disk_index| self.disks.get(disk_index));
+        let disk_store = found.ok_or(Refusal::Unknown)?;
         let opened = self.server.open_source(conn, volume, replica, from, protocol, disk_store);
         if opened.is_ok() {
             self.inbound.conns.insert(conn, disk_store.disk_id());
@@ -98,17 +100,16 @@ impl ShardCore {
     }
 
     /// Passes the queued input to the server. Returns whether there was any.
-    pub(super) fn take_arrivals(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> bool {
+    pub(super) fn take_arrivals(&mut self, now: TurnTime, io: &mut impl ShardIo) -> bool {
         let any = !self.inbound.arrivals.is_empty();
         while let Some(arrival) = self.inbound.arrivals.pop_front() {
-            self.take_arrival(arrival, now.boot_ms, outlet);
+            self.take_arrival(arrival, now.boot_ms, io);
         }
         any
     }
 
-    fn take_arrival(&mut self, arrival: ServerInput, now_ms: u64, outlet: &mut impl ShardIo) {
-        let Self { inbound: ServerConnections { conns, pulls, .. }, disks: places, server, .. } =
-            self;
+    fn take_arrival(&mut self, arrival: ServerInput, now_ms: u64, io: &mut impl ShardIo) {
+        let Self { inbound: ServerConnections { conns, pulls, .. }, disks, server, .. } = self;
         let disk = match &arrival {
             ServerInput::Message(conn, _) | ServerInput::Question(conn, _) => {
                 conns.get(conn).copied()
@@ -117,13 +118,13 @@ impl ShardCore {
             ServerInput::SourceUp(pull) | ServerInput::Answer(pull, _) => pulls.get(pull).copied(),
             ServerInput::SourceDown(pull, _) => pulls.remove(pull),
         };
-        let Some(disk_store) = disk.and_then(|disk| places.by_id(disk)) else { return };
+        let Some(disk_store) = disk.and_then(|disk| disks.by_id(disk)) else { return };
         match arrival {
             ServerInput::Message(conn, message) => {
                 let lists = matches!(message, ToReplica::Append(_));
                 server.message(conn, message, disk_store, now_ms);
                 if lists {
-                    outlet.recycle(conn, server.spare_records());
+                    io.recycle(conn, server.spare_records());
                 }
             }
             ServerInput::Question(conn, question) => {
@@ -139,34 +140,34 @@ impl ShardCore {
     }
 
     /// Executes the server's output. Returns whether there was any.
-    pub(super) fn handle_server_output(&mut self, outlet: &mut impl ShardIo) -> bool {
+    pub(super) fn handle_server_output(&mut self, io: &mut impl ShardIo) -> bool {
         let mut outputs = std::mem::take(&mut self.buffers.outputs);
         self.server.take(&mut outputs);
         let any = !outputs.is_empty();
         for output in outputs.drain(..) {
             match output {
                 ServerOutput::EngineFenced { volume, promised } => {
-                    self.attached_volumes.fence_off(volume, promised, outlet);
+                    self.attached_volumes.fence_off(volume, promised, io);
                 }
-                ServerOutput::Send(conn, message) => outlet.send_to_engine(conn, message),
-                ServerOutput::Answer(conn, answer) => outlet.send_catch_up_answer(conn, answer),
+                ServerOutput::Send(conn, message) => io.send_to_engine(conn, message),
+                ServerOutput::Answer(conn, answer) => io.send_catch_up_answer(conn, answer),
                 ServerOutput::Close(conn, reason) => {
                     self.inbound.conns.remove(&conn);
-                    outlet.close(conn, reason);
+                    io.close(conn, reason);
                 }
                 ServerOutput::Connect { pull, disk, volume, source } => {
                     self.inbound.pulls.insert(pull, disk);
-                    outlet.connect(pull, volume, source);
+                    io.connect(pull, volume, source);
                 }
-                ServerOutput::Ask(pull, question) => outlet.send_to_source(pull, question),
+                ServerOutput::Ask(pull, question) => io.send_to_source(pull, question),
                 ServerOutput::Hangup(pull) => {
                     self.inbound.pulls.remove(&pull);
-                    outlet.disconnect_source(pull);
+                    io.disconnect_source(pull);
                 }
                 ServerOutput::CaughtUp { disk, volume, session, result } => {
                     let caught_up = |member| EngineEvent::CaughtUp { member, session, result };
-                    if let Some(place) = self.disks.find(disk) {
-                        self.attached_volumes.to_engine_of(place, volume, caught_up);
+                    if let Some(disk_index) = self.disks.find(disk) {
+                        self.attached_volumes.to_engine_of(disk_index, volume, caught_up);
                     }
                 }
             }

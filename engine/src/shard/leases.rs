@@ -32,10 +32,10 @@ impl ShardCore {
         now_ms: u64,
         from: NodeId,
         grant: &LeaseGrant,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) -> Option<Arc<LeaseUpdate>> {
         let fenced = self.leases.granted(now_ms, from, grant);
-        self.act_on_grant(from, &fenced, witness);
+        self.act_on_grant(from, &fenced, observer);
         self.leases.share(from, self.siblings)
     }
 
@@ -45,16 +45,16 @@ impl ShardCore {
     pub fn renew_own_lease(
         &mut self,
         now_ms: u64,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) -> Option<Arc<LeaseUpdate>> {
         let renewal = self.renewal(now_ms, self.node);
         let grant = self.grant(now_ms, self.node, &renewal);
-        self.granted(now_ms, self.node, &grant, witness)
+        self.granted(now_ms, self.node, &grant, observer)
     }
 
     /// Applies a grant that the first shard has received.
-    pub fn follow_lease(&mut self, update: &LeaseUpdate, witness: &mut impl ShardObserver) {
-        self.act_on_grant(update.from, &update.fenced, witness);
+    pub fn follow_lease(&mut self, update: &LeaseUpdate, observer: &mut impl ShardObserver) {
+        self.act_on_grant(update.from, &update.fenced, observer);
         self.leases.follow(update);
     }
 
@@ -63,10 +63,10 @@ impl ShardCore {
         &mut self,
         from: NodeId,
         fenced: &[(VolumeId, Epoch)],
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) {
         for (volume, promised) in fenced {
-            self.attached_volumes.fence_off(*volume, *promised, witness);
+            self.attached_volumes.fence_off(*volume, *promised, observer);
         }
         for attached_volume in self.attached_volumes.active().filter(|it| it.waits_for(from)) {
             attached_volume.request_queue.schedule();
@@ -78,7 +78,7 @@ impl ShardCore {
         self.leases.disconnected(node);
     }
 
-    /// A node has left the cluster.
+    /// Forgets the lease from a node that has left the cluster.
     pub fn forget_node(&mut self, node: NodeId) {
         self.leases.forget(node);
     }

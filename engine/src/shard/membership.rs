@@ -43,17 +43,18 @@ impl AttachedVolume {
         let leaving = members.iter().filter(|spec| spec.leaving);
         let leaving = leaving.filter_map(|spec| self.member_of(spec.replica)).collect();
         let colocated = Colocated::of(self.known().map(|(id, member)| (id, member.spec.node)));
-        let aim = ReplicaTarget { replicas: *wanted, min_replicas: *least, leaving, colocated };
-        if joined.is_empty() && dropped.is_empty() && self.target == aim && before == *generation {
+        let target = ReplicaTarget { replicas: *wanted, min_replicas: *least, leaving, colocated };
+        if joined.is_empty() && dropped.is_empty() && self.target == target && before == *generation
+        {
             return joined;
         }
-        self.target = aim;
+        self.target = target;
         let near = |(id, spec): &(MemberId, MemberSpec)| (*id, spec.node == reach.node);
         self.request_queue.queue_event(EngineEvent::MembershipUpdate(MembershipUpdate {
             generation: *generation,
             joined: joined.iter().map(near).collect(),
             dropped,
-            target: aim,
+            target,
         }));
         joined.retain(|(_, spec)| !reach.is_here(spec));
         joined
@@ -69,7 +70,7 @@ impl AttachedVolume {
     fn admit(&mut self, id: MemberId, spec: MemberSpec, reach: &Reach) {
         let member = AttachedVolumeMember::new(spec, reach);
         match self.members.get_mut(usize::from(id.0)) {
-            Some(place) => *place = member,
+            Some(slot) => *slot = member,
             None => self.members.push(member),
         }
     }

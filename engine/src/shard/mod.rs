@@ -7,9 +7,9 @@
 //! [runtime](crate::runtime) and the simulator each implement that trait, so both run the same
 //! logic in the same order (`docs/adr/0018-one-shard-core.md`).
 //!
-//! In this module, a `DiskStore` is the disk store that holds the replicas on one disk, and a `DiskIndex`
-//! is that disk's index. A `AttachedVolume` is an attached volume, its `RequestQueue` is its request queue, and the
-//! `RunQueue` is the run queue of volumes.
+//! A `DiskStore` holds the replicas on one disk, which a `DiskIndex` identifies. Each
+//! `AttachedVolume` has an engine and a `RequestQueue`, and the `RunQueue` lists the volumes that
+//! have pending work.
 
 mod attach;
 mod attached_volume;
@@ -68,7 +68,7 @@ pub struct TurnTime {
 /// The configuration of a shard.
 #[derive(Clone)]
 pub struct ShardConfig {
-    /// The node that it belongs to.
+    /// The node that the shard belongs to.
     pub node: NodeId,
     /// Length of the leases that this node grants, in milliseconds.
     pub lease_ms: u64,
@@ -153,15 +153,19 @@ impl ShardCore {
 
     /// Returns the disk store at a disk index.
     #[must_use]
-    pub fn disk_store(&self, place: DiskIndex) -> Option<&DiskStore> {
-        self.disks.get(place)
+    pub fn disk_store(&self, disk_index: DiskIndex) -> Option<&DiskStore> {
+        self.disks.get(disk_index)
     }
 
     /// Consumes the shard and returns its disk stores.
     #[must_use]
     pub fn into_disk_stores(mut self) -> Vec<(DiskIndex, DiskStore)> {
-        let places: Vec<DiskIndex> = self.disk_stores().map(|(place, _)| place).collect();
-        places.into_iter().filter_map(|place| Some((place, self.disks.take(place)?))).collect()
+        let indexes: Vec<DiskIndex> =
+            self.disk_stores().map(|(disk_index, _)| disk_index).collect();
+        indexes
+            .into_iter()
+            .filter_map(|disk_index| Some((disk_index, self.disks.take(disk_index)?)))
+            .collect()
     }
 
     /// Returns the volumes whose engine has run since the previous call. Only measurements depend
@@ -170,7 +174,7 @@ impl ShardCore {
         self.attached_volumes.take_recently_active()
     }
 
-    /// Replicas here that are catching up.
+    /// Lists the local replicas that are catching up.
     #[must_use]
     pub fn pulls(&self) -> Vec<PullReport> {
         self.server.pulls()

@@ -1,5 +1,5 @@
 //! Control plane operations on a shard's disks and replicas. An asynchronous operation returns a
-//! tag, and its result arrives through [`super::ShardIo::called`] with that tag.
+//! tag, and its result arrives through [`super::ShardIo::call_completed`] with that tag.
 
 use super::{DiskIndex, ShardCore};
 use crate::error::ReplicaError;
@@ -12,24 +12,24 @@ impl ShardCore {
     /// for its replicas after `since_ms`.
     pub fn add_disk(&mut self, disk_store: DiskStore, since_ms: u64) -> DiskIndex {
         self.server.adopt(&disk_store, since_ms);
-        let place = self.disks.add(disk_store);
+        let disk_index = self.disks.add(disk_store);
         self.find_copies();
         self.touch();
-        place
+        disk_index
     }
 
     /// Removes a disk store and returns it.
     pub fn remove_disk(&mut self, disk: DiskId, now_ms: u64) -> Option<(DiskIndex, DiskStore)> {
-        let place = self.disks.find(disk)?;
-        let mut disk_store = self.disks.take(place)?;
+        let disk_index = self.disks.find(disk)?;
+        let mut disk_store = self.disks.take(disk_index)?;
         self.server.disown(&mut disk_store, now_ms);
         self.attached_volumes.search_all_again();
         self.find_copies();
         self.touch();
-        Some((place, disk_store))
+        Some((disk_index, disk_store))
     }
 
-    /// Changes a disk that is here, and schedules a turn for the consequences.
+    /// Calls `change` on a disk store of this shard, and schedules a turn to process the effects.
     pub fn change_disk(&mut self, disk: DiskId, change: impl FnOnce(&mut DiskStore)) {
         if let Some(disk_store) = self.disks.by_id(disk) {
             change(disk_store);
@@ -60,7 +60,7 @@ impl ShardCore {
     /// Creates an empty replica.
     ///
     /// # Errors
-    /// The disk is not here, or has failed.
+    /// The disk is not on this shard, or has failed.
     pub fn create_replica(&mut self, disk: DiskId, new: &NewVolume) -> Result<Tag, ReplicaError> {
         self.call(disk, |disk_store, _, tag| disk_store.create_volume(tag, new))
     }
@@ -127,7 +127,8 @@ impl ShardCore {
         self.call(disk, |disk_store, _, tag| disk_store.set_floor(tag, volume, replica, epoch))
     }
 
-    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt ([`DiskStore::reset`]).
+    /// Resets a suspect replica that is in no quorum, so that it can be rebuilt
+    /// ([`DiskStore::reset`]).
     ///
     /// # Errors
     ///
@@ -215,7 +216,7 @@ impl ShardCore {
     /// Ends a hold.
     ///
     /// # Errors
-    /// The disk is not here.
+    /// The disk is not on this shard.
     pub fn release(&mut self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
         disk_store.release(volume);
@@ -229,8 +230,8 @@ impl ShardCore {
         self.server.floor(volume, epoch);
     }
 
-    /// Suspends all lease grants until the promises are known of a volume whose local replica is on
-    /// no open disk.
+    /// Suspends all lease grants until the promised epoch of this volume is known. Its local
+    /// replica is on no open disk.
     pub fn suspend_leases(&mut self, volume: VolumeId, now_ms: u64) {
         self.server.suspend(volume, now_ms);
     }

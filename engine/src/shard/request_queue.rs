@@ -1,6 +1,6 @@
-//! The request queue of an attached volume (`RequestQueue`), which sits between the frontends and the
-//! engine. It implements `BlockDevice`, tracks sessions and their generations, and holds requests
-//! and other events until the engine's next turn.
+//! The request queue of an attached volume, which sits between the frontends and the engine. It
+//! implements `BlockDevice`, tracks sessions and their generations, and holds requests and other
+//! events until the engine's next turn.
 
 use super::{
     run_queue::{AttachedVolumeNo, RunQueue},
@@ -92,7 +92,7 @@ impl RequestQueue {
         self.blocks.get()
     }
 
-    /// Open sessions.
+    /// Returns the number of open sessions.
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.sessions.borrow().values().filter(|session| !session.is_closed()).count()
@@ -104,7 +104,7 @@ impl RequestQueue {
         self.inbox.borrow().len()
     }
 
-    /// Opens a session whose requests take only what the clients of the disks leave.
+    /// Opens a session whose requests use only the disk capacity that clients leave idle.
     #[must_use]
     pub fn open_background(&self) -> Rc<Session> {
         self.open_marked(BACKGROUND_SESSION)

@@ -1,4 +1,4 @@
-//! The shard's run queue (`RunQueue`): the volumes that have work, and the waker of the driver task.
+//! The shard's run queue: the volumes that have work, and the waker of the driver task.
 
 use std::{
     cell::{Cell, RefCell},

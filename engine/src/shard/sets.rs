@@ -10,14 +10,14 @@ pub enum SetAnswer {
     /// The current replica set: either the proposed one, or the one that made the proposal
     /// obsolete.
     InForce {
-        /// Its generation.
+        /// The generation of the current set.
         generation: Generation,
-        /// Its members.
+        /// The members of the current set.
         members: Vec<ReplicaId>,
     },
     /// A newer epoch was granted, so this engine no longer owns the volume.
     Fenced {
-        /// The epoch in force.
+        /// The volume's current epoch.
         epoch: Epoch,
     },
 }
@@ -28,11 +28,11 @@ impl ShardCore {
         &mut self,
         attached_volume: AttachedVolumeNo,
         answer: &SetAnswer,
-        witness: &mut impl ShardObserver,
+        observer: &mut impl ShardObserver,
     ) {
         let Some(attached_volume) = self.attached_volumes.get_mut(attached_volume) else { return };
         match answer {
-            SetAnswer::Fenced { epoch } => attached_volume.fence_off(*epoch, witness),
+            SetAnswer::Fenced { epoch } => attached_volume.fence_off(*epoch, observer),
             SetAnswer::InForce { generation, members } => {
                 let known = members.iter().map(|replica| attached_volume.member_of(*replica));
                 // A set that includes a replica unknown to this engine cannot be its proposal.

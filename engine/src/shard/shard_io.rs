@@ -19,7 +19,7 @@ pub trait ShardObserver {
     /// Called for each disk store event before it is routed.
     fn on_disk_store_event(
         &mut self,
-        _place: DiskIndex,
+        _disk_index: DiskIndex,
         _disk_store: &DiskStore,
         _event: &replica::Event,
     ) {
@@ -41,13 +41,13 @@ impl ShardObserver for NoopObserver {}
 /// Performs I/O for the shard core. An implementation must not call back into the shard. It
 /// delivers results after the turn has ended.
 pub trait ShardIo: ShardObserver {
-    /// Submits the queued operations to the disk at `place` as one batch, and empties the queue.
-    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue);
+    /// Submits the queued operations to a disk as one batch, and empties the queue.
+    fn submit(&mut self, disk_index: DiskIndex, queue: &mut IoQueue);
     /// Sends the messages that streams have buffered.
     fn flush_streams(&mut self) {}
 
-    /// Returns [`holdfast_io::Disk::free_space`] for the disk at `place`.
-    fn free_space(&mut self, place: DiskIndex) -> Option<u64>;
+    /// Returns [`holdfast_io::Disk::free_space`] for the disk at `disk_index`.
+    fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64>;
 
     /// Sends a message to a remote member on its open stream. For an append, it may return the
     /// emptied record list for reuse.
@@ -108,7 +108,7 @@ pub trait ShardIo: ShardObserver {
     /// See [`EngineCommand::Forged`].
     fn forged(&mut self, volume: VolumeId, member: Option<MemberSpec>, block: BlockNo);
 
-    /// The volume is served from now on.
+    /// Reports that the engine has started serving the volume.
     fn serving(&mut self, attached_volume: AttachedVolumeNo, engine: &EngineCore);
 
     /// Reports that the volume's committed size has changed.
@@ -129,9 +129,9 @@ pub trait ShardIo: ShardObserver {
     /// Delivers the result of [`super::ShardCore::snapshot_action`].
     fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>);
 
-    /// A disk has failed; its replicas are lost to their volumes.
-    fn disk_failed(&mut self, place: DiskIndex, error: &DiskError);
+    /// Reports that a disk has failed, so its replicas are lost to their volumes.
+    fn disk_failed(&mut self, disk_index: DiskIndex, error: &DiskError);
 
     /// Reports that a local engine's read failed on a disk.
-    fn read_failed(&mut self, place: DiskIndex, volume: VolumeId, error: &ReadError);
+    fn read_failed(&mut self, disk_index: DiskIndex, volume: VolumeId, error: &ReadError);
 }

@@ -1,4 +1,4 @@
-//! What a shard does by itself, without a disk: engines whose members are all elsewhere.
+//! Tests of a shard without disks, whose engine has only remote members.
 
 mod copies;
 
@@ -22,23 +22,23 @@ fn node(n: u128) -> NodeId {
     NodeId::from_u128(10 + n)
 }
 
-/// Remembers what concerns these tests.
+/// A `ShardIo` that records the calls that these tests check.
 #[derive(Default)]
-struct Hands {
+struct RecordingIo {
     sent: Vec<(MemberId, ToReplica)>,
     cut: Vec<(MemberId, String)>,
     stopped: Vec<StopReason>,
     proposed: Vec<Vec<ReplicaId>>,
-    /// Each in its place.
+    /// The disk backends, indexed by `DiskIndex`.
     disks: Vec<Box<dyn Disk>>,
     called: Vec<Tag>,
 }
 
-impl ShardObserver for Hands {}
+impl ShardObserver for RecordingIo {}
 
-impl ShardIo for Hands {
-    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
-        self.disks[place.0].submit(queue);
+impl ShardIo for RecordingIo {
+    fn submit(&mut self, disk_index: DiskIndex, queue: &mut IoQueue) {
+        self.disks[disk_index.0].submit(queue);
     }
     fn dropped(&mut self, _: AttachedVolumeNo, _: MemberId) {}
     fn forged(&mut self, _: VolumeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
@@ -101,7 +101,7 @@ fn shard(siblings: usize, granter: SharedGranter) -> ShardCore {
 
 struct Rig {
     core: ShardCore,
-    hands: Hands,
+    io: RecordingIo,
     attached_volume: AttachedVolumeNo,
     start: Instant,
 }
@@ -139,12 +139,12 @@ impl Rig {
         let now = TurnTime { instant: start, boot_ms: 0 };
         let attached_volume =
             core.attach(attach, crate::cipher::Salt([0; 12]), now, &mut NoopObserver).unwrap();
-        Self { core, hands: Hands::default(), attached_volume, start }
+        Self { core, io: RecordingIo::default(), attached_volume, start }
     }
 
     fn turn(&mut self, now_ms: u64) -> TurnEnd {
         let instant = self.start + std::time::Duration::from_millis(now_ms);
-        self.core.turn(TurnTime { instant, boot_ms: now_ms }, &mut self.hands)
+        self.core.turn(TurnTime { instant, boot_ms: now_ms }, &mut self.io)
     }
 
     fn request_queue(&self) -> Rc<RequestQueue> {
@@ -163,7 +163,7 @@ impl Rig {
 }
 
 #[test]
-fn an_engine_that_a_grant_names_has_stopped_before_the_next_renewal_says_so() {
+fn a_fenced_engine_stops_before_the_next_renewal_confirms_it() {
     let mut rig = Rig::new();
     let session = rig.request_queue().open();
     rig.turn(1);
@@ -174,10 +174,10 @@ fn an_engine_that_a_grant_names_has_stopped_before_the_next_renewal_says_so() {
     assert!(rig.core.granted(3, node(1), &grant, &mut NoopObserver).is_none());
     assert_eq!(rig.state(), StateName::Stopped);
     assert_eq!(rig.core.renewal(4, node(1)).confirmed, fenced);
-    // A request that comes before the turn does not keep the others from hearing of it.
+    // A request that arrives before the turn must not keep the stop from being reported.
     rig.ask(&session, 1);
     assert_eq!(rig.turn(5), TurnEnd::Quiet);
-    assert!(matches!(rig.hands.stopped[..], [StopReason::Fenced { .. }]));
+    assert!(matches!(rig.io.stopped[..], [StopReason::Fenced { .. }]));
     assert!(session.is_closed() && rig.request_queue().open().is_closed());
 }
 
@@ -201,14 +201,14 @@ fn a_fence_is_confirmed_only_when_the_engine_on_another_shard_has_stopped() {
 }
 
 #[test]
-fn an_engine_outlives_word_of_its_own_epoch() {
+fn an_engine_is_not_fenced_by_its_own_epoch() {
     let mut rig = Rig::new();
     let renewal = rig.core.renewal(2, node(1));
     let grant =
         LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: vec![(VOLUME, Epoch::new(3))] };
     assert!(rig.core.granted(3, node(1), &grant, &mut NoopObserver).is_none());
     rig.turn(4);
-    assert_eq!((rig.state(), rig.hands.stopped.len()), (StateName::Fencing, 0));
+    assert_eq!((rig.state(), rig.io.stopped.len()), (StateName::Fencing, 0));
 }
 
 #[test]
@@ -218,31 +218,31 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
         rig.core.member_up(rig.attached_volume, MemberId(member), 100);
     }
     rig.turn(100);
-    let fences = rig.hands.sent.iter().filter(|(_, sent)| matches!(sent, ToReplica::Fence(..)));
+    let fences = rig.io.sent.iter().filter(|(_, sent)| matches!(sent, ToReplica::Fence(..)));
     assert_eq!(fences.count(), 2);
-    // One node goes on granting leases, the other says nothing.
+    // One node keeps granting leases, and the other is silent.
     for now_ms in (200..20_000).step_by(500) {
         let renewal = rig.core.renewal(now_ms, node(1));
         let grant = LeaseGrant { seq: renewal.seq, lease_ms: LEASE_MS, fenced: Vec::new() };
         assert!(rig.core.granted(now_ms, node(1), &grant, &mut NoopObserver).is_none());
-        rig.core.tick(now_ms, &mut rig.hands);
-        for (member, why) in std::mem::take(&mut rig.hands.cut) {
+        rig.core.tick(now_ms, &mut rig.io);
+        for (member, why) in std::mem::take(&mut rig.io.cut) {
             rig.core.member_down(rig.attached_volume, member);
-            rig.hands.cut.push((member, why));
+            rig.io.cut.push((member, why));
         }
-        if rig.hands.cut.len() == 2 {
+        if rig.io.cut.len() == 2 {
             break;
         }
-        if let [(member, why)] = &rig.hands.cut[..] {
+        if let [(member, why)] = &rig.io.cut[..] {
             assert!(*member == MemberId(1) && why.contains("node has not responded"), "{why}");
         }
     }
-    let [.., (member, why)] = &rig.hands.cut[..] else { panic!("nothing is cut") };
+    let [.., (member, why)] = &rig.io.cut[..] else { panic!("nothing is cut") };
     assert!(*member == MemberId(0) && why.contains("did not answer a fence"), "{member} {why}");
 }
 
 #[test]
-fn a_member_that_answers_what_was_not_asked_is_not_listened_to() {
+fn an_unsolicited_reply_from_a_member_is_rejected() {
     let mut rig = Rig::new();
     rig.core.member_up(rig.attached_volume, MemberId(0), 0);
     let answer = FromReplica::ReadDone { tag: StreamTag(5), result: Ok(Default::default()) };
@@ -250,7 +250,7 @@ fn a_member_that_answers_what_was_not_asked_is_not_listened_to() {
 }
 
 #[test]
-fn a_set_with_a_copy_that_nobody_knows_is_none_of_the_engine_s() {
+fn an_unrequested_set_with_an_unknown_replica_is_ignored() {
     let mut rig = Rig::new();
     let members = vec![ReplicaId::from_u128(1), ReplicaId::from_u128(99)];
     let answer = SetAnswer::InForce { generation: Generation::new(2), members };
@@ -263,7 +263,7 @@ fn a_set_with_a_copy_that_nobody_knows_is_none_of_the_engine_s() {
 }
 
 #[test]
-fn what_is_let_go_of_takes_nothing_more() {
+fn a_retired_volume_accepts_no_requests() {
     let mut rig = Rig::new();
     let (request_queue, session) = (rig.request_queue(), rig.request_queue().open());
     rig.ask(&session, 1);
@@ -277,7 +277,7 @@ fn what_is_let_go_of_takes_nothing_more() {
 }
 
 #[test]
-fn a_copy_whose_disk_was_brought_to_another_node_is_another_member_there() {
+fn a_replica_whose_disk_moved_to_another_node_becomes_a_new_member() {
     let mut rig = Rig::new();
     let mut now = 0;
     let mut news = |rig: &mut Rig, generation, at| {

@@ -8,10 +8,10 @@ const TICKS_PER_SWEEP: u32 = 10;
 impl ShardCore {
     /// Ticks every disk store, schedules the volumes that may have time-driven work, and closes the
     /// streams whose node is silent or whose fence has timed out. Call it a few times a second.
-    pub fn tick(&mut self, now_ms: u64, outlet: &mut impl ShardIo) {
+    pub fn tick(&mut self, now_ms: u64, io: &mut impl ShardIo) {
         self.server.tick(now_ms);
-        for (place, disk_store) in self.disks.iter_mut() {
-            disk_store.set_free_space(outlet.free_space(place));
+        for (disk_index, disk_store) in self.disks.iter_mut() {
+            disk_store.set_free_space(io.free_space(disk_index));
             disk_store.tick(now_ms);
             self.server.review(disk_store, now_ms);
         }
@@ -19,7 +19,7 @@ impl ShardCore {
         // though, their streams to it must close together with the others.
         let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.has_silent_node(now_ms);
         self.ticks = self.ticks.wrapping_add(1);
-        let check = |attached_volume| self.check_volume(attached_volume, now_ms, outlet);
+        let check = |attached_volume| self.check_volume(attached_volume, now_ms, io);
         match swept {
             true => self.attached_volumes.iter().for_each(check),
             false => self.attached_volumes.active().for_each(check),
@@ -28,7 +28,7 @@ impl ShardCore {
         self.touch();
     }
 
-    fn check_volume(&self, volume: &AttachedVolume, now_ms: u64, outlet: &mut impl ShardIo) {
+    fn check_volume(&self, volume: &AttachedVolume, now_ms: u64, io: &mut impl ShardIo) {
         for (member, node, stream) in volume.streams() {
             let why = match self.is_silent(node, stream.opened_ms(), now_ms) {
                 true => Some(format!(
@@ -38,7 +38,7 @@ impl ShardCore {
                 false => stream.defect(now_ms),
             };
             if let Some(why) = why {
-                outlet.close_member_stream(volume.request_queue.attached_volume(), member, why);
+                io.close_member_stream(volume.request_queue.attached_volume(), member, why);
             }
         }
         volume.schedule_if_due();

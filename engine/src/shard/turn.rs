@@ -76,8 +76,8 @@ impl std::ops::BitOrAssign for PendingWork {
 
 impl ShardCore {
     /// Passes a disk's completions to its disk store, draining `done`. Call it before a turn.
-    pub fn complete(&mut self, place: DiskIndex, done: &mut Vec<Completion>) {
-        let mut disk_store = self.disks.get_mut(place);
+    pub fn complete(&mut self, disk_index: DiskIndex, done: &mut Vec<Completion>) {
+        let mut disk_store = self.disks.get_mut(disk_index);
         for completion in done.drain(..) {
             self.touched |= PendingWork::by(replica::DiskStore::ends_read(&completion));
             if let Some(disk_store) = &mut disk_store {
@@ -86,16 +86,16 @@ impl ShardCore {
         }
     }
 
-    /// Processes all pending input until no work remains, performing I/O through `outlet`.
-    pub fn turn(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> TurnEnd {
+    /// Processes all pending input until no work remains, performing I/O through `io`.
+    pub fn turn(&mut self, now: TurnTime, io: &mut impl ShardIo) -> TurnEnd {
         let mut moved = std::mem::take(&mut self.touched);
         moved |= PendingWork::more_if(self.fire_timers(now));
-        moved |= PendingWork::more_if(self.take_arrivals(now, outlet));
+        moved |= PendingWork::more_if(self.take_arrivals(now, io));
         for _ in 0..ITERATIONS_MAX {
-            moved |= self.route_disk_store_events(now, outlet);
-            moved |= PendingWork::more_if(self.handle_server_output(outlet));
+            moved |= self.route_disk_store_events(now, io);
+            moved |= PendingWork::more_if(self.handle_server_output(io));
             while let Some(attached_volume) = self.run_queue.next() {
-                moved |= self.run_engine(attached_volume, now, outlet);
+                moved |= self.run_engine(attached_volume, now, io);
             }
             let round = std::mem::take(&mut moved);
             if round == PendingWork::Nothing {
@@ -103,16 +103,16 @@ impl ShardCore {
                 self.touched |= PendingWork::more_if(more);
                 return if more { TurnEnd::More } else { TurnEnd::Quiet };
             }
-            outlet.flush_streams();
+            io.flush_streams();
             let queue = &mut self.buffers.queue;
-            for (place, disk_store) in self.disks.iter_mut() {
+            for (disk_index, disk_store) in self.disks.iter_mut() {
                 if round == PendingWork::Reads {
                     disk_store.flush_reads(queue);
                 } else {
                     disk_store.flush(queue);
                 }
                 if !queue.is_empty() {
-                    outlet.submit(place, queue);
+                    io.submit(disk_index, queue);
                 }
             }
         }
@@ -121,13 +121,13 @@ impl ShardCore {
     }
 
     /// Routes the disk stores' events to the replica server and the local engines.
-    fn route_disk_store_events(&mut self, now: TurnTime, outlet: &mut impl ShardIo) -> PendingWork {
+    fn route_disk_store_events(&mut self, now: TurnTime, io: &mut impl ShardIo) -> PendingWork {
         let (mut moved, mut changed) = (PendingWork::Nothing, false);
         let events = &mut self.buffers.events;
-        for (place, disk_store) in self.disks.iter_mut() {
+        for (disk_index, disk_store) in self.disks.iter_mut() {
             disk_store.drain_events(events);
             for event in events.drain(..) {
-                outlet.on_disk_store_event(place, disk_store, &event);
+                io.on_disk_store_event(disk_index, disk_store, &event);
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
                 // The server takes the events for remote engines and returns those for local ones.
                 let here = self.server.event(event, disk_store, now.boot_ms);
@@ -137,7 +137,7 @@ impl ShardCore {
                 ));
                 if let Some(event) = here {
                     let owed = (&self.server, self.node);
-                    self.attached_volumes.route_disk_store_event(place, event, owed, now, outlet);
+                    self.attached_volumes.route_disk_store_event(disk_index, event, owed, now, io);
                 }
             }
         }
@@ -152,9 +152,9 @@ impl ShardCore {
         &mut self,
         attached_volume: AttachedVolumeNo,
         now: TurnTime,
-        outlet: &mut impl ShardIo,
+        io: &mut impl ShardIo,
     ) -> PendingWork {
-        let Self { attached_volumes, disks: places, server, leases, timers, buffers, .. } = self;
+        let Self { attached_volumes, disks, server, leases, timers, buffers, .. } = self;
         let Some(attached_volume) = attached_volumes.activate(attached_volume) else {
             return PendingWork::Nothing;
         };
@@ -162,10 +162,10 @@ impl ShardCore {
             && attached_volume.engine.only_reads();
         attached_volume.engine.handle(EngineEvent::Tick { now: now.instant, boot_ms: now.boot_ms });
         if !is_short {
-            attached_volume.update_credits(places, server);
+            attached_volume.update_credits(disks, server);
         }
         attached_volume.update_leases(leases);
-        attached_volume.deliver_queued_events(outlet);
+        attached_volume.deliver_queued_events(io);
         if !is_short {
             attached_volume.engine.flush();
             attached_volume.request_queue.discarded(attached_volume.engine.discards());
@@ -177,7 +177,7 @@ impl ShardCore {
         }
         let commands = &mut buffers.commands;
         attached_volume.engine.take_commands(commands);
-        outlet.on_engine_commands(&attached_volume.engine, commands);
+        io.on_engine_commands(&attached_volume.engine, commands);
         if attached_volume.engine.state() == StateName::Stopped && commands.iter().any(is_failure) {
             // Close the sessions instead of returning errors. Clients reconnect and retry, and the
             // next engine may succeed.
@@ -189,16 +189,18 @@ impl ShardCore {
         let moved = PendingWork::by(is_short && commands.iter().all(is_of_read));
         for command in commands.drain(..) {
             let Some(member) = member_of(&command) else {
-                attached_volume.execute_non_member(command, outlet);
+                attached_volume.execute_non_member(command, io);
                 continue;
             };
             match attached_volume.members.get(usize::from(member.0)).map(|member| &member.route) {
-                Some(Route::Here(place)) => {
-                    if let Some(disk_store) = place.and_then(|place| places.get_mut(place)) {
+                Some(Route::Here(disk_index)) => {
+                    if let Some(disk_store) =
+                        disk_index.and_then(|disk_index| disks.get_mut(disk_index))
+                    {
                         attached_volume.execute_local(disk_store, server, command, now);
                     }
                 }
-                _ => attached_volume.send_remote(member, command, now, outlet),
+                _ => attached_volume.send_remote(member, command, now, io),
             }
         }
         moved

@@ -1,4 +1,4 @@
-//! An encrypted volume on real disks and sockets. Forgeries are the simulator's.
+//! Tests of an encrypted volume on real disks and sockets. The simulator tests forged blocks.
 
 use super::{client::Client, rig::*, writes::work};
 use holdfast_block::{BlockError, Op};
@@ -12,7 +12,7 @@ use holdfast_wire::BlockAuth;
 use std::{fs::File, io::Read as _};
 
 const SECRET: &[u8; 16] = b"nobody may know!";
-/// The largest request, across one block more than it fills.
+/// An unaligned offset, at which the largest request spans one additional block.
 const AT: u64 = (4 << 20) + 512;
 const LEN: usize = 32 << 20;
 
@@ -44,7 +44,7 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
     let refused = cluster.attach(0).await.unwrap_err().to_string();
     assert!(refused.contains("whether the volume is encrypted"), "{refused}");
 
-    // The third replica gets everything while nobody has the key.
+    // The third replica catches up while the engine lacks the key.
     cluster.encryption = Encryption::Locked;
     cluster.up(2).await;
     cluster.attach(1).await.unwrap();
@@ -69,11 +69,11 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
     }
 }
 
-fn stamp(hex: &str) -> BlockAuth {
+fn block_auth(hex: &str) -> BlockAuth {
     BlockAuth(std::array::from_fn(|i| u8::from_str_radix(&hex[2 * i..][..2], 16).unwrap()))
 }
 
-/// The values are OpenSSL's, for what `docs/format/records.md` says.
+/// The expected values were computed with OpenSSL, following `docs/format/records.md`.
 #[test]
 fn the_stored_form_of_a_block_is_pinned() {
     let (block, mut data) = (BlockNo::new(5), SECRET.repeat(256));
@@ -81,7 +81,7 @@ fn the_stored_form_of_a_block_is_pinned() {
     let first = cipher.encrypt(block, &mut data);
     assert_eq!(
         first,
-        stamp("0909090909090909090909090100000000000000c2426a97a0d1398296dd124a4bcd2f74")
+        block_auth("0909090909090909090909090100000000000000c2426a97a0d1398296dd124a4bcd2f74")
     );
     assert_eq!(block_crc(&data), 0x6049_61d2);
     assert!(!cipher.decrypt(BlockNo::new(6), &first, &mut data.clone()));
@@ -90,7 +90,7 @@ fn the_stored_form_of_a_block_is_pinned() {
     assert!(cipher.decrypt(block, &first, &mut data) && data == SECRET.repeat(256));
 
     let of_next_key =
-        stamp("0909090909090909090909090000001000000000f0c1dc084b491255a765257f41ba5502");
+        block_auth("0909090909090909090909090000001000000000f0c1dc084b491255a765257f41ba5502");
     assert!(cipher.decrypt(block, &of_next_key, &mut []));
     assert_eq!(format!("{:?}", Encryption::Key(key())), "Key(VolumeKey(..))");
 }

@@ -1,4 +1,4 @@
-//! Who may serve: one engine takes over from another, and leases end.
+//! Tests of engine failover and lease expiry.
 
 use super::{client::Client, rig::*, writes::work};
 use holdfast_block::BlockError;
@@ -12,7 +12,7 @@ async fn an_engine_elsewhere_takes_over_and_the_old_one_stops() {
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 1, 30)).await;
     let (ready, is_ready) = tokio::sync::oneshot::channel();
-    // A client that goes on until its session ends: it must never see an error.
+    // This client writes until its session is closed, and must never receive an error reply.
     let client = cluster.shard(0).clone();
     let client = tokio::spawn(async move {
         client
@@ -42,13 +42,13 @@ async fn an_engine_elsewhere_takes_over_and_the_old_one_stops() {
     cluster.on(1, |shard| work(shard, 2, 50)).await;
     cluster.until_level(1).await;
     cluster.assert_identical().await;
-    // And back again: what is left of the old engine is in nobody's way.
+    // Move the volume back. The stopped engine must not block the attach.
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 3, 50)).await;
 }
 
-/// An engine that nobody can tell that it was fenced off: its leases run out before the next
-/// engine serves, and its reads wait.
+/// A partitioned engine cannot learn that it was fenced. Its leases expire before the next engine
+/// serves, and its reads then wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_wait_when_leases_end() {
     let cluster = Cluster::start(3, 60_000).await;
@@ -78,11 +78,11 @@ async fn reads_wait_when_leases_end() {
     assert!(cluster.engine(0).await.unwrap().has_lease);
 }
 
-/// A crashed engine's lease is waited for, not longer and not shorter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_takeover_after_a_crash_waits_for_the_lease_and_no_longer() {
     let mut cluster = Cluster::start(3, 60_000).await;
-    // Members that have just started owe everyone a lease.
+    // A node that has just started must assume an outstanding lease, so wait until that has
+    // expired.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 1, 30)).await;

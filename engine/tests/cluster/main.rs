@@ -1,5 +1,5 @@
 //! Several shards in one process, as nodes of a cluster: real disks, real sockets, a real
-//! catalogue. A relay between any two of them can hold back or cut what passes.
+//! catalogue. A relay between any two of them can stall or cut their connections.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 #[path = "../common/client.rs"]

@@ -1,4 +1,4 @@
-//! Members that go and come back while writes go on.
+//! Tests of members that fail and return during writes.
 
 use super::{client::Client, rig::*, writes::work};
 use holdfast_engine::runtime::{AttachError, MemberState};
@@ -10,9 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A short absence: the engine still has what was missed, if it was nothing.
+/// The replica misses no write, so it resumes streaming without a catch-up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_returns_at_once_goes_on() {
+async fn a_replica_that_missed_no_write_resumes_streaming() {
     let mut cluster = Cluster::start(3, 60_000).await;
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 1, 50)).await;
@@ -25,7 +25,7 @@ async fn a_replica_that_returns_at_once_goes_on() {
     cluster.assert_identical().await;
 }
 
-/// It missed what the engine holds no more; a peer's log has it.
+/// The missed records have left the engine's window, but are still in a peer's log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_fetches_what_it_missed_from_a_log() {
     let mut cluster = Cluster::start(3, 60_000).await;
@@ -38,7 +38,7 @@ async fn a_replica_fetches_what_it_missed_from_a_log() {
     cluster.assert_identical().await;
 }
 
-/// Nobody's log reaches back so far: slots are fetched, while writes go on.
+/// No peer's log reaches back far enough, so the replica fetches slots while writes continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_fetches_slots_that_changed() {
     let mut cluster = Cluster::start(3, 60_000).await;
@@ -47,7 +47,7 @@ async fn a_replica_fetches_slots_that_changed() {
     cluster.crash(1).await;
     let fill = cluster.shard(0).first().run(|shard| async move {
         let client = Client::new(&shard, VOLUME);
-        // Far more than the logs hold.
+        // Write far more than the logs hold.
         for round in 0..100u64 {
             let offset = (4 << 20) + round % 40 * (1 << 20) + 4096;
             client.write(offset, &vec![(round % 251) as u8 + 1; 1 << 20]).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_replica_fetches_slots_that_changed() {
     cluster.assert_identical().await;
 }
 
-/// The engine's own node restarts: its replica lags behind the others', and writes went on.
+/// The engine returns to a node whose replica has missed writes while the node was down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_whose_own_replica_lags_serves_and_catches_up() {
     let mut cluster = Cluster::start(3, 60_000).await;
@@ -77,7 +77,7 @@ async fn an_engine_whose_own_replica_lags_serves_and_catches_up() {
     cluster.assert_identical().await;
 }
 
-/// A replica that takes nothing from its stream is cut off; no write waits for it.
+/// A replica that stops reading its stream is disconnected, and no write waits for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_stalls_is_cut_and_writes_go_on() {
     let cluster = Cluster::start(3, 60_000).await;
@@ -99,8 +99,8 @@ async fn a_stream_that_stalls_is_cut_and_writes_go_on() {
         }
         longest
     });
-    // What the sockets take has to be full first, and a stall to last for a while; how soon,
-    // depends on the machine.
+    // The socket buffers must fill before the stall timeout starts. How long that takes depends on
+    // the machine.
     let watch = async {
         let began = Instant::now();
         let mut status = cluster.engine(0).await.unwrap();
@@ -121,10 +121,10 @@ async fn a_stream_that_stalls_is_cut_and_writes_go_on() {
     cluster.assert_identical().await;
 }
 
-/// A quorum is away for longer than an attach waits. What it began is over then, and does not
-/// come back with the others: an engine is tried again and again.
+/// The attach times out without a quorum. Its streams must not reconnect when the other nodes
+/// return, because attaches are retried indefinitely and the streams would accumulate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attach_that_is_given_up_leaves_nothing_behind() {
+async fn an_attach_that_times_out_leaves_no_streams() {
     let mut cluster = Cluster::start(3, 60_000).await;
     for n in [1, 2] {
         cluster.crash(n).await;
@@ -134,7 +134,7 @@ async fn an_attach_that_is_given_up_leaves_nothing_behind() {
     for n in [1, 2] {
         cluster.up(n).await;
     }
-    // Longer than anyone leaves a peer alone.
+    // Wait for longer than the maximum reconnect backoff.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for n in [1, 2] {
         let streams = cluster.shard(n).status().await.unwrap().streams;

@@ -1,5 +1,5 @@
-//! Passes connections on to a node. Some can be held: their bytes wait, in both directions, as
-//! on a network that has stopped.
+//! A proxy for the connections to a node. It can stall some of them in both directions, like a
+//! network partition.
 
 use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::greeting;
@@ -13,7 +13,7 @@ use tokio::{
     sync::Notify,
 };
 
-/// What of a node's connections is held.
+/// Selects which of a node's connections are stalled.
 #[derive(Default)]
 pub(crate) struct Gate {
     streams: AtomicBool,
@@ -50,7 +50,7 @@ impl Gate {
     }
 }
 
-/// Listens on `at` and passes what comes on to `to`, for ever.
+/// Forwards every connection that `at` accepts to `to`.
 pub(crate) async fn relay(at: Listener, to: Address, gate: Arc<Gate>) {
     while let Ok((stream, _)) = at.accept().await {
         tokio::spawn(connection(stream, to.clone(), gate.clone()));

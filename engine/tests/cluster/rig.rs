@@ -1,4 +1,4 @@
-//! Nodes, each a shard with a listener, and a catalogue that all of them ask.
+//! A test cluster. Each node is a shard with a listener, and all nodes share one catalogue.
 
 use super::relay::{Gate, relay};
 use holdfast_engine::Encryption;
@@ -38,7 +38,7 @@ pub(crate) const BLOCKS: u64 = 16384;
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(9);
 const LEASE_MS: u64 = 1000;
-/// Longer than anything here should take, on a machine that does other things, too.
+/// A timeout that no step should reach, even on a busy machine.
 const MAX_WAIT: Duration = Duration::from_secs(40);
 
 pub(crate) fn node_id(n: usize) -> NodeId {
@@ -59,11 +59,11 @@ pub(crate) struct Node {
 /// Nodes with one volume that has a replica on each.
 pub(crate) struct Cluster {
     pub(crate) dirs: Vec<TempDir>,
-    /// What the next engine is given.
+    /// The encryption mode for the next attach.
     pub(crate) encryption: Encryption,
-    /// Where each node is to be found by others: its relay.
+    /// The address of each node's relay, to which the other nodes connect.
     addresses: Vec<String>,
-    /// Where its relay finds it.
+    /// Each node's own address, to which its relay connects.
     behind: Vec<Address>,
     pub(crate) gates: Vec<Arc<Gate>>,
     nodes: Vec<Option<Node>>,
@@ -73,17 +73,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// So many nodes, all up, the volume created and attached nowhere.
+    /// Starts `count` nodes and creates the volume without attaching it.
     pub(crate) async fn start(count: usize, shrink_after_ms: u64) -> Self {
         Self::with_leases(count, shrink_after_ms, LEASE_MS).await
     }
 
-    /// The same with leases of another length.
+    /// Like `start`, with a custom lease duration.
     pub(crate) async fn with_leases(count: usize, shrink_after_ms: u64, lease_ms: u64) -> Self {
         Self::new(count, shrink_after_ms, lease_ms, Encryption::Plain).await
     }
 
-    /// The same with a volume that may be encrypted.
+    /// Like `with_leases`, with a custom encryption mode.
     pub(crate) async fn new(
         count: usize,
         shrink_after_ms: u64,
@@ -105,7 +105,7 @@ impl Cluster {
             cluster.dirs.push(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
             let any: Address = "127.0.0.1:0".parse().unwrap();
             let front = Listener::bind(&any).await.unwrap();
-            // The port of the node itself stays its own for as long as the test runs, but for restarts.
+            // The node uses this port for the whole test, and releases it only while it is down.
             let behind = Listener::bind(&any).await.unwrap().local_addr().clone();
             cluster.addresses.push(front.local_addr().to_string());
             let gate = Arc::new(Gate::default());
@@ -143,14 +143,14 @@ impl Cluster {
         all.map(|(n, address)| (node_id(n), address.clone())).collect()
     }
 
-    /// Ends a node as a crash does: nothing is drained, nothing is given back.
+    /// Stops a node without draining its logs or releasing its leases, like a crash.
     pub(crate) async fn crash(&mut self, n: usize) {
         let node = self.nodes[n].take().unwrap();
         node.tasks.iter().for_each(JoinHandle::abort);
         node.shard.stop().await.unwrap();
     }
 
-    /// Ends a node in order.
+    /// Shuts a node down gracefully.
     pub(crate) async fn down(&mut self, n: usize) {
         let node = self.nodes[n].take().unwrap();
         node.shard.shutdown().await.unwrap();
@@ -219,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// Takes an epoch for node `n` and has it serve the volume.
+    /// Grants a new epoch to node `n` and attaches the volume there.
     pub(crate) async fn attach(&self, n: usize) -> Result<(), AttachError> {
         let attaching = self.shard(n).attach(self.grant(n));
         tokio::pin!(attaching);
@@ -229,7 +229,7 @@ impl Cluster {
         }
     }
 
-    /// Takes an epoch for node `n`.
+    /// Grants a new epoch to node `n`, and returns the parameters for the attach.
     pub(crate) fn grant(&self, n: usize) -> AttachVolume {
         let node = node_id(n);
         self.apply(&Command::Attach { volume: VOLUME, node, read_only: false }).unwrap();
@@ -262,17 +262,17 @@ impl Cluster {
         }
     }
 
-    /// The volume as the catalogue has it.
+    /// Returns the volume's catalogue entry.
     pub(crate) fn volume(&self) -> holdfast_meta::Volume {
         self.catalogue.lock().unwrap().volume(VOLUME).unwrap().clone()
     }
 
-    /// The engine on node `n`, for those who look at it.
+    /// Returns the status of the engine on node `n`.
     pub(crate) async fn engine(&self, n: usize) -> Option<VolumeStatus> {
         self.shard(n).status().await.unwrap().volumes.into_iter().next()
     }
 
-    /// Waits until the engine on node `n` is as `test` wants it.
+    /// Waits until the status of the engine on node `n` satisfies `test`.
     pub(crate) async fn until(&self, n: usize, what: &str, test: impl Fn(&VolumeStatus) -> bool) {
         let attempt = async || {
             let status = self.engine(n).await;
@@ -281,7 +281,7 @@ impl Cluster {
         Wait::new(MAX_WAIT, 20).until_ok(what, attempt).await;
     }
 
-    /// Waits until the engine on node `n` streams to everyone.
+    /// Waits until every member of the engine on node `n` is streaming and has all records.
     pub(crate) async fn until_level(&self, n: usize) {
         let streams = |status: &VolumeStatus| {
             let level = |member: &holdfast_engine::runtime::MemberStatus| {
@@ -292,7 +292,7 @@ impl Cluster {
         self.until(n, "level", streams).await;
     }
 
-    /// Runs a client on node `n`, and says how things stand if it does not come to an end.
+    /// Runs a client on node `n`. On timeout, it panics with the shard's status.
     pub(crate) async fn on<F, Fut, T>(&self, n: usize, client: F) -> T
     where
         F: FnOnce(Shard) -> Fut + Send + 'static,
@@ -307,7 +307,8 @@ impl Cluster {
         }
     }
 
-    /// Compares all replicas, each read from its own disk, at one LSN. Nothing may be written meanwhile.
+    /// Compares all replicas, each read from its own disk, at one LSN. Nothing may be written
+    /// meanwhile.
     pub(crate) async fn assert_identical(&self) {
         let mut all: Vec<(usize, Lsn, Vec<SlotDigest>)> = Vec::new();
         let began = Instant::now();
@@ -379,7 +380,7 @@ fn open(
     })
 }
 
-/// What the daemon does with connections of other nodes.
+/// Hands connections from other nodes to the shard, as the daemon does.
 async fn accept(listener: Listener, shard: ShardHandle, n: usize) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let shard = shard.clone();
@@ -391,13 +392,13 @@ async fn accept(listener: Listener, shard: ShardHandle, n: usize) {
     }
 }
 
-/// What the daemon does with proposals.
+/// Applies replica set proposals to the catalogue and answers them, as the daemon does.
 async fn answer(mut asked: mpsc::Receiver<SetProposal>, catalogue: Arc<Mutex<Catalogue>>) {
     while let Some(proposal) = asked.recv().await {
         let SetProposal { volume, epoch, generation, members, answer } = proposal;
         let mut catalogue = catalogue.lock().unwrap();
         let change = Command::ChangeSet { volume, epoch, generation, members };
-        // An answer of no: the set is as it was, which is what is said.
+        // A rejection leaves the set unchanged, which the answer reports.
         let _ = catalogue.apply(&change);
         let Some(held) = catalogue.volume(volume) else { continue };
         let said = if held.epoch == epoch {

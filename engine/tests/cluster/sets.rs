@@ -1,4 +1,4 @@
-//! The replica set shrinks around what is lost, and grows again.
+//! Tests that the replica set shrinks after failures and grows again.
 
 use super::{rig::*, writes::work};
 
@@ -32,7 +32,7 @@ async fn a_set_survives_two_losses_in_a_row_and_grows_again() {
     cluster.assert_identical().await;
 }
 
-/// A volume grows: the size is a record of its log.
+/// The new size is replicated as a log record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_volume_grows_while_it_is_served() {
     let cluster = Cluster::start(3, 60_000).await;
@@ -47,7 +47,7 @@ async fn a_volume_grows_while_it_is_served() {
     work.await.unwrap();
     cluster.until_level(0).await;
     cluster.shard(0).detach(VOLUME).await.unwrap();
-    // The next engine learns it from the log, whatever it was told.
+    // The next engine takes the size from the log, although its attach names the old size.
     cluster.attach(1).await.unwrap();
     assert_eq!(cluster.engine(1).await.unwrap().blocks, BLOCKS * 2);
 }

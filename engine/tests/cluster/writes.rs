@@ -7,7 +7,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 
-/// Writes of all sizes, overlapping, many at a time; then reads all back.
+/// Makes overlapping writes of various sizes, and verifies them by reading them back.
 pub(crate) async fn work(shard: Shard, seed: u64, rounds: u64) {
     let client = Client::new(&shard, VOLUME);
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -30,8 +30,8 @@ pub(crate) async fn work(shard: Shard, seed: u64, rounds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_replicas_take_what_is_written() {
-    // So long that waiting for one is told from a machine that is busy.
+async fn writes_reach_all_three_replicas() {
+    // The lease is long, so that waiting for it cannot be confused with a busy machine.
     let lease = Duration::from_secs(6);
     let cluster = Cluster::with_leases(3, 60_000, lease.as_millis() as u64).await;
     cluster.attach(0).await.unwrap();
@@ -72,7 +72,7 @@ async fn an_engine_without_a_replica_of_its_own_serves() {
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 3, 60)).await;
     cluster.shard(0).detach(VOLUME).await.unwrap();
-    // Its only disk is gone; what it serves is on the others'.
+    // Node 0 loses its only disk, so its engine must use the remote replicas.
     cluster.down(0).await;
     cluster.replace_disk(0);
     cluster.up(0).await;

@@ -58,7 +58,7 @@ pub(crate) struct Node {
     /// The volume whose engine runs here.
     pub(crate) attached: Option<AttachedVolumeNo>,
     disk: TestDisk,
-    place: DiskIndex,
+    disk_index: DiskIndex,
     completions: Vec<Completion>,
     has_work: bool,
 }
@@ -87,7 +87,7 @@ impl Node {
             granter: SharedGranter::new(id, LEASE_MS, 0),
         };
         let mut core = ShardCore::new(config);
-        let place = core.add_disk(disk_store, 0);
+        let disk_index = core.add_disk(disk_store, 0);
         let (io, completions) = (NodeIo::default(), Vec::new());
         Self {
             id,
@@ -97,7 +97,7 @@ impl Node {
             io,
             attached: None,
             disk,
-            place,
+            disk_index,
             completions,
             has_work: true,
         }
@@ -138,7 +138,7 @@ impl Node {
             }
             arrived.clear();
         }
-        self.core.complete(self.place, &mut self.completions);
+        self.core.complete(self.disk_index, &mut self.completions);
         self.has_work = self.core.turn(now, &mut self.io) != TurnEnd::Quiet;
         for StreamEnd { queue, sent, .. } in &mut self.io.streams {
             while !queue.is_empty() {

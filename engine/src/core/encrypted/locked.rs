@@ -36,13 +36,13 @@ impl ReadHandler<'_> {
 
     /// Finishes the repair after every member has been read. It fails if there was no good copy.
     pub(in crate::core) fn write_copy(&mut self, id: OpId) {
-        let Some(stamps) = self.requests.ops.write(id).map(|write| write.auth_metadata.clone())
+        let Some(auths) = self.requests.ops.write(id).map(|write| write.auth_metadata.clone())
         else {
             return;
         };
-        if stamps.is_empty() {
+        if auths.is_empty() {
             self.responder().finish(id, Err(BlockError::Io));
-        } else if !self.requests.repair_hole(id, &stamps) {
+        } else if !self.requests.repair_hole(id, &auths) {
             self.requests.make_ready(id);
         }
     }

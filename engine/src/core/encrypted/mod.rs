@@ -2,9 +2,9 @@
 //!
 //! Each encrypted block has authentication metadata (a `BlockAuth`) that includes its version. The
 //! engine encrypts blocks as it sequences them (`write`). It accepts a block from a member only if
-//! it has the current version and decrypts (`read`). A cache (`ledger`) holds the current versions,
-//! learned from the engine's own writes or by polling a quorum (`poll`). Without the key, the
-//! engine can still repair blocks (`locked`).
+//! it has the current version and decrypts (`read`). A cache (`version_cache`) holds the current
+//! versions, learned from the engine's own writes or by polling a quorum (`poll`). Without the key,
+//! the engine can still repair blocks (`locked`).
 
 mod locked;
 mod poll;
@@ -43,10 +43,10 @@ impl EncryptionState {
             Encryption::Locked => Self::Locked,
             Encryption::Key(key) => {
                 let cipher = Cipher::new(key, volume, salt);
-                let ledger = VersionCache::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
+                let cache = VersionCache::new(std::array::from_fn(|nth| cipher.secret(nth as u8)));
                 Self::Keyed(Box::new(Keyed {
                     cipher,
-                    version_cache: ledger,
+                    version_cache: cache,
                     polls: VersionPolls::default(),
                 }))
             }

@@ -54,7 +54,7 @@ struct VersionPoll {
     /// The polled range, extended to whole cache lines.
     range: BlockRange,
     asked: MemberSet,
-    /// Those that have answered, with stamps or with an error.
+    /// The members that have answered, with metadata or with an error.
     heard: MemberSet,
     answers: SmallVec<[(MemberId, BlockAuths); MEMBERS_MAX as usize]>,
     /// An answer has arrived since the last count.
@@ -65,27 +65,26 @@ impl VersionPoll {
     /// Caches the versions on which `enough` members agree, and lists the dissenters in `outvoted`.
     fn count(
         &self,
-        ledger: &mut VersionCache,
+        cache: &mut VersionCache,
         enough: impl Fn(MemberSet) -> bool,
         outvoted: &mut Vec<(MemberSet, BlockNo)>,
     ) {
         let all: MemberSet = self.answers.iter().map(|(member, _)| *member).collect();
         let Some((_, first)) = self.answers.first().filter(|_| enough(all)) else { return };
-        let unanimous = self.answers[1..].iter().all(|(_, stamps)| stamps == first);
+        let unanimous = self.answers[1..].iter().all(|(_, auths)| auths == first);
         for (nth, block) in (self.range.start.get()..self.range.end().get()).enumerate() {
-            if ledger.get(block) != UNKNOWN {
+            if cache.get(block) != UNKNOWN {
                 continue;
             }
             if unanimous {
-                ledger.set(block, ledger.hash_of(&first[nth]));
+                cache.set(block, cache.hash_of(&first[nth]));
                 continue;
             }
-            let votes =
-                || self.answers.iter().map(|(by, stamps)| (*by, ledger.hash_of(&stamps[nth])));
+            let votes = || self.answers.iter().map(|(by, auths)| (*by, cache.hash_of(&auths[nth])));
             let with = |mark| votes().filter(|vote| vote.1 == mark).map(|vote| vote.0).collect();
             let won = votes().map(|(_, mark)| (mark, with(mark))).find(|(_, with)| enough(*with));
             if let Some((mark, with)) = won {
-                ledger.set(block, mark);
+                cache.set(block, mark);
                 outvoted.extend((with != all).then(|| (all.without(with), BlockNo::new(block))));
             }
         }

@@ -42,21 +42,21 @@ enum RejectReason {
 }
 
 impl Keyed {
-    fn check_versions(&self, fetch: &Fetch, stamps: &[BlockAuth]) -> Result<(), RejectReason> {
-        let (ledger, range, then) = (&self.version_cache, fetch.blocks(), fetch.expected);
-        if stamps.len() as u64 != range.count {
+    fn check_versions(&self, fetch: &Fetch, auths: &[BlockAuth]) -> Result<(), RejectReason> {
+        let (cache, range, then) = (&self.version_cache, fetch.blocks(), fetch.expected);
+        if auths.len() as u64 != range.count {
             return Err(RejectReason::Forged(0));
         }
-        let said = || stamps.iter().map(|stamp| ledger.hash_of(stamp));
-        if ledger.sum(said()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
+        let said = || auths.iter().map(|block_auth| cache.hash_of(block_auth));
+        if cache.sum(said()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
             return Ok(());
         }
-        let Some(nth) = said().zip(ledger.hashes(range)).position(|(said, now)| said != now) else {
+        let Some(nth) = said().zip(cache.hashes(range)).position(|(said, now)| said != now) else {
             return Ok(());
         };
         let may_have_returned =
-            ledger.discards != then.discards && ledger.get(range.start.get() + nth as u64) == HOLE;
-        let unchanged = ledger.sum(ledger.hashes(range)) == Some(then.sum) && !may_have_returned;
+            cache.discards != then.discards && cache.get(range.start.get() + nth as u64) == HOLE;
+        let unchanged = cache.sum(cache.hashes(range)) == Some(then.sum) && !may_have_returned;
         Err(if unchanged { RejectReason::Forged(nth) } else { RejectReason::Inconclusive })
     }
 
@@ -68,27 +68,27 @@ impl Keyed {
     ) -> Result<(), RejectReason> {
         let mut first = 0;
         for segment in &mut read.data {
-            let stamps = &read.auth[first..first + segment.len() / BLOCK_BYTES];
+            let auths = &read.auth[first..first + segment.len() / BLOCK_BYTES];
             // Ignore whatever data the member sent for a hole.
             if segment.len() <= RECORD_BYTES_MAX
-                && stamps.iter().all(|stamp| *stamp == BlockAuth::HOLE)
+                && auths.iter().all(|block_auth| *block_auth == BlockAuth::HOLE)
             {
                 *segment = Buf::zeroes(segment.len());
             } else {
                 change(pool, segment, |bytes| {
-                    let blocks = bytes.chunks_exact_mut(BLOCK_BYTES).zip(stamps);
-                    for (nth, (data, stamp)) in (first..).zip(blocks) {
+                    let blocks = bytes.chunks_exact_mut(BLOCK_BYTES).zip(auths);
+                    for (nth, (data, block_auth)) in (first..).zip(blocks) {
                         let block = BlockNo::new(range.start.get() + nth as u64);
-                        if *stamp == BlockAuth::HOLE {
+                        if *block_auth == BlockAuth::HOLE {
                             data.fill(0);
-                        } else if !self.cipher.decrypt(block, stamp, data) {
+                        } else if !self.cipher.decrypt(block, block_auth, data) {
                             return Err(RejectReason::Forged(nth));
                         }
                     }
                     Ok(())
                 })?;
             }
-            first += stamps.len();
+            first += auths.len();
         }
         Ok(())
     }
@@ -105,15 +105,15 @@ impl ReadHandler<'_> {
         let Some(fetch) = fetch_of(&mut op.kind, part) else { return false };
         // A status reply may cover less than was requested.
         fetch.len = fetch.len.min(REQUEST_BYTES_MAX.into());
-        let (ledger, range) = (&keyed.version_cache, fetch.blocks());
-        let Some(sum) = ledger.sum(ledger.hashes(range)) else {
+        let (cache, range) = (&keyed.version_cache, fetch.blocks());
+        let Some(sum) = cache.sum(cache.hashes(range)) else {
             self.poll((id, part), range);
             return false;
         };
-        (fetch.expected.sum, fetch.expected.discards) = (sum, ledger.discards);
+        (fetch.expected.sum, fetch.expected.discards) = (sum, cache.discards);
         let Some(one) = status else { return true };
         let mut runs = Extents::new();
-        for allocated in ledger.hashes(range).map(|mark| mark != HOLE) {
+        for allocated in cache.hashes(range).map(|mark| mark != HOLE) {
             match runs.last_mut() {
                 Some((blocks, last)) if *last == allocated => *blocks += 1,
                 _ => runs.push((1, allocated)),

@@ -54,11 +54,11 @@ impl VersionCache {
         Self { factors, groups: vec![Vec::new(); CACHE_SLOTS as usize / GROUP_SLOTS], discards: 0 }
     }
 
-    pub(super) fn hash_of(&self, stamp: &BlockAuth) -> VersionHash {
-        if *stamp == BlockAuth::HOLE {
+    pub(super) fn hash_of(&self, block_auth: &BlockAuth) -> VersionHash {
+        if *block_auth == BlockAuth::HOLE {
             return HOLE;
         }
-        let words = stamp.0[..VERSION_BYTES].as_chunks().0.iter().zip(&self.factors[1..]);
+        let words = block_auth.0[..VERSION_BYTES].as_chunks().0.iter().zip(&self.factors[1..]);
         let terms = words.map(|(word, by)| by.wrapping_mul(u32::from_le_bytes(*word).into()));
         ((terms.fold(self.factors[0], u64::wrapping_add) >> 32) as VersionHash).max(HOLE + 1)
     }
@@ -92,8 +92,8 @@ impl VersionCache {
     pub(super) fn note(&mut self, record: &Record) {
         match &record.op {
             RecordOp::Write { range, crcs, .. } => {
-                for (block, stamp) in (range.start.get()..).zip(crcs.auth().iter()) {
-                    self.set(block, self.hash_of(stamp));
+                for (block, block_auth) in (range.start.get()..).zip(crcs.auth().iter()) {
+                    self.set(block, self.hash_of(block_auth));
                 }
             }
             RecordOp::Discard { range } => self.discard(*range),
@@ -142,17 +142,17 @@ impl VersionCache {
     }
 
     fn in_slot_of(&self, number: u64) -> Option<&CacheLine> {
-        let place = (number % CACHE_SLOTS) as usize;
-        self.groups[place / GROUP_SLOTS].get(place % GROUP_SLOTS)
+        let slot = (number % CACHE_SLOTS) as usize;
+        self.groups[slot / GROUP_SLOTS].get(slot % GROUP_SLOTS)
     }
 
     fn claim(&mut self, number: u64) -> Option<&mut CacheLine> {
-        let place = (number % CACHE_SLOTS) as usize;
-        let group = &mut self.groups[place / GROUP_SLOTS];
+        let slot = (number % CACHE_SLOTS) as usize;
+        let group = &mut self.groups[slot / GROUP_SLOTS];
         if group.is_empty() {
             *group = vec![CacheLine::new(u64::MAX); GROUP_SLOTS];
         }
-        let line = &mut group[place % GROUP_SLOTS];
+        let line = &mut group[slot % GROUP_SLOTS];
         if line.number != number && !line.pinned {
             *line = CacheLine::new(number);
         }

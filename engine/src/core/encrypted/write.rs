@@ -36,8 +36,8 @@ impl EncryptionState {
         };
         let WriteBody::Data(pieces) = &mut write.body else {
             let clear = active(Mutant::EdgeInClear).then(|| data.clone());
-            let stamps = change(pool, &mut data, encrypt);
-            return (clear.unwrap_or(data), stamps);
+            let auths = change(pool, &mut data, encrypt);
+            return (clear.unwrap_or(data), auths);
         };
         // One buffer becomes up to three records. Encrypt all of it for the first record, while the
         // buffer is not yet shared.
@@ -46,28 +46,28 @@ impl EncryptionState {
         if at == 0 {
             write.auth_metadata = change(pool, &mut pieces[piece], encrypt);
         }
-        let stamps = match &write.auth_metadata[at / BLOCK_BYTES..][..range.count as usize] {
+        let auths = match &write.auth_metadata[at / BLOCK_BYTES..][..range.count as usize] {
             all if all.len() == write.auth_metadata.len() => {
                 std::mem::take(&mut write.auth_metadata)
             }
             some => some.iter().copied().collect(),
         };
-        (pieces[piece].slice(at..at + range.bytes() as usize), stamps)
+        (pieces[piece].slice(at..at + range.bytes() as usize), auths)
     }
 
-    /// Decrypts the data of a record that this engine has sequenced, in place. Returns `false` if that
-    /// fails, which only a fault of this process can cause.
+    /// Decrypts the data of a record that this engine has sequenced, in place. Returns `false` if
+    /// that fails, which only a fault of this process can cause.
     pub(in crate::core) fn decrypt_own(
         &mut self,
         range: BlockRange,
-        stamps: &[BlockAuth],
+        auths: &[BlockAuth],
         data: &mut [u8],
     ) -> bool {
         let Self::Keyed(keyed) = self else { return true };
-        let mut blocks = (range.start.get()..).zip(data.chunks_exact_mut(BLOCK_BYTES)).zip(stamps);
-        stamps.len() as u64 == range.count
-            && blocks.all(|((block, data), stamp)| {
-                keyed.cipher.decrypt(BlockNo::new(block), stamp, data)
+        let mut blocks = (range.start.get()..).zip(data.chunks_exact_mut(BLOCK_BYTES)).zip(auths);
+        auths.len() as u64 == range.count
+            && blocks.all(|((block, data), block_auth)| {
+                keyed.cipher.decrypt(BlockNo::new(block), block_auth, data)
             })
     }
 

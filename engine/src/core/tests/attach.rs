@@ -1,4 +1,4 @@
-//! From the grant of an epoch to serving.
+//! Tests of fencing and recovery, from the grant of an epoch until the volume is served.
 
 use super::rig::Rig;
 use crate::core::{EngineEvent, MemberId, MemberSet, StateName};
@@ -39,7 +39,7 @@ fn two_of_three_are_enough_and_the_best_log_wins() {
     rig.promise(2, &[(3, 1), (4, 11)], 11);
     assert_eq!(rig.turn(), ["truncate 1 to 10", "append 2 after 4/11 commit 0: "]);
     assert_eq!(rig.core.state(), StateName::Recovering);
-    // Dropping its tail leaves member 1 without record 11, which is not here.
+    // After the truncation, member 1 lacks record 11, which is not in the engine's window.
     rig.truncated(1);
     assert_eq!(
         rig.turn(),
@@ -123,7 +123,7 @@ fn a_higher_promise_stops_the_engine() {
 }
 
 #[test]
-fn losing_a_quorum_for_good_stops_losing_less_does_not() {
+fn the_engine_stops_only_when_its_quorum_is_lost_permanently() {
     let mut rig = Rig::with(3, |config| config.target.min_replicas = 3).serve();
     rig.write(1, 0, 4096, 7);
     rig.lost(2);
@@ -141,7 +141,7 @@ fn losing_a_quorum_for_good_stops_losing_less_does_not() {
 }
 
 #[test]
-fn serving_waits_for_leases_that_are_owed() {
+fn serving_waits_for_earlier_leases_to_expire() {
     let mut rig = Rig::new(1);
     rig.turn();
     promised(&mut rig, 0, Ok(Promise { lease_owed_ms: 1000, ..Rig::promise_of(&[(4, 1)], 10) }));
@@ -197,7 +197,7 @@ fn a_member_that_returns_gets_a_new_stream_and_the_rest_of_the_window() {
 }
 
 #[test]
-fn a_mismatch_starts_over_with_the_member() {
+fn a_log_mismatch_fences_the_member_again() {
     let mut rig = Rig::serving(3);
     let refusal = Refusal::Mismatch { last: Lsn::new(9), last_epoch: Epoch::new(4) };
     let session = StreamSession(2);

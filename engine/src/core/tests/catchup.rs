@@ -1,4 +1,4 @@
-//! Members that lack more than the window holds.
+//! Tests of members that lack records older than the window.
 
 use super::rig::{PLENTY, Rig};
 use crate::core::{EngineEvent, LinkState, MemberId, StateName, WINDOW_RECORDS_MAX};
@@ -16,7 +16,7 @@ fn commit_one(rig: &mut Rig, lsn: u64) {
     rig.turn();
 }
 
-/// Member 2 went away at record 11; it returns at 13 with `last`, and fetches.
+/// Returns an engine whose member 2 disconnected at LSN 11, returned at LSN 13, and is catching up.
 fn behind() -> Rig {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
@@ -39,7 +39,7 @@ fn link(rig: &Rig, member: u8) -> LinkState {
 }
 
 #[test]
-fn the_window_takes_over_where_fetching_ends() {
+fn streaming_resumes_from_the_window_after_a_catch_up() {
     let mut rig = behind();
     commit_one(&mut rig, 14);
     rig.caught_up(2, 4, 13);
@@ -59,7 +59,7 @@ fn the_window_takes_over_where_fetching_ends() {
 }
 
 #[test]
-fn it_does_not_count_while_it_fetches_and_no_one_reads_from_it() {
+fn a_member_that_catches_up_neither_votes_nor_serves_reads() {
     let mut rig = behind();
     rig.write(14, 0, 4096, 1);
     rig.turn();
@@ -73,7 +73,7 @@ fn it_does_not_count_while_it_fetches_and_no_one_reads_from_it() {
 }
 
 #[test]
-fn what_is_no_longer_in_the_window_takes_another_pass() {
+fn records_that_left_the_window_need_another_pass() {
     let mut rig = behind();
     commit_one(&mut rig, 14);
     rig.caught_up(2, 4, 12);
@@ -92,7 +92,7 @@ fn what_is_no_longer_in_the_window_takes_another_pass() {
 }
 
 #[test]
-fn the_window_is_kept_for_it_only_as_far_as_its_bound() {
+fn the_window_stays_bounded_during_a_catch_up() {
     let mut rig = behind();
     let mut lsn = 13;
     while lsn < 13 + WINDOW_RECORDS_MAX as u64 + 100 {
@@ -157,7 +157,7 @@ fn answers_of_other_streams_and_other_logs_do_not_count() {
 }
 
 #[test]
-fn one_that_cannot_fetch_is_asked_again_later() {
+fn a_failed_catch_up_is_retried_after_a_delay() {
     let mut rig = behind();
     for error in [CatchUpError::NoSource("no one".into()), CatchUpError::Full] {
         let (member, session) = (MemberId(2), StreamSession(4));
@@ -172,7 +172,7 @@ fn one_that_cannot_fetch_is_asked_again_later() {
     assert!(rig.turn()[0].starts_with("stopped: epoch 6"));
 }
 
-/// The only complete log is one member's: the others fetch before the epoch can start.
+/// Only one member has a complete log, so another must catch up before the epoch can start.
 #[test]
 fn a_volume_may_have_to_be_caught_up_before_it_is_served() {
     let mut rig = Rig::new(3);
@@ -203,7 +203,7 @@ fn a_volume_may_have_to_be_caught_up_before_it_is_served() {
 }
 
 #[test]
-fn a_best_log_that_cannot_be_fetched_is_done_without_once_a_quorum_lacks_it() {
+fn an_unfetchable_best_log_is_abandoned_once_a_quorum_lacks_it() {
     let mut rig = Rig::new(3);
     rig.turn();
     rig.promise(0, &[(4, 1)], 8);
@@ -234,15 +234,15 @@ fn a_best_log_that_cannot_be_fetched_is_done_without_once_a_quorum_lacks_it() {
     assert_eq!(link(&rig, 1), LinkState::Truncating);
 }
 
-/// What was applied is committed, so a member that fetches slots can settle up to there.
+/// Applied records are committed, so a catch-up can use the applied LSN as its target.
 #[test]
-fn what_a_member_has_applied_is_told_to_be_committed() {
+fn applied_records_are_announced_as_committed() {
     let mut rig = Rig::new(2);
     rig.turn();
     rig.promise(0, &[(4, 1)], 5);
     let applied_lsn = Lsn::new(15);
     let promise = Promise { applied_lsn, ..Rig::promise_of(&[(4, 1)], 20) };
-    // One of two would do, but the other one's log came first.
+    // In a set of two, one promise suffices, so the engine has already adopted the shorter log.
     rig.turn();
     rig.core.handle(EngineEvent::Promised { member: MemberId(1), result: Ok(promise) });
     let said = rig.turn();
@@ -278,13 +278,13 @@ fn a_suspect_log_neither_fetches_nor_is_fetched_from() {
 }
 
 #[test]
-fn a_suspect_log_is_asked_again_until_it_has_started_over() {
+fn a_suspect_member_is_fenced_again_until_it_has_been_reset() {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
     commit_one(&mut rig, 12);
     rig.up(2);
     rig.turn();
-    // It does not know yet what it has promised.
+    // The replica refuses, because it does not know yet which epoch it has promised.
     let refused = Err(Refusal::Suspect);
     rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: refused });
     let suspect = Promise { suspect: true, ..Rig::promise_of(&[(4, 1), (5, 11)], 12) };

@@ -1,4 +1,4 @@
-//! What clients saw, and whether one register a sector explains it.
+//! Checks that the clients' history of each sector is that of a linearizable register.
 //!
 //! Every write writes a value of its own, so linearizability can be decided
 //! exactly and fast (Gibbons and Korach, *Testing Shared Memories*, 1997): the
@@ -21,7 +21,7 @@ struct Zone {
 #[derive(Debug, Default)]
 pub(super) struct Register {
     zones: HashMap<u64, Zone>,
-    /// What a client saw last.
+    /// The value that a client read last.
     pub(super) latest: u64,
     /// Values that a compare-and-write replaced.
     replaced: HashSet<u64>,
@@ -44,7 +44,8 @@ impl Register {
         let forward = |zone: &Zone| zone.first_end < zone.last_start;
         for (a, one) in self.zones.iter().filter(|(_, zone)| forward(zone)) {
             for (b, other) in self.zones.iter().filter(|(b, _)| *b != a) {
-                // The same for both kinds of the other zone: overlap, or inclusion.
+                // One condition detects both an overlapping forward zone and an enclosed backward
+                // zone.
                 let wrong = one.first_end < other.last_start && other.first_end < one.last_start;
                 if wrong {
                     return Err(format!("values {a:x} {one:?} and {b:x} {other:?}"));
@@ -56,7 +57,7 @@ impl Register {
 }
 
 #[test]
-fn the_checker_tells_right_from_wrong() {
+fn the_checker_accepts_only_linearizable_histories() {
     let run = |ops: &[(u64, u64, u64)]| {
         let mut register = Register::default();
         ops.iter().for_each(|(value, start, end)| register.saw(*value, *start, *end));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const READ: Op = Op::Read { offset: 0, len: 4096 };
 
-/// Serving, with a lease of the local member only.
+/// Returns a serving engine that holds a lease only from its local member.
 fn unleased() -> Rig {
     let mut rig = Rig::serving(3);
     rig.lease(1, 0);
@@ -88,7 +88,7 @@ fn a_lease_counts_only_from_a_member_that_has_promised_this_epoch() {
 }
 
 #[test]
-fn a_learner_does_not_lease() {
+fn a_lease_from_a_learner_does_not_count() {
     let mut rig = Rig::with_set(3, 2, |_| {}).serve();
     rig.turn();
     rig.lease(1, 0);
@@ -107,7 +107,7 @@ fn a_joint_set_needs_leases_of_both() {
 }
 
 #[test]
-fn serving_waits_for_the_leases_that_voters_owe() {
+fn serving_waits_only_for_leases_that_voters_granted() {
     let mut rig = Rig::down(2, 1, |_| {});
     (0..2).for_each(|member| rig.up(member));
     rig.turn();
@@ -126,7 +126,7 @@ fn serving_waits_for_the_leases_that_voters_owe() {
 }
 
 #[test]
-fn leases_are_given_back_once_everything_is_committed() {
+fn leases_are_released_once_everything_is_committed() {
     let mut rig = Rig::serving(3);
     rig.write(1, 0, 4096, 1);
     rig.turn();
@@ -149,9 +149,9 @@ fn leases_are_given_back_once_everything_is_committed() {
     );
 }
 
-/// No client waits for a size, and yet it has an LSN.
+/// No client waits for a resize record, but it must still commit before the engine stops.
 #[test]
-fn a_detach_waits_for_what_no_client_waits_for() {
+fn a_detach_waits_for_an_uncommitted_resize() {
     let mut rig = Rig::serving(1);
     rig.core.handle(EngineEvent::Resize { blocks: super::rig::BLOCKS + 1 });
     rig.turn();
@@ -163,9 +163,9 @@ fn a_detach_waits_for_what_no_client_waits_for() {
     assert_eq!(said[1..], ["commit 0 12", "release 0 epoch 5", "stopped: it was detached"]);
 }
 
-/// An earlier engine's lease may still run: giving ours back must not shorten it.
+/// An earlier engine's lease may still be valid, and a release must not shorten it.
 #[test]
-fn an_engine_that_never_served_gives_nothing_back() {
+fn an_engine_that_never_served_releases_no_lease() {
     let mut rig = Rig::new(1);
     rig.turn();
     rig.promise(0, &[(4, 1)], 10);

@@ -1,4 +1,4 @@
-//! What is given up, and what is waited for.
+//! Tests of I/O timeouts.
 
 use super::rig::Rig;
 use crate::core::STALL_MAX;
@@ -15,7 +15,7 @@ fn replies(rig: &mut Rig) -> Vec<String> {
 }
 
 #[test]
-fn what_waits_for_a_disk_that_does_nothing_is_given_up_at_last() {
+fn requests_to_a_hung_disk_time_out_at_the_stall_limit() {
     let mut rig = Rig::serving(1);
     rig.request_by(1, 1, Op::Read { offset: 0, len: 512 }, SOON);
     let data = rig.data(4096, 4096, 1);
@@ -33,7 +33,7 @@ fn what_waits_for_a_disk_that_does_nothing_is_given_up_at_last() {
 }
 
 #[test]
-fn a_majority_that_is_away_is_waited_for_as_long_as_the_client_said() {
+fn without_a_quorum_a_write_fails_after_its_io_timeout() {
     let mut rig = Rig::serving(3);
     rig.member_down(1);
     let data = rig.data(4096, 4096, 1);
@@ -43,7 +43,7 @@ fn a_majority_that_is_away_is_waited_for_as_long_as_the_client_said() {
     rig.member_down(2);
     rig.tick(MS * 79);
     assert!(replies(&mut rig).is_empty());
-    // It is looked at four times in that time.
+    // The engine checks four times per timeout period, so the error may be a quarter late.
     rig.tick(MS * 21);
     assert_eq!(replies(&mut rig), ["reply 1 1 TimedOut"]);
     let data = rig.data(0, 4096, 1);
@@ -55,7 +55,7 @@ fn a_majority_that_is_away_is_waited_for_as_long_as_the_client_said() {
 }
 
 #[test]
-fn reads_are_given_up_when_leases_are_over_and_writes_go_on() {
+fn without_leases_reads_time_out_but_writes_do_not() {
     let mut rig = Rig::serving(3);
     for member in 1..3 {
         rig.lease(member, rig.boot_ms + 10);
@@ -69,11 +69,11 @@ fn reads_are_given_up_when_leases_are_over_and_writes_go_on() {
 }
 
 #[test]
-fn a_large_request_that_goes_on_never_times_out() {
+fn a_large_request_that_makes_progress_never_times_out() {
     let mut rig = Rig::serving(1);
     let op = Op::WriteZeroes { offset: 0, len: 1 << 30, keep_allocated: true };
     rig.request_by(1, 1, op, SOON);
-    // Behind it, and in a session that waits for its turn.
+    // Another session's write is queued behind the large request.
     let data = rig.data(0, 4096, 1);
     rig.request_by(2, 2, Op::Write { offset: 0, data }, SOON);
     let mut said = Vec::new();

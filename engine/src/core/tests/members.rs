@@ -1,4 +1,4 @@
-//! Members that come, go and refuse, in every state.
+//! Tests of members that connect, disconnect and refuse requests, in every engine state.
 
 use super::rig::{BLOCKS, PLENTY, Rig};
 use crate::core::{EngineEvent, LinkState, MemberId, StateName};
@@ -14,7 +14,7 @@ fn link(rig: &Rig, member: u8) -> LinkState {
 }
 
 #[test]
-fn members_are_down_until_they_are_up() {
+fn a_member_is_fenced_once_when_it_connects() {
     let mut rig = Rig::down(3, 3, |_| {});
     assert_eq!(rig.turn(), [""; 0]);
     rig.up(1);
@@ -23,7 +23,7 @@ fn members_are_down_until_they_are_up() {
 }
 
 #[test]
-fn the_slowest_of_three_never_matters() {
+fn a_commit_does_not_wait_for_the_slowest_of_three() {
     let mut rig = Rig::serving(3);
     for lsn in 12..40 {
         rig.write(lsn, 0, 4096, 1);
@@ -32,14 +32,14 @@ fn the_slowest_of_three_never_matters() {
         assert_eq!(rig.turn(), [""; 0]);
         rig.ack(2, lsn);
         assert_eq!(rig.turn()[0], format!("reply 1 {lsn} done"));
-        // The one that was late this time.
+        // The remaining member acknowledges after the commit.
         rig.ack(1 - lsn as u8 % 2, lsn);
         rig.turn();
     }
 }
 
 #[test]
-fn a_member_that_refuses_is_asked_again_with_growing_pauses() {
+fn a_member_that_refuses_is_retried_with_exponential_backoff() {
     for refusal in [Refusal::Unknown, Refusal::Full, Refusal::Fenced { promised: Epoch::new(3) }] {
         let mut rig = Rig::new(3);
         rig.turn();
@@ -70,7 +70,7 @@ fn a_member_whose_disk_failed_is_asked_again_when_its_node_comes_back() {
     rig.up(2);
     assert_eq!(rig.turn(), ["fence 2 epoch 5"]);
     rig.refused(2, 4, Refusal::Unknown);
-    // Of another history it never comes back.
+    // A member of another history is never fenced again.
     let history = holdfast_types::HistoryId::from_u128(9);
     let result = Err(Refusal::History { held: history });
     rig.core.handle(EngineEvent::Promised { member: MemberId(2), result });
@@ -121,8 +121,8 @@ fn a_promise_is_forgotten_with_its_connection() {
     assert_eq!(rig.core.state(), StateName::Starting, "member 0 may be gone for good");
 }
 
-/// Nothing of this epoch is written: a record that one member has, and that a quorum
-/// lacks, was not committed.
+/// This is safe because the epoch has no records yet, and a record that a quorum lacks was never
+/// committed.
 #[test]
 fn when_all_that_hold_the_best_log_are_gone_another_is_chosen() {
     let mut rig = Rig::new(3);
@@ -146,7 +146,7 @@ fn when_all_that_hold_the_best_log_are_gone_another_is_chosen() {
 }
 
 #[test]
-fn losing_the_source_after_the_epoch_started_chooses_nothing_else() {
+fn the_best_log_is_not_chosen_again_after_the_epoch_has_started() {
     let mut rig = Rig::new(3);
     rig.turn();
     rig.promise(0, &[(4, 1)], 10);
@@ -193,7 +193,7 @@ fn a_learner_is_never_the_best_log() {
 }
 
 #[test]
-fn a_promise_that_cannot_be_true_is_a_suspect_log() {
+fn an_inconsistent_promise_makes_the_log_suspect() {
     let spoil: [fn(&mut Promise); 6] = [
         |promise| promise.last_lsn = Lsn::new(u64::MAX),
         |promise| promise.epochs.clear(),
@@ -229,7 +229,7 @@ fn of_short_history(members: u8) -> Rig {
     rig
 }
 
-/// The member's promise, and what the engine makes of it.
+/// Reconnects a member with this log, and returns the commands that its promise causes.
 fn returns(
     rig: &mut Rig,
     member: u8,
@@ -247,16 +247,16 @@ fn returns(
 }
 
 #[test]
-fn a_member_away_for_longer_than_the_history_goes_back_to_what_it_applied() {
+fn a_member_behind_the_epoch_history_is_truncated_to_its_applied_lsn() {
     let mut rig = of_short_history(4);
     assert_eq!(returns(&mut rig, 3, 3, &[(1, 1), (2, 3)], 5), ["truncate 3 to 3"]);
     rig.truncated(3);
     assert_eq!(rig.turn()[0], "append 3 after 2/3 commit 11: ");
 }
 
-/// What it holds above what it applied may never have been committed, however often it asks.
+/// The records above the member's applied LSN may be uncommitted, however often it reconnects.
 #[test]
-fn such_a_member_goes_back_also_when_its_first_truncation_got_lost() {
+fn a_lost_truncation_to_the_applied_lsn_is_repeated() {
     let mut rig = of_short_history(4);
     for _ in 0..2 {
         assert_eq!(returns(&mut rig, 3, 3, &[(1, 1), (2, 3)], 5), ["truncate 3 to 3"]);
@@ -264,13 +264,13 @@ fn such_a_member_goes_back_also_when_its_first_truncation_got_lost() {
 }
 
 #[test]
-fn nor_does_one_such_member_vouch_for_what_another_holds() {
+fn the_history_of_one_stale_member_does_not_validate_another() {
     let mut rig = of_short_history(5);
     assert_eq!(returns(&mut rig, 3, 3, &[(1, 1), (2, 3)], 5), ["truncate 3 to 3"]);
     assert_eq!(returns(&mut rig, 4, 2, &[(1, 1), (2, 3)], 7), ["truncate 4 to 2"]);
     rig.truncated(4);
     assert_eq!(rig.turn()[0], "append 4 after 1/2 commit 11: ");
-    // Another engine's tail, where the first one had nothing yet.
+    // This log has a tail from another epoch, which the first member's history does not include.
     assert_eq!(returns(&mut rig, 4, 6, &[(2, 3), (3, 5)], 7), ["truncate 4 to 6"]);
     rig.truncated(4);
     assert_eq!(rig.turn()[0], "append 4 after 3/6 commit 11: ");
@@ -278,7 +278,7 @@ fn nor_does_one_such_member_vouch_for_what_another_holds() {
 }
 
 #[test]
-fn a_member_that_applied_all_before_the_history_that_is_left_contradicts_nothing() {
+fn an_applied_lsn_just_before_the_known_history_is_no_contradiction() {
     let mut rig = of_short_history(4);
     assert_eq!(returns(&mut rig, 3, 7, &[(3, 1)], 9), ["truncate 3 to 7"]);
 }
@@ -303,7 +303,7 @@ fn a_bad_block_or_disk_is_counted_and_read_elsewhere() {
 }
 
 #[test]
-fn credits_are_as_of_a_record() {
+fn credits_exclude_records_sequenced_after_the_report() {
     let mut rig = Rig::serving(2);
     let some = Credits { slots: 100, wal_bytes: 3 * 4096 };
     rig.lease(1, super::rig::LONG_MS);
@@ -312,7 +312,7 @@ fn credits_are_as_of_a_record() {
         rig.write(tag, 0, 4096, 1);
     }
     rig.turn();
-    // Said before the writes arrived: of the three, two are spoken for.
+    // This report predates the two writes, which use two of its three blocks.
     rig.credits_as_of(1, Lsn::new(11), some);
     for tag in 2..4 {
         rig.write(tag, 0, 4096, 1);
@@ -324,7 +324,7 @@ fn credits_are_as_of_a_record() {
     assert_eq!(rig.records.len(), 4);
 }
 
-/// What a member said before it knew of a reservation has the same slots in it.
+/// A report that predates a reservation still includes the reserved slots.
 #[test]
 fn slots_are_not_promised_twice_while_a_reservation_is_on_its_way() {
     let mut rig = Rig::serving(2);
@@ -362,7 +362,7 @@ fn a_volume_grows_with_a_record() {
 }
 
 #[test]
-fn a_volume_that_is_to_be_larger_than_its_log_says_grows_when_it_is_attached() {
+fn an_attach_grows_the_volume_to_its_configured_size() {
     let mut rig = Rig::with(1, |config| config.blocks = BLOCKS + 5);
     rig.turn();
     rig.promise(0, &[(4, 1)], 10);

@@ -8,7 +8,7 @@ fn set(members: &[u8]) -> MemberSet {
     members.iter().copied().map(MemberId).collect()
 }
 
-/// The catalogue's news: members that are new, that are none any more, that are to leave.
+/// Sends a membership update with the new, dropped and leaving members.
 fn news(rig: &mut Rig, generation: u64, joined: &[u8], dropped: &[u8], leaving: &[u8]) {
     rig.core.handle(EngineEvent::MembershipUpdate(MembershipUpdate {
         generation: Generation::new(generation),
@@ -23,7 +23,7 @@ fn news(rig: &mut Rig, generation: u64, joined: &[u8], dropped: &[u8], leaving: 
     }));
 }
 
-/// Member 3 joins, has everything, and can take more.
+/// Connects member 3 with a complete log and ample credits.
 fn join(rig: &mut Rig) -> Vec<String> {
     rig.up(3);
     rig.lease(3, super::rig::LONG_MS);
@@ -34,7 +34,7 @@ fn join(rig: &mut Rig) -> Vec<String> {
 }
 
 #[test]
-fn a_new_member_receives_and_counts_when_another_is_missing() {
+fn a_learner_is_promoted_when_a_voter_is_missing() {
     let mut rig = Rig::serving(3);
     news(&mut rig, 2, &[3], &[], &[]);
     let said = join(&mut rig);
@@ -47,7 +47,7 @@ fn a_new_member_receives_and_counts_when_another_is_missing() {
 }
 
 #[test]
-fn one_that_is_to_leave_stays_until_another_is_in_its_place() {
+fn a_leaving_member_votes_until_its_replacement_does() {
     let mut rig = Rig::serving(3);
     news(&mut rig, 1, &[], &[], &[1]);
     rig.tick(SHRINK_AFTER);
@@ -61,7 +61,7 @@ fn one_that_is_to_leave_stays_until_another_is_in_its_place() {
     assert_eq!(rig.turn(), [""; 0], "it comes in no more");
     news(&mut rig, 5, &[], &[1], &[]);
     assert_eq!(rig.turn(), ["dropped 1"]);
-    // Its name is free for another one.
+    // The member id can now be reused.
     news(&mut rig, 6, &[1], &[], &[]);
     rig.up(1);
     assert_eq!(rig.turn(), ["fence 1 epoch 5"]);
@@ -73,13 +73,14 @@ fn a_learner_swaps_with_the_member_on_its_node_and_never_votes_beside_it() {
     let nodes = nodes.into_iter().map(|(id, node)| (MemberId(id), NodeId::from_u128(node)));
     let colocated = Colocated::of(nodes);
     let news = |rig: &mut Rig, joined: &[(MemberId, bool)], leaving: &[u8]| {
-        let aim = ReplicaTarget { replicas: 3, min_replicas: 3, leaving: set(leaving), colocated };
+        let target =
+            ReplicaTarget { replicas: 3, min_replicas: 3, leaving: set(leaving), colocated };
         let (generation, joined) = (Generation::new(2), joined.to_vec());
         rig.core.handle(EngineEvent::MembershipUpdate(MembershipUpdate {
             generation,
             joined,
             dropped: set(&[]),
-            target: aim,
+            target,
         }));
     };
     let mut rig = Rig::serving(3);
@@ -97,7 +98,7 @@ fn a_member_is_forgotten_when_no_set_names_it_any_more() {
     rig.member_down(2);
     rig.tick(SHRINK_AFTER);
     assert_eq!(rig.turn(), ["propose 0 1 after generation 1"]);
-    // The answer is on its way, and was overtaken by what came of it.
+    // The membership update that results from the decision overtakes the decision itself.
     news(&mut rig, 3, &[], &[2], &[]);
     assert_eq!(rig.turn(), [""; 0]);
     rig.decided(2, &[0, 1], true);

@@ -1,5 +1,5 @@
-//! A replica as the engine may assume it: a durable log, versioned reads, catch-up
-//! from others. It asserts what no engine may ever do to it.
+//! A model replica with a durable log, versioned reads and catch-up from peers. It asserts that
+//! engines follow the protocol.
 
 use holdfast_io::BufPool;
 use holdfast_replica::{ReadError, ReadSegments};
@@ -8,10 +8,10 @@ use holdfast_wire::{
     Ack, Append, Fence, Promise, Record, RecordOp, Refusal, StreamSession, Truncate,
 };
 
-/// How long a replica owes the lease that it grants.
+/// The time for which a replica honours a lease that it grants.
 pub(super) const LEASE_MS: u64 = 150;
 
-/// A fetch that is under way.
+/// A catch-up in progress.
 pub(super) struct Pull {
     pub(super) session: StreamSession,
     pub(super) epoch: Epoch,
@@ -22,8 +22,8 @@ pub(super) struct Pull {
 pub(super) struct Model {
     pool: BufPool,
     blocks: u64,
-    /// From the first record on, for the versions of blocks; what was applied is kept
-    /// as a log only from `kept` on.
+    /// All records, from which reads derive block versions. A catch-up can fetch only those after
+    /// `kept` as records.
     pub(super) log: Vec<Record>,
     kept: Lsn,
     pub(super) promised: Epoch,
@@ -31,12 +31,12 @@ pub(super) struct Model {
     pub(super) fetched: Lsn,
     settled: Lsn,
     commit: Lsn,
-    /// Of the epoch promised.
+    /// The stream session of the promised epoch, and its matched LSN.
     stream: Option<(StreamSession, Lsn)>,
     pub(super) pull: Option<Pull>,
-    /// The engine of the epoch promised is owed a lease until then.
+    /// The expiry time of the lease for the promised epoch's engine.
     pub(super) lease_until_ms: u64,
-    /// An earlier one is owed one until then.
+    /// The expiry time of the leases for earlier engines.
     owed_until_ms: u64,
 }
 
@@ -70,7 +70,7 @@ impl Model {
         }
     }
 
-    /// The process starts anew: what is durable is there.
+    /// Simulates a restart, which keeps only durable state.
     pub(super) fn restart(&mut self, now_ms: u64) {
         self.stream = None;
         self.pull = None;
@@ -78,7 +78,7 @@ impl Model {
         self.owed_until_ms = now_ms + LEASE_MS;
     }
 
-    /// What the engine of `epoch` is granted; it counts from when it asked.
+    /// Grants a lease from `now_ms` if `epoch` is the promised one, and returns whether it did.
     pub(super) fn grant(&mut self, epoch: Epoch, now_ms: u64) -> bool {
         let grants = self.promised == epoch;
         if grants {
@@ -130,7 +130,8 @@ impl Model {
             return Err(Refusal::Fenced { promised: self.promised });
         }
         if truncate.last < self.settled {
-            // An engine that was replaced may, having fetched from a newer one's members.
+            // A superseded engine may request this if the replica has caught up from a newer
+            // engine's members.
             assert!(!in_force, "settled records are never truncated (I7)");
             let (last_epoch, last) = self.last();
             return Err(Refusal::Mismatch { last, last_epoch });
@@ -182,7 +183,7 @@ impl Model {
         self.settled = self.settled.max(self.commit.min(matched));
     }
 
-    /// Applies some of what is settled, and lets go of its records perhaps.
+    /// Applies up to `most` settled records. With `forget`, the applied records leave the log.
     pub(super) fn apply(&mut self, most: u64, forget: bool) {
         self.applied = Lsn::new(self.settled.get().min(self.applied.get() + most));
         if forget {
@@ -190,19 +191,18 @@ impl Model {
         }
     }
 
-    /// One question of a catch-up and its answer. Says whether there may be more.
+    /// Performs one round trip of a catch-up. Returns whether there may be more to fetch.
     pub(super) fn fetch_from(&mut self, source: &mut Self, pull: &Pull) -> bool {
         let (last_epoch, last) = self.last();
         let Pull { session, epoch, settle, .. } = *pull;
-        // What the source knows to be committed is true of its own log, and so of this one
-        // only as far as it is the same. Remembered for longer, it would settle what an
-        // engine that was replaced sends next.
+        // The source's commit LSN is valid for this log only as far as the two logs match. If the
+        // replica kept a higher one, it would commit records that a superseded engine sends later.
         let alike = source.epoch_at(last) == Some(last_epoch);
         if epoch != self.promised || !alike {
             return false;
         }
         if source.kept > last {
-            // Slots: what is above is fetched as the source has applied it.
+            // The source's log does not reach back far enough, so fetch its applied slots.
             source.applied = source.applied.max(settle.min(source.settled));
             self.commit(source.settled.min(last));
             if self.settled < last || source.fetched > source.last().1 {
@@ -223,7 +223,7 @@ impl Model {
             self.stream = Some((session, self.applied));
             return true;
         }
-        // Records that the source knows to be the engine's.
+        // Fetch the records that the source knows to match its engine's log.
         let matched = source.stream.map_or(Lsn::ZERO, |(_, matched)| matched);
         let known = matched.max(source.settled);
         if known <= last {

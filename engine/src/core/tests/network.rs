@@ -1,4 +1,4 @@
-//! What passes between the engines of a random world, its replicas and its metadata group.
+//! Message delivery between the engines, the replicas and the metadata group of a random world.
 
 use super::model::{LEASE_MS, Pull};
 use super::world::World;
@@ -73,7 +73,7 @@ impl World {
         true
     }
 
-    /// A replica that fetches asks its next question, or says that it is done.
+    /// Advances a replica's catch-up by one request, or reports its end to the engine.
     pub(super) fn pull(&mut self, member: usize) {
         let Some(pull) = self.replicas[member].pull.take() else { return };
         let sources: Vec<usize> =
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A connection of an engine is lost, and whatever was on it.
+    /// Breaks an engine's connection to a member, and drops the messages in flight.
     pub(super) fn cut(&mut self, at: usize, member: usize) {
         let side = &mut self.sides[at];
         side.up[member] = false;
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Asks for a lease; the answer takes its time, the lease counts from now.
+    /// Renews a lease. The grant is delivered later, but the lease counts from now.
     pub(super) fn renew(&mut self, at: usize, member: usize) {
         let epoch = Epoch::new(self.sides[at].epoch);
         if self.replicas[member].grant(epoch, self.step) {

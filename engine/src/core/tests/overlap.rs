@@ -1,11 +1,11 @@
-//! Writes that meet writes: whole blocks are ordered by the log, parts of
-//! blocks are locked from their read to their commit.
+//! Tests of overlapping writes. The log orders whole-block writes, and a partially written block is
+//! locked from its read until its commit.
 
 use super::rig::Rig;
 use crate::core::EngineEvent;
 use holdfast_block::{Op, SessionId};
 
-/// How a second write relates to a first one on blocks 0 to 3.
+/// The type and range of a write. `Whole` and `Discard` use blocks, and the others use bytes.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Whole(u64, u64),
@@ -33,7 +33,7 @@ fn submit(rig: &mut Rig, session: u64, tag: u64, kind: Kind) {
 #[test]
 fn the_overlap_matrix() {
     use Kind::{Discard, Part, Whole, Zero};
-    // First, second, whether the second waits until the first is committed.
+    // Each case has two writes, and states whether the second waits for the first to commit.
     let cases = [
         (Whole(0, 4), Whole(0, 4), false),
         (Whole(0, 4), Whole(2, 4), false),
@@ -49,7 +49,7 @@ fn the_overlap_matrix() {
         (Part(512, 512), Part(512, 512), true),
         (Part(512, 512), Part(1024, 512), true),
         (Part(512, 512), Part(4096, 512), false),
-        // Edges are locked, what lies between is not.
+        // Only the edge blocks are locked, and not the blocks between them.
         (Part(512, 3 * 4096), Whole(1, 2), false),
         (Part(512, 3 * 4096), Whole(3, 1), true),
         (Part(512, 3 * 4096), Part(4096 + 512, 512), true),
@@ -68,7 +68,7 @@ fn the_overlap_matrix() {
             rig.read_done(1, 0xcc);
             rig.turn();
         }
-        // All that was let go on has its LSNs; only a first commit may free the other.
+        // Every unblocked write is sequenced by now. A parked write needs the first one to commit.
         let before = rig.records.len();
         assert!(rig.replies.is_empty());
         rig.ack(0, 11 + before as u64);
@@ -88,7 +88,7 @@ fn the_overlap_matrix() {
 }
 
 #[test]
-fn a_part_is_merged_into_what_was_read() {
+fn a_partial_write_is_merged_into_the_existing_block() {
     let mut rig = Rig::serving(1);
     rig.write(1, 512, 1024, 7);
     assert_eq!(rig.turn(), ["read 0 0+1 at 11"]);
@@ -146,7 +146,7 @@ fn a_read_that_fails_fails_the_write_and_frees_its_blocks() {
     assert_eq!(rig.turn(), [""; 0]);
 }
 
-/// A compare-and-write of `new` where `old` has to be.
+/// Submits a compare-and-write that expects `old` and writes `new`.
 fn compare_and_write(rig: &mut Rig, tag: u64, (offset, len): (u64, usize), old: u8, new: u8) {
     let compare = rig.data(offset, len, old).into_segments();
     let data = rig.data(offset, len, new);
@@ -154,7 +154,7 @@ fn compare_and_write(rig: &mut Rig, tag: u64, (offset, len): (u64, usize), old: 
 }
 
 #[test]
-fn a_compare_and_write_keeps_what_lies_beside_it() {
+fn a_compare_and_write_preserves_the_rest_of_its_blocks() {
     let mut rig = Rig::serving(1);
     compare_and_write(&mut rig, 1, (4096 + 512, 4096), 3, 7);
     assert_eq!(rig.turn(), ["read 0 1+2 at 11"]);
@@ -163,10 +163,10 @@ fn a_compare_and_write_keeps_what_lies_beside_it() {
 }
 
 #[test]
-fn a_compare_and_write_that_finds_something_else_says_where_and_writes_nothing() {
+fn a_miscompare_reports_its_offset_and_writes_nothing() {
     let mut rig = Rig::serving(1);
     compare_and_write(&mut rig, 1, (512, 1024), 3, 7);
-    // Another one waits for it, as does whatever else would change the block.
+    // The second request waits for the first, like any other write to the block.
     compare_and_write(&mut rig, 2, (0, 512), 4, 8);
     assert_eq!(rig.turn(), ["read 0 0+1 at 11"]);
     rig.read_done(1, 4);

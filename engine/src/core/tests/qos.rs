@@ -37,8 +37,8 @@ impl Client {
         Self { rig, session: 1, depth, len, latency: MS, share, reports, deepest: 0 }
     }
 
-    /// Runs for `time`, and returns the number of replies. Like a shard, it gives a throttled engine
-    /// a turn only at the time that the engine asks for.
+    /// Runs for `time`, and returns the number of replies. Like a shard, it gives a throttled
+    /// engine a turn only at the time that the engine asks for.
     fn run(&mut self, time: Duration) -> u64 {
         let (end, mut replies, mut commands) = (self.rig.now + time, 0, Vec::new());
         while self.rig.now < end && self.rig.core.state() != StateName::Stopped {
@@ -149,7 +149,7 @@ fn a_share_bounds_the_depth_but_not_the_reported_demand_and_ends_with_its_member
 }
 
 #[test]
-fn a_slowdown_is_reported_until_it_has_become_normal_and_a_limit_is_none() {
+fn a_slowdown_excludes_throttling_and_ends_with_a_new_baseline() {
     let mut client = Client::new(Qos { max_iops: 100, ..Qos::default() }, 64, 4096);
     for (latency_ms, seconds, percent) in [(1, 2, 100), (3, 12, 300), (3, 20, 100)] {
         client.latency = latency_ms * MS;

@@ -1,5 +1,5 @@
-//! Random clients on random networks: whatever happens, every sector behaves
-//! like one register, what was committed stays, and in the end all replicas are alike.
+//! Randomised tests with network faults. Every sector must be linearizable, committed records must
+//! survive, and all replicas must converge.
 
 use super::world::{BLOCKS, Seen, World};
 

@@ -1,4 +1,4 @@
-//! A bad copy of a block is written anew from a good one.
+//! Tests of repairing a corrupt block from a good copy.
 
 use super::rig::Rig;
 use crate::core::EngineEvent;
@@ -7,7 +7,7 @@ use holdfast_replica::ReadError;
 use holdfast_types::BlockNo;
 
 #[test]
-fn what_a_read_finds_damaged_is_written_anew_in_its_place_among_the_writes() {
+fn a_read_repairs_a_corrupt_block_in_order_with_client_writes() {
     let mut rig = Rig::serving(3);
     rig.request(1, 1, Op::Read { offset: 5 * 4096, len: 4096 });
     assert_eq!(rig.turn(), ["read 0 5+1 at 11"]);
@@ -15,10 +15,10 @@ fn what_a_read_finds_damaged_is_written_anew_in_its_place_among_the_writes() {
     assert_eq!(rig.turn(), ["read 1 5+1 at 11"]);
     rig.read_done(1, 7);
     assert_eq!(rig.turn(), ["reply 1 1 4096 bytes 7*4096", "mends 5", "read 0 5+1 at 11"]);
-    // The copy on the first member is as bad for the repair.
+    // The repair's own read also fails on the first member.
     rig.read_fails(ReadError::Corrupt { block: 5 });
     assert_eq!(rig.turn(), ["read 1 5+1 at 11"], "which is not repaired once more");
-    // A client writes the block meanwhile: that comes second.
+    // A concurrent client write to the block is ordered after the repair.
     rig.write(2, 5 * 4096, 4096, 9);
     assert_eq!(rig.turn(), [""; 0]);
     rig.read_done(1, 7);
@@ -32,7 +32,7 @@ fn what_a_read_finds_damaged_is_written_anew_in_its_place_among_the_writes() {
 }
 
 #[test]
-fn with_no_good_copy_it_is_tried_once_and_nobody_is_told() {
+fn a_repair_without_a_good_copy_is_dropped_after_one_attempt() {
     let mut rig = Rig::serving(1);
     rig.core.handle(EngineEvent::Damaged { block: BlockNo::new(3) });
     assert_eq!(rig.turn(), ["mends 3", "read 0 3+1 at 11"]);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 pub(super) const PLENTY: Credits = Credits { slots: 1 << 30, wal_bytes: 1 << 40 };
 pub(super) const BLOCKS: u64 = 1 << 20;
-/// A lease that is not over in any test.
+/// A lease that does not expire in any test.
 pub(super) const LONG_MS: u64 = u64::MAX - 1;
 pub(super) const SHRINK_AFTER: Duration = Duration::from_secs(5);
 
@@ -47,8 +47,8 @@ impl Rig {
         Self::with_set(members, members, change)
     }
 
-    /// Of which the first `voters` are the set, the others learners. All members are
-    /// up and leased, the first one is local.
+    /// Attaches an engine whose first `voters` members vote, while the others are learners. All
+    /// members are up and have granted leases, and the first one is local.
     pub(super) fn with_set(
         members: u8,
         voters: u8,
@@ -62,7 +62,7 @@ impl Rig {
         rig
     }
 
-    /// None of the members is up.
+    /// Attaches an engine whose members are all down.
     pub(super) fn down(members: u8, voters: u8, change: impl FnOnce(&mut EngineConfig)) -> Self {
         let pool = BufPool::new(0);
         let mut config = EngineConfig {
@@ -110,7 +110,8 @@ impl Rig {
         }
     }
 
-    /// As [`Self::new`], and serving behind logs that end at LSN 10 of epoch 4.
+    /// Like [`Self::new`], but the engine is serving. It has recovered logs that end at LSN 10 of
+    /// epoch 4.
     pub(super) fn serving(members: u8) -> Self {
         Self::new(members).serve()
     }
@@ -206,12 +207,12 @@ impl Rig {
         self.ack_on(member, 5, u64::from(member) + 1, lsn);
     }
 
-    /// An ack on the member's present stream.
+    /// An ack on the member's current stream.
     pub(super) fn ack_now(&mut self, member: u8, lsn: u64) {
         self.ack_on(member, 5, self.session(member), lsn);
     }
 
-    /// The member's present stream, as of the last turn.
+    /// The member's current stream, as of the last turn.
     pub(super) fn session(&self, member: u8) -> u64 {
         self.sessions[usize::from(member)]
     }
@@ -238,7 +239,7 @@ impl Rig {
 
     pub(super) fn data(&self, offset: u64, len: usize, fill: u8) -> Payload {
         let mut payload = Payload::alloc(&self.pool, offset, len);
-        // What is not the client's must not matter.
+        // Poison the bytes outside the client's range, which must not affect the result.
         for piece in &mut payload.pieces {
             piece.fill(0xee);
         }
@@ -280,8 +281,7 @@ impl Rig {
         self.core.handle(EngineEvent::Tick { now: self.now, boot_ms: self.boot_ms });
     }
 
-    /// Ends a turn in which members are told what is committed, however short a time ago
-    /// they were told something; its commands as text.
+    /// Ends a turn without the usual delay of commit notices, and returns its commands as text.
     pub(super) fn turn(&mut self) -> Vec<String> {
         for member in 0..self.members {
             if let Some(member) = self.core.members.get_mut(MemberId(member)) {
@@ -291,7 +291,7 @@ impl Rig {
         self.turn_at_once()
     }
 
-    /// Ends a turn right behind the last one; its commands as text.
+    /// Ends a turn with the usual delay of commit notices, and returns its commands as text.
     pub(super) fn turn_at_once(&mut self) -> Vec<String> {
         self.core.flush();
         let mut commands = Vec::new();
@@ -390,7 +390,7 @@ fn show_result(result: &Result<Reply, BlockError>) -> String {
     }
 }
 
-/// `+` joins runs: `2*512+7*3584`.
+/// Formats bytes with run-length encoding, such as `2*512+7*3584`.
 fn show_bytes(bytes: &[u8]) -> String {
     let runs: Vec<String> =
         bytes.chunk_by(|a, b| a == b).map(|run| format!("{:x}*{}", run[0], run.len())).collect();

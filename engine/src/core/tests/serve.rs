@@ -1,4 +1,4 @@
-//! Requests of a volume that is served.
+//! Tests of client requests to a serving engine.
 
 use super::rig::{PLENTY, Rig};
 use crate::core::replicate::COMMIT_NOTICE_AFTER;
@@ -28,7 +28,7 @@ fn a_write_is_answered_when_a_quorum_has_it() {
 }
 
 #[test]
-fn what_is_committed_travels_with_the_next_append_or_a_while_later() {
+fn the_commit_lsn_is_sent_with_the_next_append_or_after_a_delay() {
     let mut rig = Rig::serving(3);
     rig.tick(Duration::from_secs(1));
     rig.write(1, 0, 4096, 1);
@@ -219,7 +219,7 @@ fn status_is_bounded_and_clipped() {
 }
 
 #[test]
-fn what_is_malformed_or_not_allowed_is_refused() {
+fn invalid_and_forbidden_requests_are_refused() {
     let mut rig = Rig::serving(1);
     let end = super::rig::BLOCKS * 4096;
     rig.request(1, 1, Op::Read { offset: 100, len: 512 });
@@ -273,7 +273,7 @@ fn a_closed_session_loses_what_is_not_sequenced_and_nothing_else() {
 }
 
 #[test]
-fn one_session_cannot_take_every_place() {
+fn a_session_at_its_limit_does_not_block_other_sessions() {
     let mut rig = Rig::serving(1);
     for tag in 0..SESSION_OPS_MAX as u64 + 5 {
         rig.request(1, tag, Op::Read { offset: 0, len: 512 });
@@ -350,7 +350,7 @@ fn a_member_that_falls_behind_the_window_is_not_waited_for() {
 }
 
 #[test]
-fn an_engine_rests_when_nothing_is_left_to_say() {
+fn an_engine_is_idle_once_it_has_nothing_to_send() {
     let mut rig = Rig::serving(3);
     rig.tick(COMMIT_NOTICE_AFTER);
     rig.turn();
@@ -373,7 +373,7 @@ fn an_engine_rests_when_nothing_is_left_to_say() {
 }
 
 #[test]
-fn an_engine_does_not_rest_while_a_member_is_away() {
+fn an_engine_is_not_idle_while_a_member_is_down() {
     let mut rig = Rig::serving(3);
     rig.turn();
     assert!(rig.core.is_idle());

@@ -1,4 +1,5 @@
-//! The replica set shrinks and grows, one member at a time, and never on a guess.
+//! Tests of replica set changes, which add or remove one member at a time and take effect only once
+//! they are decided.
 
 use super::rig::{PLENTY, Rig, SHRINK_AFTER};
 use crate::core::{EngineEvent, MemberId, StateName};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 const ONE: Duration = Duration::from_millis(1);
 
-/// Two of three, serving; the last one went away `SHRINK_AFTER` ago.
+/// Returns a serving engine that has removed member 2 of three after `SHRINK_AFTER` of absence.
 fn shrunk() -> Rig {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
@@ -24,7 +25,7 @@ fn voters(rig: &Rig) -> Vec<u8> {
 }
 
 #[test]
-fn a_member_that_stays_away_is_taken_out_and_its_return_brings_it_in() {
+fn an_absent_member_is_removed_and_added_again_when_it_returns() {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
     rig.tick(SHRINK_AFTER - ONE);
@@ -65,7 +66,7 @@ fn a_member_that_stays_away_is_taken_out_and_its_return_brings_it_in() {
 }
 
 #[test]
-fn from_the_proposal_on_both_sets_must_have_it() {
+fn a_commit_needs_both_quorums_while_a_proposal_is_pending() {
     let mut rig = shrunk();
     rig.up(2);
     rig.turn();
@@ -80,11 +81,11 @@ fn from_the_proposal_on_both_sets_must_have_it() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// Writes wait for the newcomer before the metadata group is asked, not after.
+/// The joint quorum applies to writes even before the change is proposed.
 #[test]
 fn a_newcomer_is_proposed_when_it_has_all_that_is_committed() {
     let mut rig = Rig::with_set(2, 1, |_| {}).serve();
-    // The rig's members were level at once.
+    // The learner started in sync and was proposed immediately, so reject that proposal.
     rig.decided(2, &[0], false);
     rig.member_down(1);
     rig.write(1, 0, 4096, 7);
@@ -110,7 +111,7 @@ fn a_newcomer_is_proposed_when_it_has_all_that_is_committed() {
 }
 
 #[test]
-fn what_was_not_proposed_is_given_up_and_what_was_is_not() {
+fn a_proposed_change_is_not_abandoned_before_its_answer() {
     let mut rig = Rig::with_set(2, 1, |_| {}).serve();
     rig.write(1, 0, 4096, 7);
     rig.turn();
@@ -121,9 +122,9 @@ fn what_was_not_proposed_is_given_up_and_what_was_is_not() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// Writes wait for a newcomer, but not for long.
+/// Writes wait for a new member only until a timeout.
 #[test]
-fn a_newcomer_that_does_not_get_level_is_not_waited_for() {
+fn a_change_is_abandoned_if_the_new_member_does_not_catch_up() {
     let mut rig = Rig::with_set(2, 1, |_| {}).serve();
     rig.decided(1, &[0], false);
     rig.write(1, 0, 4096, 7);
@@ -166,7 +167,7 @@ fn a_refusal_leaves_the_set_as_it_is_and_another_set_stops_the_engine() {
 }
 
 #[test]
-fn an_answer_that_no_one_waits_for_changes_nothing() {
+fn a_decision_without_a_proposal_is_ignored() {
     let mut rig = Rig::serving(3);
     rig.decided(9, &[0], true);
     assert_eq!(rig.turn(), [""; 0]);
@@ -174,7 +175,7 @@ fn an_answer_that_no_one_waits_for_changes_nothing() {
 }
 
 #[test]
-fn an_epoch_that_moved_on_stops_the_engine() {
+fn a_newer_epoch_stops_the_engine_during_a_set_change() {
     let mut rig = Rig::serving(3);
     rig.member_down(2);
     rig.tick(SHRINK_AFTER);
@@ -201,13 +202,13 @@ fn a_set_never_gets_smaller_than_wanted_nor_loses_its_quorum() {
     assert_eq!(rig.turn(), [""; 0], "min_replicas");
 }
 
-/// The member promises with a damaged log, and stays so for as long as it takes to be taken out.
+/// Delivers a promise in which the member reports a damaged log.
 fn suspect(rig: &mut Rig, member: u8) {
     let promise = Promise { suspect: true, ..Rig::promise_of(&[(4, 1)], 10) };
     rig.core.handle(EngineEvent::Promised { member: MemberId(member), result: Ok(promise) });
 }
 
-/// A damaged log counts for nobody, and its replica starts over only out of the set.
+/// A damaged log counts towards no quorum, and its replica can be rebuilt only outside the set.
 #[test]
 fn at_the_minimum_a_member_with_a_damaged_log_is_taken_out_and_writes_wait_until_it_is_back() {
     let mut rig = Rig::with(2, |config| config.target.min_replicas = 2);
@@ -215,7 +216,7 @@ fn at_the_minimum_a_member_with_a_damaged_log_is_taken_out_and_writes_wait_until
     rig.promise(0, &[(4, 1)], 10);
     rig.credits(0, PLENTY);
     suspect(&mut rig, 1);
-    // One log meets every commit quorum of two, but is none.
+    // In a set of two, one log intersects every commit quorum but does not form one.
     assert_eq!(rig.turn(), ["append 0 after 4/10 commit 0: "]);
     assert_eq!(rig.core.state(), StateName::Recovering);
     rig.tick(SHRINK_AFTER);
@@ -242,9 +243,9 @@ fn at_the_minimum_a_member_with_a_damaged_log_is_taken_out_and_writes_wait_until
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// As many copies commit as before: there is nothing to wait for.
+/// The smaller set has the same quorum size, so writes need not wait.
 #[test]
-fn a_damaged_log_is_taken_out_before_what_is_away_and_writes_go_on() {
+fn a_damaged_member_is_removed_before_an_absent_one_and_writes_continue() {
     let mut rig = Rig::with(5, |config| config.target.min_replicas = 5).serve();
     rig.member_down(1);
     rig.tick(ONE);
@@ -266,9 +267,9 @@ fn a_damaged_log_is_taken_out_before_what_is_away_and_writes_go_on() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// What commits is a sound log: of two, none is left.
+/// A commit needs an intact log, and both logs are damaged.
 #[test]
-fn the_last_sound_log_is_never_taken_out() {
+fn the_engine_stops_if_every_log_is_damaged() {
     let mut rig = Rig::with(2, |config| config.target.min_replicas = 2);
     rig.turn();
     suspect(&mut rig, 0);
@@ -290,7 +291,7 @@ fn a_full_disk_is_no_reason_to_shrink() {
 }
 
 #[test]
-fn a_lost_member_goes_at_once() {
+fn a_lost_member_is_removed_immediately() {
     let mut rig = Rig::serving(2);
     rig.write(1, 0, 4096, 7);
     rig.turn();
@@ -302,7 +303,7 @@ fn a_lost_member_goes_at_once() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// An earlier engine that serves reads counts with the set as it was.
+/// An earlier engine may still serve reads under leases from a quorum of the old set.
 #[test]
 fn a_set_is_changed_before_serving_but_not_before_earlier_leases_are_over() {
     let mut rig = Rig::down(2, 2, |_| {});
@@ -321,7 +322,8 @@ fn a_set_is_changed_before_serving_but_not_before_earlier_leases_are_over() {
     assert_eq!(rig.turn(), ["append 0 after 4/10 commit 0: 11 epoch start"]);
 }
 
-/// A member that keeps up badly for long leaves, still gets everything, and returns when it keeps up.
+/// A persistently slow member is demoted to a learner, still receives every record, and is promoted
+/// once it keeps up.
 #[test]
 fn a_slow_member_is_taken_out_and_comes_back_when_it_keeps_up() {
     let mut rig = Rig::serving(3);

@@ -1,4 +1,4 @@
-//! Space is found on a commit quorum before an LSN is given.
+//! Tests that a commit quorum has free space before a write gets an LSN.
 
 use super::rig::{PLENTY, Rig};
 use crate::core::{EngineEvent, MemberId, STALL_MAX};
@@ -36,7 +36,7 @@ fn credits_are_spent_within_a_turn() {
 }
 
 #[test]
-fn short_of_slots_the_replica_is_asked() {
+fn a_write_without_slot_credits_requests_a_reservation() {
     let mut rig = Rig::serving(1);
     rig.credits(0, credits(1, 1 << 20));
     rig.write(1, 60 * 1024, 8192, 1);
@@ -64,7 +64,8 @@ fn short_of_slots_the_replica_is_asked() {
     );
 }
 
-/// Else the replica would set slots aside that an append behind it uses up.
+/// The append must precede the reservation. Otherwise the replica would reserve slots that the
+/// append then uses.
 #[test]
 fn a_slot_is_not_spent_twice_in_a_turn() {
     let mut rig = Rig::serving(1);
@@ -117,7 +118,8 @@ fn a_quorum_with_space_is_enough() {
     assert_eq!(rig.turn(), ["unreserve 2 0+1", "reply 1 3 NoSpace"]);
 }
 
-/// Asking again would be answered the same, in the same turn if it is the engine's own node.
+/// A repeated request would get the same answer, and a local member would give it within the same
+/// turn.
 #[test]
 fn a_member_without_slots_is_asked_once_while_another_makes_room_in_its_log() {
     let mut rig = Rig::serving(3);
@@ -144,7 +146,7 @@ fn a_member_without_slots_is_asked_once_while_another_makes_room_in_its_log() {
 }
 
 #[test]
-fn what_was_set_aside_for_a_dropped_write_is_given_back() {
+fn the_reservation_of_a_dropped_write_is_released() {
     let mut rig = Rig::serving(1);
     rig.credits(0, credits(0, 1 << 20));
     rig.write(1, 0, 4096, 1);
@@ -182,9 +184,9 @@ fn a_write_that_runs_out_of_space_half_way_fails_and_keeps_order() {
     assert_eq!(rig.turn(), ["reply 1 1 NoSpace", "reply 1 2 done", "commit 0 13"]);
 }
 
-/// What is asked for and neither used nor given back is lost to the disk.
+/// Space that is reserved but neither used nor released would leak.
 #[test]
-fn zeroes_ask_for_what_their_edges_take() {
+fn write_zeroes_reserves_only_its_edge_blocks() {
     let mut rig = Rig::serving(1);
     rig.credits(0, credits(0, 1 << 30));
     let zeroes = |keep_allocated| Op::WriteZeroes { offset: 512, len: 1 << 20, keep_allocated };
@@ -209,7 +211,7 @@ fn zeroes_ask_for_what_their_edges_take() {
 }
 
 #[test]
-fn what_is_asked_for_ends_where_a_record_ends() {
+fn a_reservation_ends_at_a_record_boundary() {
     let mut rig = Rig::serving(1);
     rig.credits(0, credits(0, 1 << 30));
     let len = 64 << 20;
@@ -226,7 +228,7 @@ fn what_is_asked_for_ends_where_a_record_ends() {
     assert_eq!(asked, ["reserve 0 3+8189", "reserve 0 8192+8192", "reserve 0 16384+3"]);
 }
 
-/// Also when the log takes only a little at a time.
+/// This also holds if the WAL accepts only a few records at a time.
 #[test]
 fn a_long_write_lets_others_pass() {
     for (wal_bytes, ahead) in [(1 << 30, 64 + 4), (600 << 10, 4)] {
@@ -241,14 +243,14 @@ fn a_long_write_lets_others_pass() {
             rig.credits(0, credits(1 << 20, wal_bytes));
         }
         let is_other = |record: &Record| matches!(record.op, RecordOp::Discard { .. });
-        let place = rig.records.iter().position(is_other);
-        assert_eq!(place, Some(ahead * 4), "behind a window's and a share's records of 256 KiB");
+        let position = rig.records.iter().position(is_other);
+        assert_eq!(position, Some(ahead * 4), "behind a window's and a share's records of 256 KiB");
     }
 }
 
-/// A replica gives back what it set aside for an engine whose stream ends.
+/// A replica releases an engine's reservations when its stream ends.
 #[test]
-fn what_a_member_granted_goes_with_its_stream() {
+fn a_granted_reservation_ends_with_its_stream() {
     let mut rig = Rig::serving(3);
     rig.credits(1, credits(0, 1 << 20));
     rig.credits(2, credits(0, 1 << 20));
@@ -264,8 +266,8 @@ fn what_a_member_granted_goes_with_its_stream() {
     assert!(turn.contains(&"reserve 1 0+1".to_owned()), "{turn:?}");
 }
 
-/// A stream has one question of a write at a time: who has not answered the first one is
-/// not asked the second one before it has, and its answer is to the first one.
+/// A write has at most one outstanding reservation per stream. A member gets the second request
+/// only after it has answered the first, and that answer counts only for the first.
 #[test]
 fn a_member_that_has_not_answered_is_not_asked_again() {
     let mut rig = Rig::serving(3);

@@ -1,5 +1,5 @@
-//! A random world: replicas, a catalogue, an engine in force and one that was replaced
-//! and may not know it, networks that lose connections, clients.
+//! A randomised model with replicas, a catalogue, clients and unreliable connections. It runs the
+//! current engine, and a superseded one that may not know of its successor.
 
 use super::history::{OPEN, Register};
 use super::model::Model;
@@ -22,7 +22,7 @@ pub(super) const BLOCKS: u64 = 40;
 pub(super) const SECTOR: u64 = 512;
 const SESSIONS: u64 = 3;
 const DEPTH: usize = 6;
-/// In steps, which are the world's milliseconds.
+/// One step of the world counts as one millisecond.
 const SHRINK_AFTER_MS: u64 = 300;
 
 /// A request that a client waits for.
@@ -32,9 +32,9 @@ struct Pending {
     session: u64,
     first: u64,
     sectors: u64,
-    /// What it wrote, or `None` if it reads.
+    /// The value that the request writes, if it writes one.
     value: Option<u64>,
-    /// What it replaces.
+    /// The value that a compare-and-write expects.
     compared: Option<u64>,
 }
 
@@ -45,15 +45,15 @@ pub(super) struct Side {
     pub(super) up: Vec<bool>,
     pub(super) to: Vec<VecDeque<EngineCommand>>,
     pub(super) from: Vec<VecDeque<EngineEvent>>,
-    /// When leases were asked for and granted, on their way back.
+    /// The expiry times of the lease grants in flight from each member.
     pub(super) grants: Vec<VecDeque<u64>>,
-    /// Asked of the metadata group.
+    /// The proposal that the metadata group has not answered yet.
     pub(super) proposal: Option<(Generation, MemberSet)>,
     sessions: Vec<u64>,
     stopped: bool,
 }
 
-/// What happened so far.
+/// Event counts, which show that a run has exercised enough.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
     pub(super) answered: u64,
@@ -68,7 +68,7 @@ pub(super) struct World {
     pub(super) rng: ChaCha8Rng,
     pool: BufPool,
     began: Instant,
-    /// The engine that was replaced, if it is still about; the one in force is the last.
+    /// The superseded engine, if it still exists, followed by the current one.
     pub(super) sides: Vec<Side>,
     pub(super) replicas: Vec<Model>,
     pub(super) epoch: u64,
@@ -145,13 +145,13 @@ impl World {
         self.rng.random_range(0..end)
     }
 
-    /// The engine in force.
+    /// Returns the current engine.
     pub(super) fn leader(&self) -> &Side {
         let Some(side) = self.sides.last() else { unreachable!("there is always one") };
         side
     }
 
-    /// A new engine takes over; the old one goes on unless it was an old one already.
+    /// Starts a new engine. Its predecessor keeps running, and any older engine is removed.
     pub(super) fn take_over(&mut self) {
         while self.sides.len() > 1 || self.sides.first().is_some_and(|side| side.stopped) {
             let gone = self.sides.remove(0);
@@ -190,7 +190,7 @@ impl World {
         self.turn(at);
     }
 
-    /// No one waits for what this engine was asked any more.
+    /// Abandons the pending requests of this epoch's engine.
     fn forget_clients(&mut self, epoch: u64) {
         let open = |pending: &Pending| pending.epoch == epoch;
         let tags: Vec<u64> =
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// The time passes, then something is said.
+    /// Delivers a tick and then `event` to an engine.
     pub(super) fn tell(&mut self, at: usize, event: EngineEvent) {
         let now = self.began + Duration::from_millis(self.step);
         let core = &mut self.sides[at].core;
@@ -269,14 +269,15 @@ impl World {
         match reason {
             StopReason::Fenced { .. } => self.seen.fenced += 1,
             StopReason::Detached => {}
-            // It looks at logs that a newer engine has changed.
+            // A superseded engine may see logs that a newer engine has changed.
             StopReason::Contradiction { .. } if self.sides[at].epoch < self.epoch => {}
             other => panic!("stopped: {other}"),
         }
         self.sides[at].stopped = true;
     }
 
-    /// What an engine calls committed is on a majority, and is what was committed before.
+    /// Checks that a majority holds each newly committed record, and remembers its epoch for the
+    /// final check.
     fn check_commit(&mut self, at: usize) {
         let commit = self.sides[at].core.commit_lsn();
         for lsn in self.committed.len() as u64 + 1..=commit.get() {
@@ -341,7 +342,7 @@ impl World {
         if self.pending.values().filter(|p| p.session == session).count() >= DEPTH {
             return;
         }
-        // Few blocks, so that everything meets everything.
+        // Use few blocks, so that requests often overlap.
         let all = BLOCKS * 8;
         let rng = &mut self.rng;
         let (first, sectors) = match rng.random_range(0..4) {
@@ -377,7 +378,7 @@ impl World {
         self.request(at, session, first, sectors, value, op);
     }
 
-    /// Replaces what was last seen of a sector.
+    /// Submits a compare-and-write that expects the value last read from the sector.
     fn compare_and_write(&mut self, at: usize, session: u64, first: u64) {
         let (offset, tag) = (first * SECTOR, self.next_value);
         let compared = self.registers[first as usize].latest;
@@ -420,7 +421,7 @@ impl World {
         self.tell(at, EngineEvent::Request { session: SessionId(session), request });
     }
 
-    /// Has one block read by the engine in force.
+    /// Reads one block through the current engine.
     pub(super) fn read_block(&mut self, block: u64) {
         let at = self.sides.len() - 1;
         let session = self.sides[at].sessions[0];
@@ -429,8 +430,8 @@ impl World {
     }
 
     fn close_a_session(&mut self, at: usize) {
-        let place = self.below(SESSIONS as usize);
-        let session = std::mem::replace(&mut self.sides[at].sessions[place], self.next_session);
+        let index = self.below(SESSIONS as usize);
+        let session = std::mem::replace(&mut self.sides[at].sessions[index], self.next_session);
         self.next_session += 1;
         self.tell(at, EngineEvent::SessionClosed { session: SessionId(session) });
         // Replies from before the session closed still count.
@@ -484,7 +485,7 @@ impl World {
         self.tell(at, EngineEvent::Credits { member: MemberId(member as u8), as_of, credits });
     }
 
-    /// Lets everything that is under way end, in a world where nothing fails.
+    /// Runs without faults until all requests are answered and all replicas are in sync.
     pub(super) fn settle(&mut self) {
         while self.sides.len() > 1 {
             let gone = self.sides.remove(0);
@@ -525,10 +526,10 @@ impl World {
             && self.set.len() as usize == self.replicas.len()
     }
 
-    /// The engine of a settled world comes to rest, and then has nothing to say however much
-    /// time passes.
+    /// Checks that the engine of a settled world becomes idle, and then emits no command however
+    /// much time passes.
     pub(super) fn rest(&mut self) {
-        // Longer than anything that an engine puts off.
+        // This outlasts every timer of the engine.
         for _ in 0..100 {
             self.step += 100;
             self.turn(0);
@@ -541,7 +542,7 @@ impl World {
         }
     }
 
-    /// What must hold at the end.
+    /// Checks the invariants at the end of a run.
     pub(super) fn check(&self) {
         assert_eq!(self.leader().core.in_flight(), 0);
         for (lsn, epoch) in self.committed.iter().enumerate() {

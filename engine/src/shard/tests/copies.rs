@@ -1,4 +1,5 @@
-//! Two copies of a volume on one node: an old disk came back, beside the new one that has its place.
+//! Tests with local replicas. A node has two replicas of a volume if an old disk returns after it
+//! was replaced.
 
 use super::*;
 use holdfast_io::{BackendChoice, Disk, open_disk};
@@ -23,24 +24,24 @@ fn add_disk(rig: &mut Rig, dir: &Path) -> DiskId {
     let (disk_store, _) = DiskStore::open(&mut *disk, BufPool::new(0), options).unwrap();
     let id = disk_store.disk_id();
     rig.core.add_disk(disk_store, 0);
-    rig.hands.disks.push(disk);
+    rig.io.disks.push(disk);
     id
 }
 
-/// Takes turns until a call is answered.
+/// Runs turns until the call `tag` completes.
 fn wait(rig: &mut Rig, tag: Tag) {
-    while !rig.hands.called.contains(&tag) {
+    while !rig.io.called.contains(&tag) {
         rig.turn(1);
         let mut done = Vec::new();
-        for at in 0..rig.hands.disks.len() {
-            rig.hands.disks[at].wait(&mut done);
+        for at in 0..rig.io.disks.len() {
+            rig.io.disks[at].wait(&mut done);
             rig.core.complete(DiskIndex(at), &mut done);
         }
     }
 }
 
 #[test]
-fn the_promise_of_the_copy_that_stays_outlives_a_copy_on_another_shard() {
+fn a_promise_survives_the_deletion_of_a_replica_on_another_shard() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let granter = SharedGranter::new(ME, LEASE_MS, 0);
     let mut rigs = [Rig::among(1, granter.clone()), Rig::among(1, granter)];
