@@ -1,5 +1,5 @@
-//! Offline tools: what a stopped node's files hold, and whether they agree.
-//! Nothing here changes a byte.
+//! Read-only offline tools that report the contents of a stopped node's disks and check their
+//! consistency.
 
 use crate::{
     FsckOptions, FsckReport, PhysSlot, StoreError,
@@ -14,34 +14,34 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Buffers for reading a log with read-ahead.
 const POOL_BYTES: usize = 16 << 20;
 
-/// Why a disk cannot be looked at.
+/// Why a disk cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// Its store cannot be read.
+    /// The slot store cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Its log cannot be read.
+    /// The WAL cannot be read.
     #[error(transparent)]
     Log(#[from] RecoverError),
 }
 
-/// What is on a disk.
+/// The result of checking a disk offline.
 #[derive(Debug)]
 pub struct Inspection {
-    /// The slot store, checked.
+    /// The result of checking the slot store.
     pub store: FsckReport,
     /// Frames from the last checkpoint to the log's end.
     pub log_frames: u64,
-    /// Entries in them.
+    /// The number of entries in those frames.
     pub log_entries: u64,
-    /// Why the log ends where it does, in words.
+    /// A human-readable explanation of where and why the log ends.
     pub log_end: String,
-    /// The log ends below something that had been durable.
+    /// Whether the log ends below its durable mark, and so has lost entries.
     pub suspect: bool,
 }
 
 impl Inspection {
-    /// Whether everything agrees.
+    /// Whether the store is consistent and the log is undamaged.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.store.faults.is_empty() && !self.suspect
@@ -80,8 +80,8 @@ pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectErr
     })
 }
 
-/// What the log's records own: blocks that an apply may have begun to overwrite,
-/// and slots that only the log names.
+/// The data that the log's records account for: blocks that an apply pass may have begun to
+/// overwrite, and slots that only the log refers to.
 #[derive(Default)]
 struct LogOwnedData {
     blocks: BTreeSet<(VolumeId, BlockNo)>,
@@ -93,8 +93,8 @@ impl LogOwnedData {
         let mut live = Self::default();
         let entries = || log.frames.iter().flat_map(|frame| &frame.entries);
         let metas = || entries().filter_map(|entry| EntryMeta::decode(&entry.meta).ok());
-        // Nothing is applied that the log does not say is committed; what is deleted is left
-        // as it was.
+        // An apply pass writes only records that the log marks as committed. A deleted replica's
+        // blocks are left as they were, so all its records count.
         let mut committed: BTreeMap<ReplicaId, Lsn> = BTreeMap::new();
         for EntryMeta { replica, body, .. } in metas() {
             let upto = match body {

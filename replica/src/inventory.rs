@@ -1,5 +1,5 @@
-//! What the replicas on a stopped disk say of themselves: for the day on which nobody else knows.
-//! Nothing here changes a byte.
+//! A read-only inventory of the replicas on a stopped disk, for recovery after the catalogue has
+//! been lost.
 
 use crate::{
     disk_store::{EntryBody, EntryMeta, MetaOp},
@@ -14,13 +14,13 @@ use std::{collections::BTreeMap, sync::Arc};
 /// A replica, as of the last entry of its disk's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InventoriedReplica {
-    /// Of which volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The id of the replica.
     pub replica: ReplicaId,
     /// The volume's history.
     pub history: HistoryId,
-    /// Size in blocks; 0 where no record said it yet.
+    /// Size in blocks, or 0 if no record has set it yet.
     pub blocks: u64,
     /// Highest epoch promised.
     pub promised: Epoch,
@@ -28,27 +28,28 @@ pub struct InventoriedReplica {
     pub last_epoch: Epoch,
     /// The last record.
     pub last: Lsn,
-    /// It may have lost what it acknowledged, or was being filled: it vouches for nothing.
+    /// Whether the replica is unreliable, because it may have lost acknowledged records or its
+    /// catch-up was unfinished.
     pub doubtful: bool,
-    /// What was given to be kept with it.
+    /// The opaque label that the node stored with the replica.
     pub replica_label: Arc<[u8]>,
     /// Its snapshots up to `last`, oldest first. The newest may not be committed.
     pub snapshots: Vec<SnapshotReport>,
 }
 
-/// What is on a stopped disk.
+/// The inventory of a stopped disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InventoriedDisk {
-    /// The disk.
+    /// The id in the disk's superblock.
     pub disk: DiskId,
-    /// Its replicas, by volume; those that were deleted are not among them.
+    /// The disk's replicas in order of volume id, excluding deleted ones.
     pub replicas: Vec<InventoriedReplica>,
 }
 
-/// Reads a stopped disk.
+/// Lists the replicas on a stopped disk.
 ///
 /// # Errors
-/// Its store or its log cannot be read.
+/// The slot store or the WAL cannot be read.
 pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
     let (id, stored) = SlotStore::stored(disk)?;
     let log = read_log(disk)?;
@@ -81,7 +82,7 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
     Ok(InventoriedDisk { disk: id, replicas })
 }
 
-/// One entry of the log, in order.
+/// Replays one WAL entry onto the inventory. Entries must be passed in log order.
 fn take(
     all: &mut BTreeMap<ReplicaId, InventoriedReplica>,
     replica: ReplicaId,

@@ -229,13 +229,14 @@ impl LeaseGranter {
     /// If [`Self::may_promise`] returns `false`.
     pub fn promise(&mut self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) {
         assert!(self.may_promise(volume, epoch, node), "a promise was broken");
-        // Neither adopted nor promised since: the replica is new, and owes nobody.
+        // A volume without an adopted or earlier promise has a new replica, which has no
+        // outstanding leases.
         let blank = || LatestPromise { epoch, to: Promisee::Nobody, debts: Vec::new() };
         let promised = self.volumes.entry(volume).or_insert_with(blank);
         let before = std::mem::replace(&mut promised.to, Promisee::Node(node));
         promised.epoch = epoch;
         promised.debts.retain(|debt| debt.until_ms > now_ms && debt.to != Some(node));
-        // What the process before this one granted.
+        // A lease granted before the restart may last until this time.
         let earliest_ms = self.started_ms + self.lease_ms;
         let mut owe = |to: NodeId, until_ms: u64| {
             let until_ms = until_ms.max(earliest_ms);
@@ -244,7 +245,7 @@ impl LeaseGranter {
             }
         };
         match before {
-            // One engine of a volume on a node: the new one replaced the old one.
+            // A node runs only one engine per volume, so the new one has replaced the old one.
             Promisee::Node(old) if old == node => {}
             // Unless this node holds a lease from itself, its engine is on the replica's shard and
             // is stopped in the same turn.
@@ -252,7 +253,7 @@ impl LeaseGranter {
             Promisee::Node(old) => {
                 let holder = self.holders.get_mut(&old);
                 owe(old, holder.as_ref().map_or(0, |holder| holder.granted_until_ms));
-                // One that has not renewed yet is told when it does.
+                // A node that has not renewed yet learns of the fence with its first grant.
                 if let Some(holder) = holder {
                     holder.fenced.insert(volume, epoch);
                 }
@@ -276,7 +277,7 @@ impl LeaseGranter {
     pub fn owed_ms(&self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) -> u64 {
         let Some(promised) = self.volumes.get(&volume) else { return 0 };
         if promised.epoch != epoch {
-            // Not the engine that the promise is to: it will not serve.
+            // The replica has not promised this epoch, so this engine will not serve.
             return self.lease_ms;
         }
         let debts = promised.debts.iter().filter(|debt| debt.to != Some(node));
@@ -300,7 +301,7 @@ impl LeaseGranter {
         }
         let volumes = &mut self.volumes;
         let holder = self.holders.entry(from).or_insert_with(|| {
-            // It is not known to have been told of anything.
+            // A new holder may not know of any fence, so list every promise that is not to it.
             let others = volumes.iter().filter(|(_, promised)| promised.to != Promisee::Node(from));
             let fenced = others.map(|(volume, promised)| (*volume, promised.epoch)).collect();
             LeaseGrantee { granted_until_ms: 0, fenced }

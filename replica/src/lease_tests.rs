@@ -1,4 +1,4 @@
-//! What a granter says, call by call. Against a holder: `engine/tests/leases.rs`.
+//! Unit tests of the granter. `engine/tests/leases.rs` tests it together with a lease holder.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn epoch(number: u64) -> Epoch {
     Epoch::new(number)
 }
 
-/// The granter of B, up for long.
+/// Returns the granter of node B, which started several lease durations before the tests' calls.
 fn granter() -> LeaseGranter {
     LeaseGranter::new(B, 1000, 0)
 }
@@ -43,11 +43,11 @@ fn a_promise_to_another_node_owes_what_was_granted_and_no_later_grant_adds_to_it
     assert_eq!(granter.owed_ms(5300, VOLUME, epoch(2), C), 800);
     assert_eq!(renew(&mut granter, 5400, A), [(VOLUME, epoch(2))]);
     assert_eq!(granter.owed_ms(5400, VOLUME, epoch(2), C), 700);
-    // Asked again, it is still the same debt.
+    // Repeating the promise does not change the debt.
     granter.promise(5500, VOLUME, epoch(2), C);
     assert_eq!(granter.owed_ms(5500, VOLUME, epoch(2), C), 600);
     assert_eq!(granter.owed_ms(6100, VOLUME, epoch(2), C), 0);
-    // Listed until it is confirmed, and as what it is.
+    // The volume stays listed until the node confirms that volume with the new epoch.
     assert_eq!(confirm(&mut granter, 6200, A, &[(VOLUME, epoch(1))]), [(VOLUME, epoch(2))]);
     assert_eq!(confirm(&mut granter, 6300, A, &[(OTHER, epoch(9))]), [(VOLUME, epoch(2))]);
     assert_eq!(confirm(&mut granter, 6400, A, &[(VOLUME, epoch(2))]), []);
@@ -55,7 +55,8 @@ fn a_promise_to_another_node_owes_what_was_granted_and_no_later_grant_adds_to_it
 
 #[test]
 fn a_lost_promise_extends_nothing_until_it_is_known_how_high_it_can_have_been() {
-    // Before, epoch 2 was promised to C, which fenced off A; only epoch 1 is left of it.
+    // The replica had promised epoch 2 to C, which fenced A, but only its promise of epoch 1
+    // survived.
     let mut granter = LeaseGranter::new(B, 1000, 5000);
     granter.adopt(5000, VOLUME, epoch(1));
     granter.suspend(5000, VOLUME);
@@ -105,7 +106,7 @@ fn every_earlier_holder_is_owed_its_own() {
     let _ = renew(&mut granter, 5200, C);
     granter.promise(5300, VOLUME, epoch(3), d);
     assert_eq!(granter.owed_ms(5300, VOLUME, epoch(3), d), 900);
-    // To the first again, whose own lease does not stand in its way.
+    // The volume returns to A, which need not wait for its own lease.
     granter.promise(5400, VOLUME, epoch(4), A);
     assert_eq!(granter.owed_ms(5400, VOLUME, epoch(4), A), 800);
     assert_eq!(renew(&mut granter, 5400, A), []);
@@ -147,13 +148,14 @@ fn after_a_restart_everything_is_owed_to_everyone_and_listed_to_everyone_once() 
     granter.adopt(7000, VOLUME, epoch(4));
     granter.adopt(7000, OTHER, Epoch::ZERO);
     assert_eq!(renew(&mut granter, 7100, A), [(VOLUME, epoch(4))]);
-    // Whoever held it may hold it on: the same engine asks again, for all anyone knows.
+    // The earlier holder is unknown. It may be the same engine, so the same epoch can be promised
+    // again.
     granter.promise(7200, VOLUME, epoch(4), C);
     assert_eq!(granter.owed_ms(7200, VOLUME, epoch(4), C), 900, "what was granted to A since");
     assert_eq!(confirm(&mut granter, 7300, A, &[(VOLUME, epoch(4))]), []);
     assert_eq!(granter.owed_ms(7300, VOLUME, epoch(4), C), 700, "what was granted before");
     assert_eq!(renew(&mut granter, 7300, C), []);
-    // A node that was promised something before it renewed may have a lease from before.
+    // A node that gets a promise before its first renewal may hold a lease from before the restart.
     granter.promise(7400, OTHER, epoch(1), NodeId::from_u128(4));
     granter.promise(7400, OTHER, epoch(2), A);
     assert_eq!(granter.owed_ms(7400, OTHER, epoch(2), A), 600);
@@ -221,7 +223,7 @@ fn a_node_that_was_forgotten_is_told_again() {
     assert_eq!(renew(&mut granter, 9001, A), [(VOLUME, epoch(2))]);
 }
 
-/// A disk that was away comes back beside the one that has a new copy of the volume.
+/// A missing disk returns to a node that already has a new replica of the volume on another disk.
 #[test]
 fn of_two_copies_the_highest_promise_counts() {
     for order in [[2, 5], [5, 2]] {

@@ -1,6 +1,5 @@
-//! A restart with a log as full as it may get: what it reads, that it serves
-//! before anything is applied, and how long that took (printed, and judged only
-//! against a bound that a slow machine keeps).
+//! Tests of a restart with a full log. The replica must serve reads before anything is applied. The
+//! bytes read and the recovery time are printed, and the time limit suits even a slow machine.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 use holdfast_io::{BackendChoice, BufPool, Disk, IoQueue, open_disk};
@@ -18,7 +17,7 @@ const MIB: u64 = 1 << 20;
 const VOLUME: VolumeId = VolumeId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(2);
 const LIMIT_BYTES: u64 = 256 * MIB;
-/// Generous: the figure itself is printed.
+/// A generous limit on the recovery time. The test prints the actual time.
 const OPEN_MAX_SECONDS: f64 = 30.0;
 
 struct Node {
@@ -103,8 +102,8 @@ fn fill(lsn: u64) -> u8 {
     (lsn % 251) as u8
 }
 
-/// Logs records of `blocks` blocks each, none committed, until the log takes no
-/// more; drops everything where it is; opens again and reads the newest of all.
+/// Logs uncommitted records of `blocks` blocks each until the credits run out. Then drops the disk
+/// store without draining it, reopens it, and reads the newest record.
 fn restart_with_full_log(blocks: u64) {
     let root = tempfile::tempdir().unwrap();
     let (mut node, ..) = Node::open(root.path(), true);
@@ -123,7 +122,7 @@ fn restart_with_full_log(blocks: u64) {
     while node.disk_store.credits().wal_bytes >= blocks * BLOCK_BYTES as u64 {
         let lsn = last + 1;
         if node.disk_store.credits().slots < 2 {
-            // The disk has to grow first, as an engine would have it.
+            // Reserve space as an engine would, which makes the data file grow.
             node.disk_store.reserve(Tag(2), VOLUME, place(lsn));
             let granted = node.until(|event| match event {
                 Event::Reserved { granted, .. } => Some(*granted),
@@ -164,7 +163,7 @@ fn restart_with_full_log(blocks: u64) {
     let report = node.disk_store.volumes().remove(0);
     assert_eq!((report.last_lsn, report.applied_lsn), (all, Lsn::ZERO), "served from the log");
     node.fence(2);
-    // The new epoch's engine finds that the logs match, as it does with an empty append.
+    // An empty append matches the log in the new epoch, as a new engine's would.
     node.append(Epoch::new(2), Epoch::new(1), last, Vec::new());
     node.disk_store.read(Tag(9), VOLUME, Epoch::new(2), all, place(last));
     let data = node.until(|event| match event {

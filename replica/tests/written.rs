@@ -1,5 +1,5 @@
-//! What a replica writes to its disk for each byte that it is given, and for what.
-//! Counted at the operations, so that the figures are the same on every machine.
+//! Tests of a replica's write amplification. Bytes are counted from the submitted operations, by
+//! purpose, so the figures are the same on every machine.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are not recognised as tests")]
 
 use holdfast_io::{BackendChoice, BufPool, Disk, IoQueue, Op, open_disk};
@@ -19,16 +19,17 @@ const VOLUME: VolumeId = VolumeId::from_u128(1);
 const HISTORY: HistoryId = HistoryId::from_u128(2);
 const EPOCH: Epoch = Epoch::new(1);
 
-/// Log, limits and area are this part of the default ones and of 4 GiB: a round then
-/// touches each page of the map as often.
+/// The default WAL size and limits, and a written area of 4 GiB, are all divided by this factor. An
+/// apply pass then touches each map page as often as at full scale.
 const SCALE: u64 = 16;
 const AREA_SLOTS: u64 = 65536 / SCALE;
-/// Some rounds of blocks: one begins at a third of the limit, a block counts as two.
+/// Enough single-block writes for an apply pass to run several times. A pass starts at a third of
+/// the limit, and each block is charged as two.
 const WRITES: u64 = 10 * 8192 / SCALE;
-/// Writes that come together: half of 32 in flight.
+/// The number of writes in one append, which is half of the queue depth of 32.
 const TOGETHER: u64 = 16;
 
-/// A replica and the smallest engine: it hears of a commit when the record is durable.
+/// A replica with a minimal engine, which commits each record as soon as it is durable.
 struct Rig {
     disk: Box<dyn Disk>,
     disk_store: DiskStore,
@@ -37,7 +38,7 @@ struct Rig {
     events: Vec<Event>,
     last: u64,
     acked: u64,
-    /// Bytes and operations by what they are for: the first two bytes of a token.
+    /// The bytes and operations written for each purpose, which is the top two bytes of the token.
     written: BTreeMap<(char, u8), (u64, u64)>,
     /// The number of reads.
     reads: u64,
@@ -155,8 +156,8 @@ impl Rig {
         RecordOp::Write { range, data: data.freeze(), crcs: (0..count).map(|_| crc).collect() }
     }
 
-    /// Writes ranges together, when there is room; waits until `depth` records are in flight
-    /// at most.
+    /// Writes `ranges` in one append once there are enough credits, and then waits until at most
+    /// `depth` records are in flight.
     fn batch(&mut self, ranges: &[(u64, u64)], depth: u64) {
         let need: u64 = ranges.iter().map(|(_, count)| BLOCK + count * BLOCK).sum();
         loop {
@@ -208,7 +209,7 @@ impl Rig {
         }
     }
 
-    /// Bytes written for each of `given`, in all; printed by purpose.
+    /// Returns the write amplification for `given` bytes of client data, and prints it by purpose.
     fn ratio(&self, what: &str, given: u64) -> f64 {
         let mut all = 0;
         for (purpose, (bytes, ops)) in &self.written {
@@ -223,8 +224,8 @@ impl Rig {
     }
 }
 
-/// Random writes of a block each over an area that is written, of a volume of so many blocks.
-/// Returns the bytes written for each byte, and the number of reads for each write.
+/// Overwrites random blocks in a prefilled area of a volume with `volume_blocks` blocks. Returns
+/// the write amplification and the number of reads per write.
 fn random_writes(volume_blocks: u64) -> (f64, f64) {
     let root = tempfile::tempdir().unwrap();
     let mut rig = Rig::new(root.path(), volume_blocks);
@@ -244,7 +245,8 @@ fn random_writes(volume_blocks: u64) -> (f64, f64) {
     (bytes, rig.reads as f64 / WRITES as f64)
 }
 
-/// The log, with a share of its frame's first page; the slot; a share of the map's pages.
+/// Each block is written to the WAL and to its slot, plus a share of a frame header and of the map
+/// pages.
 #[test]
 fn small_writes_cost_two_and_a_bit() {
     let (ratio, reads) = random_writes(AREA_SLOTS * SLOT_BLOCKS as u64);
@@ -252,14 +254,14 @@ fn small_writes_cost_two_and_a_bit() {
     assert!(reads > 0.0 && reads < 0.1, "{reads} reads of the log for each block");
 }
 
-/// What is not mapped costs nothing.
+/// Unmapped ranges add no write amplification.
 #[test]
 fn small_writes_to_a_volume_of_a_tebibyte_cost_the_same() {
     let (ratio, _) = random_writes((1 << 40) / BLOCK);
     assert!(ratio < 2.4, "{ratio}");
 }
 
-/// Whole slots go where they stay, and their description into the log.
+/// Whole slots are written directly to the data area, and only their metadata goes to the WAL.
 #[test]
 fn large_writes_cost_what_they_are() {
     let root = tempfile::tempdir().unwrap();
@@ -274,7 +276,8 @@ fn large_writes_cost_what_they_are() {
     assert!(ratio < 1.05, "{ratio}");
 }
 
-/// What whole slots replace comes free while the writer goes on, however little of the log they take.
+/// Replaced slots are freed while the writer continues, even though whole-slot writes hardly fill
+/// the WAL.
 #[test]
 fn writing_the_same_place_again_and_again_takes_little_space() {
     let root = tempfile::tempdir().unwrap();

@@ -1,7 +1,8 @@
-//! The sources beside the first: each shows a part of the slots of a long pass.
+//! Extra sources, each of which sends a part of the slots of a long pass.
 //!
-//! Every one of them has applied at least what the first had when the pass began, so what all have
-//! shown together is exact as of there. When the first goes, another takes its place, and the pass goes on.
+//! Each extra source has applied at least as much as the primary source had when the pass began, so
+//! together their slots contain every change up to that LSN. If the primary source fails, an extra
+//! source replaces it and the pass continues.
 
 use super::{
     CONNECT_MS, CatchUpState, Puller, PullerAction, QUESTION_MS, SourceConnId,
@@ -13,14 +14,14 @@ use holdfast_types::{
 };
 use holdfast_wire::catchup::{CatchUpRequest, CatchUpResponse};
 
-/// Sources that one pass is fetched from at once. Each has an answer of up to 4 MiB on its way.
+/// Maximum number of concurrent sources in one pass. Each has a reply of up to 4 MiB in flight.
 const SOURCES_AT_ONCE: usize = 3;
 
-/// One of them.
+/// A source that is used in addition to the primary one.
 #[derive(Debug)]
 pub(super) struct ExtraSource {
     lane: SourceConnId,
-    /// Which of the sources.
+    /// The index in the job's list of sources.
     source: usize,
     stage: ExtraSourceStage,
     deadline_ms: Option<u64>,
@@ -29,15 +30,15 @@ pub(super) struct ExtraSource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExtraSourceStage {
     Connecting,
-    /// It applies what the first source has applied.
+    /// The source is applying its log up to the primary source's applied LSN.
     Opening,
-    /// It can be asked.
+    /// The source is open and has no outstanding request.
     Ready,
     Asked,
 }
 
 impl Puller {
-    /// Connects to others, if the pass is worth it.
+    /// Connects to extra sources if enough of the pass is left to benefit from them.
     pub(super) fn recruit(&mut self, now_ms: u64) {
         if self.recruited || !self.walk.is_long() {
             return;
@@ -63,7 +64,7 @@ impl Puller {
         self.others.iter_mut().find(|other| other.lane == lane)
     }
 
-    /// Asks another source.
+    /// Sends a request to an extra source and starts its timeout.
     fn ask_other(
         &mut self,
         lane: SourceConnId,
@@ -79,7 +80,8 @@ impl Puller {
 
     pub(super) fn other_up(&mut self, lane: SourceConnId, now_ms: u64) {
         let Some(opened) = &self.opened else { return };
-        // Even if its log reaches back to this replica's last record.
+        // With `above` at zero, the source applies up to `settle` even if its log reaches back to
+        // this replica's last record.
         let (above, mut settle) = (Lsn::ZERO, opened.applied);
         if mutant::active(Mutant::OtherSourceBehind) {
             settle = Lsn::ZERO;
@@ -123,7 +125,7 @@ impl Puller {
         self.employ(now_ms);
     }
 
-    /// What it had yet to show is for those that are left.
+    /// Removes an extra source and leaves the rest of its range to the remaining sources.
     pub(super) fn lose_other(&mut self, lane: SourceConnId, now_ms: u64) {
         self.others.retain(|other| other.lane != lane);
         self.walk.lost(lane);
@@ -138,7 +140,7 @@ impl Puller {
         }
     }
 
-    /// Has every source that has nothing to do show slots.
+    /// Requests slots from every idle source.
     pub(super) fn employ(&mut self, now_ms: u64) {
         if self.state != CatchUpState::Filling {
             return;
@@ -160,7 +162,8 @@ impl Puller {
         }
     }
 
-    /// The first source has gone: whether another goes on in its place.
+    /// Replaces the failed primary source with an open extra source. Returns `false` if there is
+    /// none.
     pub(super) fn promote(&mut self, now_ms: u64) -> bool {
         let is_open = |other: &ExtraSource| {
             matches!(other.stage, ExtraSourceStage::Ready | ExtraSourceStage::Asked)
@@ -174,7 +177,7 @@ impl Puller {
         true
     }
 
-    /// The others are not needed any more.
+    /// Disconnects from all extra sources.
     pub(super) fn disband(&mut self) {
         self.out.extend(self.others.drain(..).map(|other| PullerAction::Hangup(other.lane)));
     }

@@ -1,28 +1,32 @@
-//! How a replica here becomes level with a complete one elsewhere.
+//! Catch-up, which brings a local replica up to date from a complete replica elsewhere.
 //!
-//! A [`Puller`] is one catch-up: sans-IO, it decides whom to connect to, what to ask, and
-//! what the disk store is to do with the answers; [`crate::Server`] carries that out.
+//! A [`Puller`] is the sans-IO state machine of one catch-up. It decides which source to connect
+//! to, what to request, and what the disk store does with the replies. [`crate::Server`] performs
+//! these actions.
 //!
 //! ```text
-//!  Waiting ─▶ Connecting ─▶ Opening ─┬─────────────────────────────────▶ Recording ─▶ Finishing ─▶ Ended
-//!               ▲   ▲                └▶ Settling ─▶ Filling ─▶ Jumping ─────▲ │
-//!               │   └── Pausing ◀─ every source has failed, once more         │ the source's log moved on:
-//!               └────── Draining ◀─ a source failed while the disk store works       ▼ another, smaller pass
-//!                                                                          Opening
+//! Waiting ─▶ Connecting ─▶ Opening ─┬──────────────────────────▶ Recording ─▶ Finishing ─▶ Ended
+//!              ▲   ▲                └▶ Settling ─▶ Filling ─▶ Jumping ─▲ │
+//!              │   └── Pausing ◀─ every source has failed                │ the source's log has
+//!              └────── Draining ◀─ a source failed during                ▼ moved on: another pass
+//!                                  a disk store call                  Opening
 //! ```
 //!
-//! As long as the source's log reaches back to this replica's last record, its records are
-//! taken as an engine's would be (*Recording*). Else this replica applies all it has
-//! (*Settling*), every slot that changed since is fetched (*Filling*), from several sources if these are many,
-//! and its log goes on where the first source's store ended when it was opened (*Jumping*). It ends when the
-//! engine's window can take over or the source has no more, and the disk store has all of it on
-//! stable storage. If the window has moved on, the engine orders another catch-up (ADR 0071).
+//! If the source's log reaches back to this replica's last record, the replica appends the source's
+//! records like those from an engine (*Recording*). Otherwise the replica applies its whole log
+//! (*Settling*) and fetches every slot that has changed since (*Filling*), from several sources if
+//! there are many slots. Its log then continues from the applied LSN that the primary source
+//! reported when it was opened (*Jumping*).
+//!
+//! The catch-up ends when the engine's window can take over or the source has no more records, and
+//! everything fetched is on stable storage. If the window has moved on by then, the engine orders
+//! another catch-up (ADR 0071).
 //!
 //! A source with snapshots lists its maps. The replica then repeats *Planning*, *Filling* and
 //! *Jumping* for each frozen map that it lacks, and last for the head (ADR 0052).
 //!
-//! Whatever a source answers is input. What makes no sense makes it a failed source, and the next one
-//! is tried.
+//! Replies from a source are untrusted input. After an invalid reply, the puller treats the source
+//! as failed and tries the next one.
 
 mod extra_sources;
 mod full;
@@ -52,27 +56,28 @@ use slot_scan::SlotScan;
 use slot_transfer::PendingSlots;
 use std::collections::VecDeque;
 
-/// A source that is not connected by then is given up; a peer on the same network takes
-/// milliseconds, one that is starting a second or two.
+/// The timeout for connecting to a source. A peer on the same network takes milliseconds, and one
+/// that is starting takes a second or two.
 pub(crate) const CONNECT_MS: u64 = 5_000;
-/// A question that is not answered by then has failed: a source may have to apply a full log
-/// before it answers the first, which takes seconds.
-pub(crate) const QUESTION_MS: u64 = 30_000;
-/// A replica that has not applied all it has by then waits for something: applying a full log
+/// The timeout for a request. A source may have to apply a full log before its first reply, which
 /// takes seconds.
+pub(crate) const QUESTION_MS: u64 = 30_000;
+/// The timeout for the local replica to apply its whole log. A full log takes seconds, so a replica
+/// that takes this long is blocked.
 pub(crate) const SETTLE_MS: u64 = 30_000;
-/// The sources are tried so often, one after the other, before the engine is told that
-/// there is none; it asks again with those that it knows then.
+/// The number of times that every source is tried before the puller reports that none is usable.
+/// The engine then orders a new catch-up with its current list of sources.
 pub(crate) const SOURCE_PASSES_MAX: u32 = 3;
-/// Between two such rounds: long enough for a node to restart within all of them.
+/// The pause after every source has failed. Together, the pauses give a node time to restart.
 pub(crate) const PAUSE_MS: u64 = 500;
 /// Passes over the slots in one catch-up. One is enough unless a source fails.
 pub(crate) const PASSES_MAX: u32 = 32;
-/// Answers in a row without records of a source that says that it has some: between question
-/// and answer it may have applied them, and then shows slots; not again and again.
+/// Maximum number of consecutive empty replies from a source that reports more records. The source
+/// may have applied them between request and reply, and then sends slots instead, but this should
+/// not happen repeatedly.
 const EMPTY_ANSWERS_MAX: u32 = 4;
 
-/// What is to become level.
+/// The replica to catch up, and the engine's order to do so.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUpJob {
     pub(crate) volume: VolumeId,
@@ -81,26 +86,26 @@ pub(crate) struct CatchUpJob {
     pub(crate) catch_up: CatchUp,
 }
 
-/// A connection to a source. No two of a puller's have the same number.
+/// The id of a connection to a source, unique within one puller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SourceConnId(pub(crate) u32);
 
-/// What a puller wants done.
+/// An action that the server must perform for a puller.
 #[derive(Debug)]
 pub(crate) enum PullerAction {
     /// Open a connection. Answered by [`Puller::source_up`] or [`Puller::source_down`].
     Connect(SourceConnId, CatchUpSource),
-    /// Close it, or stop opening it.
+    /// Close a connection, or cancel the attempt to open it.
     Hangup(SourceConnId),
     /// Answered by [`Puller::answer`].
     Ask(SourceConnId, CatchUpRequest),
     /// See [`DiskStoreCall`].
     DiskStore(DiskStoreCall),
-    /// That is all.
+    /// The catch-up has ended with this result.
     Done(Result<Lsn, CatchUpError>),
 }
 
-/// What the disk store is to do.
+/// A call that the server must make to the disk store for a puller.
 #[derive(Debug)]
 pub(crate) enum DiskStoreCall {
     /// Answered by [`Puller::settled_all`].
@@ -124,53 +129,53 @@ pub(crate) enum DiskStoreCall {
 pub(crate) struct Puller {
     job: CatchUpJob,
     state: CatchUpState,
-    /// Connections so far.
+    /// The number of connection ids issued so far.
     lanes: u32,
-    /// The one to the first source; it alone is there in other states than *Filling*.
+    /// The connection to the primary source, which is the only connection outside *Filling*.
     lane: SourceConnId,
-    /// Which of the sources.
+    /// The index of the primary source in the job's list of sources.
     source: usize,
-    /// Rounds over all sources since something was gained.
+    /// The number of times that every source has failed since the last progress.
     source_passes: u32,
     passes: u32,
-    /// Answers in a row that held no records, though the source has some.
+    /// The number of consecutive empty replies from a source that reports more records.
     empty_answers: u32,
     connected: bool,
-    /// A question is open.
+    /// Whether a request to the primary source is outstanding.
     asked: bool,
-    /// When the connection or the answer that is waited for is overdue, or the pause is over.
+    /// The time at which the current wait times out or the pause ends.
     deadline_ms: Option<u64>,
-    /// Calls that the disk store has yet to answer, appends not among them.
+    /// The number of outstanding disk store calls, excluding appends.
     calls: u32,
     /// The last record that the disk store was given.
     last: Lsn,
-    /// The last of them on stable storage; `None` before the first connection.
+    /// The last record on stable storage, or `None` before the first connection.
     durable: Option<Lsn>,
-    /// Where the source stood when this pass began.
+    /// The source's state when this pass began.
     opened: Option<SourceState>,
-    /// Everything up to here was here when this pass began.
+    /// The LSN up to which the replica already had all changes when this pass began.
     above: Lsn,
     /// The map that this pass fetches, if the source has listed any.
     map: Option<SourceMap>,
-    /// Who shows which slots.
+    /// The assignment of slot ranges to sources.
     walk: SlotScan,
     others: Vec<ExtraSource>,
-    /// In this pass.
+    /// Whether this pass has already connected to extra sources, or must not use any.
     recruited: bool,
-    /// Sources whose slots made no sense: they are not among the others again.
+    /// Sources that sent unusable slots, and are no longer used as extra sources.
     barred: Vec<usize>,
     /// Sources whose partial slots could not be completed here.
     whole_from: Vec<usize>,
-    /// Answers that wait for the disk store, one of each source at most.
+    /// Replies that wait for the disk store, at most one from each source.
     held: VecDeque<PendingSlots>,
-    /// Whose slots the disk store was given last.
+    /// The source of the slots that were last passed to the disk store.
     filling_from: usize,
-    /// Records that the disk store has yet to be given, the epoch before the first, and up to
-    /// where they are committed.
+    /// Fetched records that have not been passed to the disk store yet. `prev_epoch` is the epoch
+    /// of the record before them, and `commit` is the source's commit LSN.
     records: VecDeque<Record>,
     prev_epoch: Epoch,
     commit: Lsn,
-    /// Space was asked for, and is there, for the first of `records`.
+    /// Whether space has been reserved for the first of `records`.
     reserved: bool,
     progress: ProgressMeter,
     discard_scan: full::DiscardScan,
@@ -243,7 +248,7 @@ impl Puller {
         self.progress.total
     }
 
-    /// Whether appends are under way whose acknowledgement is waited for.
+    /// Whether any appended record is not yet durable.
     pub(crate) fn has_unacked(&self) -> bool {
         self.durable.is_some_and(|durable| durable < self.last)
     }
@@ -259,7 +264,7 @@ impl Puller {
         self.state = self.state.step(to);
     }
 
-    /// It is this pull's turn.
+    /// Starts the catch-up when it leaves the disk's queue.
     pub(crate) fn start(&mut self, now_ms: u64) {
         self.progress.total.began_ms.get_or_insert(now_ms);
         if self.job.catch_up.sources.is_empty() {
@@ -268,8 +273,9 @@ impl Puller {
         self.connect(now_ms);
     }
 
-    /// Connected; the replica's log ends at `last`, and is on stable storage up to `durable`:
-    /// an earlier pull for the same engine may have left the rest on its way there.
+    /// Handles a new connection. The replica's log ends at `last` and is on stable storage up to
+    /// `durable`. The two differ if appends from an earlier catch-up for the same engine are still
+    /// in flight.
     pub(crate) fn source_up(&mut self, lane: SourceConnId, last: Lsn, durable: Lsn, now_ms: u64) {
         if lane != self.lane {
             return self.other_up(lane, now_ms);
@@ -283,7 +289,7 @@ impl Puller {
         self.open(now_ms);
     }
 
-    /// Not connected, or not any more.
+    /// Handles a connection that could not be opened or was lost.
     pub(crate) fn source_down(&mut self, lane: SourceConnId, cause: &str, now_ms: u64) {
         if lane != self.lane {
             return self.lose_other(lane, now_ms);
@@ -293,7 +299,7 @@ impl Puller {
         }
     }
 
-    /// The source says something.
+    /// Handles a reply from a source.
     pub(crate) fn answer(&mut self, lane: SourceConnId, answer: CatchUpResponse, now_ms: u64) {
         if lane != self.lane {
             return self.other_answers(lane, answer, now_ms);
@@ -320,7 +326,7 @@ impl Puller {
         }
     }
 
-    /// Time passed.
+    /// Handles expired timeouts and the end of a pause.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.tick_others(now_ms);
         if self.deadline_ms.is_none_or(|deadline_ms| now_ms < deadline_ms) {
@@ -328,7 +334,8 @@ impl Puller {
         }
         match self.state {
             CatchUpState::Pausing => self.connect(now_ms),
-            // Its engine has to say what is committed, which it does when it calls again.
+            // The replica needs the commit LSN from its engine, which sends it with its next
+            // attempt.
             CatchUpState::Settling | CatchUpState::Draining => {
                 let cause = "the end of the replica's own log is not committed yet".to_owned();
                 self.end(Err(CatchUpError::NoSource(cause)));
@@ -378,9 +385,9 @@ impl Puller {
         }
         self.passes += 1;
         self.empty_answers = 0;
-        // The end of the log here was committed since, if it is what the source has applied
-        // there: nobody else says so to a replica that is behind, and what is not known to
-        // be committed is never applied.
+        // If the last local record matches the one that the source has applied at that LSN, it is
+        // committed. An empty append tells the replica so. A lagging replica has no other way to
+        // learn this, and never applies a record that it does not know to be committed.
         let span = opened.epochs.iter().rev().find(|span| span.first <= self.last);
         if let Some(epoch) = span.map(|span| span.epoch) {
             (self.prev_epoch, self.commit) = (epoch, self.last);
@@ -393,7 +400,8 @@ impl Puller {
         self.call(DiskStoreCall::SettleAll);
     }
 
-    /// A disk store's call has ended; whether that is of use.
+    /// Records that a disk store call has completed, and returns whether its result is still
+    /// needed.
     fn returned(&mut self, now_ms: u64) -> bool {
         self.calls -= 1;
         if self.state == CatchUpState::Draining && self.calls == 0 {
@@ -403,7 +411,7 @@ impl Puller {
         !matches!(self.state, CatchUpState::Draining | CatchUpState::Ended)
     }
 
-    /// The disk store has all up to here on stable storage.
+    /// Records that the log is on stable storage up to `durable`.
     pub(crate) fn acked(&mut self, durable: Lsn) {
         if self.durable.is_some_and(|before| before < durable) {
             self.durable = Some(durable);
@@ -417,8 +425,8 @@ impl Puller {
     /// The disk store refused an append.
     pub(crate) fn refused(&mut self, refusal: Refusal, now_ms: u64) {
         match refusal {
-            // It was the last source's. The next one is asked for what follows the end of the log
-            // as it is then.
+            // The append came from the previous source. The next source is asked for the records
+            // after the end of the log at that time.
             Refusal::Mismatch { .. } | Refusal::Full
                 if matches!(self.state, CatchUpState::Connecting | CatchUpState::Pausing) => {}
             Refusal::Mismatch { .. } | Refusal::Full => {
@@ -428,7 +436,7 @@ impl Puller {
         }
     }
 
-    /// Nothing more is needed from the source.
+    /// Disconnects from the source, and ends the catch-up once all appends are durable.
     fn finish(&mut self) {
         if self.state != CatchUpState::Finishing {
             self.step(CatchUpState::Finishing);
@@ -457,7 +465,7 @@ impl Puller {
         if self.promote(now_ms) {
             return;
         }
-        // What is applied is waited for no longer without a source than with one.
+        // The timeout for applying the local log keeps running after the source is lost.
         self.deadline_ms = self.deadline_ms.filter(|_| self.state == CatchUpState::Settling);
         self.asked = false;
         cause.clone_into(&mut self.cause);

@@ -13,16 +13,16 @@ const PASS_RATIO_MAX: f64 = 2.0 / 3.0;
 /// What a replica has fetched since it fell behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CatchUpProgress {
-    /// When it began, on the server's clock. It may have waited for other catch-ups before.
+    /// The start of the catch-up on the server's clock, after any wait for other catch-ups.
     pub began_ms: Option<u64>,
     /// The number of replies to requests for slots. It also grows while a scan finds no changes.
     pub replies: u64,
-    /// The bytes of the blocks in them.
+    /// The bytes of block data in those replies.
     pub bytes: u64,
     /// The number of records fetched.
     pub records: u64,
-    /// The estimated final value of `bytes`, which it always exceeds. It is zero while only
-    /// records are needed.
+    /// The estimated final value of `bytes`. The estimate is zero while only records are needed,
+    /// and otherwise always exceeds `bytes`.
     pub expected_bytes: u64,
 }
 

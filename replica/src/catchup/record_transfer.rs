@@ -1,4 +1,4 @@
-//! What a replica lacks comes record by record.
+//! The phase of a catch-up that fetches log records.
 
 use super::{CatchUpState, DiskStoreCall, EMPTY_ANSWERS_MAX, Puller, PullerAction};
 use holdfast_types::{Epoch, Lsn};
@@ -29,8 +29,9 @@ impl Puller {
     ) {
         let Some(end) = records.last() else {
             if prev_epoch > Epoch::ZERO {
-                // What is here may have been committed since; if it is what the source
-                // has there, which may follow a newer engine than this replica.
+                // The local records may have been committed in the meantime. That holds only if
+                // they match the source's, because the source may follow a newer engine than this
+                // replica. The empty append checks the match.
                 (self.prev_epoch, self.commit) = (prev_epoch, commit);
                 self.append(Vec::new());
             }
@@ -41,7 +42,7 @@ impl Puller {
             if self.empty_answers > EMPTY_ANSWERS_MAX {
                 return self.fail_source("it reports more records but returns none", now_ms);
             }
-            // There are some, but the log begins above them by now.
+            // The source has more records, but they have left its log by now.
             return self.open(now_ms);
         };
         self.empty_answers = 0;
@@ -59,7 +60,8 @@ impl Puller {
         (self.prev_epoch, self.commit) = (prev_epoch, commit);
     }
 
-    /// Hands records on, as many as `credits` allow. Called whenever credits may have grown.
+    /// Appends as many fetched records as `credits` allow. Call this whenever credits may have
+    /// grown.
     pub(crate) fn offer(&mut self, mut credits: Credits, now_ms: u64) {
         if self.state != CatchUpState::Recording || self.records.is_empty() || self.calls > 0 {
             return;
@@ -87,8 +89,8 @@ impl Puller {
         if self.records.is_empty() {
             self.ask_records(now_ms);
         } else if self.calls == 0 && self.last >= self.job.catch_up.settle {
-            // Room may come only when more is committed, for which the engine may have to
-            // count this replica in; and it kept what is above.
+            // Space may be freed only when more records commit, and that may need this replica's
+            // vote. The engine retains the records above `settle`, so it can take over here.
             self.records.clear();
             self.finish();
         }
@@ -108,13 +110,14 @@ impl Puller {
             prev_epoch,
             prev_lsn,
             records,
-            // No further than these: see `Answer::Records`.
+            // The commit LSN holds only for the records matched so far (see
+            // `CatchUpResponse::Records`).
             commit_lsn: self.commit.min(self.last),
         };
         self.out.push(PullerAction::DiskStore(DiskStoreCall::Append(append)));
     }
 
-    /// There is space for the record that comes next, or none.
+    /// Handles the result of reserving space for the next record.
     pub(crate) fn reserved(&mut self, granted: bool, now_ms: u64) {
         if !self.returned(now_ms) {
             return;

@@ -1,28 +1,28 @@
-//! Which source shows which slots of a volume.
+//! Divides the slots of a volume among the sources of a pass.
 
 use super::SourceConnId;
 use holdfast_types::SlotNo;
 use holdfast_wire::catchup::SlotCopy;
 
-/// A pass is shared out when so many answers have not ended it: others would have to apply their whole
-/// logs for the little that is left.
+/// A pass uses extra sources only after this many replies. For a shorter pass, they would have to
+/// apply their whole logs to send very little.
 pub(super) const ANSWERS_ALONE: u32 = 4;
 
-/// A pass over a volume's slots. Each that has yet to be shown is in one stretch.
+/// A pass over a volume's slots. Each slot that is still to be fetched is in exactly one range.
 #[derive(Debug, Default)]
 pub(super) struct SlotScan {
     stretches: Vec<ScanRange>,
-    /// Slots of the volume. What it has beyond is in the last stretch.
+    /// The volume's size in slots. Any slots beyond it belong to the last range.
     of: u64,
-    /// Slots that one answer went through, at most.
+    /// The largest number of slots that one reply has covered.
     stride: u64,
     answers: u32,
 }
 
-/// Slots that one source shows in order.
+/// A range of slots that one source sends in order.
 #[derive(Debug)]
 struct ScanRange {
-    /// `None`: it has gone, and somebody else has to.
+    /// The assigned source, or `None` if the range is waiting for one.
     by: Option<SourceConnId>,
     next: SlotNo,
     end: SlotNo,
@@ -40,7 +40,8 @@ impl SlotScan {
         Self { stretches: vec![all], of, stride: 1, answers: 0 }
     }
 
-    /// Where a source goes on: in its own stretch, in one that was left behind, or with half of the longest.
+    /// Returns the next slot to request from a source. A source without a range takes an unassigned
+    /// one, or else the upper half of the longest.
     pub(super) fn next(&mut self, lane: SourceConnId) -> Option<SlotNo> {
         let of = |by| move |stretch: &&mut ScanRange| stretch.by == by;
         if let Some(own) = self.stretches.iter_mut().find(of(Some(lane))) {
@@ -52,7 +53,7 @@ impl SlotScan {
         }
         let longest = self.stretches.iter_mut().max_by_key(|stretch| stretch.left(self.of))?;
         let left = longest.left(self.of);
-        // What is being asked for now is not asked for twice.
+        // The upper half might overlap the outstanding request, and be fetched twice.
         if left < 2 * self.stride {
             return None;
         }
@@ -62,7 +63,8 @@ impl SlotScan {
         Some(middle)
     }
 
-    /// A source has shown these, and goes on at `next`. Those that another shows are taken away.
+    /// Advances a source's range to `next` after a reply, and removes the `slots` that now belong
+    /// to another range.
     pub(super) fn came(
         &mut self,
         lane: SourceConnId,
@@ -84,7 +86,7 @@ impl SlotScan {
         }
     }
 
-    /// A source shows nothing any more.
+    /// Unassigns the range of a source that has failed.
     pub(super) fn lost(&mut self, lane: SourceConnId) {
         let own = self.stretches.iter_mut().filter(|stretch| stretch.by == Some(lane));
         own.for_each(|stretch| stretch.by = None);
@@ -99,7 +101,7 @@ impl SlotScan {
         self.answers >= ANSWERS_ALONE && self.left() >= 2 * self.stride
     }
 
-    /// Slots that have been shown, or that nothing is known of.
+    /// Returns the number of slots scanned so far, including those that needed no transfer.
     pub(super) fn passed(&self) -> u64 {
         self.of - self.left()
     }
@@ -121,7 +123,7 @@ mod tests {
         SlotCopy { slot: SlotNo::new(slot), lsn: Lsn::new(1), mask, kept: 0, crcs, data }
     }
 
-    /// Sources come, answer at different speeds and go, and every slot is shown once.
+    /// Sources join, reply at different speeds and fail. Every slot is still fetched exactly once.
     #[test]
     fn every_slot_is_shown_once_whoever_comes_and_goes() {
         for seed in 0..500_u64 {

@@ -1,4 +1,4 @@
-//! What a replica lacks comes slot by slot.
+//! The phase of a catch-up that fetches slots.
 
 use super::{CatchUpState, DiskStoreCall, Puller, SourceConnId, slot_scan::SlotScan};
 use crate::disk_store::{FillError, FillPass, ReadError};
@@ -12,18 +12,18 @@ use holdfast_wire::{
     snapshot::SourceMap,
 };
 
-/// An answer that waits until the disk store has taken the one before.
+/// A reply that waits until the disk store has stored the previous one.
 #[derive(Debug)]
 pub(super) struct PendingSlots {
     pub(super) by: SourceConnId,
-    /// Which of the sources.
+    /// The index in the job's list of sources.
     pub(super) source: usize,
     pub(super) slots: Vec<SlotCopy>,
     pub(super) applied: Lsn,
 }
 
 impl Puller {
-    /// The replica has applied all it has.
+    /// Handles the result of applying the replica's whole log.
     pub(crate) fn settled_all(&mut self, result: Result<Lsn, Refusal>, now_ms: u64) {
         if !self.returned(now_ms) {
             return;
@@ -40,7 +40,7 @@ impl Puller {
                 let cause = format!("the log ends at {last}, expected {}", self.last);
                 self.fail_source(&cause, now_ms);
             }
-            // Another call took this one's place; there will be another time.
+            // Another call has superseded this one, so the puller retries.
             Err(Refusal::Full) => self.fail_source("the replica is busy", now_ms),
             Err(refusal) => self.end(Err(refusal.into())),
         }
@@ -76,7 +76,7 @@ impl Puller {
         self.employ(now_ms);
     }
 
-    /// What a source is to show next, if there is anything.
+    /// Returns the next slot request for a source, or `None` if no range is left for it.
     pub(super) fn slots_question(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
         let mut above = self.above;
         if mutant::active(Mutant::CatchUpOffByOne) {
@@ -100,7 +100,7 @@ impl Puller {
         self.held.iter().any(|held| held.by == lane)
     }
 
-    /// Slots from the first source.
+    /// Validates and queues a reply with slots from the primary source.
     pub(super) fn slots_came(
         &mut self,
         slots: Vec<SlotCopy>,
@@ -129,8 +129,8 @@ impl Puller {
         self.fill(now_ms);
     }
 
-    /// Hands on what came, and asks for more meanwhile: one answer is with the disk store, and one of each source
-    /// on its way or waiting.
+    /// Passes the next reply to the disk store and requests more slots meanwhile. The disk store
+    /// works on one reply at a time, and each source has at most one more in flight or queued.
     fn fill(&mut self, now_ms: u64) {
         if self.calls > 0 {
             return;
@@ -151,7 +151,7 @@ impl Puller {
         }
     }
 
-    /// The replica has what it was given, or not.
+    /// Handles the result of storing a reply's slots.
     pub(crate) fn filled(&mut self, result: Result<(), FillError>, now_ms: u64) {
         if !self.returned(now_ms) {
             return;
@@ -163,9 +163,10 @@ impl Puller {
         }
     }
 
-    /// The replica's log goes on where the source stood, durably.
+    /// Handles the end of a pass over one map. After the head, the replica's log durably continues
+    /// from the source's applied LSN.
     pub(crate) fn fill_done(&mut self, result: Result<(), FillError>, now_ms: u64) {
-        // Whatever became of the source meanwhile, that is gained.
+        // A completed pass is progress even if the source has failed in the meantime.
         let was_frozen = matches!(self.map, Some(SourceMap::Frozen(_)));
         if result.is_ok() {
             self.source_passes = 0;
@@ -185,7 +186,8 @@ impl Puller {
     }
 
     fn fill_failed(&mut self, error: FillError, now_ms: u64) {
-        // What was not taken has been gone through, so nobody goes on with this pass.
+        // The scan has already passed the rejected slots, so no extra source may continue this
+        // pass.
         self.disband();
         if matches!(error, FillError::Malformed(_) | FillError::NoBase)
             && self.filling_from != self.source
@@ -205,14 +207,14 @@ impl Puller {
             FillError::Refused(refusal) | FillError::Map(ReadError::Refused(refusal)) => {
                 self.end(Err(refusal.into()));
             }
-            // Its own maps are gone: it can be neither filled nor read.
+            // The replica's own map is unreadable, so the replica can be neither filled nor read.
             FillError::Map(_) => self.end(Err(Refusal::DiskFailed.into())),
         }
     }
 }
 
-/// What is wrong with the slots that a source has sent, asked for those from `from` on.
-/// The disk store looks at each one closely.
+/// Checks the order of the slots in a reply to a request that started at `from`, and describes any
+/// fault. The disk store validates the contents of each slot.
 pub(super) fn fault_of(
     slots: &[SlotCopy],
     next: Option<SlotNo>,

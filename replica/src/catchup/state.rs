@@ -1,35 +1,36 @@
-//! Where a catch-up stands, and every step that it may take.
+//! The states of a catch-up and the legal transitions between them.
 
-/// See the picture in the parent.
+/// The state of a catch-up. The parent module has a diagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CatchUpState {
-    /// Others of the disk come first.
+    /// The catch-up is queued behind others on the same disk.
     Waiting,
-    /// To a source.
+    /// The puller is connecting to a source.
     Connecting,
-    /// Asked where the source stands.
+    /// The puller has requested the source's state.
     Opening,
-    /// The replica applies all that it has.
+    /// The replica is applying its whole log.
     Settling,
     /// The replica chooses the next map to fetch from a source with snapshots.
     Planning,
     /// Slots are fetched.
     Filling,
-    /// The fetched map is frozen or, after the head, the replica's log is moved to where the slots are.
+    /// The fetched map is being frozen or, after the head, the replica's log is being moved to the
+    /// source's applied LSN.
     Jumping,
     /// Records are fetched.
     Recording,
-    /// The source has no more; the disk store has yet to make the last ones durable.
+    /// Nothing more is needed from the source, but the last records are not durable yet.
     Finishing,
-    /// The source failed while the disk store has something in hand.
+    /// The source has failed, and a disk store call is still outstanding.
     Draining,
-    /// Every source failed.
+    /// Every source has failed, and the puller waits before it retries.
     Pausing,
     /// The catch-up has ended. No transition leaves this state.
     Ended,
 }
 
-/// Every legal step.
+/// All legal transitions.
 const STEPS: &[(CatchUpState, CatchUpState)] = {
     use CatchUpState::*;
     &[
@@ -91,7 +92,7 @@ impl CatchUpState {
         to
     }
 
-    /// In a word, for status.
+    /// Returns the state's name in status reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",

@@ -1,4 +1,4 @@
-//! One pull, event by event: exactly what it wants done.
+//! Tests that drive one puller event by event and check its exact actions.
 
 use super::{slot_scan::ANSWERS_ALONE, *};
 use crate::disk_store::FillError;
@@ -9,7 +9,7 @@ fn source(number: u128) -> CatchUpSource {
     CatchUpSource { node: NodeId::from_u128(number), replica: ReplicaId::from_u128(number) }
 }
 
-/// A pull from so many sources, as of time 0, which has been started.
+/// Returns a puller with `sources` sources, started at time 0.
 fn puller(sources: u128) -> Puller {
     let catch_up = CatchUp {
         session: StreamSession(3),
@@ -25,7 +25,7 @@ fn puller(sources: u128) -> Puller {
     puller
 }
 
-/// What it wants done, in short.
+/// Takes the puller's pending actions and summarises each as a string.
 fn wants(puller: &mut Puller) -> Vec<String> {
     let short = |action| match action {
         PullerAction::Connect(_, source) => format!("connect {}", source.node.to_bytes()[15]),
@@ -175,7 +175,7 @@ fn slots_come_in_when_the_replica_has_applied_all_and_one_answer_is_ahead() {
     assert_eq!(wants(&mut puller), ["done 15"]);
     puller.fill_done(Ok(()), 10);
     assert_eq!(wants(&mut puller), ["records 16"]);
-    // The source's log has moved on: once more, from there.
+    // The source has applied more records, so another pass starts from the new position.
     puller.answer(puller.lane, records(16, 0, 30), 11);
     assert_eq!(wants(&mut puller), ["append 0 after 15 commit 15", "open 15 20"]);
     puller.answer(puller.lane, opened(30), 12);
@@ -255,7 +255,7 @@ fn a_full_disk_is_the_end() {
     assert_eq!(wants(&mut puller), ["drop deleted", "hang up", "failed: the disk is full"]);
 }
 
-/// Drives a pull of two sources to where `state` is, and forgets what it wanted.
+/// Drives a puller with two sources to `state`, and discards its actions so far.
 fn at(state: CatchUpState) -> Puller {
     let mut puller = puller(2);
     let steps: [&dyn Fn(&mut Puller); 6] = [
@@ -311,7 +311,7 @@ fn answers_that_were_not_asked_for_or_make_no_sense_fail_the_source() {
     for answer in misplaced.into_iter().chain([opened(15), slots(&[], None)]) {
         failed(at(CatchUpState::Recording), answer);
     }
-    // While the disk store has something in hand, that is waited for.
+    // The puller waits for an outstanding disk store call before it tries the next source.
     let mut puller = at(CatchUpState::Settling);
     puller.answer(puller.lane, opened(15), 9);
     assert_eq!(wants(&mut puller), ["hang up"]);
@@ -499,8 +499,8 @@ fn without_room_for_what_is_not_committed_the_engine_goes_on() {
     assert_eq!(wants(&mut puller), ["level 21"]);
 }
 
-/// A pull from three sources whose first has said so much that the others are connected to. It showed one
-/// slot at a time.
+/// Returns a puller with three sources that has begun to connect to the two extra ones. The primary
+/// source has sent one slot per reply.
 fn shared() -> Puller {
     let mut puller = puller(3);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
@@ -534,7 +534,7 @@ fn several_sources_show_a_part_each() {
     assert_eq!(wants(&mut puller), ["slots 52 10"], "half of what is left");
     puller.answer(THIRD, opened(14), 6);
     assert_eq!(wants(&mut puller), ["hang up"], "it is behind");
-    // What the first shows beyond its part is the second's to show.
+    // Slot 52 is dropped from the first source's reply, because it is in the second one's range.
     puller.answer(puller.lane, slots(&[4, 51, 52], Some(53)), 7);
     puller.answer(SECOND, slots(&[60], None), 7);
     assert!(wants(&mut puller).is_empty(), "one answer of each waits for the disk store");

@@ -77,7 +77,7 @@ impl Default for SpareSpace {
 /// A replica to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewVolume {
-    /// The volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The id of the new replica.
     pub replica: ReplicaId,
@@ -96,7 +96,7 @@ pub enum Event {
     Ack(Ack),
     /// An append was refused; nothing of it was logged.
     Refused {
-        /// The volume.
+        /// The volume that the append was for.
         volume: VolumeId,
         /// The session on which the append arrived.
         session: StreamSession,
@@ -121,7 +121,7 @@ pub enum Event {
     Read {
         /// The tag of the call.
         tag: Tag,
-        /// Exactly the blocks asked for.
+        /// The data of exactly the requested blocks.
         result: Result<ReadSegments, ReadError>,
     },
     /// Answer to [`DiskStore::status`](super::DiskStore::status).
@@ -203,14 +203,14 @@ pub enum Event {
     PassBegun {
         /// The tag of the call.
         tag: Tag,
-        /// What to fetch.
+        /// The map to fetch next.
         result: Result<FillPass, FillError>,
     },
     /// Answer to [`DiskStore::snapshot_request`](super::DiskStore::snapshot_request).
     Snapshot {
         /// The tag of the call.
         tag: Tag,
-        /// The reply.
+        /// The reply to the request, or the reason that it failed.
         result: Result<SnapshotReply, ReadError>,
     },
     /// Space credits increased after a shortage.
@@ -259,10 +259,10 @@ pub struct WantedLog {
 /// Why a disk cannot be formatted, opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskStoreError {
-    /// Not formatted, or not by Holdfast.
+    /// The disk has no Holdfast superblock.
     #[error("no Holdfast superblock here; format the disk, or check the path")]
     NotFormatted,
-    /// Formatted already.
+    /// The disk is already formatted.
     #[error("the disk already holds a Holdfast store; give an empty one")]
     AlreadyFormatted,
     /// The directory contains unrelated files, which a format must not destroy.
@@ -297,7 +297,7 @@ pub enum DiskStoreError {
     /// The WAL is on a separate disk, which is missing.
     #[error("{0}")]
     LogAway(String),
-    /// Too small for the layout asked for.
+    /// The disk is too small for the requested layout.
     #[error(
         "the disk has {available} bytes, and at least {needed} are needed; give a larger one, or a smaller log \
          (--wal-segments, --wal-segment-mib)"
@@ -305,7 +305,7 @@ pub enum DiskStoreError {
     TooSmall {
         /// The size of the disk in bytes.
         available: u64,
-        /// Bytes needed.
+        /// The minimum size for the layout in bytes.
         needed: u64,
     },
     /// The disk already has a replica of the volume.
@@ -320,7 +320,7 @@ pub enum DiskStoreError {
     /// The disk does not have the snapshot to clone, or not yet.
     #[error("snapshot {0} is not on this disk")]
     NoSnapshot(SnapshotId),
-    /// The disk cannot keep the space free that changing a clone's map may take.
+    /// The disk cannot reserve the space that updates to a clone's map may need.
     #[error("the disk is too full for a clone; delete snapshots or volumes, or add a disk")]
     NoRoom,
     /// The replica cannot be reset until the current engine has fenced it.
@@ -328,17 +328,17 @@ pub enum DiskStoreError {
         "no engine of epoch {epoch} has fenced the replica of volume {volume} since its disk was opened"
     )]
     Unheard {
-        /// The volume.
+        /// The volume whose replica was to be reset.
         volume: VolumeId,
         /// The epoch whose engine has not fenced the replica.
         epoch: Epoch,
     },
-    /// The replica has promised a higher epoch than the one it is asked under.
+    /// The replica has promised a higher epoch than the one in the request.
     #[error(
         "the replica of volume {volume} has promised epoch {promised}; ask the metadata group again"
     )]
     Fenced {
-        /// The volume.
+        /// The volume whose replica rejected the request.
         volume: VolumeId,
         /// The epoch that the replica has promised.
         promised: Epoch,
@@ -365,14 +365,14 @@ pub struct RecoveryReport {
     pub wal_bytes: u64,
     /// A human-readable explanation of where and why the log ended.
     pub end: String,
-    /// The log may have lost what it acknowledged: the disk's replicas do not vote.
+    /// Whether the WAL may have lost acknowledged entries. If so, the disk's replicas do not vote.
     pub suspect: bool,
 }
 
 /// A replica's state, for status and tools.
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
-    /// The volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The id of this replica.
     pub replica: ReplicaId,

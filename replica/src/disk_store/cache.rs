@@ -29,11 +29,11 @@ pub(super) struct UnappliedTotals {
     pub(super) unapplied: u64,
     /// Number of volumes with unapplied records.
     pub(super) active: u64,
-    /// The part of it that is settled.
+    /// The part of `unapplied` that is settled.
     pub(super) settled: u64,
-    /// WAL space that carrying the unsettled ones forward may take.
+    /// WAL space that may be needed to carry the unsettled records forward.
     pub(super) carry: u64,
-    /// The part that waits to go into the WAL.
+    /// The charge of the records that are queued for the WAL.
     pub(super) outgoing: u64,
     /// Payload in memory.
     pub(super) cached: u64,
@@ -59,7 +59,7 @@ impl UnappliedTotals {
         charge
     }
 
-    /// Records of this charge are settled.
+    /// Accounts for newly settled records with a total charge of `charge`.
     pub(super) fn settle(&mut self, share: &mut VolumeTotals, charge: u64) {
         self.settled += charge;
         share.settled += charge;
@@ -105,8 +105,8 @@ impl PayloadCache {
                 counts.cached -= bytes;
             }
         }
-        // Most of what was applied leaves from the front; what a stuck volume
-        // holds back is swept when the list has doubled.
+        // Most stale entries are at the front. Those behind a stalled volume's entries are swept
+        // when the list has doubled in length.
         while let Some((at, lsn, entry)) = self.droppable.front().copied()
             && cached_payload(all, at, lsn, entry).is_none()
         {

@@ -176,7 +176,7 @@ impl ControlHandler<'_> {
         let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
             (None, Err(_)) => Err(DiskStoreError::NoVolume(id)),
-            // The log would bring it back at the next start.
+            // A damaged WAL cannot record the deletion, so replay would restore the replica.
             (None, Ok(_)) if self.health.is_damaged() => Err(damaged_log()),
             (None, Ok(at)) => Ok(at),
         };
@@ -200,7 +200,7 @@ impl ControlHandler<'_> {
         let (ControlKind::Promise(_) | ControlKind::Floor(_)) = control.what else {
             unreachable!("refused on a damaged log")
         };
-        // The next checkpoint takes it from the log in memory.
+        // The next checkpoint copies the promise from the in-memory log.
         self.controls.by_checkpoint.push(control);
     }
 
@@ -270,7 +270,7 @@ impl ControlOp {
         self.refused(refusal, health)
     }
 
-    /// The answer to a control that will never be durable.
+    /// Returns the reply to an operation that will never become durable.
     fn refused(&self, refusal: Refusal, health: &DiskStoreHealth) -> Event {
         let tag = self.tag;
         match self.what {
@@ -344,7 +344,7 @@ impl PendingControlOps {
                 }
                 out.say(Event::VolumeChanged { tag, result: Ok(()) });
             }
-            // Confirmed when its name can be used again.
+            // `reap` replies once the replica is removed and its volume id can be reused.
             ControlKind::Delete => self.deletions.push(control),
         }
     }
@@ -398,7 +398,7 @@ fn promise(replicas: &ReplicaTable, at: VolIx, epoch: Epoch) -> Result<Promise, 
         applied_lsn: log.applied(),
         fetched_lsn: volume.fetched,
         blocks: log.blocks_at(last_lsn),
-        // Leases have a clock: the server above fills this in.
+        // The replica server tracks the leases and fills this in.
         lease_owed_ms: 0,
         suspect: volume.suspect,
     })

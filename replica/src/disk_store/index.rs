@@ -35,7 +35,7 @@ impl SlotEffect {
     }
 }
 
-/// One record's part in one slot.
+/// The effect of one record on one slot.
 #[derive(Clone, Copy, Debug)]
 struct IndexNode {
     lsn: Lsn,
@@ -84,7 +84,7 @@ impl IndexNodes {
             if below.does == SlotEffect::Fresh || below.mask & !mask != 0 {
                 break;
             }
-            // What this one covers, the newer one does too.
+            // The new node also covers every node that `below` covers.
             at = below.uncovered;
         }
         at
@@ -96,7 +96,7 @@ impl IndexNodes {
     }
 }
 
-/// What the index keeps of one slot.
+/// The index's state for one slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotEntry {
     head: u32,
@@ -146,12 +146,10 @@ impl SlotIndex {
         self.slots.entry(slot).or_insert(SlotEntry::EMPTY)
     }
 
-    /// The entry of a slot.
     pub(super) fn get(&self, slot: SlotNo) -> Option<&SlotEntry> {
         self.slots.get(&slot)
     }
 
-    /// The entry of a slot, to be changed.
     pub(super) fn get_mut(&mut self, slot: SlotNo) -> Option<&mut SlotEntry> {
         self.slots.get_mut(&slot)
     }
@@ -204,7 +202,7 @@ impl SlotIndex {
     /// Adds a record as the slot's newest.
     ///
     /// # Panics
-    /// If the slot has a newer one.
+    /// If the slot already has a record at or above `lsn`.
     pub(super) fn push(
         &mut self,
         nodes: &mut IndexNodes,
@@ -297,7 +295,7 @@ impl SlotIndex {
     }
 }
 
-/// Walks a chain.
+/// An iterator over one slot's records, newest first.
 pub(super) struct Chain<'a> {
     nodes: &'a IndexNodes,
     seen: Lsn,

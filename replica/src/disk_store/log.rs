@@ -4,7 +4,7 @@
 //! Several watermarks divide the log. Every change preserves
 //! `applied ≤ floor ≤ known ≤ settled ≤ last` and `floor ≤ durable ≤ last`.
 //! - *applied*: written to the map and the data area. Records up to here have left this log.
-//! - *floor*: being applied. Reads see at least this LSN (see `read.rs`).
+//! - *floor*: being applied. Reads see at least this LSN (see `read/blocks.rs`).
 //! - *held*: an optional temporary cap on applying, even for settled records.
 //! - *known*: the commit LSN that recovery would learn from the WAL or the store. Nothing above it
 //!   is applied. Otherwise a crash during apply could leave blocks newer than anything the replica
@@ -47,7 +47,7 @@ pub(super) enum LogTransition {
     Push(LogRecord),
     /// An engine reported this commit LSN.
     Commit(Lsn),
-    /// All up to here is on stable storage.
+    /// All records up to this LSN are on stable storage.
     Durable(Lsn),
     /// A durable WAL entry records that the log is committed up to `committed`.
     Known { committed: Lsn, above_cut: bool },
@@ -56,9 +56,9 @@ pub(super) enum LogTransition {
     Cut,
     /// The recovery start point has moved to the cut.
     Start,
-    /// All up to here is being applied.
+    /// All records up to this LSN are being applied.
     Floor(Lsn),
-    /// All up to here is in map and data.
+    /// All records up to this LSN have been applied to the map and the data area.
     Applied(Lsn),
     /// Completes a truncation to this LSN. The caller has removed the records with
     /// [`VolumeLog::pop`].
@@ -112,7 +112,7 @@ pub(super) struct VolumeLog {
 pub(super) struct Accepted {
     /// Number of leading records that the log already holds.
     pub(super) known: usize,
-    /// Its last LSN.
+    /// The last LSN of the append.
     pub(super) last: Lsn,
 }
 
@@ -161,7 +161,7 @@ impl VolumeLog {
         self.settled
     }
 
-    /// The greatest commit LSN heard of.
+    /// Returns the highest commit LSN received.
     pub(super) fn commit(&self) -> Lsn {
         self.commit
     }
@@ -305,7 +305,7 @@ impl VolumeLog {
             lsn = lsn.next();
             let follows =
                 record.lsn == lsn && record.epoch >= epoch && record.epoch <= append.epoch;
-            // One that is here already was looked at when it came.
+            // A record that the log already holds was validated when it first arrived.
             let is_known = lsn <= self.last();
             let fits = match is_known {
                 true => self.epoch_at(lsn) == Some(record.epoch),
@@ -325,7 +325,8 @@ impl VolumeLog {
         if epoch != self.promised {
             return Err(Refusal::Fenced { promised: self.promised });
         }
-        // What is settled was committed: no engine that recovered rightly asks to drop it.
+        // Settled records are committed, so an engine that recovered correctly never truncates
+        // them.
         if last < self.settled { Err(self.mismatch()) } else { Ok(()) }
     }
 
@@ -420,7 +421,8 @@ impl VolumeLog {
                 assert!(epoch >= self.promised, "promises never go back");
                 (self.promised, self.stream) = (epoch, None);
                 self.changes.clear();
-                // What was committed above, and never came here, is not what comes now.
+                // The new history reuses the LSNs of committed records that never reached this
+                // replica.
                 self.commit = self.commit.min(self.last());
             }
             LogTransition::Hold(held) => {
@@ -429,7 +431,7 @@ impl VolumeLog {
             }
             LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }) => {
                 assert!(self.records.is_empty() && applied >= self.applied, "only forward");
-                // What a hold has kept readable is gone.
+                // The jump replaces the state that a hold kept readable.
                 self.held = None;
                 self.changes.clear();
                 (self.applied, self.applied_epoch) = (applied, applied_epoch);

@@ -5,7 +5,7 @@
 //!       1      kind, see KIND_*
 //!       2      flags: bit 0 carried (a copy of an earlier entry that a checkpoint moved forward)
 //!       3      transform of the payload: 0 stored as it is, 1 encrypted (kinds 1 and 2, which
-//!              then end with the stamp of each block, and 18)
+//!              then end with the authentication metadata of each block, and 18)
 //!       4..20  replica id
 //! records (kinds 1 to 8):
 //!      20..28  LSN
@@ -94,14 +94,14 @@ pub enum EntryBody {
         lsn: Lsn,
         /// The epoch it was first written under.
         epoch: Epoch,
-        /// All up to here was known to be committed when the entry was made.
+        /// The highest LSN that was known to be committed when the entry was created.
         committed: Lsn,
         /// The record's operation.
         op: MetaOp,
     },
     /// The replica promises `epoch`.
     Promise {
-        /// The epoch.
+        /// The lowest epoch that the replica accepts from now on.
         epoch: Epoch,
     },
     /// Records above `last` are dropped.
@@ -113,30 +113,30 @@ pub enum EntryBody {
     },
     /// Creates the replica.
     Create {
-        /// Its volume.
+        /// The volume that the replica belongs to.
         volume: VolumeId,
         /// The volume's history.
         history: HistoryId,
         /// Size in blocks.
         blocks: u64,
-        /// Its blocks are encrypted.
+        /// Whether the volume is encrypted.
         encrypted: bool,
     },
     /// Deletes the replica.
     Delete {
-        /// Its volume.
+        /// The volume that the replica belonged to.
         volume: VolumeId,
     },
     /// Records the commit LSN before an apply pass relies on it.
     Note {
-        /// All up to here was known to be committed when the entry was made.
+        /// The highest LSN that was known to be committed when the entry was created.
         committed: Lsn,
     },
     /// Starts a new history from this replica, and promises `epoch`.
     History {
-        /// The epoch.
+        /// The lowest epoch that the replica accepts from now on.
         epoch: Epoch,
-        /// The history from here on.
+        /// The id of the new history.
         history: HistoryId,
     },
 }
@@ -178,13 +178,13 @@ pub enum EntryMetaError {
     /// A newer release wrote the entry.
     #[error("entry has version {0}, this version of holdfast understands up to {META_VERSION}")]
     Version(u8),
-    /// No such kind.
+    /// The entry's kind is unknown.
     #[error("entry has unknown kind {0}")]
     Kind(u8),
-    /// The payload is stored in a way that is not known here.
+    /// The payload's transform is unknown.
     #[error("entry has unknown payload transform {0}")]
     Transform(u8),
-    /// Too short or too long for its kind.
+    /// The metadata is too short or too long for its kind.
     #[error("entry's description has {0} bytes, which does not fit its kind")]
     Length(usize),
     /// The block range is invalid.
@@ -386,7 +386,8 @@ impl EntryMetaReader<'_> {
                 MetaOp::Fresh { range, slots }
             }
             KIND_DISCARD => {
-                // A run of that many slots, not aligned, touches one more.
+                // The limit is in blocks, so an unaligned range of this length touches one more
+                // slot.
                 let range = self.range(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64)?;
                 MetaOp::Discard { range }
             }

@@ -2,19 +2,19 @@
 //!
 //! [`DiskStore`] consists of a few *parts*, each of which owns its state. An operation that needs
 //! several parts is a method of a *handler*, which borrows them (`handlers`). Calls go in one
-//! direction: from the public methods (here, in `peer` and in `turn`) to handlers, and from
-//! handlers to parts.
+//! direction: from the public methods (mainly here, in `rebuild::calls` and in `turn`) to handlers,
+//! and from handlers to parts.
 //!
 //! The main paths run through these modules:
 //! - Write: `append` adds a record to its replica's in-memory log (`log`) and index (`index`).
-//!   `intake` appends it to the WAL with its metadata (`meta`), and `journal` acknowledges it once
-//!   it is durable. `space` reserves the slots that it will need.
-//! - Read: `read` and `status` consult the index first and the store's maps second.
-//! - Apply: an apply pass (`round`) writes settled records to their slots (`apply`), logs the
-//!   others again (`carry`), and takes a checkpoint.
+//!   `wal_queue` appends it to the WAL with its metadata (`meta`), and `journal` acknowledges it
+//!   once it is durable. `space` reserves the slots that it will need.
+//! - Read: `blocks` and `status` consult the index first and the store's maps second.
+//! - Apply: an apply pass (`apply::pass`) writes settled records to their slots (`apply::slot`),
+//!   logs the others again (`carry_forward`), and takes a checkpoint.
 //! - Control: `control` persists promises, truncations, creations and deletions.
 //! - Snapshots: `snapshot` applies their records, creates clones, and answers requests about them.
-//! - Recovery: `recover` rebuilds the in-memory state from the checkpoint and the WAL.
+//! - Recovery: `recovery` rebuilds the in-memory state from the checkpoint and the WAL.
 //!
 //! A *slot* is the 64 KiB unit of allocation. A record is *settled* when the replica knows both
 //! that its LSN is committed and that its own copy is the committed one. A replica is *suspect*
@@ -112,7 +112,8 @@ impl DiskStore {
         options: &FormatOptions,
         leave: &WipeConsent,
     ) -> Result<DiskId, DiskStoreError> {
-        // With less, a ring's headroom leaves no room for the largest record.
+        // With segments below 1 MiB, the ring's headroom would leave no space for the largest
+        // record.
         if options.segment_bytes == 0 || !options.segment_bytes.is_multiple_of(1 << 20) {
             let found = options.segment_bytes;
             return Err(DiskStoreError::Options(format!(

@@ -11,9 +11,9 @@ const SPARE_BUFS_MAX: usize = APPLY_IN_FLIGHT_MAX * SLOT_BLOCKS / 2;
 /// The queues of outgoing events and disk operations.
 pub(super) struct OutputQueues {
     pub(super) pool: BufPool,
-    /// To be started at the end of the turn.
+    /// Operations to submit at the end of the turn.
     pub(super) ops: IoQueue,
-    /// To be drained by the caller.
+    /// Events that the caller has not drained yet.
     events: Vec<Event>,
     spare_bufs: Vec<Vec<Buf>>,
 }

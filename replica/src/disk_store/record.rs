@@ -12,9 +12,8 @@ use holdfast_wire::{BlockAuths, BlockCrcs, Credits, RecordOp, snapshot::Snapshot
 /// Where a record's entry lies in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WalLocation {
-    /// The entry.
     pub(super) entry: EntryId,
-    /// Its payload; `None` until its frame is formed.
+    /// The position of the payload, or `None` until the entry is in a frame.
     pub(super) payload_at: Option<Position>,
 }
 
@@ -23,28 +22,28 @@ pub(super) struct WalLocation {
 pub(super) struct LogRecord {
     pub(super) epoch: Epoch,
     pub(super) op: LogOp,
-    /// `None` while it waits for room in the WAL.
+    /// The record's WAL entry, or `None` while the record is queued for the WAL.
     pub(super) logged: Option<WalLocation>,
 }
 
 /// The operation of a record.
 #[derive(Debug)]
 pub(super) enum LogOp {
-    /// Stores blocks, payload in the WAL.
+    /// A write whose payload is in the WAL.
     Write {
         range: BlockRange,
         crcs: BlockCrcs,
         /// The cached payload. It must stay in memory until the entry is durable.
         payload: Option<Buf>,
     },
-    /// Stores slots, payload in slots of the data area.
+    /// A write of whole slots, whose payload goes directly to the data area.
     Fresh {
         range: BlockRange,
         crcs: BlockCrcs,
         slots: FreshSlots,
-        /// In memory until it is written.
+        /// The payload, which stays in memory until it is written.
         payload: Option<Buf>,
-        /// The write, while it is in flight.
+        /// The key of the data write in `FreshWrites`, until that write completes.
         writing: Option<u32>,
     },
     Discard {
@@ -58,7 +57,7 @@ pub(super) enum LogOp {
 }
 
 impl LogOp {
-    /// The blocks that it changes.
+    /// Returns the blocks that the operation changes.
     pub(super) fn range(&self) -> Option<BlockRange> {
         match self {
             Self::Write { range, .. } | Self::Fresh { range, .. } | Self::Discard { range } => {
@@ -68,7 +67,7 @@ impl LogOp {
         }
     }
 
-    /// What it does to the slots that it touches.
+    /// Returns the operation's effect on each slot in its range.
     pub(super) fn does(&self) -> Option<SlotEffect> {
         match self {
             Self::Write { .. } => Some(SlotEffect::Write),
@@ -78,7 +77,7 @@ impl LogOp {
         }
     }
 
-    /// Whether it stores data (and may need a slot for it).
+    /// Whether the operation stores data, and so may need a physical slot.
     pub(super) fn stores_data(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Fresh { .. })
     }

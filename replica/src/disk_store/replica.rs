@@ -42,7 +42,7 @@ pub(super) struct Replica {
     pub(super) floored: bool,
     /// The highest epoch that an engine was promised since the disk was opened.
     pub(super) heard: Epoch,
-    /// Its creation is on stable storage.
+    /// Whether the replica's creation is on stable storage.
     pub(super) created: bool,
     /// Whether it is being deleted and rejects all requests.
     pub(super) closing: bool,
@@ -161,7 +161,7 @@ pub(super) fn carry_charge(record: &LogRecord) -> u64 {
     record.op.ring_bytes()
 }
 
-/// A record that has been put into the WAL at least once.
+/// Whether the record has been appended to the WAL at least once.
 pub(super) fn is_logged(record: &LogRecord) -> bool {
     record.logged.is_some()
 }

@@ -1,4 +1,4 @@
-//! Replica labels (*replica labels*): opaque bytes that the node stores with a replica.
+//! Replica labels: opaque bytes that the node stores with a replica.
 //!
 //! A label has no WAL entry. The next checkpoint persists it, and one is scheduled soon. A crash
 //! before then restores the previous label, so it suits only data that can be written again.
@@ -19,7 +19,7 @@ pub(super) struct ReplicaLabels {
 }
 
 impl ReplicaLabels {
-    /// Something has changed that only a checkpoint stores.
+    /// Schedules a checkpoint for a change that has no WAL entry.
     pub(super) fn changed(&mut self, now_ms: u64) {
         self.since_ms.get_or_insert(now_ms);
     }

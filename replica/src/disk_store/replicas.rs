@@ -108,7 +108,7 @@ impl ReplicaTable {
         (at.0 as usize) < self.all.0.len()
     }
 
-    /// All numbers that were given out.
+    /// Iterates over all numbers ever assigned, including those of removed replicas.
     pub(super) fn numbers(&self) -> impl Iterator<Item = VolIx> + use<> {
         (0..self.all.0.len() as u32).map(VolIx)
     }
@@ -257,7 +257,7 @@ impl ReplicaTable {
         charge
     }
 
-    /// A record of this charge has left the outbox.
+    /// Accounts for a record with this charge that has left the outbox.
     pub(super) fn left_outbox(&mut self, charge: u64) {
         self.totals.outgoing -= charge;
     }
@@ -307,7 +307,7 @@ impl ReplicaTable {
     pub(super) fn record_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId) {
         let Some(volume) = self.all.get_mut(at) else { return };
         let Some(record) = volume.log.record(lsn) else { return };
-        // A record that was truncated may have been followed by another of its number.
+        // The record may have been truncated and replaced by another with the same LSN.
         if record.logged.is_none_or(|logged| logged.entry != entry) {
             return;
         }
@@ -366,7 +366,7 @@ impl ReplicaTable {
         self.cache.trim(&mut self.all, &mut self.totals);
     }
 
-    /// The records of a slot up to `target` are applied: the index forgets them.
+    /// Removes a slot's records up to `target` from the index, after they have been applied.
     pub(super) fn slot_applied(&mut self, at: VolIx, slot: SlotNo, target: Lsn) {
         if let Some(volume) = self.all.get_mut(at) {
             volume.index.remove_upto(&mut self.nodes, slot, target);
@@ -461,7 +461,7 @@ impl ReplicaTable {
 }
 
 impl Replica {
-    /// Whether a record behind the last barrier stores data in the slot.
+    /// Whether a record after the last barrier stores data in the slot.
     fn has_written(&self, nodes: &IndexNodes, slot: SlotNo) -> bool {
         match self.snapshot_ops.last_barrier() {
             None => self.index.get(slot).is_some_and(|entry| entry.writes > 0),
@@ -493,7 +493,8 @@ impl Replica {
             }
             let was_granted = entry.grants > 0;
             entry.grants = entry.grants.saturating_sub(1);
-            // What an earlier record or a grant needed is enough, and a fresh write has its place.
+            // The space secured for an earlier record or a grant also covers this record, and a
+            // fresh write brings its own physical slot.
             let has_place = does == SlotEffect::Fresh
                 || match has_barrier {
                     true => follows_write || was_granted && entry.reserved > 0,

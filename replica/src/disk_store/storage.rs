@@ -114,8 +114,8 @@ impl Storage {
         self.space.reserved() + SlotStore::slots_for_pages(self.space.pages())
     }
 
-    /// Whether there is ample room for a map of `pages` pages to become shared. Half of the free
-    /// slots may be lent to engines. If there is not, the data area grows if it can.
+    /// Whether there is ample free space for a map of `pages` pages to become shared, given that
+    /// half of the free slots may be lent to engines. If not, the data area grows if it can.
     pub(super) fn has_room_to_share(&mut self, pages: u64) -> bool {
         let has_room = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
             && self.store.can_add_map();
@@ -125,7 +125,7 @@ impl Storage {
         has_room
     }
 
-    /// Whether someone waits for slots to be freed.
+    /// Whether a reservation or a rejected append is waiting for free slots.
     pub(super) fn is_space_wanted(&self) -> bool {
         self.reserves.is_short() || self.space.has_refused()
     }
@@ -144,7 +144,7 @@ impl Storage {
         }
         let freeing = applying || self.store.deferred_slots() > 0 || self.space.holds();
         if self.store.can_grow() {
-            // What is set aside for others may stay so for long.
+            // Slots that are reserved for other writes may stay reserved for a long time.
             self.store.want_growth();
         }
         self.store.can_grow()

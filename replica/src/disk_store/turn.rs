@@ -187,8 +187,8 @@ impl DiskStore {
                     self.filler().fail_fill(number, slot, error.clone())
                 }
                 (Waiter::Apply(number), None) => self.resume_apply(number),
-                // Without the map nothing can be applied to the slot, and the log behind it can never be
-                // recycled.
+                // Without the map leaf, the slot's records cannot be applied, and the WAL could
+                // never be recycled past them.
                 (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
                 (Waiter::Apply(number), Some(None)) => {
                     let MapId::Head(volume) = map else {
@@ -210,7 +210,8 @@ impl DiskStore {
 
     /// Flushes the WAL and starts the fresh-slot writes of the newly framed entries.
     fn flush_journal(&mut self, queue: &mut IoQueue) {
-        // The log itself may be sound; but what waits for a frame has been refused.
+        // The WAL itself may be healthy, but the entries that wait for a frame have already been
+        // rejected.
         if self.health.has_failed() {
             return self.journal.fresh.start(None, &mut self.out);
         }
@@ -297,7 +298,7 @@ impl DiskStore {
         } else if self.controls.resets.is_empty() {
             self.checkpointer().begin_damaged();
         } else {
-            // A replica is to start over, which needs a log that takes entries.
+            // A reset needs a WAL that accepts entries, so the damaged one is abandoned.
             self.controls.resets.cut();
             self.cutter().cut_damaged();
         }
@@ -350,7 +351,7 @@ impl DiskStore {
             if !self.apply_pass.leaves_damage() {
                 return;
             }
-            // The checkpoint has the log begin above the damage.
+            // The checkpoint has moved the start of the WAL above the damage.
             self.journal.restart(self.apply_pass.start());
             self.health.leave_damage();
             self.controller().send_again();
@@ -392,8 +393,8 @@ impl DiskStore {
         if !self.health.latch(&error) {
             return;
         }
-        // A checkpoint that runs must not sync what the failed write or flush may
-        // have dropped, and then name it as applied.
+        // A running checkpoint must stop. It would otherwise sync, and record data as applied that
+        // the failed write or flush may have lost.
         self.storage.store.stop(&error);
         self.out.say(Event::DiskFailed(error.clone()));
         self.controls.refuse_all(self.journal.wal_queue.abandon(), &self.health, &mut self.out);

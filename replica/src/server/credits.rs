@@ -216,7 +216,8 @@ impl ReplicaServer {
         let streams = lending.streams + u64::from(line.said_ms.is_none());
         let all = disk_store.credits_of(stream.volume);
         let free = all.slots.saturating_sub(lending.slots - line.left.slots);
-        // What it has it keeps, if it is still there: it may be on its way already.
+        // A stream keeps its slots as long as they are free, because records that use them may
+        // already be in flight.
         let fair = SLOTS_LENT_MAX.min(free / 2).min(all.slots / (2 * streams));
         let slots = match lending.recall_ends_ms {
             Some(_) => 0,

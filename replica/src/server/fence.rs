@@ -70,7 +70,7 @@ impl ReplicaServer {
         if let Some(stream) = self.stream(conn) {
             stream.step(FencePhase::Fencing);
             (stream.epoch, stream.session) = (fence.epoch, session);
-            // Asked on an older session: answers are no use to anyone.
+            // Drop the requests of the older session, whose replies are no longer needed.
             stream.asked.clear();
             stream.reads.clear();
             (stream.received, stream.blocks) = (report.last_lsn, report.blocks);
@@ -185,7 +185,7 @@ impl ReplicaServer {
             return false;
         }
         if old.epoch < epoch {
-            // It need not wait for its lease to hear of it.
+            // Tell the old engine now, instead of with its next lease grant.
             let refused = FromReplica::Refused(old.session, Refusal::Fenced { promised: epoch });
             self.send(owner, refused);
         }
@@ -210,7 +210,7 @@ impl ReplicaServer {
             Ok(mut promise) => {
                 stream.step(FencePhase::Promised);
                 let (volume, epoch, from) = (stream.volume, stream.epoch, stream.from);
-                // As of the moment of sending: it has become less since the fence came.
+                // Compute the remaining time now, because it has decreased since the fence arrived.
                 promise.lease_owed_ms = self.leases.lock().owed_ms(now_ms, volume, epoch, from);
                 Ok(promise)
             }

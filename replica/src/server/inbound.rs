@@ -86,7 +86,7 @@ impl ReplicaServer {
                 self.call_in(disk_store, &stream.line);
                 if self.owners.get(&place) == Some(&conn) {
                     self.owners.remove(&place);
-                    // Nobody is there to use it.
+                    // The engine that reserved this space is gone.
                     disk_store.unreserve_all(stream.volume);
                     self.abort_pull_of(place, conn, now_ms);
                 }
@@ -174,7 +174,8 @@ impl ReplicaServer {
         }
         let Some(conn) = self.owners.get(&place).copied() else { return true };
         match self.stream(conn) {
-            // Until it has its promise it appends nothing: this is what is left of the one before.
+            // A stream appends nothing before its promise, so an earlier rejection belongs to its
+            // predecessor.
             Some(stream) if stream.is(FencePhase::Promised) => {
                 if stream.session == session {
                     self.send(conn, FromReplica::Refused(session, refusal));

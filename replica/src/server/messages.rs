@@ -46,7 +46,7 @@ impl ReplicaServer {
                 let from = stream.from;
                 self.leases.lock().release(volume, of, from);
             }
-            // What was on its way when the engine asked for a new promise.
+            // Ignore messages that were in flight when the engine requested a new promise.
             ToReplica::Commit(_) | ToReplica::Unreserve { .. } | ToReplica::Load(_)
                 if !promised => {}
             _ if !promised => {
@@ -71,7 +71,7 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                // What comes in place of what goes has not come yet.
+                // The records that replace the truncated ones have not arrived yet.
                 stream.received = stream.received.min(truncate.last);
                 let tag = self.calls.add(PendingCall::Truncate { conn, session });
                 disk_store.truncate(tag, &truncate);
@@ -313,7 +313,8 @@ impl ReplicaServer {
             return;
         }
         self.send(conn, FromReplica::Reserved { tag, granted });
-        // The engine takes the slots for none until it is told anew.
+        // After a reservation, the engine assumes that it has no slot credits until the next
+        // update.
         self.say_credits(conn, disk_store, now_ms, true);
     }
 

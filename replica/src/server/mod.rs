@@ -8,14 +8,19 @@
 //! invalid one may close the connection, but never causes a panic.
 //!
 //! ```text
-//!   engine elsewhere ──ToReplica──▶ Server ──calls──▶ Disk store      replica elsewhere ──Question──▶ Server
-//!          ▲                          │                 │               ▲                         │
-//!          └───────FromReplica────────┴─────events──────┘               └─────────Answer──────────┘
+//! remote engine ──ToReplica──▶ Server ──calls──▶ Disk store
+//!       ▲                        │                   │
+//!       └──────FromReplica───────┴──────events───────┘
+//!
+//! remote replica ──CatchUpRequest──▶ Server
+//!       ▲                              │
+//!       └────────CatchUpResponse───────┘
 //! ```
 //!
-//! In each turn, the driver first delivers messages and events, then calls [`ReplicaServer::take`] and
-//! executes the outputs in order, and then runs the local engines. An [`ServerOutput::EngineFenced`]
-//! precedes all other outputs, and therefore any further read by that engine.
+//! In each turn, the driver first delivers messages and events, then calls [`ReplicaServer::take`]
+//! and executes the outputs in order, and then runs the local engines. A
+//! [`ServerOutput::EngineFenced`] precedes all other outputs, and therefore any further read by
+//! that engine.
 
 mod calls;
 mod credits;
@@ -60,7 +65,7 @@ pub enum ServerOutput {
     /// this volume with a lower epoch must stop (`MemberLost` with `Refusal::Fenced`) before it
     /// serves another read.
     EngineFenced {
-        /// The volume.
+        /// The volume whose local engine may have to stop.
         volume: VolumeId,
         /// The higher epoch.
         promised: Epoch,
@@ -79,7 +84,7 @@ pub enum ServerOutput {
         pull: PullId,
         /// The disk whose store must be passed with every call about this connection.
         disk: DiskId,
-        /// The volume.
+        /// The volume whose data is to be fetched.
         volume: VolumeId,
         /// The replica to connect to.
         source: CatchUpSource,
@@ -92,7 +97,7 @@ pub enum ServerOutput {
     CaughtUp {
         /// The disk of the replica that fetched.
         disk: DiskId,
-        /// The volume.
+        /// The volume whose catch-up has ended.
         volume: VolumeId,
         /// The local engine's stream.
         session: StreamSession,
@@ -136,7 +141,7 @@ enum AcceptedConn {
 pub struct PullReport {
     /// The volume whose replica is catching up.
     pub volume: VolumeId,
-    /// Where the data comes from now.
+    /// The current primary source, if there is one.
     pub source: Option<CatchUpSource>,
     /// The name of the current state.
     pub state: &'static str,

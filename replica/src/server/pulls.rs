@@ -42,9 +42,9 @@ struct Pull {
     puller: Puller,
     /// A serial number, so that answers to an earlier catch-up are not mistaken for this one's.
     number: u64,
-    /// The stream that asked for it; `None`: the local engine.
+    /// The stream that requested the catch-up, or `None` for the local engine.
     by: Option<ConnId>,
-    /// Its connections.
+    /// The connections to the sources.
     links: BTreeMap<SourceConnId, PullId>,
     runs: bool,
 }
@@ -132,7 +132,7 @@ impl ReplicaServer {
         self.start_waiting(place.0, now_ms);
     }
 
-    /// As [`Self::abort_pull`], if it was this stream that asked.
+    /// Like [`Self::abort_pull`], but only if the stream `by` requested the catch-up.
     pub(super) fn abort_pull_of(&mut self, place: ReplicaKey, by: ConnId, now_ms: u64) {
         if self.pulls.pulls.get(&place).is_some_and(|pull| pull.by == Some(by)) {
             self.abort_pull(place, now_ms);
@@ -204,7 +204,7 @@ impl ReplicaServer {
         let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
         match disk_store.volume_report(place.1) {
             Some(report) => {
-                // What an earlier connection's records were granted and did not use.
+                // Release the unused space that was reserved for an earlier connection's records.
                 disk_store.unreserve_all(place.1);
                 pull.puller.source_up(lane, report.last_lsn, report.durable_lsn, now_ms);
                 self.act(place, Some(disk_store), now_ms);
@@ -309,7 +309,7 @@ impl ReplicaServer {
     ) {
         let pull = self.pulls.pulls.get_mut(&place).filter(|pull| pull.number == number);
         let Some(pull) = pull else {
-            // Of a pull that has been ended.
+            // The catch-up that made this call has ended, so release any space that it was granted.
             if let (Event::Reserved { tag, granted: true }, Some(range)) = (answer, reserved) {
                 disk_store.unreserve(tag, place.1, range);
             }

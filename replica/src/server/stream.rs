@@ -22,11 +22,11 @@ const STEPS: &[(FencePhase, FencePhase)] = {
     use FencePhase::{Fencing, Greeted, Promised};
     &[
         (Greeted, Fencing),
-        // Asked again, on a newer session.
+        // The engine fences again on a newer session.
         (Fencing, Fencing),
         (Promised, Fencing),
         (Fencing, Promised),
-        // Refused.
+        // The disk store rejected the fence.
         (Fencing, Greeted),
     ]
 };
@@ -63,7 +63,7 @@ pub(super) struct InboundStream {
     pub(super) session: StreamSession,
     /// The replica set generation of the latest append.
     pub(super) generation: Generation,
-    /// The last record that came, or that was there when the promise was made.
+    /// The last record received, or the replica's last record at the time of the fence.
     pub(super) received: Lsn,
     /// The volume's size, as of that record.
     pub(super) blocks: u64,

@@ -28,12 +28,12 @@ use holdfast_io::{
 
 /// The magic number of the erase marker. No superblock of any version starts with it.
 const MARK: [u8; 8] = *b"HFERASED";
-/// Bytes that the mark's checksum covers: its name and the fingerprint.
+/// The number of bytes that the marker's checksum covers: the magic number and the fingerprint.
 const MARKED: usize = 24;
-/// Bytes that are zeroed, or read, with one operation: what [`Buf::zeroes`] has.
+/// The number of bytes that one operation zeroes or reads, which is the limit of [`Buf::zeroes`].
 const STEP_BYTES: u64 = 256 << 10;
 
-/// The fingerprint in a mark, if `page` is one.
+/// Returns the fingerprint if `page` starts with a valid erase marker.
 pub(super) fn marked(page: &[u8]) -> Option<Fingerprint> {
     let whole = page[..8] == MARK && u32_at(page, MARKED) == crc32fast::hash(&page[..MARKED]);
     whole.then(|| Fingerprint::from_bytes(bytes_at(page, 8)))
@@ -55,7 +55,7 @@ pub(super) fn look(
 ) -> Result<Option<Fingerprint>, StoreError> {
     let pool = BufPool::new(0);
     let granted = |found: Fingerprint| leave.given.contains(&found).then_some(found);
-    // What the superblocks' places hold, if that is no empty device's.
+    // A description of the superblock area's contents, unless it counts as empty.
     let held = match read_copies(disk, &pool, file)? {
         (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
             return Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION });
@@ -112,14 +112,14 @@ pub(super) fn clear(
 ) -> Result<(), StoreError> {
     let Some(fingerprint) = held else { return zero(disk, file, 0, SUPERBLOCK_BYTES) };
     let size = disk.len(file).map_err(StoreError::io("cannot size the device"))?;
-    // 1.
+    // Step 1: write the erase marker.
     let at = PAGE_BYTES as u64;
     let mut page = read(disk, file, at, BufPool::new(0).alloc(PAGE_BYTES))?;
     mark(&mut page, fingerprint);
     write(disk, file, at, page.freeze())?;
-    // 2.
+    // Step 2: zero superblock copy A.
     zero(disk, file, 0, at)?;
-    // 3.
+    // Step 3: zero the signature areas.
     zero(disk, file, SUPERBLOCK_BYTES, HEAD_BYTES)?;
     for copy in COPIES.into_iter().filter(|copy| copy + PAGE_BYTES as u64 <= size) {
         zero(disk, file, copy, copy + PAGE_BYTES as u64)?;
@@ -129,7 +129,7 @@ pub(super) fn clear(
 
 fn zero(disk: &mut dyn Disk, file: FileId, from: u64, to: u64) -> Result<(), StoreError> {
     for at in (from..to).step_by(STEP_BYTES as usize) {
-        // The last block may be cut by the device's end.
+        // The device may end within the last block.
         let bytes = (to - at).min(STEP_BYTES).next_multiple_of(PAGE_BYTES as u64);
         write(disk, file, at, Buf::zeroes(bytes as usize))?;
     }

@@ -95,7 +95,7 @@ impl SpareLists {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckpointStage {
-    /// Pages are being made and written.
+    /// Pages are being encoded and written.
     Pages,
     Syncing,
     CopyDue(u64),
@@ -151,7 +151,7 @@ impl SlotStore {
         let mut superblock = self.superblock.clone();
         superblock.generation += 1;
         superblock.start = log.start;
-        // The root is set with the others.
+        // `data_synced` sets this root together with the others.
         superblock.snapshots =
             self.has_snapshots.then_some(SnapshotRoot { frozen_pages: TreeRoot::EMPTY, slots: 0 });
         let Ring { base, config, stream, indexed, .. } = log.ring;
@@ -206,7 +206,7 @@ impl SlotStore {
             }
         }
         if let CheckpointStage::CopyDue(copy) = running.stage {
-            // Steps 3 and 4, one after the other: never both copies in flight.
+            // Steps 3 and 4 run in sequence, so that the two copies are never in flight together.
             running.stage = CheckpointStage::WritingCopy(copy);
             let mut buf = self.pool.alloc(PAGE_BYTES);
             running.superblock.encode_into(&mut buf);
@@ -414,7 +414,7 @@ impl SlotStore {
             return None;
         }
         let Some(mut done) = self.checkpoint.take() else { unreachable!("seen above") };
-        // Step 5.
+        // Step 5: release the old pages and the freed slots.
         self.superblock = done.superblock;
         self.adopt_recorded_slots();
         self.map_dirty = 0;

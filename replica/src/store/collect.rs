@@ -31,7 +31,7 @@ pub(super) struct Collector {
     current: Option<u32>,
     /// Whether a map may have become collectable.
     is_due: bool,
-    /// Whether the last step ended for want of time, and not to wait for the disk.
+    /// Whether the last step stopped at the turn's budget, rather than to wait for the disk.
     has_more: bool,
     /// The maps that the next checkpoint drops.
     finished: BTreeSet<u32>,
@@ -214,7 +214,7 @@ impl SlotStore {
         self.frozen_pages.remove(page.page);
     }
 
-    /// Releases the interior pages, and gives the child to the parent.
+    /// Releases the map's interior pages, and reparents its child to its parent.
     fn finish_collecting(&mut self, index: u32, child: Option<u32>) -> Result<(), NotReady> {
         if !self.is_at_rest(index) {
             return Err(NotReady::Loading);

@@ -91,14 +91,15 @@ impl SlotStore {
         mut leaf: u64,
         next: impl Fn(&Self, u64) -> Option<u64>,
     ) {
-        // A small cache must keep the leaves that are waited for.
+        // Read-ahead must not evict the leaves that the comparison is waiting for from a small
+        // cache.
         for _ in 0..READ_AHEAD.min(self.cache.limit() / 16) {
             let Some(ahead) = next(self, leaf + 1).filter(|_| self.loads.len() < 2 * READ_AHEAD)
             else {
                 return;
             };
             leaf = ahead;
-            // A failure is seen when the comparison gets there.
+            // The comparison reports any failure when it reaches this leaf.
             let _ = self.leaves_of(maps, leaf);
         }
     }

@@ -5,10 +5,10 @@ use holdfast_io::{DiskError, signature::Fingerprint};
 /// Why a disk cannot be formatted, opened or checked.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// No superblock, or only the beginnings of an interrupted format.
+    /// The disk has no superblock, or its format was interrupted.
     #[error("no Holdfast superblock here; format the disk, or check the path")]
     NotFormatted,
-    /// Formatted already.
+    /// The disk is already formatted.
     #[error("the disk already holds a Holdfast store; give an empty one")]
     AlreadyFormatted,
     /// The directory contains unrelated files, which a format must not destroy.
@@ -43,10 +43,10 @@ pub enum StoreError {
          --wal-disk"
     )]
     LogAway(String),
-    /// Impossible options.
+    /// The format options are invalid.
     #[error("{0}")]
     Options(String),
-    /// Too small for the layout asked for.
+    /// The disk is too small for the requested layout.
     #[error(
         "the disk has {available} bytes, and at least {needed} are needed; give a larger one, or a smaller log \
          (--wal-segments, --wal-segment-mib)"
@@ -54,7 +54,7 @@ pub enum StoreError {
     TooSmall {
         /// The size of the disk in bytes.
         available: u64,
-        /// Bytes needed.
+        /// The minimum size for the layout in bytes.
         needed: u64,
     },
     /// A device operation failed.

@@ -36,7 +36,7 @@ pub fn disk_ids_at(path: &Path) -> io::Result<Vec<DiskId>> {
 }
 
 impl SlotStore {
-    /// Lists the files that recovery needs. A log file that is no longer in use is not among them.
+    /// Lists the files that recovery needs, which excludes a log file that is no longer in use.
     pub(crate) fn backing(&self, disk: &dyn Disk) -> Vec<BackingFile> {
         let ring = self.files.ring(&self.superblock);
         let data_end = self.superblock.data_base + self.slots.count() * SLOT_BYTES as u64;

@@ -35,7 +35,7 @@ impl From<VolumeId> for MapId {
     }
 }
 
-/// Where a map comes from.
+/// The ancestry of a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lineage {
     /// The volume id that the page headers and block checksums are bound to. A map inherits it.
@@ -47,7 +47,7 @@ pub(super) struct Lineage {
 }
 
 impl Lineage {
-    /// The lineage of a volume that has nothing to do with snapshots.
+    /// Returns the lineage of a map without a parent.
     pub(super) fn root(volume: VolumeId) -> Self {
         Self { family: volume, parent: None, since: Lsn::ZERO }
     }
@@ -56,12 +56,12 @@ impl Lineage {
 /// Why a frozen map is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retention {
-    /// It is a snapshot of a replica on this disk.
+    /// The map is a snapshot of a replica on this disk.
     Listed = 0,
-    /// Other disks may have clones of it. It stays while it has children, so that they share it
-    /// after a move.
+    /// The map may have clones on other disks. It stays while it has children, so that they share
+    /// it after a move.
     Origin = 1,
-    /// It is deleted, and stays only while it has several children.
+    /// The snapshot is deleted, and its map stays only while it has several children.
     Hidden = 2,
 }
 
@@ -100,7 +100,8 @@ pub(crate) enum Unreadable {
 #[derive(Debug)]
 pub(super) struct Frozen {
     pub(super) id: SnapshotId,
-    /// All its pages were written by this checkpoint or earlier, and its children's own pages later.
+    /// The map's pages were written by this checkpoint or earlier, and its children's own pages by
+    /// later ones.
     pub(super) generation: u64,
     /// The number of its pages.
     pub(super) pages: u64,
@@ -111,7 +112,7 @@ pub(super) struct Frozen {
     pub(super) residency: Residency,
     /// The time of its last use, which decides when its interior pages leave memory.
     pub(super) used_ms: u64,
-    /// The collector leaves it alone until this time, because a catch-up needs it.
+    /// The collector skips the map until this time, because a catch-up needs it.
     pub(super) pinned_until_ms: u64,
 }
 
@@ -149,7 +150,7 @@ pub(super) struct Volumes {
     frozen: BTreeSet<(VolumeId, Lsn, u32)>,
     /// The maps whose page the next checkpoint must write.
     pub(super) dirty: SortedSet<u32>,
-    /// The stored form.
+    /// The on-disk tree of the maps' catalogue pages.
     pub(super) catalogue: PageTree,
     pub(super) scan: CountScan,
 }
@@ -340,7 +341,7 @@ impl Volumes {
         self.dirty.insert(index);
     }
 
-    /// Enters a map among its parent's children.
+    /// Adds a map to its parent's list of children.
     pub(super) fn link(&mut self, index: u32) {
         if let Some(parent) = self.parent(index).and_then(|parent| self.frozen_mut(parent)) {
             parent.children.push(index);

@@ -1,8 +1,8 @@
 //! Formats a disk that is empty or may be overwritten.
 //!
 //! The durable steps are ordered as follows:
-//! 1. In a directory, create `superblock` and zero both copies. On a device, clear what [`vacancy`]
-//!    requires.
+//! 1. In a directory, create `superblock` and zero both copies. On a device, clear what
+//!    `blank_check` requires.
 //! 2. Allocate the WAL ring.
 //! 3. In a directory, allocate the first extent of the data file.
 //! 4. Write superblock copy A.
@@ -60,26 +60,26 @@ pub(super) fn format(
     };
     let plan = plan(disk, superblock_file, config, options.capacity_bytes)?;
 
-    // 1.
+    // Step 1: clear the superblock area.
     if disk.is_device() {
         blank_check::clear(disk, superblock_file, held)?;
     } else {
         write(disk, superblock_file, 0, Buf::zeroes(SUPERBLOCK_BYTES as usize))?;
     }
-    // 2.
+    // Step 2: allocate the WAL ring.
     let wal = create(disk, WAL_FILES[0])?;
     let stream = StreamId::from_bytes(DiskId::random().to_bytes());
     let ring = Ring { file: wal, base: plan.wal_base, config, stream, indexed: true };
     let start = Wal::create(disk, ring)?;
-    // 3. What an interrupted format left of the ring may have had holes, which looked like
-    // space that was taken.
+    // Step 3: allocate the data file. The plan is recomputed, because a ring left by an interrupted
+    // format may have had holes, which the first plan counted as allocated.
     let plan = self::plan(disk, superblock_file, config, options.capacity_bytes)?;
     let data = create(disk, DATA_FILE)?;
     if !disk.is_device() {
         disk.run(Op::Allocate { file: data, offset: 0, len: plan.slots * SLOT_BYTES as u64 })?;
         disk.run(Op::Sync { file: data })?;
     }
-    // 4, 5.
+    // Steps 4 and 5: write both superblock copies.
     let superblock = Superblock {
         disk: options.id,
         generation: 1,
@@ -116,7 +116,7 @@ fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreE
     };
     let Some(file) = existing else {
         for name in [WAL_FILES[0], DATA_FILE] {
-            // Ours are created after the superblock: these belong to something else.
+            // Holdfast creates these files after the superblock, so an existing one is foreign.
             if disk.open(name, OpenMode::ReadOnly).is_ok() {
                 return Err(StoreError::Foreign(format!(
                     "the directory has a file named {name} but no superblock"
@@ -169,7 +169,7 @@ fn plan(
     let mut available =
         disk.available().map_err(StoreError::io("cannot determine the free space"))?;
     for name in [SUPERBLOCK_FILE, WAL_FILES[0], DATA_FILE] {
-        // What is taken already, by this format or one that was interrupted, will be used.
+        // Space that this format or an interrupted one has already allocated will be reused.
         if let Ok(file) = disk.open(name, OpenMode::ReadOnly) {
             available += disk.len(file).map_err(StoreError::io("cannot size a file"))?;
         }
@@ -188,8 +188,8 @@ fn plan(
 
 /// Returns how many slots fit on a device whose data area starts at `data_base`.
 pub(super) fn device_slots(device_bytes: u64, data_base: u64, capacity_bytes: Option<u64>) -> u64 {
-    // No slot is where others look before a device's end: what a volume holds there, a
-    // guest's RAID or pool, would be taken for this machine's own.
+    // Other tools look for signatures at the end of a device, so no slot lies there. The host would
+    // otherwise mistake a guest's RAID or pool metadata for its own.
     let bytes = HeadAndTail::tail_at(device_bytes).saturating_sub(data_base);
     bytes.min(capacity_bytes.unwrap_or(u64::MAX)) / SLOT_BYTES as u64
 }

@@ -18,7 +18,7 @@ const SLOTS_PER_LEAF: u64 = (BODY_BYTES / 2) as u64;
 pub(super) struct FrozenPages {
     /// The nonzero page mask of each metadata slot.
     masks: IdMap<u64, u16>,
-    /// The stored form.
+    /// The on-disk tree that stores the masks.
     pub(super) tree: PageTree,
 }
 

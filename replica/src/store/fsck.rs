@@ -38,7 +38,7 @@ impl Default for FsckOptions<'_> {
 /// One replica, as stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSummary {
-    /// The volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
     /// The id of this replica.
     pub replica: ReplicaId,
@@ -46,7 +46,7 @@ pub struct VolumeSummary {
     pub history: HistoryId,
     /// Size in blocks.
     pub blocks: u64,
-    /// Its blocks are encrypted.
+    /// Whether the volume is encrypted.
     pub encrypted: bool,
     /// The highest LSN applied to the store.
     pub applied: Lsn,
@@ -57,9 +57,9 @@ pub struct VolumeSummary {
     pub applied_epoch: Epoch,
     /// Highest epoch promised.
     pub promised: Epoch,
-    /// Its log is suspect.
+    /// Whether the replica may have lost acknowledged records or promises.
     pub suspect: bool,
-    /// It is being removed.
+    /// Whether the replica is being removed.
     pub removing: bool,
     /// Slots with data.
     pub mapped_slots: u64,
@@ -67,7 +67,7 @@ pub struct VolumeSummary {
     pub mapped_blocks: u64,
     /// Discarded slots that keep their LSN.
     pub tombstones: u64,
-    /// Map leaves.
+    /// The number of leaf pages in the map.
     pub map_leaves: u64,
     /// Interior pages of the map.
     pub map_interiors: u64,
@@ -78,7 +78,7 @@ pub struct VolumeSummary {
 /// What a store holds, and what is wrong with it.
 #[derive(Clone, Debug)]
 pub struct FsckReport {
-    /// The disk.
+    /// The id in the disk's superblock.
     pub disk: DiskId,
     /// Number of the last checkpoint.
     pub generation: u64,
@@ -104,7 +104,7 @@ pub struct FsckReport {
     pub pages_used: u64,
     /// Number of free metadata pages.
     pub pages_free: u64,
-    /// The replicas.
+    /// A summary of each replica, including those being removed.
     pub volumes: Vec<VolumeSummary>,
     /// The number of frozen maps: snapshots, origins of clones, and deleted ones that are not freed.
     pub frozen_maps: u64,
@@ -116,7 +116,7 @@ pub struct FsckReport {
     pub faults: Vec<Inconsistency>,
 }
 
-/// Checks a store that nobody has open.
+/// Checks a store offline. The store must not be open.
 pub fn fsck(disk: &mut dyn Disk, options: &FsckOptions<'_>) -> Result<FsckReport, StoreError> {
     let pool = BufPool::new(0);
     let image = CheckpointImage::load(disk, &pool, OpenMode::ReadOnly)?;
@@ -167,9 +167,9 @@ struct StoreChecker<'a> {
     image: CheckpointImage,
     options: &'a FsckOptions<'a>,
     pool: BufPool,
-    /// One bit per slot: a map owns it.
+    /// One bit per slot, set if a map owns the slot.
     named: Vec<u64>,
-    /// One bit per slot: a map shares it with an ancestor.
+    /// One bit per slot, set if a map shares the slot with an ancestor.
     inherited: Vec<u64>,
     /// The pages that frozen maps name.
     frozen_pages: BTreeSet<u64>,
@@ -209,7 +209,7 @@ impl StoreChecker<'_> {
             map_interiors: volume.map.pages().filter(|(level, ..)| *level > 0).count() as u64,
             snapshots,
         };
-        // The pages' identity is all that this tree is asked for, unless the map is frozen.
+        // Unless the map is frozen, this tree only supplies the expected page identities.
         let mut tree = volume.map.unloaded();
         let leaves: Vec<PageToRead> =
             match volume.frozen.as_ref().map(|frozen| frozen.cursor.unwrap_or(0)) {
@@ -235,7 +235,8 @@ impl StoreChecker<'_> {
             })?;
             for (leaf, slot, record) in records.drain(..) {
                 let lsn = record.lsn;
-                // One that is being removed may have been deleted while it was applied.
+                // A replica that is being removed may have been deleted during an apply pass, so
+                // its slots may be newer than its applied LSN.
                 let newest = summary.applied.max(summary.fetched);
                 if lsn > newest && !summary.removing {
                     self.image.faults.push(Inconsistency::SlotNewer { volume: id, slot, lsn });

@@ -48,7 +48,7 @@ pub enum Inconsistency {
     /// Two map records own the same slot.
     #[error("slot {} is named by two map records, one of volume {volume}", phys.0)]
     SlotSharedTwice {
-        /// The slot.
+        /// The physical slot that both records name.
         phys: PhysSlot,
         /// The volume of the second map record.
         volume: VolumeId,
@@ -56,18 +56,18 @@ pub enum Inconsistency {
     /// A map record names a slot that is not marked as data.
     #[error("a map record of volume {volume} names slot {}, which is not marked as data", phys.0)]
     SlotNotData {
-        /// The slot.
+        /// The physical slot that the record names.
         phys: PhysSlot,
-        /// The volume.
+        /// The volume whose map contains the record.
         volume: VolumeId,
     },
     /// A slot is marked as data but no map record names it.
     #[error("slot {} is marked as data, but no map record names it", _0.0)]
     SlotLeaked(PhysSlot),
-    /// A map record is newer than all that was applied or fetched.
+    /// A map record's LSN is above both the applied and the fetched LSN.
     #[error("slot {slot} of volume {volume} is as of LSN {lsn}, above all applied or fetched")]
     SlotNewer {
-        /// The volume.
+        /// The volume whose map contains the record.
         volume: VolumeId,
         /// The slot of the volume.
         slot: SlotNo,
@@ -80,9 +80,9 @@ pub enum Inconsistency {
     /// A block does not match its checksum.
     #[error("block {block} of volume {volume} does not match its checksum")]
     Block {
-        /// The volume.
+        /// The volume that contains the corrupt block.
         volume: VolumeId,
-        /// The block.
+        /// The block's address in the volume.
         block: BlockNo,
     },
 }
@@ -312,7 +312,7 @@ impl CheckpointImage {
         wanted: &[PageToRead],
         mut each: impl FnMut(&mut Self, u64, &Buf),
     ) -> Result<(), StoreError> {
-        // A page that lies beyond all slots cannot be read, nor its place be calculated with.
+        // A page beyond the data area cannot be read, and computing its offset could overflow.
         let there = self.slots.count() * SLOT_PAGES;
         let (wanted, beyond): (Vec<PageToRead>, Vec<PageToRead>) =
             wanted.iter().partition(|(_, _, child)| child.page < there);
@@ -406,7 +406,7 @@ impl CheckpointImage {
         if slots <= old {
             return Ok(());
         }
-        // The length may have become durable without the space.
+        // The file's new length may have become durable without its space being allocated.
         let allocate = Op::Allocate {
             file: self.files.data,
             offset: self.superblock.slot_offset(PhysSlot(old)),

@@ -34,7 +34,7 @@ impl LeafFormat {
         if encrypted { Self::Authenticated } else { Self::Plain }
     }
 
-    /// Records in a leaf: as many as fit behind the header.
+    /// Returns the number of records that fit in a leaf after its header.
     pub(super) const fn records(self) -> u64 {
         match self {
             Self::Plain => PLAIN_RECORDS,
@@ -44,7 +44,7 @@ impl LeafFormat {
 
     /// The leaf that holds the record of `slot`, and the record's number in it: below 64.
     pub(crate) fn locate(self, slot: SlotNo) -> (LeafNo, u32) {
-        // A division by a constant is a multiplication.
+        // A constant divisor lets the compiler replace the division with a multiplication.
         let leaf = match self {
             Self::Plain => slot.get() / PLAIN_RECORDS,
             Self::Authenticated => slot.get() / AUTH_RECORDS,

@@ -15,9 +15,9 @@ pub(super) const WAL_FILES: [&str; 2] = ["wal", "wal2"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LogLocation {
-    /// The second of two files.
+    /// Whether the WAL is in the second of its two files.
     pub(super) second: bool,
-    /// On a disk of its own.
+    /// Whether the WAL is on a dedicated disk.
     pub(super) apart: bool,
 }
 

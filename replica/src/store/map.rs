@@ -20,14 +20,14 @@ use holdfast_wire::BlockAuth;
 pub(crate) enum MapLookup {
     /// The slot's map record, which may be a tombstone.
     Record(MapRecord),
-    /// Never written.
+    /// The slot was never written.
     Absent,
     /// The map leaf is not in memory. Call [`SlotStore::load`] and wait for [`StoreEvent::LeafLoaded`].
     Miss,
 }
 
 impl SlotStore {
-    /// The form of the map of the volume with this index.
+    /// Returns the leaf layout of the map with this catalogue index.
     pub(super) fn leaf_format(&self, index: u32) -> LeafFormat {
         LeafFormat::of(self.volumes.get(index).is_some_and(|volume| volume.state.encrypted))
     }
@@ -127,7 +127,7 @@ impl SlotStore {
     ) -> Option<SlotNo> {
         let (index, leaf) = self.key(map, from);
         if !self.is_loaded(index) {
-            // The lookup misses, and the load brings the interior pages.
+            // The caller's lookup will miss, and the resulting load also reads the interior pages.
             return Some(from);
         }
         let next = self.volumes.get(index)?.map.next_leaf_after(leaf, generation)?;
@@ -251,7 +251,7 @@ impl SlotStore {
         self.cache.pin(key);
     }
 
-    /// Takes one [`Self::pin`] back.
+    /// Releases one [`Self::pin`].
     pub(crate) fn unpin(&mut self, volume: VolumeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.cache.unpin(key);
@@ -272,7 +272,7 @@ impl SlotStore {
     /// for map pages is budgeted by the slots that they map.
     ///
     /// # Panics
-    /// If [`Self::lookup`] would say [`MapLookup::Miss`]; while a checkpoint runs.
+    /// If [`Self::lookup`] would return [`MapLookup::Miss`], or if a checkpoint is running.
     pub(crate) fn update(
         &mut self,
         volume: impl Into<MapId>,
@@ -325,7 +325,7 @@ impl SlotStore {
         let key = self.key(volume, slot);
         if !self.cache.contains(key) {
             self.cache.insert(key, None, false);
-            // From here on it is to be written.
+            // Mark the leaf dirty, so that the next checkpoint writes it.
             self.cache.get_mut(key);
             self.touch_leaf(key);
         }

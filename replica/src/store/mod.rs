@@ -3,7 +3,7 @@
 //!
 //! All metadata is kept in 4 KiB pages of copy-on-write trees: the *catalogue* (one leaf per
 //! map), the *slot states*, the *frozen pages*, and one *map* per volume and snapshot. A changed page is written to a free
-//! location, its parent holds its location and checksum, and the superblock holds the two roots.
+//! location, its parent holds its location and checksum, and the superblock holds the roots.
 //! Durable metadata is therefore never overwritten, and a checkpoint takes effect when the
 //! superblock is written.
 //!
@@ -114,7 +114,6 @@ pub(crate) struct StoreOptions {
 /// The WAL's location and recovery start point, as stored in the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogInfo {
-    /// The ring.
     pub(crate) ring: Ring,
     /// The first frame that is still needed.
     pub(crate) start: RecoveryStart,
@@ -150,20 +149,20 @@ pub(crate) enum StoreEvent {
 /// The purpose of a store operation, encoded in the four bits below its token's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreIoPurpose {
-    /// Detail: volume index and leaf.
+    /// A read of a map leaf. The token's detail is the volume index and the leaf number.
     Load = 1,
-    /// Detail: number of pages.
+    /// A write of checkpoint pages. The detail is the number of pages.
     WritePages = 2,
     SyncData = 3,
-    /// Detail: which copy.
+    /// A write of a superblock. The detail is the number of the copy.
     WriteSuperblock = 4,
     Grow = 5,
-    /// Detail: volume index and leaf.
+    /// A read of a leaf of a map that is being removed. The detail is as for `Load`.
     ReadRemoved = 6,
     /// A dummy read whose completion reports a failure that no I/O caused.
     Nudge = 7,
     Reclaim = 8,
-    /// Detail: the number of the read of a frozen map's interior page.
+    /// A read of a frozen map's interior page. The detail is the number of the read.
     LoadInterior = 9,
 }
 
@@ -426,7 +425,7 @@ impl SlotStore {
             (StoreIoPurpose::Reclaim, result) => self.on_reclaimed(result),
             (StoreIoPurpose::Nudge, _) => {}
             (_, Err(error)) => self.fail(error),
-            // A checkpoint that failed is gone; what it had in flight still ends.
+            // A failure drops the running checkpoint, but its operations in flight still complete.
             (_, Ok(_)) if self.failure.is_some() => {}
             (StoreIoPurpose::WritePages, Ok(written)) => {
                 self.lists.keep(written);

@@ -28,7 +28,6 @@ pub(super) const SLOT_PAGES: u64 = (holdfast_types::SLOT_BYTES / PAGE_BYTES) as 
 const MAGIC: [u8; 4] = *b"HFPG";
 const VERSION: u16 = 1;
 
-/// One page.
 pub(super) type Page = [u8; PAGE_BYTES];
 
 /// A zeroed page on the heap.
@@ -74,9 +73,9 @@ pub(super) struct PageIdentity {
 pub(super) struct PageRef {
     /// Page number in the data area.
     pub(super) page: u64,
-    /// Checkpoint that wrote it; 0: there is no page.
+    /// The checkpoint that wrote the page, or 0 if there is no page.
     pub(super) generation: u64,
-    /// Its CRC field.
+    /// The checksum in the page's header.
     pub(super) crc: u32,
 }
 

@@ -9,7 +9,7 @@ const ALL_FREE: u16 = u16::MAX;
 /// The metadata pages of a disk.
 #[derive(Default)]
 pub(super) struct PagePool {
-    /// Meta slot → free pages in it.
+    /// The bitmap of free pages in each metadata slot.
     slots: BTreeMap<u64, u16>,
     /// Meta slots with a free page.
     open: BTreeSet<u64>,
@@ -29,7 +29,7 @@ impl PagePool {
         self.slots.len() as u64 * SLOT_PAGES - self.free
     }
 
-    /// Splits a slot that was just given over to metadata.
+    /// Adds the pages of a slot that was just allocated for metadata.
     pub(super) fn add_slot(&mut self, slot: u64) {
         let old = self.slots.insert(slot, ALL_FREE);
         assert!(old.is_none(), "slot {slot} is metadata already");
@@ -65,7 +65,7 @@ impl PagePool {
         true
     }
 
-    /// Gives a page back.
+    /// Frees a page.
     pub(super) fn give(&mut self, page: u64) {
         let (slot, bit) = (page / SLOT_PAGES, 1u16 << (page % SLOT_PAGES));
         let Some(mask) = self.slots.get_mut(&slot) else {

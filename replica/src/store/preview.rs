@@ -1,7 +1,7 @@
 //! Predicts what the collector frees after a set of snapshots is deleted (ADR 0073).
 //!
-//! The collector merges a map only into a single child, so each map that goes has at most one
-//! *heir*, its nearest surviving descendant. The map frees its own slots that the heir does not name.
+//! The collector merges a map only into a single child, so each removed map has at most one *heir*,
+//! its nearest surviving descendant. The map frees its own slots that the heir does not name.
 
 use super::{
     NotReady, SlotStore,
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 pub struct Deletion {
     /// The snapshots to delete, with their volumes.
     pub snapshots: Vec<(VolumeId, SnapshotId)>,
-    /// Those among them that the disk would keep while it has a clone of them.
+    /// The subset of `snapshots` that the disk would keep as long as it has a clone of them.
     pub origins: Vec<SnapshotId>,
     /// The volumes whose current data is discarded with them.
     pub heads: Vec<VolumeId>,
@@ -86,7 +86,7 @@ impl Volumes {
 }
 
 impl SlotStore {
-    /// Finds the maps that a deletion removes, beyond those that go anyway.
+    /// Finds the maps that a deletion removes, excluding those that would be removed without it.
     pub(crate) fn plan_measurement(&self, deletion: &Deletion) -> Measurement {
         let volumes = &self.volumes;
         let snapshots = deletion.snapshots.iter().map(|(_, id)| MapId::Frozen(*id));

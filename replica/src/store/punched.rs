@@ -5,10 +5,10 @@ use super::{PhysRun, PhysSlot};
 /// Unused slots that have no backing space.
 #[derive(Default)]
 pub(super) struct PunchedSlots {
-    /// Bit *s* mod 64 of word *s* / 64 is slot *s*; none beyond the last word.
+    /// Slot *s* is bit *s* mod 64 of word *s* / 64. Slots beyond the last word are not punched.
     words: Vec<u64>,
     count: u64,
-    /// All words before are zero.
+    /// All words below this index are zero.
     lowest: usize,
 }
 
@@ -20,7 +20,7 @@ impl PunchedSlots {
         self.count
     }
 
-    /// Adds slots that are not in it.
+    /// Adds a run of slots, none of which may be in the set already.
     pub(super) fn add(&mut self, run: PhysRun) {
         for PhysSlot(slot) in run.slots() {
             let (at, bit) = ((slot / BITS) as usize, 1 << (slot % BITS));

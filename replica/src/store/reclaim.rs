@@ -6,8 +6,8 @@
 //! ([`SlotStore::free_deferred`]). Its contents are irrelevant from then on.
 //!
 //! The slot is *held* during the operation, so that the punch cannot destroy a new write. It stays
-//! held afterwards as a punched (*hollow*) slot. A write to it could fail for lack of space, so it
-//! does not count as free until growth ([`SlotStore::flush_growth`]) allocates it again.
+//! held afterwards as a *punched* slot. A write to it could fail for lack of space, so it does not
+//! count as free until growth ([`SlotStore::flush_growth`]) allocates it again.
 //!
 //! None of this state is persisted. Opening a disk asks the file system where the holes are.
 
@@ -73,7 +73,8 @@ impl SlotStore {
             let first = hole.start.saturating_sub(base) / bytes;
             let end = hole.end.saturating_sub(base).div_ceil(bytes).min(self.slots.count());
             for slot in (first..end).map(PhysSlot) {
-                // One in use that was copied without its zeroes, perhaps.
+                // A slot that is in use can have holes too, for example after a sparse copy of the
+                // file.
                 if self.slots.get(slot) == Some(SlotState::Free) {
                     self.slots.set(slot, SlotState::Held);
                     self.punched.add(PhysRun { start: slot, count: 1 });
@@ -136,10 +137,10 @@ impl SlotStore {
                 "neither the file system nor the device supports discard".to_owned()
             }
             Ok(_) => return self.punched.add(run),
-            // Nothing is lost with it, and a device that is broken says so to the next write.
+            // A failed discard loses no data, and a broken device will fail the next write.
             Err(error) => error.to_string(),
         };
-        // Until more is freed.
+        // Stop the scan until more slots are freed.
         self.reclaim_state.below = 0;
         self.slots.set_run(run, SlotState::Free);
         if !std::mem::replace(&mut self.reclaim_state.said, true) {

@@ -42,7 +42,7 @@ impl MapRecord {
     }
 
     pub(super) fn encode(&self, into: &mut [u8]) {
-        // The place is stored plus one, so that a zeroed record is no record.
+        // The slot number is stored plus one, so that zero means no physical slot.
         let phys = self.phys.map_or(0, |slot| slot.0 + 1);
         into[..8].copy_from_slice(&phys.to_le_bytes());
         into[8..16].copy_from_slice(&self.lsn.get().to_le_bytes());

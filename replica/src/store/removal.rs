@@ -23,13 +23,13 @@ pub(super) const SHARED_LEAVES_PER_LEAF: usize = 32;
 pub(super) const DEFERRED_MAX: usize = 1 << 20;
 
 struct Removal {
-    /// All leaves below are freed or being read.
+    /// All leaves below this one are freed or being read.
     next: u64,
     reads: usize,
     /// Nothing is left of the map: the next checkpoint drops the volume.
     finished: bool,
-    /// A leaf could not be read: what it maps is unknown, so nothing more is
-    /// freed until the disk is opened again.
+    /// Whether a leaf could not be read. Its slots are unknown, so nothing more is freed until the
+    /// disk is reopened.
     stuck: bool,
 }
 
@@ -119,7 +119,7 @@ impl SlotStore {
             let Some(volume) = self.volumes.get(*index) else { continue };
             let is_done = volume.map.next_leaf(removal.next).is_none()
                 && removal.reads == 0
-                // A load under way still answers under the volume's index.
+                // A load in flight still refers to the map by its index.
                 && !self.loads.keys().any(|key| key.0 == *index);
             if is_done && !removal.stuck && !removal.finished {
                 removal.finished = true;
@@ -163,8 +163,8 @@ impl SlotStore {
         true
     }
 
-    /// Frees the next leaf of a volume if it is in memory, else queues its read;
-    /// `false` if the volume has to wait or has none left.
+    /// Frees a volume's next leaf if it is cached, or else queues its read. Returns `false` if the
+    /// removal must wait or no leaf is left.
     fn remove_next(&mut self, index: u32, queue: &mut IoQueue) -> bool {
         let reads = self.removals.reads() + self.removals.waiting.len();
         let Some(removal) = self.removals.running.get_mut(&index) else { return false };
@@ -210,7 +210,8 @@ impl SlotStore {
         match self.check_leaf(key, page) {
             Ok(()) => self.free_leaf(key, page),
             Err(why) => {
-                // Nobody can say which slots it named: they stay taken until the disk is formatted anew.
+                // The damaged leaf's slots are unknown, so they stay allocated until the disk is
+                // reformatted.
                 let volume = self.volumes.get(key.0).map(|volume| volume.state.volume);
                 tracing::warn!(?volume, "cannot reclaim part of the volume's space: {why}");
                 self.free_leaf(key, &[0; PAGE_BYTES]);

@@ -65,13 +65,13 @@ pub(super) struct SlotAllocator {
     totals: [u64; 4],
     /// Free slots by slot-state page, to skip full regions.
     free_in_page: Vec<u32>,
-    /// No slot below is free.
+    /// No slot below this one is free.
     lowest_free: u64,
     /// No row of free slots begins in a word below this one.
     lowest_row: usize,
     /// Where the last search for a run ended.
     look_from: u64,
-    /// The stored form.
+    /// The on-disk tree of slot-state pages.
     pub(super) tree: PageTree,
 }
 
@@ -118,7 +118,7 @@ impl SlotAllocator {
         self.count = count;
     }
 
-    /// A slot's use; `None` beyond the end.
+    /// Returns a slot's state, or `None` if the slot is beyond the data area.
     pub(super) fn get(&self, slot: PhysSlot) -> Option<SlotState> {
         (slot.0 < self.count).then(|| {
             let word = self.words[(slot.0 / SLOTS_PER_WORD) as usize];
@@ -151,12 +151,12 @@ impl SlotAllocator {
         }
     }
 
-    /// As [`Self::set`], for each of a run.
+    /// Calls [`Self::set`] for each slot of a run.
     pub(super) fn set_run(&mut self, run: PhysRun, to: SlotState) {
         run.slots().for_each(|slot| self.set(slot, to));
     }
 
-    /// Slot-state pages that there are.
+    /// Returns the number of slot-state pages.
     pub(super) fn pages(&self) -> u64 {
         self.free_in_page.len() as u64
     }
@@ -267,8 +267,8 @@ impl SlotAllocator {
         None
     }
 
-    /// Writes the body of slot-state page `index`; `false` if all its slots are
-    /// free: then it needs no page.
+    /// Writes the body of slot-state page `index`. Returns `false` if all its slots are stored as
+    /// free, in which case the page need not be written.
     pub(super) fn encode(&self, index: u64, page: &mut [u8]) -> bool {
         let first = index as usize * WORDS_PER_PAGE;
         let mut any = 0;
@@ -302,7 +302,7 @@ impl SlotAllocator {
         Ok(())
     }
 
-    /// As [`Self::set`] of a free slot, without making its page dirty.
+    /// Like [`Self::set`] for a free slot, but does not dirty its page.
     fn set_loaded(&mut self, slot: PhysSlot, to: SlotState) {
         self.words[(slot.0 / SLOTS_PER_WORD) as usize] |=
             (to as u64) << (2 * (slot.0 % SLOTS_PER_WORD));
@@ -311,7 +311,7 @@ impl SlotAllocator {
         self.free_in_page[(slot.0 / SLOTS_PER_PAGE) as usize] -= 1;
     }
 
-    /// Every slot in use `of`, ascending.
+    /// Iterates over the slots in state `of`, in ascending order.
     pub(super) fn all(&self, of: SlotState) -> impl Iterator<Item = PhysSlot> {
         (0..self.count).map(PhysSlot).filter(move |slot| self.get(*slot) == Some(of))
     }

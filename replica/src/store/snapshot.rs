@@ -176,7 +176,7 @@ impl SlotStore {
         head.lineage = Lineage { family: parent.lineage.family, parent: index, since };
         (head.copy_upto, head.shared_pages) = (parent.state.applied, head.map.page_count());
         self.shared_pages += head.shared_pages;
-        // The child keeps it now.
+        // The map now has its child, so it no longer needs the pin.
         if let Some(frozen) = &mut parent.frozen {
             frozen.pinned_until_ms = 0;
         }

@@ -17,7 +17,7 @@ impl<T> Default for SortedSet<T> {
 }
 
 impl<T: Copy + Ord> SortedSet<T> {
-    /// Adds `item`; `false` if it is here.
+    /// Adds `item`, and returns `false` if it was already present.
     pub(super) fn insert(&mut self, item: T) -> bool {
         if self.items.back().is_none_or(|last| *last < item) {
             self.items.push_back(item);
@@ -32,7 +32,6 @@ impl<T: Copy + Ord> SortedSet<T> {
         }
     }
 
-    /// Takes `item` out, if it is here.
     pub(super) fn remove(&mut self, item: T) {
         if let Ok(at) = self.items.binary_search(&item) {
             self.items.remove(at);
@@ -43,12 +42,11 @@ impl<T: Copy + Ord> SortedSet<T> {
         self.items.binary_search(&item).is_ok()
     }
 
-    /// Takes the lowest out.
     pub(super) fn pop_first(&mut self) -> Option<T> {
         self.items.pop_front()
     }
 
-    /// The lowest at or above `from`.
+    /// Returns the lowest item at or above `from`.
     pub(super) fn first_from(&self, from: T) -> Option<T> {
         self.items.get(self.items.partition_point(|item| *item < from)).copied()
     }

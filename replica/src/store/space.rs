@@ -150,8 +150,8 @@ impl SlotStore {
     pub(crate) fn mark_used(&mut self, phys: PhysSlot) -> bool {
         match self.slots.get(phys) {
             Some(SlotState::Free) => {}
-            // Emptied by the last checkpoint and used again after it, before
-            // another could say so on disk.
+            // The last checkpoint emptied this metadata slot, and it was reused before another
+            // checkpoint could record it as free.
             Some(SlotState::Meta) if self.pages.is_empty_slot(phys.0) => {
                 self.pages.remove_slot(phys.0);
             }
@@ -217,8 +217,8 @@ impl SlotStore {
     }
 
     /// Whether `pages` more pages may become shared while `reserved` slots are promised. This may
-    /// take half of the checkpoint headroom, so that a snapshot that had room when it was requested
-    /// does not block the log.
+    /// take half of the checkpoint headroom, so that a snapshot that had enough space when it was
+    /// requested does not block the log.
     pub(crate) fn may_share(&self, pages: u64, reserved: u64) -> bool {
         let free = self.slots.total(SlotState::Free).saturating_sub(reserved);
         self.pages_coming() + free * SLOT_PAGES
@@ -334,7 +334,7 @@ impl SlotStore {
 
     /// Requests a growth step even though slots are free, because they are all reserved.
     pub(crate) fn want_growth(&mut self) {
-        // A step that is under way comes first.
+        // A step that is already running may provide enough space.
         self.growth.wanted = !self.growth.is_running();
     }
 
@@ -402,7 +402,7 @@ impl SlotStore {
                 if error.kind != DiskErrorKind::NoSpace {
                     return self.fail(error);
                 }
-                // A full disk is no fault: it only grows no further.
+                // Running out of space only stops growth, and does not fail the disk.
                 self.growth.no_space = self.growth.tight;
                 self.growth.tight = !self.growth.tight;
             }

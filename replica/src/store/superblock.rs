@@ -16,8 +16,8 @@
 //!  64  wal stream id        16
 //!  80  wal segment bytes     4
 //!  84  wal segments          4
-//!  88  slot capacity         8   slots there may be at most
-//!  96  slots                 8   slots there were
+//!  88  slot capacity         8   maximum number of slots
+//!  96  slots                 8   number of slots at this checkpoint
 //! 104  catalogue root       20   page 8, generation 8, crc 4
 //! 124  catalogue height      4
 //! 128  slot-state root      20
@@ -27,7 +27,7 @@
 //! 160  wal start            32   see docs/format/wal.md
 //! 192  frozen-pages root    20   this and the next two fields only with flag 16
 //! 212  frozen-pages height   4
-//! 216  snapshot slots        8   an estimate of the data slots that only snapshots name
+//! 216  snapshot slots        8   zero; formerly an estimate of the slots that only snapshots name
 //! 224  reserved              –   zero up to 4096
 //! ```
 
@@ -89,7 +89,7 @@ pub(super) struct Superblock {
     pub(super) config: RingConfig,
     /// Which file the log is in.
     pub(super) log: LogLocation,
-    /// Its segments have indexes.
+    /// Whether the WAL's segments have indexes.
     pub(super) indexed: bool,
     pub(super) slot_capacity: u64,
     pub(super) slots: u64,
@@ -266,11 +266,11 @@ pub(super) fn choose(a: SuperblockCopy, b: SuperblockCopy) -> Result<Superblock,
             Ok(if b.generation > a.generation { *b } else { *a })
         }
         (SuperblockCopy::Valid(one), _) | (_, SuperblockCopy::Valid(one)) => Ok(*one),
-        // Format writes A, then B, and both durably before it returns: a torn A
-        // beside a B that was never written is a format that was interrupted.
+        // A format writes copy A and then copy B, both durably. A torn A with a blank B therefore
+        // indicates an interrupted format.
         (SuperblockCopy::Damaged(_), SuperblockCopy::Blank)
         | (SuperblockCopy::Blank, SuperblockCopy::Blank) => Err(StoreError::NotFormatted),
-        // So is one over something else.
+        // An erase marker indicates an interrupted format of a device that held other data.
         (SuperblockCopy::Erased(_), _) | (_, SuperblockCopy::Erased(_)) => {
             Err(StoreError::NotFormatted)
         }

@@ -23,12 +23,12 @@ struct InteriorPage {
     children: Box<[PageRef; FANOUT as usize]>,
 }
 
-/// One tree.
 pub(super) struct PageTree {
     kind: TreeKind,
     owner: [u8; 16],
     root: PageRef,
-    /// Interior pages by level, level 1 first; the last has at most index 0.
+    /// The interior pages by level, starting with level 1. The top level holds only the root, if
+    /// any.
     levels: Vec<BTreeMap<u64, InteriorPage>>,
     /// Pages to be written, by level, leaves first. A dirty page's ancestors are dirty.
     dirty: Vec<SortedSet<u64>>,
@@ -207,7 +207,7 @@ impl PageTree {
         self.dirty.iter().map(SortedSet::len).sum()
     }
 
-    /// The next page of `level` to be written, no longer counted as dirty.
+    /// Returns the lowest dirty page of `level`, and marks it clean.
     pub(super) fn pop_dirty(&mut self, level: usize) -> Option<u64> {
         self.dirty[level].pop_first()
     }
@@ -237,8 +237,8 @@ impl PageTree {
         old
     }
 
-    /// Writes an interior page's body into `page`; `false`, and the page is
-    /// forgotten, when it has no children left.
+    /// Writes an interior page's body into `page`. If the page has no children left, this drops it
+    /// and returns `false`.
     pub(super) fn encode_node(&mut self, level: usize, index: u64, page: &mut [u8]) -> bool {
         let nodes = &mut self.levels[level - 1];
         let Some(node) = nodes.get(&index) else { return false };

@@ -25,8 +25,8 @@
 //! 2688 since                 8   room for 158 spans
 //! 2696 parent's index        4   plus one; zero: there is none
 //! 2704 fetched LSN            8   since format version 2; zero before
-//! 2712 replica label's length          2   zero: there is none
-//! 2714 replica label                    n  for whoever runs the disk; at most 1382
+//! 2712 replica label length  2   zero: there is none
+//! 2714 replica label         n   opaque to the store; at most 1382
 //! ```
 
 use super::{
@@ -71,7 +71,6 @@ const _: () = assert!(holdfast_wire::snapshot::SNAPSHOT_LABEL_BYTES_MAX <= REPLI
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeState {
-    /// The volume.
     pub(crate) volume: VolumeId,
     /// The id of this replica.
     pub(crate) replica: ReplicaId,
@@ -91,15 +90,14 @@ pub(crate) struct VolumeState {
     pub(crate) applied_epoch: Epoch,
     /// Highest epoch promised.
     pub(crate) promised: Epoch,
-    /// The log may have lost what it acknowledged: it does not vote.
+    /// Whether the log may have lost acknowledged records. If so, the replica does not vote.
     pub(crate) suspect: bool,
     /// Whether a damaged map page was replaced by an empty one. The replica is then never trusted
     /// again.
     pub(crate) map_lost: bool,
-    /// First LSN of each epoch, oldest first. May reach beyond `applied` in
-    /// memory; a checkpoint stores the spans that start at or below `applied`
-    /// (those above come back with the WAL records that they describe), and of
-    /// these the newest [`EPOCH_SPANS_MAX`].
+    /// The first LSN of each epoch, oldest first. In memory, the list may extend beyond `applied`.
+    /// A checkpoint stores at most the newest [`EPOCH_SPANS_MAX`] spans that start at or below
+    /// `applied`. Recovery rebuilds the later ones from the WAL.
     pub(crate) epochs: Vec<EpochSpan>,
     /// The replica label, opaque to the store, of at most [`REPLICA_LABEL_BYTES_MAX`] bytes.
     pub(crate) replica_label: Arc<[u8]>,

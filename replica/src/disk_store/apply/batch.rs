@@ -1,4 +1,5 @@
-//! Chooses what an apply pass applies next: a *piece*, which is a prefix of each volume's log.
+//! Chooses what an apply pass applies next: a *piece* (`ApplyBatch`), which is a prefix of each
+//! volume's log.
 //!
 //! Larger pieces write fewer blocks, because only the newest version of each block is written and
 //! adjacent blocks are merged. A piece is limited by the map pages that it dirties, and by the
@@ -38,7 +39,7 @@ struct BatchLeaf {
     volume: VolIx,
     format: LeafFormat,
     leaf: LeafNo,
-    /// A bit for each, in address order.
+    /// A bitmap of the chosen slots, in address order.
     slots: u64,
 }
 
@@ -51,13 +52,13 @@ pub(crate) struct ApplyBatch {
     /// Chosen slots by map leaf.
     leaves: IdMap<(VolIx, LeafFormat, LeafNo), u64>,
     slots: usize,
-    /// The same in address order, once all is chosen.
+    /// The contents of `leaves` in address order, once the choice is complete.
     order: Vec<BatchLeaf>,
     next: usize,
     given_out: usize,
     /// The value of `given_out` up to which the slots' records are prefetched.
     prefetched: usize,
-    /// What its records count against the unapplied limit.
+    /// The charge of the chosen records against the unapplied limit.
     charge: u64,
     /// The LSN up to which each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
@@ -143,7 +144,7 @@ impl ApplyBatch {
     ) -> bool {
         let is_short = storage.available() < SLOTS_MAX as u64;
         let slots_max = if is_short { SLOTS_MAX_SHORT } else { SLOTS_MAX };
-        // An interior page for each leaf at worst.
+        // At worst, each dirty leaf also dirties one interior page.
         let dirty = storage.store.dirty_limit().saturating_sub(storage.store.dirty_bytes());
         let leaves_max = (dirty / BLOCK_BYTES as u64 / 2) as usize;
         let mut looked = 0;
@@ -185,7 +186,8 @@ impl ApplyBatch {
                                     &mut storage.store,
                                 );
                             }
-                            // The next piece begins with it, after this one's checkpoint.
+                            // The next piece begins with this record, after this piece's
+                            // checkpoint.
                             self.is_last = false;
                             break;
                         }

@@ -28,7 +28,7 @@ use slab::Slab;
 const CARRY_READS_MAX: usize = 16;
 /// Copies leave a segment divided by this value free for promises and epoch starts. With those,
 /// even a ring filled with copies by repeated crashes can be settled and emptied. With 64 MiB
-/// segments, that is room for 2048 frames.
+/// segments, that is space for 2048 frames.
 const KEPT_FOR_EPOCHS_DIVISOR: u64 = 8;
 
 /// The progress of carry-forward in the current pass.
@@ -53,9 +53,9 @@ struct CarryTask {
 /// The reason that carry-forward is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CarryStall {
-    /// It waits for the disk.
+    /// Carry-forward is waiting for disk I/O.
     Waits,
-    /// The log has no room for a copy.
+    /// The log has no space for a copy.
     Full,
 }
 
@@ -96,7 +96,7 @@ impl CarryForwarder<'_> {
                 self.carry.lsn = Lsn::ZERO;
                 continue;
             };
-            // What cannot be applied yet keeps the log where it is.
+            // A record that cannot be applied yet postpones the move to a new ring.
             if !mutant::active(Mutant::LogLeftUnapplied) {
                 self.log_migration.stay(self.clock.now_ms());
             }
@@ -187,7 +187,7 @@ impl CarryForwarder<'_> {
         Ok(())
     }
 
-    /// Logs a copy. A record that has gone meanwhile needs none.
+    /// Logs a copy of a record, unless the record has been removed in the meantime.
     fn log_copy(
         &mut self,
         at: VolIx,
@@ -196,7 +196,8 @@ impl CarryForwarder<'_> {
         payload: Option<Buf>,
     ) -> Result<(), CarryStall> {
         let Some(volume) = self.replicas.get(at) else { return Ok(()) };
-        // Behind its deletion a record would come back without those before it.
+        // If a copy followed the replica's deletion entry, recovery would replay it without its
+        // predecessors.
         if volume.deleted.is_some() {
             return Ok(());
         }
@@ -213,7 +214,7 @@ impl CarryForwarder<'_> {
             return Err(CarryStall::Full);
         }
         let copy = PendingWalEntry::Carried { volume: at, lsn, of, payload_at: None, committed };
-        // Data in fresh slots is durable since the original is.
+        // Data in fresh slots is already durable, because the original entry is.
         match intake.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {
             Ok(_) => Ok(()),
             Err(AppendError::Full) => Err(CarryStall::Full),

@@ -46,7 +46,7 @@ pub(crate) fn note_commits(
     let mut last = None;
     for (at, volume) in replicas.numbered() {
         let (log, replica) = (&volume.log, volume.replica);
-        // Behind its deletion it would be nobody's.
+        // A note after the replica's deletion entry would refer to a replica that no longer exists.
         if volume.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
             continue;
         }

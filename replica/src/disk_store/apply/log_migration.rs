@@ -55,7 +55,7 @@ const LEAVING_MS_MAX: u64 = 500;
 #[derive(Debug, Default)]
 pub(crate) struct LogMigration {
     target: Option<TargetRing>,
-    /// Operations that have not ended.
+    /// The number of disk operations in flight.
     in_flight: u32,
 }
 
@@ -77,9 +77,9 @@ enum MigrationStage {
     /// The ring's space is being allocated.
     Allocating,
     Zeroing {
-        /// Bytes whose writes were begun.
+        /// The number of bytes submitted so far.
         begun: u64,
-        /// A tick has passed since the last.
+        /// Whether a tick has passed since the last write.
         may_write: bool,
     },
     Syncing,
@@ -92,7 +92,7 @@ enum MigrationStage {
     },
 }
 
-/// What an operation was for.
+/// The purpose of a disk operation, which is stored in its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MigrationOp {
     Allocate = 1,
@@ -118,7 +118,7 @@ impl LogMigration {
         let WantedLog { segment_bytes, segments, apart, once_used } = *wanted;
         let config = RingConfig { segment_bytes, segments }.validate();
         let config = config.map_err(|error| DiskStoreError::Options(error.to_string()))?;
-        // What an earlier move left, or one that was given up.
+        // Release the rings that an earlier move, completed or abandoned, left behind.
         for (file, bytes) in store.spare_logs(disk) {
             self.reclaim(file, 0, bytes, out);
         }
@@ -206,7 +206,8 @@ impl LogMigration {
         let is = |wanted: MigrationOp| step == wanted as u32;
         self.in_flight -= 1;
         match (result, &mut self.target) {
-            // The old log's space; its length stays.
+            // This discard only releases an unused ring's space, and does not change the file's
+            // length, so its failure is harmless.
             (Err(error), _) if is(MigrationOp::Reclaim) => {
                 tracing::debug!(%error, "cannot release the space of an unused log");
             }
@@ -299,13 +300,13 @@ pub(crate) struct LogMover<'a> {
 }
 
 impl LogMover<'_> {
-    /// Takes the steps that can be taken now.
+    /// Advances the migration as far as is possible now.
     pub(crate) fn turn_new_log(&mut self) {
         if self.health.has_failed() {
             return;
         }
         if self.apply_pass.is_draining() {
-            // Whoever stops does not wait for this.
+            // A shutdown does not wait for the migration.
             if self.apply_pass.is_idle() {
                 self.log_migration.stay(self.clock.now_ms());
             }

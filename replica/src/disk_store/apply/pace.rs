@@ -48,7 +48,7 @@ pub(crate) const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// Number of slots applied concurrently when there is no urgency. Each one delays the flush that
 /// completes a WAL write.
 const APPLY_IN_FLIGHT_BACKGROUND: usize = 4;
-/// While the WAL has room, a group has at most this many writes for each entry of recent frames.
+/// While the WAL has space, a group has at most this many writes for each entry of recent frames.
 /// That is enough to reduce the debt, and a light writer does not pay for a heavy one's backlog.
 const WRITES_PER_ENTRY_MAX: usize = APPLY_IN_FLIGHT_BACKGROUND;
 /// The range of debt over which concurrency rises from its minimum to its maximum.
@@ -64,8 +64,8 @@ const PAUSED_TAKEN: f64 = 0.25;
 /// Maximum number of slots started per turn. A slot without data to write is applied synchronously
 /// in a few microseconds, and all other work on the thread waits for the turn to end.
 pub(crate) const APPLY_IN_TURN_MAX: usize = 128;
-/// So many slots that are only planned for `readback` count as one. Planning changes no map, and
-/// the disk gets no writes from the pass until it is over.
+/// This many slots that are only planned for `readback` count as one applied slot. Planning changes
+/// no map, and the pass issues no writes until planning ends.
 pub(crate) const PLANNED_PER_APPLIED: usize = 8;
 
 /// Decides when an apply pass starts and how many slots it applies at a time.
@@ -95,7 +95,7 @@ impl ApplyPacer<'_> {
             && logged > ring / RING_GAIN_DIVISOR;
         let freeing = self.storage.store.deferred_slots() > 0
             || self.storage.space.holds()
-            // A removal frees as it goes, and ends with a checkpoint.
+            // A removal frees slots incrementally, and needs a checkpoint to finish.
             || self.storage.store.is_removing();
         let much = self.replicas.totals().settled >= limits.unapplied_max / APPLY_AT_DIVISOR
             || self.fresh_passes_due() > 0;

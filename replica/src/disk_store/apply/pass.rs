@@ -9,9 +9,9 @@
 //!
 //! A pass begins by *cutting* the WAL: it takes the current head as the next recovery start point.
 //! - *Marking* waits until the WAL records that everything below the cut was durable, and which of
-//!   it is committed (`note`). Recovery then cannot mistake the loss of a record that was applied
-//!   in place for a torn tail.
-//! - *Choosing* selects the records to apply next (`piece`).
+//!   it is committed (`commit_note`). Recovery then cannot mistake the loss of a record that was
+//!   applied in place for a torn tail.
+//! - *Choosing* selects the records to apply next (`batch`).
 //! - *Applying* updates their data and map records.
 //! - *Carrying* logs again the records below the cut that cannot be applied yet.
 //! - *Barrier* waits until everything logged so far is durable.
@@ -136,8 +136,8 @@ impl ApplyPass {
 
     /// Whether replicas whose deletion is durable may be removed now.
     pub(crate) fn may_reap(&self) -> bool {
-        // Behind the barrier nothing may change that the checkpoint says: a
-        // deletion that is logged now may not be durable when it begins.
+        // The state that the checkpoint records must not change during the barrier. A deletion that
+        // is logged now may not be durable when the checkpoint begins.
         !self.holds_volumes() && !matches!(self.phase, ApplyPhase::Barrier(_))
     }
 
@@ -180,7 +180,7 @@ impl ApplyPass {
     /// Moves on to choosing a piece once a recorded mark covers the cut and the commit notes are
     /// durable.
     pub(crate) fn await_mark(&mut self, wal: &Wal) {
-        // All that a damaged log has lies below a mark.
+        // All entries of a damaged WAL are already below a durable mark.
         if self.abandons_log
             || wal.recorded_mark() >= self.cut.position && wal.durable() >= self.noted
         {
@@ -336,11 +336,11 @@ impl WalCutter<'_> {
         } else if self.note(|log| is_begun(log, log.appliable(), upto)) {
             self.apply_pass.phase = ApplyPhase::Marking;
         } else if self.replicas.end_holds() {
-            // What is held back must not fill the log for all: better no comparison.
+            // A hold must not fill the WAL that all volumes share, so its comparison is given up.
             self.apply_instead();
         } else if self.replicas.has_appliable() {
-            // What was settled has been carried above the cut already: a later
-            // cut takes it in, and the copies need not go a second time.
+            // The settled records have already been carried above the cut. A new cut includes them,
+            // so they need not be carried a second time.
             self.cut_here();
         }
     }
@@ -356,7 +356,7 @@ impl WalCutter<'_> {
             self.journal.wal.recycle(self.apply_pass.start.position);
             self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);
         } else {
-            // The cut stays; its mark is there, so the next piece follows at once.
+            // The cut is unchanged and its mark is recorded, so the next piece starts at once.
             self.apply_pass.phase = ApplyPhase::Marking;
         }
     }

@@ -1,10 +1,8 @@
 //! Decides when free space is returned to the underlying storage: in the background, and only after
-//! it has been unused for a while. [`Store::give_back`] selects and returns the slots.
+//! it has been unused for a while. `SlotStore::reclaim` selects and returns the slots.
 //!
 //! On an idle disk, runs of slots are returned back to back. A disk that is never idle returns one
 //! run per tick after a minute.
-//!
-//! [`Store::give_back`]: crate::store::Store::give_back
 
 use crate::disk_store::SpareSpace;
 
@@ -14,7 +12,7 @@ pub(crate) struct ReclaimTimer {
     spare: SpareSpace,
     /// The time since which there has been surplus free space.
     since_ms: Option<u64>,
-    /// A tick has passed since the last run.
+    /// Whether a tick has passed since the last run was returned.
     may_go: bool,
 }
 

@@ -260,7 +260,7 @@ impl Applier<'_> {
             }
         }
         if merge.needs_phys() {
-            // A fresh slot that is not needed for its data is as good as a new one.
+            // Reuse a superseded fresh slot before allocating a new one.
             let spare = task.superseded.pop();
             let taken = spare
                 .or_else(|| self.storage.store.alloc_run(1).map(|run| run.start))
@@ -347,7 +347,8 @@ impl Applier<'_> {
                 }
                 let offset = base + (i * BLOCK_BYTES) as u64;
                 let mut bufs = self.out.bufs();
-                // Once in a list's life, and not whenever more neighbours come together.
+                // Reserve the maximum at once, so that a reused list never has to grow for a longer
+                // run.
                 bufs.reserve(SLOT_BLOCKS);
                 while let Some(data) = task.data.get_mut(i).and_then(Option::take) {
                     bufs.push(data);

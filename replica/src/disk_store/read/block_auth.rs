@@ -17,7 +17,7 @@ impl BlockLocator<'_> {
     /// Returns the authentication metadata of a whole slot as of `seen`. Its map leaf must be
     /// cached.
     pub(crate) fn slot_auth(&mut self, at: VolIx, seen: Lsn, slot: SlotNo) -> SlotAuth {
-        // A fetched slot has what records at or below its LSN did.
+        // A slot fetched by catch-up already includes the records at or below its LSN.
         let mapped = match self.replicas.get(at).map(|volume| self.store.lookup(volume.id, slot)) {
             Some(MapLookup::Record(map)) => map.lsn,
             _ => Lsn::ZERO,

@@ -96,7 +96,7 @@ struct ReadRun {
 #[derive(Debug)]
 enum ReadSource {
     Zeroes,
-    /// The record's payload in memory, from this block of it on.
+    /// A record's cached payload, starting at block index `block`.
     Memory {
         lsn: Lsn,
         block: u32,
@@ -155,7 +155,7 @@ impl ReplicaTable {
         if !volume.is_exact_at(at) {
             return Err(Refusal::Behind { wanted: volume.fetched });
         }
-        // An epoch that was not promised here has matched nothing here.
+        // The matched LSN is valid only for the engine of the promised epoch.
         let readable = if epoch == promised { volume.log.readable() } else { volume.log.settled() };
         let lags = at > readable && !mutant::active(Mutant::LaggingRead);
         if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(ix) }

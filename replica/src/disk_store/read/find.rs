@@ -12,9 +12,9 @@ use holdfast_wire::Refusal;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BlockLocation {
     Zeroes,
-    /// Payload in memory of this record.
+    /// The block is in the cached payload of this record.
     Record(Lsn),
-    /// On the disk, with the checksum of the payload.
+    /// The block is on disk, with this file, offset and checksum.
     Disk(FileId, u64, u32),
 }
 

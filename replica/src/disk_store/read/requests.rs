@@ -1,4 +1,4 @@
-//! Groups the client requests in progress: reads (`read`) and allocation queries (`status`).
+//! Groups the client requests in progress: reads (`blocks`) and allocation queries (`status`).
 
 use crate::disk_store::{
     DiskStore, Event, Tag,

@@ -21,7 +21,7 @@ struct StatusTask {
     volume: VolIx,
     at: Lsn,
     range: BlockRange,
-    /// Blocks of the range that are answered.
+    /// The number of blocks looked up so far.
     resolved: u64,
     extents: Extents,
 }
@@ -73,7 +73,7 @@ impl StatusReader<'_> {
                     return;
                 }
                 let at = task.volume;
-                // The place that was just emptied is the next to be filled.
+                // A slab reuses the key that was freed last.
                 let again = self.statuses.tasks.insert(task);
                 assert_eq!(again, number, "a task keeps its number");
                 return self.storage.wait_for_leaf(
@@ -91,8 +91,8 @@ impl StatusReader<'_> {
         self.out.say(Event::Status { tag: task.tag, result: Ok(task.extents) });
     }
 
-    /// The blocks of a slot that hold data; `None`: its map leaf is not in
-    /// memory, or the volume has gone.
+    /// Returns the blocks of a slot that hold data, or `None` if its map leaf is not cached or the
+    /// replica has been removed.
     fn held_blocks(&mut self, at: VolIx, lsn: Lsn, slot: SlotNo) -> Option<BlockMask> {
         let volume = self.replicas.get(at)?;
         let seen = lsn.max(volume.log.floor());

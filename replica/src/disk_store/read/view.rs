@@ -14,13 +14,13 @@ use holdfast_types::{
 };
 use holdfast_wire::BlockAuths;
 
-/// A slot that will be handed out.
+/// A slot that will be part of a reply.
 #[derive(Debug)]
 pub(crate) struct SlotItem {
     pub(crate) slot: SlotNo,
     pub(crate) lsn: Lsn,
     pub(crate) mask: BlockMask,
-    /// The present blocks that are not handed out.
+    /// The blocks that are present but omitted from the reply.
     pub(crate) kept: BlockMask,
     /// The authentication metadata of the blocks in `mask`.
     pub(crate) auth: BlockAuths,
@@ -31,7 +31,7 @@ pub(crate) struct SlotView {
     pub(crate) lsn: Lsn,
     mask: BlockMask,
     kept: BlockMask,
-    /// Place and checksum of each present block.
+    /// The file, offset and checksum of each present block.
     at: [(FileId, u64, u32); SLOT_BLOCKS],
     auth: BlockAuths,
 }
@@ -73,7 +73,7 @@ impl SlotView {
 pub(crate) enum ViewError {
     /// The map leaf is not in memory.
     Miss,
-    /// The volume has gone.
+    /// The replica has been removed.
     Gone,
 }
 
@@ -136,7 +136,7 @@ impl BlockLocator<'_> {
         let mut view = SlotView::empty();
         let mut wanted = BlockMask::MAX;
         for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
-            // A fetched slot has what records at or below its LSN did.
+            // A slot fetched by catch-up already includes the records at or below its LSN.
             if map.is_some_and(|map| lsn <= map.lsn) {
                 break;
             }

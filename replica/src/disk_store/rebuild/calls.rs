@@ -34,11 +34,11 @@ pub struct SlotDigest {
 /// The reason that fetched slots could not be stored.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum FillError {
-    /// The replica refuses: it is gone, suspect, or has records that it has not
-    /// applied. [`Refusal::Full`]: too many calls are open at once.
+    /// The replica is missing, is suspect, or has unapplied records. [`Refusal::Full`] means that
+    /// too many calls are in progress.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The disk has no room for it.
+    /// The disk has too little free space for the slots.
     #[error("the disk is full")]
     Full,
     /// The source's reply is invalid.

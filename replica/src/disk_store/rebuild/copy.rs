@@ -1,7 +1,7 @@
 //! Reads slots and records for catch-up and comparison. Every block read from the device is
 //! verified against its checksum before it is returned.
 //!
-//! As in `read.rs`, data may move between the lookup and the read, so a mismatch restarts the whole
+//! As in any read, data may move between the lookup and the read, so a mismatch restarts the whole
 //! lookup. A block is reported as corrupt if it fails twice with the same location and checksum, or
 //! if the retries run out.
 
@@ -35,7 +35,7 @@ const HELD_PACING_MS: u64 = 1000;
 const COPY_TASKS_MAX: usize = 16;
 /// Maximum number of their disk reads in flight, in addition to up to 256 client reads.
 const COPY_READS_MAX: usize = 16;
-/// Maximum number of retries after data has moved (see `read.rs`).
+/// Maximum number of retries after data has moved (see `read/blocks.rs`).
 const COPY_RETRIES_MAX: u8 = 16;
 
 /// A request that needs disk reads.
@@ -108,7 +108,7 @@ struct CopyCrcMismatch {
 #[derive(Debug)]
 pub(crate) struct Copies {
     tasks: Slab<CopyTask>,
-    /// Runs to be read: task and run.
+    /// Queued disk reads, as task number and run index.
     queue: VecDeque<(usize, u32)>,
     in_flight: usize,
     /// The tasks whose grant is not due yet, in the order of their grants.
@@ -224,7 +224,7 @@ impl Copier<'_> {
         task.waiting = if missing.is_none() { task.runs.len() as u32 } else { 0 };
         let waiting = task.waiting;
         let map = task.what.map();
-        // The place that was just emptied is the next to be filled.
+        // A slab reuses the key that was freed last.
         let again = self.copies.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         match missing {
@@ -287,7 +287,7 @@ impl Copier<'_> {
         let bad: Vec<CopyCrcMismatch> = task.runs.iter().filter_map(|run| run.bad).collect();
         if task.error.is_none() && !bad.is_empty() {
             if self.gives_up_applied(&mut task) {
-                // What is left is asked for again.
+                // The reply is cut short, and the sink requests the rest again.
             } else if let Some(same) = bad.iter().find(|bad| task.before.contains(bad)) {
                 task.error = Some(ReadError::Corrupt { block: same.block });
             } else if task.retries >= COPY_RETRIES_MAX {

@@ -21,11 +21,11 @@ pub(crate) struct DigestTask {
     at: Lsn,
     /// Slots up to this LSN are left out.
     above: Lsn,
-    /// Where the wave began.
+    /// The first slot of the current batch.
     from: u64,
     next: u64,
     end: u64,
-    /// Slots that the index names, ascending: the map may have no leaf for them.
+    /// The slots in the index, in ascending order. The map may have no leaf for them.
     indexed: Vec<SlotNo>,
     items: Vec<SlotItem>,
     found: Vec<SlotDigest>,

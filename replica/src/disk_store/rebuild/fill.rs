@@ -64,9 +64,9 @@ pub(super) struct FillTask {
     pub(super) in_flight: u32,
     /// When the next writes may start, and how many bytes they may have.
     grant: Grant,
-    /// Waits for a map leaf.
+    /// Whether the task is waiting for a map leaf.
     on_leaf: bool,
-    /// Found no free slot.
+    /// Whether the task is waiting for a free slot.
     is_short: bool,
     /// A slot was skipped for lack of space. The rest is still tried, because it may free some.
     is_incomplete: bool,
@@ -90,9 +90,9 @@ pub(super) enum SlotFillPlan {
 #[derive(Debug, Default)]
 pub(crate) struct Fills {
     pub(super) tasks: Slab<FillTask>,
-    /// A map has changed since the last checkpoint began.
+    /// Whether a map has changed since the last checkpoint began.
     unsaved: bool,
-    /// A patch waits for the next checkpoint.
+    /// Whether a patch is waiting for the next checkpoint.
     awaits_checkpoint: bool,
 }
 
@@ -106,7 +106,7 @@ impl Fills {
         self.tasks.iter().any(|(_, task)| task.is_short)
     }
 
-    /// Whether a call of this volume is open.
+    /// Whether a call for this volume is in progress.
     pub(crate) fn is_filling(&self, at: VolIx) -> bool {
         self.tasks.iter().any(|(_, task)| task.volume == at)
     }
@@ -133,7 +133,7 @@ impl Fills {
         self.awaits_checkpoint
     }
 
-    /// Whether a checkpoint would save what was fetched.
+    /// Whether any fetched slots still need a checkpoint.
     pub(crate) fn are_unsaved(&self) -> bool {
         self.unsaved
     }
@@ -213,7 +213,7 @@ impl FillHandler<'_> {
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
-        // What is fetched next would be newer than what the log is about to begin with.
+        // Slots fetched now could be newer than the LSN that the log is about to jump to.
         if self.jumps.is_jumping(at) {
             return Err(FillError::Malformed("more slots after the end of the transfer"));
         }
@@ -229,7 +229,8 @@ impl FillHandler<'_> {
         for number in 0..self.fills.tasks.capacity() {
             let Some(task) = self.fills.tasks.get_mut(number) else { continue };
             task.checkpoints = task.checkpoints.saturating_add(u8::from(checkpointed));
-            // The fetched LSN is never raised during a checkpoint, and only by this call since.
+            // The checkpoint has stored the current fetched LSN, which is never raised during a
+            // checkpoint. Since then, only this call could have raised it.
             if checkpointed
                 && task.has_patches
                 && let Some(volume) = self.replicas.get_mut(task.volume)
@@ -302,7 +303,7 @@ impl FillHandler<'_> {
         }
         let map = task.target.map;
         task.on_leaf = missing.is_some();
-        // The place that was just emptied is the next to be filled.
+        // A slab reuses the key that was freed last.
         let again = self.fills.tasks.insert(task);
         assert_eq!(again, number, "a task keeps its number");
         if let Some(slot) = missing {
@@ -311,7 +312,7 @@ impl FillHandler<'_> {
     }
 
     fn end_fill(&mut self, task: FillTask) {
-        // After a failure nothing is allocated any more, so nothing need be freed.
+        // A failed disk allocates nothing more, so the unused slots need not be freed.
         if !self.health.has_failed() {
             for plan in &task.plans[task.turned..] {
                 if let SlotFillPlan::Move(place) = plan {
@@ -363,7 +364,7 @@ impl FillHandler<'_> {
                 task.grant.bytes = task.grant.bytes.saturating_sub(copy.crcs.len() * BLOCK_BYTES);
                 continue;
             }
-            // A tombstone too may need a map page of its own.
+            // Even a tombstone may need space for a new map page.
             let has_space = self.storage.available() > 0 || here.is_some();
             let plan = match copy.mask | copy.kept {
                 0 => has_space.then_some(SlotFillPlan::Tombstone),
@@ -400,7 +401,8 @@ impl FillHandler<'_> {
         None
     }
 
-    /// Paces the first pass of a rebuild. Later ones must be faster than the clients that write.
+    /// Paces the first pass of a rebuild, and frozen maps. Later passes must outrun the clients'
+    /// writes.
     fn next_grant(&mut self, task: &FillTask) -> Grant {
         let blocks: usize = task.slots[task.plans.len()..].iter().map(|it| it.crcs.len()).sum();
         let bytes = (blocks * BLOCK_BYTES).max(SLOT_BYTES);
@@ -420,7 +422,8 @@ impl FillHandler<'_> {
                 return None;
             }
             if self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit() {
-                // A checkpoint that comes of it helps, unless there is no room for one page.
+                // The dirty limit triggers a checkpoint, which lets the task continue unless there
+                // is no space for even one page.
                 if task.checkpoints > RESERVE_CHECKPOINTS {
                     task.failed = Some(FillError::Full);
                 }
@@ -446,7 +449,7 @@ impl FillHandler<'_> {
             if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(map)))
                 >= Some(copy.lsn)
             {
-                // What was applied meanwhile is as new.
+                // Records applied in the meantime have made the local slot at least as new.
                 if let SlotFillPlan::Move(place) = plan {
                     self.storage.store.free_unused(place);
                 }
@@ -462,7 +465,7 @@ impl FillHandler<'_> {
             if volume.pass.note_staged(task.applied) {
                 continue;
             }
-            // In the same checkpoint as the slot, or one before.
+            // The fetched LSN must become durable no later than the slot.
             volume.raise_fetched(task.applied, &mut self.storage.store);
             let (at, slot) = (task.volume, copy.slot);
             self.storage.space.settle(self.replicas, at, slot, place.is_some());

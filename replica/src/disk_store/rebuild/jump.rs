@@ -172,7 +172,8 @@ fn fault_of(opened: &SourceState, log: &VolumeLog) -> Option<&'static str> {
     let ends =
         epochs.last().is_none_or(|last| last.first <= *applied && last.epoch == *applied_epoch);
     let begins = epochs.first().is_none_or(|first| first.first > Lsn::ZERO);
-    // Logs that share what is applied here share its epoch (I2).
+    // Both logs contain this replica's last applied record, so they must agree on its epoch
+    // (invariant I2).
     let there = match epochs.partition_point(|span| span.first <= log.applied()) {
         0 => None,
         n => Some(epochs[n - 1].epoch),

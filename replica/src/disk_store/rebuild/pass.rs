@@ -27,7 +27,7 @@ pub(crate) enum SinkPass {
     #[default]
     None,
     Running(Box<RunningPass>),
-    /// Nothing, until a pass is begun.
+    /// The last pass has ended, and no slots are accepted until the next one begins.
     Ended,
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn adopt_source_state(
         && let Some(newest) = pass.staged
     {
         store.switch_to_staging(volume.id, opened.maps.since);
-        // The new head is not the volume at the log's old position.
+        // The new head does not hold the volume's contents as of the log's old position.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
     drop_deleted(volume, opened, store);
@@ -185,7 +185,7 @@ impl FillHandler<'_> {
         }
     }
 
-    /// Begins and ends the passes that can, which is never during a checkpoint.
+    /// Begins and ends the waiting passes that are ready. This never happens during a checkpoint.
     pub(crate) fn turn_passes(&mut self) {
         if self.passes.is_empty()
             || self.apply_pass.phase() == ApplyPhase::Checkpoint && !self.health.has_failed()

@@ -99,7 +99,7 @@ pub(super) fn fault_of(copy: &SlotCopy, applied: Lsn, encrypted: bool) -> Option
 /// Takes data off the front of a list of buffers.
 pub(super) struct BufCursor<'a> {
     bufs: &'a [Buf],
-    /// Bytes of the first that are taken.
+    /// The number of bytes already taken from the first buffer.
     at: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The source side of a catch-up, which reads slots and records. `awaited` reports its state.
+//! The source side of a catch-up, which reads slots and records. `waiters` reports its state.
 //!
 //! Slots are served as of the *floor*, so records that a pass is applying count as applied. They
 //! are settled, and their slots may be partly overwritten, so their data comes from the WAL until
@@ -48,8 +48,8 @@ pub(crate) struct SlotsTask {
 }
 
 impl SlotsTask {
-    /// Whether the request may be paced. A pass over what clients have written meanwhile may not,
-    /// because it must be faster than they are.
+    /// Whether the request may be paced. A pass over recent client writes is not paced, because it
+    /// must outrun those writes.
     pub(crate) fn is_bulk(&self) -> bool {
         self.above == Lsn::ZERO
             || !self.is_partial && matches!(self.wanted, Some(SourceMap::Frozen(_)))
@@ -83,7 +83,7 @@ impl SlotsTask {
     }
 }
 
-/// Bytes that are to be read.
+/// Returns the total size of `runs` in bytes.
 pub(crate) fn bytes_of(runs: &[CopyRun]) -> usize {
     runs.iter().map(|run| run.crcs.len() * BLOCK_BYTES).sum()
 }
@@ -203,7 +203,7 @@ impl Copier<'_> {
     /// Returns the map that answers a request now, and the LSN of its state.
     ///
     /// A sink must not store a slot that is newer than the next snapshot that it lacks, or it could
-    /// never freeze that snapshot. That snapshot therefore answers for the head.
+    /// never freeze that snapshot. The source therefore serves that snapshot instead of the head.
     fn map_to_serve(&mut self, at: VolIx, slots: &SlotsTask) -> Result<(MapId, Lsn), Refusal> {
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
         let store = &mut self.storage.store;
@@ -286,7 +286,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Looks up records to hand out.
+    /// Looks up the records to send.
     pub(crate) fn look_up_records(
         &self,
         at: VolIx,

@@ -1,4 +1,4 @@
-//! The state of catch-up and comparison work. The public calls are in `peer`.
+//! The state of catch-up and comparison work. The public calls are in `calls`.
 
 use crate::disk_store::{
     rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps, rebuild::pass::Passes,
@@ -8,9 +8,9 @@ use crate::disk_store::{
 /// All catch-up and comparison work in progress on one disk.
 #[derive(Debug)]
 pub(crate) struct PeerTasks {
-    /// What is read for other replicas and for comparisons.
+    /// Reads for other replicas and for comparisons.
     pub(crate) copies: Copies,
-    /// What was fetched from another replica.
+    /// Writes of slots that were fetched from another replica.
     pub(crate) fills: Fills,
     pub(crate) jumps: Jumps,
     pub(crate) passes: Passes,
@@ -28,8 +28,8 @@ impl PeerTasks {
         }
     }
 
-    /// Whether a replica must refuse records, because its log is about to continue elsewhere or
-    /// applying them would race with a patch.
+    /// Whether a replica must reject records, because its log is about to jump or applying them
+    /// would race with a patch.
     pub(crate) fn excludes_records(&self, at: VolIx) -> bool {
         self.jumps.is_jumping(at) || self.fills.is_patching(at)
     }

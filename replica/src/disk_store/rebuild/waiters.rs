@@ -18,7 +18,7 @@ const OPENS_MAX: usize = 16;
 /// its disk between passes, or stream for a while and fall behind again.
 const TRACKING_MS: u64 = 300_000;
 
-/// A source that applies before it answers.
+/// A `source_open` call that waits until the replica has applied up to `until`.
 #[derive(Debug)]
 struct PendingSourceOpen {
     tag: Tag,
@@ -29,9 +29,8 @@ struct PendingSourceOpen {
 /// The catch-up calls that are waiting for an apply pass.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyWaiters {
-    /// Sources that apply before they answer.
     opens: Vec<PendingSourceOpen>,
-    /// Calls that wait until all that a log holds is applied.
+    /// The `settle_all` calls, which wait until a replica's whole log is applied.
     settling: Vec<(Tag, VolIx)>,
     /// The sources that track changed blocks, and until when.
     tracking: BTreeMap<VolIx, u64>,
@@ -68,7 +67,7 @@ impl ApplyWaiters {
         self.settling.iter().any(settles) || self.is_open_due(replicas)
     }
 
-    /// Whether a source that waits can be answered by applying what there is.
+    /// Whether an apply pass could satisfy a waiting `source_open` call now.
     fn is_open_due(&self, replicas: &ReplicaTable) -> bool {
         self.opens.iter().any(|open| {
             replicas.get(open.volume).is_some_and(|volume| volume.log.appliable() >= open.until)
@@ -116,7 +115,8 @@ impl ApplyWaitHandler<'_> {
     ) -> Result<(), Refusal> {
         let at = self.replicas.may_show(self.health, id)?;
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
-        // What was fetched here has to be exact before it is shown.
+        // Slots that this replica has fetched itself are consistent, and may be served, only once
+        // its log is applied up to `fetched`.
         let until = settle.max(volume.fetched);
         if volume.log.applied() <= above || volume.log.applied() >= until {
             let event = self.opened(tag, at);

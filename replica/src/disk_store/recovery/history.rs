@@ -47,8 +47,8 @@ impl ControlHandler<'_> {
             if epoch < promised {
                 return Err(DiskStoreError::Fenced { volume: id, promised });
             }
-            // From now on the old history's engine is refused. Said again, it is logged again: the
-            // first entry may not be durable yet.
+            // The old history's engine is rejected from now on. A repeated call is logged again,
+            // because its first entry may not be durable yet.
             volume.log.step(LogTransition::Begin(epoch));
             volume.history = history;
             self.storage.space.drop_grants(self.replicas, at);

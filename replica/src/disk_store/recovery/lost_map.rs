@@ -27,7 +27,7 @@ impl ControlHandler<'_> {
         let Some(volume) = volume.filter(|volume| !volume.map_lost) else { return };
         (volume.suspect, volume.map_lost) = (true, true);
         let session = volume.log.stream().map(|stream| stream.session);
-        // The next checkpoint says so.
+        // Schedule a checkpoint to persist both flags.
         self.clock.note_activity();
         self.controls.replica_labels.changed(self.clock.now_ms());
         if let Some(session) = session {

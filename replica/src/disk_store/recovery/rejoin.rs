@@ -103,7 +103,8 @@ impl ControlHandler<'_> {
         let Some(volume) = self.replicas.get_mut(at) else { return };
         volume.end_hold();
         let settled = volume.log.settled();
-        // Not while the log is as it was found: it is left so until it is given up.
+        // A damaged WAL must stay unchanged until it is abandoned, so `drop_logs` truncates the log
+        // later in that case.
         if !self.health.is_damaged() {
             self.replicas.truncate_log(
                 at,
@@ -153,7 +154,7 @@ impl Resets {
     pub(crate) fn stage(&mut self, replicas: &ReplicaTable, store: &mut SlotStore) {
         for reset in self.0.iter_mut().filter(|reset| reset.cut) {
             reset.staged = true;
-            // One that is gone by now has no state either.
+            // A replica that was deleted in the meantime has no stored state to update.
             let volume = replicas.get(reset.volume);
             let state = volume.and_then(|volume| store.volume_mut(volume.id));
             if let Some(state) = state {

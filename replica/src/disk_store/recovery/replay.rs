@@ -187,14 +187,14 @@ impl<'a> Replay<'a> {
             )));
         }
         let mut replicas: Vec<_> = self.replicas.into_values().collect();
-        // In the same order at every start.
+        // Sort so that the order is the same at every start.
         replicas.sort_by_key(|replica| replica.state.volume);
         for replica in &mut replicas {
             replica.state.suspect |= suspect;
             let mut next = replica.state.applied.next();
             let mut epoch = replica.state.applied_epoch;
-            // Where a truncation was lost, what it dropped would follow what the
-            // store has of a later epoch.
+            // If a truncation entry was lost, the records that it dropped may follow applied
+            // records of a later epoch. A decreasing epoch therefore counts as a gap too.
             let gap = replica.records.iter().find(|(lsn, record)| {
                 let fits = **lsn == next && record.epoch >= epoch;
                 (next, epoch) = (next.next(), record.epoch);
@@ -222,7 +222,7 @@ impl<'a> Replay<'a> {
         crcs: &[u32],
     ) -> Result<bool, DiskError> {
         for (slot, crcs) in slots.iter().zip(crcs.chunks(SLOT_BLOCKS)) {
-            // The growth that made it was lost, and with it what was written there.
+            // The file growth that created the slot was lost, and the slot's data with it.
             if !self.store.has_slot(PhysSlot(*slot)) {
                 return Ok(false);
             }

@@ -18,12 +18,12 @@ pub(super) const SLOWDOWN_MAX_PERCENT: u64 = 175;
 /// Each tick moves the rate half of the way to where latency would be at that bound, if it were
 /// proportional to the rate. One interval may be slow for other reasons, so the step is bounded.
 const STEP_PERCENT: std::ops::RangeInclusive<u64> = 70..=140;
-/// A transfer holds the bytes of this much time.
+/// The size of a transfer is the current rate multiplied by this duration.
 const TRANSFER_US: u64 = 1000;
 /// Unused time is credited up to this much, which makes up for a late timer.
 const CREDIT_US: u64 = 3000;
-/// On a disk that is too slow for such small transfers, they grow to hold the guaranteed rate of up
-/// to this much time.
+/// If a disk is too slow for such small transfers, they grow to make up for the delay at the
+/// guaranteed rate. This is the longest delay that is made up for.
 const LATE_US_MAX: u64 = 100_000;
 
 /// What is known about the disk's clients.
@@ -57,7 +57,7 @@ pub(crate) struct BackgroundPacer {
     is_probing: bool,
     reference: ReferenceLatency,
     now_ms: u64,
-    /// The time at which the transfers that were granted so far are paid for.
+    /// The time by which all transfers granted so far would complete at the paced rate.
     paid_us: u64,
     /// The start times of the grants that are not due yet, ascending. Each task has at most one.
     waiting: VecDeque<u64>,
@@ -69,7 +69,7 @@ impl BackgroundPacer {
         self.found.map(|rate| if self.is_probing { RATE_MIN } else { rate })
     }
 
-    /// Makes way for a new client without waiting for the next tick.
+    /// Throttles background work as soon as a client appears, without waiting for the next tick.
     pub(super) fn note_load(&mut self, load: &ClientLoad) {
         self.is_used |= load.has_background;
         if load.depth > 0 && self.found.is_none() {

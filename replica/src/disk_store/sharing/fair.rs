@@ -1,8 +1,8 @@
 //! Fair shares of a disk. The WAL and the device serve requests in arrival order, so a volume's
-//! throughput is proportional to its depth, and its latency grows with everybody's depth. A share
-//! is therefore a limit on depth: no volume may be deeper, for its weight, than the lightest busy one.
-//! Beside a very light volume that would waste the disk, so the limit has a floor, which rises for as
-//! long as that volume does not slow down.
+//! throughput is proportional to its queue depth, and its latency grows with the total depth. A
+//! share is therefore a limit on depth: relative to its weight, no volume may have a deeper queue
+//! than the lightest busy one. If that volume is very light, the disk would be underused. The limit
+//! therefore has a floor, which rises for as long as that volume does not slow down.
 
 use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
 use holdfast_types::{IdMap, VolumeId};
@@ -32,7 +32,8 @@ struct Report {
     at_ms: u64,
 }
 
-/// The depth that a volume leaves to others, for each `weight` of theirs.
+/// The limit that one volume imposes on the others: `depth` for every `weight` units of their
+/// weight.
 #[derive(Clone, Copy, Debug)]
 struct Allowance {
     depth: u64,
@@ -40,7 +41,7 @@ struct Allowance {
 }
 
 impl Allowance {
-    /// A volume that is mostly idle loses little time to others, and so leaves them more.
+    /// A mostly idle volume loses little time to other volumes, so it allows them a greater depth.
     fn of(load: ClientLoad, floor: u64) -> Option<Self> {
         let busy = u64::from(load.depth.min(REQUEST_DEPTH));
         let least = (floor * u64::from(REQUEST_DEPTH)).checked_div(busy)?;
@@ -60,7 +61,7 @@ impl Allowance {
 #[derive(Debug, Default)]
 pub(super) struct FairShares {
     reports: IdMap<VolumeId, Report>,
-    /// The busy volume that leaves others the least.
+    /// The busy volume that imposes the tightest limit on the others.
     lightest: Option<(VolumeId, Allowance)>,
     /// How far the floor has risen above its minimum.
     floor_raised: u64,

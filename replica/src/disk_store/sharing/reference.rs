@@ -22,7 +22,7 @@ impl ReferenceLatency {
         if found < normal {
             self.excess_percent -= (normal - found).div_ceil(8);
         } else if self.ticks_at_minimum == SETTLED_TICKS {
-            // A single stall must not become the normal.
+            // The step is bounded, so that a single stall does not become the baseline.
             self.excess_percent += ((found - normal) / 2).min(normal / 4);
         }
         found * 100 / (100 + self.excess_percent)

@@ -55,7 +55,7 @@ pub(crate) fn apply_leading(
     Leading::Done
 }
 
-/// Changes the maps for one record. Returns why not, if the record cannot be applied now.
+/// Changes the maps for one record. Returns the reason if the record cannot be applied now.
 pub(crate) fn perform(
     volume: &Replica,
     lsn: Lsn,
@@ -64,9 +64,9 @@ pub(crate) fn perform(
 ) -> Option<Leading> {
     match op {
         _ if volume.map_lost => None,
-        // It takes effect when it leaves the log.
+        // A deletion takes effect when its record leaves the log.
         SnapshotOp::Delete { .. } => None,
-        // A catch-up has fetched this snapshot, or has passed it because it is deleted.
+        // A catch-up has fetched this snapshot, or has skipped it because it is deleted.
         SnapshotOp::Create { .. } if lsn < volume.fetched || lsn <= store.parent_lsn(volume.id) => {
             None
         }

@@ -28,11 +28,11 @@ impl DiskStore {
         list
     }
 
-    /// Whether the disk has room for a snapshot or a revert of this replica. If it has not, its
-    /// data file starts to grow if it can.
+    /// Whether the disk has enough free space for a snapshot or a revert of this replica. If not,
+    /// the data file starts to grow if it can.
     ///
-    /// Ask a commit quorum before logging such a record. A replica without any room rejects it,
-    /// which blocks the records behind it.
+    /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
+    /// which blocks all later records.
     pub fn has_room_for_snapshot(&mut self, volume: VolumeId) -> bool {
         let pages = self.storage.store.page_count(volume);
         self.replicas.may_show(&self.health, volume).is_ok()

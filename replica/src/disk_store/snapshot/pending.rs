@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 struct Barrier {
     lsn: Lsn,
     is_revert: bool,
-    /// The map pages that are set aside for it.
+    /// The number of map pages reserved for the barrier.
     pages: u64,
 }
 

@@ -117,7 +117,7 @@ impl From<Refusal> for Stop {
     }
 }
 
-/// Maps a store's answer for the map page that covers `block`.
+/// Converts the store's error for the map page that covers `block`.
 pub(super) fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
     move |why| match why {
         NotReady::Loading => Stop::Waits,
@@ -157,7 +157,8 @@ impl SnapshotHandler<'_> {
             self.replicas.end_hold(query.volume);
         }
         let (mut tasks, mut attention) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
-        // Snapshots share slots, so two repairs of one block number may write to the same place.
+        // Snapshots share slots, so two repairs of one block number may write to the same disk
+        // offset.
         let in_flight = tasks.iter().filter(|(_, task)| task.in_flight.is_some());
         let mut repairing: Vec<_> = in_flight.filter_map(|(_, task)| task.repairs()).collect();
         tasks.retain(|number, task| {
@@ -180,8 +181,8 @@ impl SnapshotHandler<'_> {
         attention
     }
 
-    /// Whether a replica's log has the committed record that creates a snapshot. If so, nothing is
-    /// left to delay it.
+    /// Whether a replica's log has the committed record that creates a snapshot. If so, this ends
+    /// any hold and requests an apply pass.
     pub(super) fn hasten(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
         let Some(volume) = self.replicas.get_mut(at) else { return false };
         let creates = |lsn: Lsn| matches!(volume.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
@@ -328,7 +329,7 @@ impl SnapshotHandler<'_> {
             None => Op::Read { file, offset, buf },
             Some(data) if data.len() == BLOCK_BYTES && block_crc(data) == crc => {
                 buf.copy_from_slice(data);
-                // The slot must stay the snapshot's until the write has ended.
+                // The snapshot must keep the slot until the write has completed.
                 store.pause_collector();
                 Op::Write { file, offset, bufs: vec![buf.freeze()], durable: true }
             }

@@ -1,5 +1,5 @@
-//! One idea at a time: what is written is read back, before and after it is
-//! applied, and after a restart; and what must be refused is.
+//! Basic behaviour of the disk store: writes can be read before and after an apply pass and after a
+//! restart, and invalid requests are rejected.
 
 use super::{
     super::{
@@ -211,7 +211,7 @@ fn appends_that_do_not_fit_are_refused_and_change_nothing() {
         assert_eq!(rig.refused(), refusal, "{what}");
         assert_eq!(rig.disk_store.volumes()[0].last_lsn.get(), 2, "{what}");
     }
-    // What is there already is taken again without a change.
+    // Resending a record that the log already holds is idempotent.
     rig.disk_store.append(append_of(&writer, (1, 1), 1, vec![record(2, 1), record(3, 1)]));
     assert_eq!(rig.acked(VOLUME, 3).durable_lsn.get(), 3);
 }
@@ -345,7 +345,7 @@ fn what_cannot_be_applied_is_carried_forward_and_pins_nothing() {
         idle.write(&mut rig, i * 3, 2, 1000 * i + 1);
     }
     rig.acked(stuck, idle.last);
-    // Four times the ring.
+    // Write at least four times the size of the ring.
     for i in 0..96 {
         writer.write(&mut rig, 100 + i * 7, 63, i * 64 + 1);
         writer.commit_all(&mut rig);
@@ -415,8 +415,8 @@ fn a_resize_counts_from_its_record_on() {
     assert_eq!(writer.read(&mut rig, 8000, 1), [4]);
 }
 
-/// As one that is created late must: any size that it were given could be one that the
-/// log comes to later, or has passed.
+/// A replica that is created late must start with size 0. Any other size could be ahead of or
+/// behind the resize records in its log.
 #[test]
 fn a_replica_of_no_size_learns_it_from_the_log() {
     let mut rig = Rig::new(1);
@@ -536,7 +536,7 @@ fn a_read_that_a_round_overtakes_is_looked_up_again() {
     writer.commit_all(&mut rig);
     rig.drain();
     let tag = rig.tag();
-    // Looked up in the map, and on its way to the disk ...
+    // The read is looked up in the map, but its disk operation is delayed.
     rig.disk_store.read(tag, VOLUME, Epoch::new(1), Lsn::new(writer.commit), range(0, 1));
     writer.write(&mut rig, 0, 1, 11);
     writer.append(&mut rig, Vec::new());
@@ -544,7 +544,7 @@ fn a_read_that_a_round_overtakes_is_looked_up_again() {
     rig.acked(VOLUME, writer.last);
     writer.commit_all(&mut rig);
     rig.drain_but_for_reads();
-    // ... which has the new block by the time that it comes.
+    // By the time that the operation runs, the block has been overwritten in place.
     rig.end(read);
     let result = rig.wait(|event| match event {
         Event::Read { tag: t, result } if *t == tag => Some(result.clone()),
@@ -616,7 +616,7 @@ fn a_full_disk_promises_nothing_and_finds_room_when_some_is_freed() {
         assert!(slot < 1000);
     }
     assert!(slot > 20, "only {slot} slots on a disk of 8 MiB");
-    // What was set aside for nothing comes back when it is asked for.
+    // An explicit reservation can still obtain slots that were reserved only as a precaution.
     while rig.reserve(VOLUME, range(slot * 16, 16)).1 {
         writer.write(&mut rig, slot * 16, 16, 1 + slot * 16);
         writer.commit_all(&mut rig);
@@ -703,13 +703,13 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
     writer.commit_all(&mut rig);
     rig.disk_store.drain();
     while !matches!(rig.disk_store.apply_pass.phase(), ApplyPhase::Barrier(_)) {
-        // Something is always on its way to the log, so that the barrier is seen.
+        // Keep a WAL write in flight, so that the pass has to wait at the barrier.
         writer.write(&mut rig, 8, 1, 2);
         rig.turn();
     }
     let tag = rig.tag();
     rig.disk_store.delete_volume(tag, other);
-    // Nothing has ended since, so the barrier still stands.
+    // No I/O has completed since, so the pass is still at the barrier.
     let mut queue = IoQueue::new();
     rig.disk_store.flush(&mut queue);
     assert!(matches!(rig.disk_store.apply_pass.phase(), ApplyPhase::Barrier(_)));

@@ -144,8 +144,8 @@ fn a_cut_while_blocks_are_overwritten_leaves_a_replica_that_is_intact_or_marked(
     pair.compare();
 }
 
-/// What a replica without data in a slot has to know of its discard: it may be the
-/// next one's source.
+/// A replica must record the discard of a slot that it never held, because it may later be the
+/// source for a replica that does hold it.
 #[test]
 fn discards_travel_through_a_replica_that_never_had_the_data() {
     let mut pair = Pair::new(3, SMALL);
@@ -163,7 +163,7 @@ fn discards_travel_through_a_replica_that_never_had_the_data() {
     source.drain();
     pair.pull(&mut None, |_| ()).unwrap();
 
-    // A third one, which is as the source was before the discard.
+    // A third replica has the source's state from before the discard.
     let mut third = Rig::new(9);
     third.create(VOLUME, SMALL);
     third.fence(VOLUME, 1).unwrap();
@@ -207,7 +207,7 @@ fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
     assert!(pair.sink.disk_store.failure().is_none());
     let (applied, last, fetched) = pair.sink.marks();
     assert!(applied == Lsn::ZERO && last == Lsn::ZERO && fetched > Lsn::ZERO, "unfinished");
-    // Its neighbour is as well as before.
+    // The other volume on the disk is unaffected.
     neighbour.write(&mut pair.sink, 5, 1, 77);
     neighbour.commit_all(&mut pair.sink);
     assert_eq!(neighbour.read(&mut pair.sink, 5, 1), [77]);
@@ -225,8 +225,7 @@ fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
     pair.compare();
 }
 
-/// Replaces every slot of a disk that has few free ones: places come free with
-/// checkpoints.
+/// Replaces every slot on a disk with few free ones. Checkpoints free the replaced slots.
 #[test]
 fn a_nearly_full_sink_is_replaced_slot_by_slot() {
     let mut pair = Pair::on(5, 1 << 16, 12 * MIB);
@@ -286,7 +285,7 @@ fn what_no_source_says_is_refused() {
         assert!(matches!(result, Err(Ended::Fill(FillError::Malformed(_)))), "{result:?}");
     }
     assert_eq!(pair.sink.marks(), (Lsn::ZERO, Lsn::ZERO, Lsn::ZERO));
-    // A log with records that are not applied has no gap to jump.
+    // A log with unapplied records must not jump.
     let (records, prev_epoch, _) = pair.source.records(Lsn::new(1)).unwrap();
     assert!(records.is_empty() && prev_epoch == Epoch::ZERO, "the log no longer reaches back");
     let mut writer = Writer::attach(&mut pair.sink, VOLUME, 1);
@@ -299,7 +298,7 @@ fn what_no_source_says_is_refused() {
     );
 }
 
-/// A replica with slots of the future neither answers for them nor shows them on.
+/// A replica with fetched slots that are ahead of its log rejects reads, slot requests and digests.
 #[test]
 fn a_replica_with_slots_of_the_future_is_no_source_and_serves_no_past() {
     let mut pair = Pair::new(7, SMALL);
@@ -319,7 +318,7 @@ fn a_replica_with_slots_of_the_future_is_no_source_and_serves_no_past() {
     assert_eq!(promise.blocks, SMALL);
 }
 
-/// Records that a fetched slot has already change nothing when they come by the log.
+/// Applying a record has no effect on a fetched slot that already includes it.
 #[test]
 fn records_that_a_fetched_slot_has_already_are_skipped() {
     let mut pair = Pair::new(8, SMALL);
@@ -333,7 +332,7 @@ fn records_that_a_fetched_slot_has_already_are_skipped() {
     pair.source.drain();
     let (slots, _, applied) = pair.source.slots(SlotNo::new(0), Lsn::ZERO).unwrap();
     pair.sink.fill(&mut None, slots, applied).unwrap();
-    // In parts, some of them applied before the rest comes.
+    // Send the records in batches, and apply each batch before the next one arrives.
     let mut prev = (Lsn::ZERO, Epoch::ZERO);
     for part in log.chunks(7) {
         let last = part.last().unwrap();
@@ -383,7 +382,7 @@ fn a_volume_that_is_deleted_meanwhile_takes_its_calls_along() {
     }
 }
 
-/// Fences and truncations in the middle of a pull; the log goes on where it should.
+/// A fence and a truncation during a catch-up do not change the LSN that the log jumps to.
 #[test]
 fn a_new_engine_in_the_middle_of_a_pull_changes_nothing_of_what_is_committed() {
     let mut pair = Pair::new(10, SMALL);
@@ -397,7 +396,7 @@ fn a_new_engine_in_the_middle_of_a_pull_changes_nothing_of_what_is_committed() {
     pair.sink.truncate(VOLUME, 2, 0).unwrap();
     let tag = pair.sink.tag();
     pair.sink.disk_store.fill_done(tag, VOLUME, opened.clone());
-    // While the log is about to jump it takes nothing.
+    // The log rejects records while its jump is pending.
     let op = write_op(&BufPool::new(0), 0, 1, 1);
     let record = holdfast_wire::Record { lsn: Lsn::new(1), epoch: Epoch::new(2), op };
     pair.log_at_sink((Lsn::ZERO, Epoch::ZERO), vec![record]);

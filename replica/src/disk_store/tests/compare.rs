@@ -1,6 +1,5 @@
-//! Comparing replicas: digests of what the device holds, holds, and what a source
-//! verifies before it hands it out. And the bounds that keep one volume from
-//! taking what others need.
+//! Tests of digests, holds, a source's checksum verification, and the limits that keep one volume
+//! from starving the others.
 
 use super::{
     super::{DiskStoreOptions, Event, HOLD_MS_MAX, ReadError},
@@ -26,7 +25,7 @@ fn crc(value: u64) -> u32 {
     block_crc(&data(&BufPool::new(0), value, 1))
 }
 
-/// Damages the blocks that say `value` in a file; how many there were.
+/// Corrupts the blocks of `file` that are filled with `value`, and returns their number.
 fn damage(rig: &mut Rig, file: &str, value: u64) -> usize {
     rig.disk.damage(file, |page| {
         page.chunks_exact(8).all(|word| word == value.to_le_bytes()) && page.len() == BLOCK_BYTES
@@ -44,7 +43,7 @@ fn a_digest_says_what_is_present_at_an_lsn_wherever_it_lies() {
     writer.write(&mut rig, 16 * 1000, 32, 500);
     writer.commit_all(&mut rig);
     rig.drain();
-    // Now in the map; what follows is in the log, and in fresh slots.
+    // The writes above are in the map now. The following ones stay in the WAL and in fresh slots.
     writer.write(&mut rig, 4, 1, 200);
     let at = writer.write(&mut rig, 16 * 1001, 16, 900);
     writer.commit_all(&mut rig);
@@ -120,7 +119,7 @@ fn a_source_hands_out_nothing_that_does_not_match_its_checksum() {
     is_corrupt(&rig.slots(SlotNo::new(0), Lsn::ZERO).map(drop), 10);
 }
 
-/// A round overwrites in place what a source is about to read.
+/// An apply pass overwrites blocks in place while a source is about to read them.
 #[test]
 fn a_source_follows_what_moves_under_it() {
     for seed in 0..20 {
@@ -174,7 +173,7 @@ fn a_hold_stops_applying_but_not_writing_and_ends_by_itself() {
     assert_eq!(writer.read(&mut rig, 0, 4), [20, 21, 22, 23]);
     rig.drain();
     assert_eq!(rig.disk_store.volumes()[0].applied_lsn, held);
-    // A second call moves the end, not the place.
+    // A second call changes the deadline, but not the held LSN.
     assert_eq!(rig.disk_store.hold(VOLUME, u64::MAX).unwrap(), held);
     rig.disk_store.tick(8_000);
     rig.drain();
@@ -222,7 +221,7 @@ fn a_hold_can_be_renewed_after_a_catch_up_has_passed_it() {
     assert!(pair.sink.disk_store.hold(VOLUME, u64::MAX).unwrap() > before);
 }
 
-/// Whoever holds must not stop the others.
+/// A hold on one volume must not stall the others.
 #[test]
 fn a_hold_that_leaves_the_log_no_room_ends() {
     let (mut rig, mut writer) = start(small_options());
@@ -232,7 +231,7 @@ fn a_hold_that_leaves_the_log_no_room_ends() {
     writer.commit_all(&mut rig);
     let held = rig.disk_store.hold(VOLUME, u64::MAX).unwrap();
     for n in 0..200 {
-        // One of them does not mind its credits.
+        // The held volume ignores its credits for its first 40 writes.
         for (who, id) in [(&mut writer, VOLUME), (&mut other, OTHER)] {
             let left = rig.disk_store.credits_of(id).wal_bytes;
             if id == VOLUME && n < 40 || left >= 40 * BLOCK_BYTES as u64 {
@@ -273,7 +272,7 @@ fn a_volume_whose_engine_commits_nothing_leaves_credits_to_others() {
         rig.settle();
     }
     assert!(rig.disk_store.credits_of(OTHER).wal_bytes >= BLOCK_BYTES as u64);
-    // It is told when its engine has gone on.
+    // The disk store reports more credits once the stalled engine commits.
     rig.events.clear();
     writer.commit_all(&mut rig);
     rig.wait(|event| matches!(event, Event::CreditsGrew).then_some(()));
@@ -297,7 +296,7 @@ fn more_than_the_credits_allow_is_refused_but_an_epoch_can_begin() {
     }
     assert_eq!(refused, Some(Refusal::Full));
     assert_eq!(rig.disk_store.volumes()[0].last_lsn.get(), writer.last, "nothing of it was logged");
-    // More than the ring takes at once waits in memory; a new engine settles it all.
+    // Records that do not fit in the ring wait in memory until a new engine settles them.
     assert!(rig.disk_store.journal.wal_queue.has_outgoing());
     rig.fence(VOLUME, 2).unwrap();
     writer.epoch = 2;

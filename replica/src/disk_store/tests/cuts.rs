@@ -1,5 +1,5 @@
-//! Power goes in the middle of a round: what is in place by then can still be shown to
-//! a replica that catches up, though no engine has come since.
+//! Power loss during an apply pass. The replica must still be able to serve its slots to a
+//! catch-up, even if no engine has contacted it since.
 
 use super::{
     super::{Event, apply::pass::ApplyPhase},
@@ -11,8 +11,8 @@ use holdfast_wire::RecordOp;
 const VOLUME: VolumeId = VolumeId::from_u128(1);
 const BLOCKS: u64 = 96;
 
-/// A volume written twice: applied the first time, and the second time committed, of which the
-/// log says nothing, since no record came after.
+/// Writes every block twice. The first writes are applied. The second ones are committed, but the
+/// WAL does not record that, because no record follows them.
 fn written(seed: u64) -> Rig {
     let mut rig = Rig::new(seed);
     rig.create(VOLUME, BLOCKS);
@@ -30,7 +30,7 @@ fn written(seed: u64) -> Rig {
     rig
 }
 
-/// Where the replica stands when it is asked for its slots, and all that they say.
+/// Opens the replica as a source, and returns its applied LSN and the values of all its blocks.
 fn shown(rig: &mut Rig) -> (Lsn, Vec<u64>) {
     let tag = rig.tag();
     let settled = rig.disk_store.volumes()[0].commit_lsn;
@@ -74,8 +74,8 @@ fn after_a_cut_at_any_moment_of_a_round_every_slot_can_be_shown() {
     assert!(before > 0 && in_it > 0, "{before} cuts before the note, {in_it} while applying");
 }
 
-/// What a volume's last records say, and the note that makes up for them, is needed by the
-/// round that applies them only.
+/// Only the pass that applies a volume's last records needs a commit note for them. The note itself
+/// must not trigger another pass.
 #[test]
 fn a_note_is_written_once_and_is_no_work() {
     let mut rig = written(1);

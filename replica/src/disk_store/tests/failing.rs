@@ -1,4 +1,4 @@
-//! What must not go on once the disk has failed.
+//! Tests that logging and checkpoints stop once the disk has failed.
 
 use super::{
     super::{Event, apply::pass::ApplyPhase, token::TOKEN_OWNER},
@@ -16,7 +16,8 @@ fn start() -> (Rig, Writer) {
     (rig, writer)
 }
 
-/// Starts a write to a fresh slot and so many `small` ones, and fails the first before anything else ends.
+/// Starts a write to a fresh slot and `small` small writes, and fails the fresh write before any
+/// other operation completes.
 fn fail_fresh_write(rig: &mut Rig, writer: &mut Writer, small: u64) {
     let queue = &mut IoQueue::new();
     writer.write(rig, 1024, 16, 1);
@@ -57,7 +58,7 @@ fn what_waits_for_the_log_when_the_data_area_fails_stays_out_of_it() {
     assert_eq!(rig.disk_store.journal.wal.cut().position, head, "nothing is logged any more");
 }
 
-/// Its flush may have lost what was applied before: another sync would not say.
+/// The failed write's flush may have lost applied data, and a second sync would not report that.
 #[test]
 fn a_checkpoint_ends_with_the_disk() {
     let (mut rig, mut writer) = start();

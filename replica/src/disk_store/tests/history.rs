@@ -1,4 +1,4 @@
-//! A volume goes on from one replica under another history.
+//! Tests of starting a new history from one surviving replica.
 
 use super::rig::{Rig, Writer, history};
 use holdfast_types::{Epoch, HistoryId, VolumeId};
@@ -26,7 +26,7 @@ fn begin(rig: &mut Rig, epoch: u64, history: HistoryId) -> Result<(), String> {
     rig.changed(tag)
 }
 
-/// An engine of the history in force finds all that the replica held.
+/// Checks that an engine of the new history finds all of the replica's records.
 fn goes_on(rig: &mut Rig, epoch: u64) {
     rig.history = NEXT;
     let mut writer = Writer::attach(rig, VOLUME, epoch);
@@ -49,7 +49,7 @@ fn the_old_engine_is_refused_in_all_that_it_asks_and_the_new_one_finds_everythin
     let promised = Epoch::new(4);
     assert_eq!(rig.truncate(VOLUME, 1, 2), Err(Refusal::Fenced { promised }));
     assert!(rig.read(VOLUME, 1, 2, super::rig::range(1, 1)).is_err());
-    // However high its epoch is: it was not granted under this history.
+    // An engine of the old history is rejected however high its epoch is.
     assert_eq!(rig.fence(VOLUME, 9), Err(Refusal::History { held: NEXT }));
     goes_on(&mut rig, 4);
 }
@@ -61,13 +61,13 @@ fn what_was_decided_before_a_later_engine_came_is_void() {
     assert!(begin(&mut rig, 4, NEXT).unwrap_err().contains("has promised epoch 5"));
     assert_eq!(rig.disk_store.volumes()[0].history, history());
     begin(&mut rig, 5, NEXT).unwrap();
-    // Said again, since the answer was lost.
+    // The call is idempotent, so it can be retried after a lost reply.
     begin(&mut rig, 5, NEXT).unwrap();
     goes_on(&mut rig, 5);
 }
 
-/// It is there after a cut of power at any moment, once it was answered; and wherever the log was cut
-/// since, by checkpoints that knew of it.
+/// Once acknowledged, the new history survives a power loss at any moment, including after a
+/// checkpoint has cut its entry from the WAL.
 #[test]
 fn a_history_that_was_answered_outlives_power_cuts() {
     let (mut cut, mut kept) = (0, 0);
@@ -126,7 +126,7 @@ fn a_replica_with_a_damaged_log_starts_over_first() {
 #[test]
 fn what_the_old_engine_had_committed_elsewhere_is_not_what_comes_now() {
     let (mut rig, old) = written(4);
-    // The others have it up to LSN 5, and this replica's log ends at 3.
+    // Other replicas have committed up to LSN 5, but this replica's log ends at 3.
     Writer { commit: 5, ..old }.append(&mut rig, Vec::new());
     begin(&mut rig, 4, NEXT).unwrap();
     rig.history = NEXT;

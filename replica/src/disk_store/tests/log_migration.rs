@@ -1,4 +1,4 @@
-//! The log takes another shape while the disk is used.
+//! Tests of resizing and moving the WAL while the disk is in use.
 
 use super::{
     super::WantedLog,
@@ -25,7 +25,7 @@ fn ask(rig: &mut Rig) {
     rig.disk_store.shape_log(&mut rig.disk, &WANTED).unwrap();
 }
 
-/// Turns until the log has moved, time passing; whether it did.
+/// Runs turns and advances the clock until the WAL has moved. Returns `false` on a timeout.
 fn moves(rig: &mut Rig, now_ms: &mut u64, mut between: impl FnMut(&mut Rig)) -> bool {
     for _ in 0..6000 {
         *now_ms += 10;
@@ -118,7 +118,7 @@ fn a_cut_of_power_at_any_moment_of_the_move_loses_nothing() {
         }
         writer.commit_all(&mut rig);
         ask(&mut rig);
-        // First nothing happens, then the ring is written with zeroes; in between, the move.
+        // Each seed crashes later in the sequence of initial delay, zeroing and switch of rings.
         for turn in 1..=40 + 2 * seed {
             rig.disk_store.tick(turn * 100);
             rig.turn();
@@ -143,7 +143,7 @@ fn a_log_goes_to_a_disk_of_its_own_and_comes_back() {
     let (mut rig, mut writer) = started(4);
     let (mut now_ms, mut value) = (0, 0);
     for apart in [true, true, false] {
-        // To the other disk, to another size there, and back.
+        // Move the WAL to a dedicated disk, resize it there, and move it back.
         let segments = rig.disk_store.log_shape().1 + 4;
         rig.disk_store.shape_log(&mut rig.disk, &WantedLog { segments, apart, ..WANTED }).unwrap();
         for _ in 0..6000 {

@@ -1,4 +1,4 @@
-//! A damaged page in a replica's map costs that replica, and not the disk.
+//! A damaged map page fails only its replica, not the whole disk.
 
 use super::rig::{Rig, Writer, range};
 use holdfast_types::VolumeId;
@@ -7,7 +7,7 @@ use holdfast_wire::{RecordOp, Refusal};
 const VOLUME: VolumeId = VolumeId::from_u128(5);
 const OTHER: VolumeId = VolumeId::from_u128(6);
 
-/// Two volumes with a block each, in the maps.
+/// Creates two volumes with one applied block each.
 fn written(seed: u64) -> Rig {
     let mut rig = Rig::new(seed);
     for (volume, value) in [(VOLUME, 101), (OTHER, 201)] {
@@ -48,18 +48,18 @@ fn a_write_under_a_damaged_page_gives_one_replica_up_and_the_disk_goes_on() {
     for _ in 0..2 {
         let held = rig.disk_store.volume_report(VOLUME).unwrap();
         assert!(held.suspect && held.map_lost);
-        // It does not start over.
+        // The replica cannot be reset.
         let tag = rig.tag();
         rig.disk_store.reset(tag, VOLUME, held.replica, holdfast_types::Epoch::new(2));
         assert!(rig.changed(tag).is_err());
         let other = Writer::attach(&mut rig, OTHER, 3);
         assert_eq!(other.read(&mut rig, 1, 1), [201]);
-        // Its lost slots stay taken, which a check of the store says.
+        // Reopen without a store check, which would report the lost slots as leaked.
         rig.disk.power_cut();
         rig.open_again();
     }
 
-    // Another one takes its place.
+    // A new replica can replace the abandoned one.
     let (tag, replica) = (rig.tag(), rig.disk_store.volume_report(VOLUME).unwrap().replica);
     rig.disk_store.abandon(tag, VOLUME, replica);
     rig.changed(tag).unwrap();

@@ -1,6 +1,6 @@
-//! A disk store against a model of what it was told: random records, commits that lag
-//! behind, reads at any LSN that is committed, rounds in between, new engines
-//! that truncate, volumes that come and go, and crashes at any moment.
+//! A randomised test of the disk store against a model. It mixes appends, delayed commits, reads at
+//! committed LSNs, apply passes, truncations by new engines, the creation and deletion of volumes,
+//! and crashes at any moment.
 
 use super::{
     super::{DiskStoreOptions, Event, SpareSpace, Tag},
@@ -13,7 +13,8 @@ use holdfast_wire::{Fence, RecordOp, Truncate};
 
 /// Blocks of a volume: its map has more leaves than the cache holds.
 const BLOCKS: u64 = 1 << 18;
-/// Places that are written to: few enough to meet again, in many leaves.
+/// The number of regions that are written. They span many leaves, but are few enough for writes to
+/// overlap.
 const PLACES: u64 = 60;
 const PLACE_BLOCKS: u64 = 46 * 16 * 3 + 16;
 
@@ -33,7 +34,7 @@ struct Volume {
     /// The records, LSN 1 first, with their epochs.
     log: Vec<(u64, Op)>,
     acked: u64,
-    /// Told to the disk store.
+    /// The commit LSN that the disk store has been given.
     commit: u64,
 }
 
@@ -85,7 +86,7 @@ impl Test {
             spare: SpareSpace::default(),
             slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
         };
-        // A third of them on a disk that is nearly always full.
+        // A third of the seeds run on a disk that is nearly always full.
         let rig = Rig::with(seed, [96 * MIB, 96 * MIB, 9 * MIB][seed as usize % 3], options);
         let mut test = Self {
             rig,
@@ -186,7 +187,8 @@ impl Test {
         volume.writer.append(&mut self.rig, records);
     }
 
-    /// Whether all of `ops` can have space when it is looked for.
+    /// In one call out of four, tries to reserve space for `ops`. Returns whether all may be
+    /// appended.
     fn reserve(&mut self, at: usize, ops: &[Op]) -> bool {
         if !self.rng.one_in(4) {
             return false;
@@ -207,7 +209,7 @@ impl Test {
         }
         self.grants += 1;
         let bytes: u64 = granted.iter().map(|(_, range)| range.bytes()).sum();
-        // Time went by; what was granted stays ours.
+        // The granted slots stay reserved, but the WAL credits may have changed during the wait.
         if self.rig.disk_store.credits().wal_bytes < bytes {
             for (tag, range) in granted {
                 self.rig.disk_store.unreserve(tag, id, range);
@@ -323,7 +325,7 @@ impl Test {
         self.rig.disk_store.advance_commit(id, Lsn::new(volume.commit));
     }
 
-    /// Starts something that the crash will meet half done.
+    /// Starts a random control operation for the crash to interrupt.
     fn begin_something(&mut self) {
         let at = self.some_volume();
         let tag = self.rig.tag();
@@ -383,7 +385,7 @@ impl Test {
                 let truncate = self.rng.one_in(4);
                 self.take_over(at, truncate);
             } else {
-                // Its engine comes only after others have gone on for a while.
+                // This volume's engine starts only after the disk store has run for a while.
                 for _ in 0..50 {
                     self.rig.turn();
                 }
@@ -393,7 +395,7 @@ impl Test {
         self.verify_all();
     }
 
-    /// Reads everything, and compares what is said to be allocated.
+    /// Compares the data and allocation status of every region with the model.
     fn verify_all(&mut self) {
         for at in 0..self.volumes.len() {
             for place in 0..PLACES {
@@ -492,7 +494,7 @@ fn run(seed: u64, lives: u64, steps: u64) -> Sums {
     Sums { checked: test.checked, grants: test.grants, refusals: test.refusals }
 }
 
-/// What a run has seen.
+/// Counters that show what a run has covered.
 #[derive(Debug, Default)]
 struct Sums {
     checked: u64,
@@ -506,9 +508,9 @@ const SEEDS: std::ops::Range<u64> = 0..12;
 /// Seeds that once found a fault.
 #[test]
 fn what_the_model_found_before_stays_found() {
-    // A call for space waited for a removal that waited for a checkpoint.
+    // A reservation waited for a removal, which waited for a checkpoint.
     run(362, 4, 400);
-    // A volume was deleted while a round wrote to its slots.
+    // A volume was deleted while an apply pass wrote to its slots.
     run(342, 4, 400);
 }
 

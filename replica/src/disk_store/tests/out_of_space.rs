@@ -10,7 +10,7 @@ const OTHER: VolumeId = VolumeId::from_u128(6);
 /// Blocks that one map leaf covers.
 const LEAF_BLOCKS: u64 = 46 * 16;
 
-/// Writes whole slots until so many are left; the first that was not written.
+/// Writes whole slots until at most `left` slot credits remain. Returns the first unwritten slot.
 fn fill(rig: &mut Rig, writer: &mut Writer, left: u64) -> u64 {
     let mut slot = 0;
     while rig.disk_store.credits().slots > left {
@@ -22,8 +22,8 @@ fn fill(rig: &mut Rig, writer: &mut Writer, left: u64) -> u64 {
     slot
 }
 
-/// Every slot that is mapped has a map page of its own: one discard changes more
-/// of them than a checkpoint of a full disk has room for.
+/// Each mapped slot has its own map leaf, so one discard dirties hundreds of pages. The checkpoint
+/// must succeed even though the disk is full.
 #[test]
 fn a_discard_of_scattered_slots_does_not_need_what_a_full_disk_has_not() {
     let mut rig = Rig::with(5, 64 * MIB, options());
@@ -48,8 +48,8 @@ fn a_discard_of_scattered_slots_does_not_need_what_a_full_disk_has_not() {
     assert!(rig.disk_store.credits().slots > 0);
 }
 
-/// Slots set aside for what is not committed leave none for others, though the
-/// data area has many free: it has to grow.
+/// Reservations for uncommitted writes can cover all free slots. The data area must then grow for
+/// other volumes.
 #[test]
 fn the_disk_grows_when_all_that_is_free_is_set_aside() {
     let mut rig = Rig::with(6, 1024 * MIB, options());
@@ -64,15 +64,15 @@ fn the_disk_grows_when_all_that_is_free_is_set_aside() {
     assert!(rig.reserve(OTHER, range(0, 1)).1);
 }
 
-/// An engine whose other members have room sends what they can take to all: one that has
-/// none refuses it, and its disk goes on.
+/// An engine sends a record to every replica if a quorum has space for it. A full replica rejects
+/// the record, and its disk keeps working.
 #[test]
 fn what_there_are_no_slots_for_is_refused() {
     let mut rig = Rig::with(7, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
     let slot = fill(&mut rig, &mut writer, 0);
-    // Nothing is on the way that would bring more.
+    // No pending work would free a slot.
     assert!(!rig.reserve(VOLUME, range(slot * SLOT_BLOCKS as u64, 1)).1);
     let before = (writer.last, writer.last_epoch);
     for blocks in [1, 16] {
@@ -81,7 +81,7 @@ fn what_there_are_no_slots_for_is_refused() {
         (writer.last, writer.last_epoch) = before;
         rig.events.clear();
     }
-    // What has its place is taken, in whole slots too.
+    // Overwrites of mapped slots are accepted, including overwrites of whole slots.
     writer.write(&mut rig, 0, 16, 500);
     writer.write(&mut rig, 16, 3, 600);
     writer.commit_all(&mut rig);
@@ -100,7 +100,7 @@ fn what_there_are_no_slots_for_is_refused() {
     assert_eq!(rig.disk_store.storage.space.reserved(), 0);
 }
 
-/// Whoever sends what was refused again, as an engine does, needs not wait for a quiet disk.
+/// A rejection triggers an apply pass, so an engine that retries need not wait for an idle disk.
 #[test]
 fn what_is_refused_for_want_of_slots_has_those_that_were_freed_come_back() {
     let mut rig = Rig::with(7, 14 * MIB, options());
@@ -119,8 +119,8 @@ fn what_is_refused_for_want_of_slots_has_those_that_were_freed_come_back() {
     writer.commit_all(&mut rig);
 }
 
-/// Records that are not committed, whose slots have places, hold back what is free after a restart
-/// only until it is needed.
+/// After a restart, uncommitted overwrites of mapped slots reserve free slots as a precaution.
+/// These reservations are released as soon as the space is needed.
 #[test]
 fn a_full_disk_that_started_anew_takes_what_it_took_before() {
     const FREE: u64 = 4;
@@ -144,7 +144,7 @@ fn a_full_disk_that_started_anew_takes_what_it_took_before() {
     (writer.last, writer.last_epoch) = before;
     writer.write(&mut rig, slot * SLOT_BLOCKS as u64, 1, 1);
     rig.acked(VOLUME, writer.last);
-    // The same when someone asks for space first.
+    // An explicit reservation releases them too.
     rig.crash();
     let elsewhere = range((slot + 1) * SLOT_BLOCKS as u64, 1);
     let granted = (0..2).any(|_| {
@@ -155,8 +155,8 @@ fn a_full_disk_that_started_anew_takes_what_it_took_before() {
     assert!(granted);
 }
 
-/// Engines overwrite what has its place also where they know of no slots; and whoever has
-/// to send its records again sends those as well that were paid for with what there is.
+/// Engines overwrite mapped slots even without slot credits. They may resend those overwrites
+/// together with records that use up all credits, so overwrites must leave the free slots alone.
 #[test]
 fn what_is_overwritten_takes_no_slots_that_are_promised_to_what_is_new() {
     const FREE: u64 = 4;

@@ -1,4 +1,4 @@
-//! How many slots a round applies at a time.
+//! Tests of how many slots an apply pass applies concurrently.
 
 use super::{
     super::{
@@ -14,7 +14,8 @@ use holdfast_wire::RecordOp;
 
 const VOLUME: VolumeId = VolumeId::from_u128(5);
 
-/// The most slots that were applied at a time in a round over `eighths` of the unapplied limit.
+/// Returns the peak concurrency of an apply pass whose backlog is `eighths` eighths of the
+/// unapplied limit.
 fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
     let options = DiskStoreOptions { unapplied_bytes_max: 2 * MIB, ..options() };
     let mut rig = Rig::with(7, 128 * MIB, options);
@@ -23,7 +24,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
     let pool = BufPool::new(0);
     let records = rig.disk_store.journal.limits().unapplied_max * eighths / 8 / 8192;
-    // So that no slot is new.
+    // Map every slot first, so that the measured pass only overwrites.
     for start in (0..records).step_by(64) {
         let ops = (start..records.min(start + 64)).map(|i| write_op(&pool, i * 16, 1, i));
         writer.append(&mut rig, ops.collect());
@@ -76,7 +77,8 @@ fn a_pass_does_not_hurry_while_clients_read() {
     assert!(depth <= APPLY_IN_FLIGHT_MAX / 4, "{depth} at a time");
 }
 
-/// A device that does so much in a step, and a writer who gets what rounds leave of it.
+/// The device performs a fixed number of operations per step, and the writer gets those that the
+/// apply pass does not use.
 #[test]
 fn a_writer_who_never_pauses_keeps_a_level_rate() {
     const IN_STEP: u64 = 24;
@@ -89,7 +91,7 @@ fn a_writer_who_never_pauses_keeps_a_level_rate() {
     writer.append(&mut rig, vec![RecordOp::EpochStart]);
     let (pool, mut written) = (BufPool::new(0), 0);
     let block = |nth| write_op(&pool, nth % SLOTS * SLOT_BLOCKS as u64, 1, nth);
-    // So that no slot is new.
+    // Map every slot first, so that the measured passes only overwrite.
     for start in (0..SLOTS).step_by(64) {
         writer.append(&mut rig, (start..start + 64).map(block).collect());
         writer.commit_all(&mut rig);
@@ -137,7 +139,7 @@ fn a_round_without_data_to_write_lets_others_have_their_turn() {
 fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
     const RECORDS: u64 = 256;
     let mut rig = Rig::with(7, 1024 * MIB, options());
-    // No round is due for the log's sake.
+    // Raise the limit, so that the backlog in the WAL never triggers a pass.
     rig.disk_store.journal.limits_mut().unapplied_max = 1024 * MIB;
     rig.create(VOLUME, RECORDS * RECORD_BLOCKS_MAX as u64);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);

@@ -1,5 +1,5 @@
-//! Two disk stores, a source and a sink, and the pull that makes the sink level: what the
-//! protocol above the disk store does, one call after the other.
+//! A source and a sink disk store, with a driver that makes the calls of the catch-up protocol one
+//! at a time.
 
 use super::{
     super::{DiskStoreOptions, Event, FillError, ReadError, SlotDigest, SpareSpace},
@@ -79,14 +79,15 @@ impl Rig {
         })
     }
 
-    /// All slots of a volume of so many blocks.
+    /// Returns the digests of all slots of a volume with `blocks` blocks.
     pub(super) fn whole_digest(&mut self, at: Lsn, blocks: u64) -> Vec<SlotDigest> {
         let step = super::super::DIGEST_SLOTS_MAX;
         let starts = (0..blocks.div_ceil(16)).step_by(step as usize);
         starts.flat_map(|from| self.digest(at, from, step).unwrap()).collect()
     }
 
-    /// Turns until `pick` finds its event, unless the power goes first.
+    /// Runs turns until `pick` finds its event. Cuts the power instead if `cut` counts down to
+    /// zero.
     fn answer<T>(
         &mut self,
         cut: &mut Option<u64>,
@@ -147,7 +148,7 @@ impl Rig {
         Ok(result.map_err(FillError::Refused)?)
     }
 
-    /// What the replica has, in LSNs: applied, last, fetched.
+    /// Returns the replica's applied, last and fetched LSNs.
     pub(super) fn marks(&self) -> (Lsn, Lsn, Lsn) {
         let volumes = self.disk_store.volumes();
         let volume = volumes.iter().find(|volume| volume.volume == VOLUME).unwrap();
@@ -162,7 +163,7 @@ pub(super) struct Pair {
     pub(super) writer: Writer,
     pub(super) rng: Rng,
     blocks: u64,
-    /// What is committed; blocks that are not there are not allocated.
+    /// The committed value of each allocated block.
     pub(super) model: BTreeMap<u64, u64>,
     next_value: u64,
     /// The sink's stream.
@@ -187,7 +188,7 @@ impl Pair {
         Self::on(seed, blocks, 64 * MIB)
     }
 
-    /// With a sink of so many bytes.
+    /// Creates a pair whose sink has `sink_bytes` of space besides its WAL.
     pub(super) fn on(seed: u64, blocks: u64, sink_bytes: u64) -> Self {
         let mut source = Rig::with(seed, 96 * MIB, small_options());
         let mut sink = Rig::with(seed + 1000, sink_bytes, small_options());
@@ -212,10 +213,10 @@ impl Pair {
         }
     }
 
-    /// Random records at the source, committed.
+    /// Commits random records on the source.
     pub(super) fn write_some(&mut self, records: u64) {
         for _ in 0..records {
-            // A few places, spread over many map leaves, that are met again.
+            // The regions span many map leaves, but are few enough for writes to overlap.
             let place = self.rng.below(40) * (self.blocks / 40);
             let start = match self.rng.one_in(2) {
                 true => place.next_multiple_of(16),
@@ -243,7 +244,7 @@ impl Pair {
                 };
             }
             self.writer.append(&mut self.source, vec![op]);
-            // What is not settled has to fit into a small ring twice.
+            // Commit often, because unsettled records must fit in the small ring twice.
             if self.rng.one_in(3) || self.writer.last >= self.writer.commit + 3 {
                 self.writer.commit_all(&mut self.source);
             }
@@ -251,7 +252,7 @@ impl Pair {
         self.writer.commit_all(&mut self.source);
     }
 
-    /// Overwrites of a block or two each, at places that [`Self::write_some`] uses too.
+    /// Commits writes of one or two blocks in the regions that [`Self::write_some`] uses.
     pub(super) fn write_small(&mut self, records: u64) {
         for _ in 0..records {
             let start = self.rng.below(40) * (self.blocks / 40) + self.rng.below(18);
@@ -265,7 +266,7 @@ impl Pair {
         }
     }
 
-    /// A new engine; the source's power may have gone before.
+    /// Attaches a new engine to both replicas, for example after the source has lost power.
     pub(super) fn reattach(&mut self) {
         let epoch = self.writer.epoch + 1;
         self.writer = Writer::attach(&mut self.source, VOLUME, epoch);
@@ -289,8 +290,8 @@ impl Pair {
         });
     }
 
-    /// Makes the sink level, while `meanwhile` happens between its steps. `cut`: turns
-    /// of the sink that there is power for.
+    /// Catches the sink up, calling `meanwhile` between the steps. The sink loses power after `cut`
+    /// turns, if that is set.
     pub(super) fn pull(
         &mut self,
         cut: &mut Option<u64>,
@@ -335,7 +336,8 @@ impl Pair {
         }
     }
 
-    /// From the source's log; `false`: it does not reach back.
+    /// Fetches records from the source's log. Returns `false` if that log does not reach back far
+    /// enough.
     fn pull_records(
         &mut self,
         cut: &mut Option<u64>,
@@ -376,8 +378,8 @@ impl Pair {
         }
     }
 
-    /// Both hold the same, block by block, and what the model says; and again when all
-    /// of it is applied.
+    /// Checks that both replicas match each other and the model, before and after they apply their
+    /// logs.
     pub(super) fn compare(&mut self) {
         let at = Lsn::new(self.writer.commit);
         self.sink.disk_store.advance_commit(VOLUME, at);

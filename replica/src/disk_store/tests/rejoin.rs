@@ -1,4 +1,4 @@
-//! A replica with a damaged log starts over, and becomes an exact copy again.
+//! Tests that a replica with a damaged WAL can be reset and becomes an exact copy again.
 
 use super::{
     pair::{Pair, VOLUME},
@@ -10,18 +10,19 @@ use std::cell::RefCell;
 
 const SOLE: VolumeId = VolumeId::from_u128(6);
 
-/// Damages the frame whose payload says `value`.
+/// Corrupts the WAL block that is filled with `value`.
 fn damage(rig: &mut Rig, value: u64) {
     assert_eq!(rig.disk.damage("wal", |page| page[..8] == value.to_le_bytes()), 1);
 }
 
-/// Opens the sink again as it is; its store may hold blocks of records that are lost.
+/// Cuts the power and reopens the disk, and returns whether its replicas are suspect. The store is
+/// not checked, because it may hold blocks of lost records.
 fn reopen(rig: &mut Rig) -> bool {
     rig.disk.power_cut();
     rig.open_again()
 }
 
-/// Damages a frame of the log that was durable for sure.
+/// Corrupts a WAL frame below the durable mark. Returns `false` if there is none.
 fn damage_some_frame(rig: &mut Rig, pick: u64) -> bool {
     let (start, mark) = (
         rig.disk_store.apply_pass.start().position.get(),
@@ -52,8 +53,8 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
         pair.write_some(30);
         pair.pull(&mut None, |_| ()).unwrap();
         pair.compare();
-        // More, in records so small that the source still has them in its log, and of which
-        // the sink applies some: a round is cut off anywhere.
+        // Write more records, small enough to stay in the source's log. The sink's apply pass over
+        // them is interrupted at a random point.
         pair.source.crash();
         pair.sink.crash();
         pair.reattach();
@@ -71,7 +72,7 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
             continue;
         }
         if !reopen(&mut pair.sink) {
-            // Nothing that was still needed.
+            // Recovery no longer needed the damaged frame.
             continue;
         }
         damaged += 1;
@@ -81,7 +82,7 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
             pair.sink.reset(VOLUME, 2).is_err_and(|error| error.contains("no engine of epoch 2"))
         );
         let applied = pair.sink.fence(VOLUME, 2).unwrap().applied_lsn;
-        // The power goes while it starts over, now and then.
+        // Up to two power losses interrupt the reset.
         let mut again = pair.rng.below(3);
         loop {
             if again > 0 {
@@ -120,8 +121,8 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
     assert!(damaged >= 8, "{damaged} of 16");
 }
 
-/// Two replicas on the disk, one of them the only one of its volume: what its log says of
-/// committed records outlives that the other starts over.
+/// The disk has two replicas, one of which is its volume's only copy. That replica keeps the
+/// records that the WAL marks as committed when the other one is reset.
 #[test]
 fn who_does_not_start_over_stays_suspect_and_keeps_what_is_committed() {
     let mut rig = Rig::new(7);
@@ -150,14 +151,14 @@ fn who_does_not_start_over_stays_suspect_and_keeps_what_is_committed() {
         volumes.into_iter().find(|report| report.volume == volume).unwrap()
     };
     assert!(!report(&rig, VOLUME).suspect && report(&rig, SOLE).suspect);
-    // It acknowledged 12 records; those that the log knows to be committed are applied.
+    // The sole replica acknowledged 12 records. Only those that the WAL marks as committed remain.
     assert_eq!(report(&rig, SOLE).applied_lsn.get(), 8);
     assert_eq!(report(&rig, SOLE).last_lsn.get(), 8);
     assert_eq!(rig.fence(SOLE, 4), Err(Refusal::Suspect));
     rig.floor(SOLE, 4);
     assert!(rig.fence(SOLE, 4).unwrap().suspect);
 
-    // The log takes entries again, and a restart finds all as it was.
+    // The WAL accepts entries again, and the suspect flags survive a restart.
     let mut one = Writer::attach(&mut rig, VOLUME, 2);
     one.append(&mut rig, vec![RecordOp::EpochStart]);
     one.commit_all(&mut rig);
@@ -172,8 +173,7 @@ fn who_does_not_start_over_stays_suspect_and_keeps_what_is_committed() {
     assert_eq!(sole.read(&mut rig, 1, 3), [101, 102, 103]);
 }
 
-/// What a restart of the damaged disk finds is what was found before, for as long as no
-/// replica has started over: nothing of it is changed.
+/// A damaged WAL stays unchanged until a replica is reset, so every restart recovers the same log.
 #[test]
 fn a_promise_on_a_damaged_log_leaves_the_log_as_it_is() {
     let mut rig = Rig::new(8);
@@ -195,7 +195,7 @@ fn a_promise_on_a_damaged_log_leaves_the_log_as_it_is() {
     }
 }
 
-/// The volume was deleted: no engine asks for its promise any more, and no log takes the deletion.
+/// No engine will fence the replica of a deleted volume, and a damaged WAL cannot log its deletion.
 #[test]
 fn a_replica_of_a_deleted_volume_goes_without_being_asked() {
     let mut rig = Rig::new(9);

@@ -1,4 +1,4 @@
-//! What whoever runs the disk has kept with a replica, and what a stopped disk says.
+//! Tests of replica labels and of the inventory of a stopped disk.
 
 use super::rig::{Rig, Writer, history};
 use crate::{REPLICA_LABEL_BYTES_MAX, inventory::left_on};

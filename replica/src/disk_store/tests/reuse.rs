@@ -1,5 +1,5 @@
-//! A store that is newer than the point where its log starts: rounds in pieces,
-//! whose log still has what was truncated, deleted or applied since.
+//! Recovery of a store that is newer than the start of its WAL. Between the pieces of an apply
+//! pass, the WAL still has records that have since been truncated, deleted or applied.
 
 use super::{
     super::{DiskStoreOptions, Tag, apply::pass::ApplyPhase, record::LogOp},
@@ -25,12 +25,11 @@ fn fresh_slots(rig: &Rig, volume: VolumeId) -> Vec<u64> {
     slots.flatten().collect()
 }
 
-/// A volume's fresh slot is applied by the first piece of a round and freed by
-/// the second, since the volume is deleted; another volume writes to it while
-/// the pieces that follow still leave the log's start where it was.
+/// The first piece of a pass applies a volume's fresh slot, and the second frees it because the
+/// volume is deleted. Another volume reuses the slot before the start of the WAL has moved.
 #[test]
 fn a_slot_of_a_deleted_volume_that_another_uses_is_the_others() {
-    // So few leaves that a round takes many pieces.
+    // With such a small cache, an apply pass needs many pieces.
     let mut rig = Rig::with(3, 64 * MIB, DiskStoreOptions { map_cache_bytes: 4096, ..options() });
     let attach = |rig: &mut Rig, volume| {
         rig.create(volume, 1 << 20);
@@ -62,7 +61,7 @@ fn a_slot_of_a_deleted_volume_that_another_uses_is_the_others() {
             ApplyPhase::Idle,
             "the round has more pieces"
         );
-        // No more at a time than the disk can do.
+        // Keep one write in flight, so that writes do not outpace the disk.
         if rig.disk_store.journal.fresh.is_empty() {
             next.write(&mut rig, written * 16, 16, 1000 * written);
             written += 1;
@@ -78,8 +77,8 @@ fn a_slot_of_a_deleted_volume_that_another_uses_is_the_others() {
     assert_eq!(next.read(&mut rig, (written - 1) * 16, 2), [last, last + 1]);
 }
 
-/// A piece has applied records of epoch 2 while the log still starts where the
-/// tail of epoch 1 stands, and what dropped that tail is damaged.
+/// A piece has applied records of epoch 2, but the WAL still starts before the truncated tail of
+/// epoch 1. The entry that truncated that tail is damaged.
 #[test]
 fn a_tail_whose_truncation_is_lost_does_not_come_back() {
     let mut rig = Rig::with(3, 64 * MIB, DiskStoreOptions { map_cache_bytes: 4096, ..options() });
@@ -106,7 +105,7 @@ fn a_tail_whose_truncation_is_lost_does_not_come_back() {
     }
     assert!(rig.disk_store.volumes()[0].applied_lsn < Lsn::new(30), "the round has more pieces");
     rig.disk.power_cut();
-    // A frame's position stands at its byte 32.
+    // A frame's position is at offset 32 of its header.
     let hits =
         rig.disk.damage("wal", |page| page[..8] == *b"HFwalfrm" && page[32..40] == truncation);
     assert_eq!(hits, 1);

@@ -48,7 +48,7 @@ pub(super) struct Rig {
     next_tag: u64,
     /// The acknowledgement of each volume that came last.
     pub(super) acks: HashMap<VolumeId, Ack>,
-    /// Under which engines come.
+    /// The history that fences and appends carry.
     pub(super) history: HistoryId,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn range(start: u64, count: u64) -> BlockRange {
     BlockRange::new(BlockNo::new(start), count)
 }
 
-/// Blocks that each say `value`, counted up.
+/// Returns blocks that are filled with `value`, `value + 1`, and so on.
 pub(super) fn data(pool: &BufPool, value: u64, blocks: u64) -> Buf {
     let mut buf = pool.alloc(blocks as usize * BLOCK_BYTES);
     for (block, value) in buf.chunks_exact_mut(BLOCK_BYTES).zip(value..) {
@@ -67,7 +67,7 @@ pub(super) fn data(pool: &BufPool, value: u64, blocks: u64) -> Buf {
     buf.freeze()
 }
 
-/// What the blocks say; zero for blocks of zeroes.
+/// Returns the value that each block is filled with.
 pub(super) fn values(segments: &[Buf]) -> Vec<u64> {
     let blocks = segments.iter().flat_map(|segment| segment.chunks_exact(BLOCK_BYTES));
     let value = |block: &[u8]| {
@@ -87,7 +87,7 @@ impl Rig {
         Self::with_log(seed, available, 4, options)
     }
 
-    /// With a log of so many MiB.
+    /// Creates a rig whose WAL has `segments` segments of 1 MiB.
     pub(super) fn with_log(
         seed: u64,
         available: u64,
@@ -108,7 +108,7 @@ impl Rig {
         Tag(self.next_tag)
     }
 
-    /// One turn: what has ended, then what can start. Paced work does not wait.
+    /// Runs one turn: handles completions, then submits new operations. Paced work is not delayed.
     pub(super) fn turn(&mut self) {
         self.disk_store.background_due_ms().map(|due_ms| self.disk_store.pace_background(due_ms));
         let mut done = Vec::new();
@@ -126,7 +126,7 @@ impl Rig {
         }
     }
 
-    /// One turn, before which all has ended that was in flight.
+    /// Completes all operations in flight, then runs one turn.
     pub(super) fn turn_with_all_ended(&mut self) {
         let mut done = Vec::new();
         while self.disk.in_flight() > 0 {
@@ -147,7 +147,7 @@ impl Rig {
         panic!("never quiet");
     }
 
-    /// Submits what waits, and takes the one read among it off the disk.
+    /// Submits the queued operations except for the only read, which it returns.
     pub(super) fn hold_read(&mut self) -> (Token, Op) {
         self.disk_store.flush(&mut self.queue);
         let mut held = None;
@@ -161,7 +161,7 @@ impl Rig {
         held.unwrap()
     }
 
-    /// Turns until everything is applied and checkpointed, though a read is out.
+    /// Runs turns until everything is applied and checkpointed, ignoring an outstanding read.
     pub(super) fn drain_but_for_reads(&mut self) {
         self.disk_store.drain();
         for _ in 0..100_000 {
@@ -173,7 +173,7 @@ impl Rig {
         panic!("never drained");
     }
 
-    /// Has the disk do what was held.
+    /// Submits an operation that `hold_read` withheld.
     pub(super) fn end(&mut self, (token, op): (Token, Op)) {
         self.queue.push(token, op);
         self.disk.submit(&mut self.queue);
@@ -191,7 +191,7 @@ impl Rig {
         panic!("never drained");
     }
 
-    /// The first event that fits, taken out; turns until there is one.
+    /// Runs turns until `pick` accepts an event, and removes that event.
     pub(super) fn wait<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..100_000 {
             let found = self.events.iter().position(|event| pick(event).is_some());
@@ -237,14 +237,14 @@ impl Rig {
         self.disk_store.volumes().iter().find(|report| report.volume == volume).unwrap().replica
     }
 
-    /// What the node does first with a suspect replica.
+    /// Sets the bound on a suspect replica's lost promises, which is a node's first recovery step.
     pub(super) fn floor(&mut self, volume: VolumeId, epoch: u64) {
         let (tag, replica) = (self.tag(), self.replica(volume));
         self.disk_store.set_floor(tag, volume, replica, Epoch::new(epoch));
         self.changed(tag).unwrap();
     }
 
-    /// Has a suspect replica start over.
+    /// Resets a suspect replica.
     pub(super) fn reset(&mut self, volume: VolumeId, epoch: u64) -> Result<(), String> {
         let (tag, replica) = (self.tag(), self.replica(volume));
         self.disk_store.reset(tag, volume, replica, Epoch::new(epoch));
@@ -319,7 +319,7 @@ impl Rig {
         panic!("no acknowledgement of {lsn}");
     }
 
-    /// What is acknowledged by now.
+    /// Returns the LSN of the latest acknowledgement, or 0 if there is none.
     pub(super) fn acked_lsn(&self, volume: VolumeId) -> u64 {
         self.acks.get(&volume).map_or(0, |ack| ack.durable_lsn.get())
     }
@@ -331,8 +331,7 @@ impl Rig {
         })
     }
 
-    /// Loses everything that is in memory, and what the disk had not made durable;
-    /// the store must be sound afterwards.
+    /// Simulates a power loss, reopens the disk, and checks that the store is consistent.
     pub(super) fn crash(&mut self) {
         self.disk.power_cut();
         self.reopen();
@@ -350,7 +349,7 @@ impl Rig {
         self.check_store();
     }
 
-    /// As [`Self::reopen`], of a log that is damaged.
+    /// Like [`Self::reopen`], but expects a damaged WAL.
     pub(super) fn reopen_suspect(&mut self) {
         self.events.clear();
         self.acks.clear();
@@ -363,7 +362,7 @@ impl Rig {
         self.check_store();
     }
 
-    /// As it is, without looking at the store; whether its replicas are suspect.
+    /// Reopens the disk without checking the store, and returns whether all replicas are suspect.
     pub(super) fn open_again(&mut self) -> bool {
         self.events.clear();
         self.acks.clear();
@@ -373,16 +372,16 @@ impl Rig {
         self.disk_store.volumes().iter().all(|volume| volume.suspect)
     }
 
-    /// Every page and every block of the store is sound; but for blocks that committed
-    /// records of the log cover, which a round may have begun to overwrite.
+    /// Verifies every page and block of the store. It skips the blocks that committed records in
+    /// the log cover, because an apply pass may have begun to overwrite them.
     pub(super) fn check_store(&mut self) {
         let replicas = &self.disk_store.replicas;
         let covered = |id: VolumeId, block: BlockNo| {
             let Some(volume) = replicas.number(id).and_then(|at| replicas.get(at)) else {
-                // Being removed: an apply may have been under way when it was deleted.
+                // The replica is being removed, and may have been deleted during an apply pass.
                 return true;
             };
-            // A round applies what the log says is committed, and no more.
+            // An apply pass applies only the records that the WAL marks as committed.
             let mut chain = replicas.chain(volume, block.slot(), volume.log.settled());
             chain.any(|(_, mask)| mask & (1 << block.index_in_slot()) != 0)
         };
@@ -401,7 +400,7 @@ impl Rig {
     }
 }
 
-/// An engine of a set of one: numbers records and knows what is committed.
+/// A minimal engine for a single replica, which assigns LSNs and tracks the commit LSN.
 pub(super) struct Writer {
     pub(super) volume: VolumeId,
     pub(super) epoch: u64,
@@ -447,7 +446,7 @@ impl Writer {
         self.last
     }
 
-    /// Writes blocks that say `value`, `value + 1` …
+    /// Writes blocks that are filled with `value`, `value + 1`, and so on.
     pub(super) fn write(&mut self, rig: &mut Rig, start: u64, count: u64, value: u64) -> u64 {
         let op = write_op(&BufPool::new(0), start, count, value);
         self.append(rig, vec![op])
@@ -457,7 +456,7 @@ impl Writer {
         self.append(rig, vec![RecordOp::Discard { range: range(start, count) }])
     }
 
-    /// All that was appended is durable, and so committed; the replica is told.
+    /// Waits until all appended records are durable, and tells the replica that they are committed.
     pub(super) fn commit_all(&mut self, rig: &mut Rig) {
         if self.last > 0 {
             self.append(rig, Vec::new());

@@ -1,4 +1,4 @@
-//! Writes that find no space where there should have been some.
+//! Tests of writes that run out of space in an already allocated range.
 
 use super::rig::{MIB, Rig, Writer, range};
 use holdfast_testkit::disk::Fail;
@@ -35,7 +35,7 @@ fn what_the_log_finds_no_space_for_is_durable_when_there_is_some() {
     assert!(rig.disk_store.lacks_space().is_some());
     assert_eq!(rig.acked_lsn(VOLUME), before, "nothing is acknowledged that is not durable");
     assert_eq!(writer.read(&mut rig, 0, 2), [1, 2], "reads go on");
-    // Not even what has its place.
+    // No space is granted, not even for a mapped slot.
     assert_eq!(rig.disk_store.credits().slots, 0);
     assert!(!rig.reserve(VOLUME, range(0, 1)).1);
     rig.disk.lacks_space = false;
@@ -53,7 +53,7 @@ fn what_the_log_finds_no_space_for_is_durable_when_there_is_some() {
     assert_eq!(writer.read(&mut rig, 100, 10), (500..510).collect::<Vec<_>>());
 }
 
-/// Fresh slots, data that is applied, map pages and superblocks: whatever is under way.
+/// Space runs out during each kind of write: fresh slots, applied data, map pages and superblocks.
 #[test]
 fn rounds_and_checkpoints_go_on_when_there_is_space_again() {
     let (mut rig, mut writer) = start();
@@ -63,7 +63,7 @@ fn rounds_and_checkpoints_go_on_when_there_is_space_again() {
         writer.write(&mut rig, 200 + round, 1, round);
         writer.commit_all(&mut rig);
         rig.disk_store.drain();
-        // Some of it is under way, differently far each time.
+        // Let the apply pass get one turn further in each iteration.
         for _ in 0..round {
             rig.turn();
         }
@@ -87,7 +87,7 @@ fn rounds_and_checkpoints_go_on_when_there_is_space_again() {
     rig.reopen();
 }
 
-/// The disk fails while writes wait: they end with it, and nothing waits for ever.
+/// Writes that are waiting for space must complete with an error when the disk fails.
 #[test]
 fn held_writes_end_when_the_disk_fails() {
     let (mut rig, mut writer) = start();
@@ -103,7 +103,8 @@ fn held_writes_end_when_the_disk_fails() {
     assert!(!rig.disk_store.health.full.holds());
 }
 
-/// Where overwriting takes space, promises end before space does. Discards pass.
+/// If overwrites consume space, credits stop before the space runs out. Discards are still
+/// accepted.
 #[test]
 fn nothing_is_promised_when_there_is_little_room_to_copy_to() {
     let (mut rig, mut writer) = start();

@@ -17,7 +17,7 @@ fn any_snapshot(subject: &Subject, rng: &mut Rng) -> Option<SnapshotId> {
 
 /// Commits one random record, and lets the background work get a little further.
 fn step(subject: &mut Subject, source: &mut Rig, rng: &mut Rng, reverts: bool) {
-    // These places are few enough to be met again, and lie under both interior pages.
+    // These regions are few enough for writes to overlap, and lie under both interior pages.
     let start = rng.below(6) * (BLOCKS / 6 / 16 * 16) + 16 * rng.below(3);
     match (rng.below(24), any_snapshot(subject, rng)) {
         (0..4, _) => drop(subject.snapshot(source)),

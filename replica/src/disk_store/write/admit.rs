@@ -45,8 +45,8 @@ impl Appender<'_> {
         if self.peers.excludes_records(at) {
             return Err(volume.log.mismatch());
         }
-        // What begins an epoch settles all before it, so it must pass; and it comes
-        // once an epoch.
+        // An epoch start settles all earlier records, so it is exempt from the limits. It occurs
+        // only once per epoch.
         let begins = matches!(first.op, RecordOp::EpochStart)
             && first.epoch > volume.log.last_epoch()
             && new.len() <= BEGIN_RECORDS_MAX;
@@ -56,7 +56,7 @@ impl Appender<'_> {
         let unsettled = counts.unapplied - counts.settled;
         let (parts, of) = UNSETTLED_MAX;
         let limit = (limits.unapplied_max * parts / of).min(limits.unsettled_max());
-        // However small the limit, what comes alone passes.
+        // If nothing else is unsettled, an append passes this check however small the limit is.
         let ring = unsettled > 0 && unsettled + charge > limit;
         if !begins && (memory || ring) { Err(Refusal::Full) } else { Ok(()) }
     }
@@ -106,7 +106,8 @@ impl Appender<'_> {
                         {
                             continue;
                         }
-                        // It may well have a place: that is known when it is asked again.
+                        // The slot may be mapped. Load its leaf, so that a retry of the append can
+                        // tell.
                         MapLookup::Miss => self.storage.store.load(volume.id, slot),
                         MapLookup::Record(_) | MapLookup::Absent => {}
                     }
@@ -123,7 +124,7 @@ impl Appender<'_> {
         Ok(false)
     }
 
-    /// Checks that there is room to copy the map pages that new snapshots and reverts will share.
+    /// Checks that there is space to copy the map pages that new snapshots and reverts will share.
     fn may_share(&mut self, at: VolIx, new: &[Record]) -> Result<(), Refusal> {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let shares = |record: &Record| match &record.op {
@@ -159,7 +160,8 @@ pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
         }
         RecordOp::EpochStart | RecordOp::Snapshot(_) => true,
         RecordOp::Resize { blocks: new } => {
-            // A volume that shrinks would leave data behind its end, to be seen when it grows.
+            // Shrinking would leave data beyond the volume's end, which would reappear when it
+            // grows.
             let grows = *new >= *blocks;
             *blocks = (*blocks).max(*new);
             grows

@@ -29,13 +29,15 @@ impl CreditCalculator<'_> {
         let limit = self.journal.limits().unapplied_max.saturating_sub(unapplied);
         let limit =
             limit.min(self.journal.limits().unsettled_max().saturating_sub(unapplied - settled));
-        // What is logged has to fit a second time until it is settled.
+        // An unsettled record must fit in the ring a second time, so that it can be carried
+        // forward.
         let twice = self.journal.wal.free_reserved_bytes().saturating_sub(carry + 2 * outgoing) / 2;
         let ring = self.journal.wal.free_bytes().saturating_sub(outgoing).min(twice);
-        // A block of payload takes a block of header at most.
+        // Each payload block needs at most one header block.
         let mut wal_bytes = limit.min(ring) / 2;
         if unapplied == 0 {
-            // However small the limit, the largest record passes when it is alone.
+            // If nothing is unapplied, the credits cover the largest record however small the limit
+            // is.
             wal_bytes = wal_bytes.max(Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX));
         }
         let dead = self.health.is_dead();
@@ -68,7 +70,7 @@ impl CreditCalculator<'_> {
     /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the
     /// comparison is better than stalling clients or dropping the replica from its set.
     pub(crate) fn holds_in_the_way(&self) -> Vec<VolumeId> {
-        // A small limit never gives more than its half.
+        // Credits are normally at most half of the limit, so a small limit needs a lower threshold.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
         let held = self.replicas.held.iter().filter_map(|at| Some((*at, self.replicas.get(*at)?)));
         let in_the_way = held.filter(|(at, volume)| {

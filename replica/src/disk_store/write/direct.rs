@@ -49,7 +49,7 @@ struct FreshRun {
     write: usize,
     location: (FileId, u64),
     data: Buf,
-    /// The write has no other part.
+    /// Whether this run is the whole write.
     is_only_run: bool,
 }
 
@@ -57,7 +57,7 @@ struct FreshRun {
 #[derive(Debug, Default)]
 pub(crate) struct FreshWrites {
     writes: Slab<FreshWrite>,
-    /// Data that has not started, oldest first.
+    /// The runs that have not been submitted yet, oldest first.
     runs: VecDeque<FreshRun>,
     /// Number of fresh slots filled since the last apply pass cut the WAL.
     since_cut: u64,

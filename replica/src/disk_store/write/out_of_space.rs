@@ -36,7 +36,7 @@ pub(crate) struct OutOfSpace {
 }
 
 impl OutOfSpace {
-    /// Whether a write waits for room.
+    /// Whether any write is waiting for free space.
     pub(crate) fn holds(&self) -> bool {
         !self.held.is_empty() || self.trying.is_some()
     }
@@ -58,7 +58,7 @@ impl OutOfSpace {
             self.go |= tried;
             return Some(completion);
         };
-        // A log of another size is not worth a full disk: it is given up.
+        // A WAL migration is abandoned instead of retried, so that it does not keep the disk full.
         let may_wait = !has_failed && !is_for_new_log(completion.token);
         let Some(write) = completion.unwritten.take().filter(|_| may_wait) else {
             return Some(completion);

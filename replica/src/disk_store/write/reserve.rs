@@ -29,7 +29,7 @@ pub(crate) struct ReserveCalls {
 }
 
 impl ReserveCalls {
-    /// Whether one waits for slots to be freed.
+    /// Whether any call is waiting for free slots.
     pub(crate) fn is_short(&self) -> bool {
         !self.short.is_empty()
     }
@@ -59,7 +59,7 @@ impl ReserveHandler<'_> {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
         let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
-            // What has its place would take space too.
+            // On such a disk, even overwriting a mapped slot would consume space.
             return self.deny_reserve(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
@@ -130,7 +130,8 @@ impl ReserveHandler<'_> {
         let Ok(at) = self.replicas.serving(volume) else { return };
         let mut calls = self.storage.reserves.calls.iter();
         match calls.find(|(_, call)| call.tag == tag && call.volume == at).map(|(key, _)| key) {
-            // Still looking: it ends here, with what it has set aside so far.
+            // The call is still pending. Deny it, and release the slots that it has reserved so
+            // far.
             Some(number) => {
                 self.storage.reserves.short.retain(|short| *short != number);
                 self.storage.waiters.forget(Waiter::Reserve(number));

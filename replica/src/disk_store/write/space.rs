@@ -34,7 +34,7 @@ const SHORT_WAL_BYTES: u64 = 32 << 20;
 /// Slots that are reserved or cannot be reused yet.
 #[derive(Debug, Default)]
 pub(crate) struct SlotReservations {
-    /// Free slots set aside for slots of the index.
+    /// The number of free physical slots that are reserved for index entries.
     reserved: u64,
     /// The map pages that unapplied snapshots and reverts will share.
     pages: u64,
@@ -45,12 +45,12 @@ pub(crate) struct SlotReservations {
     refused: bool,
     /// Credits at the end of the last turn.
     told: Option<Credits>,
-    /// A volume's own share was short and grew since.
+    /// Whether a volume's share was low and has grown since the last turn.
     share_grew: bool,
 }
 
 impl SlotReservations {
-    /// Free slots that are set aside.
+    /// Returns the number of reserved slots.
     pub(crate) fn reserved(&self) -> u64 {
         self.reserved
     }
@@ -70,7 +70,7 @@ impl SlotReservations {
         self.pages -= pages;
     }
 
-    /// Sets one more free slot aside for a slot of an index.
+    /// Reserves one more free physical slot for an index entry.
     pub(crate) fn reserve(&mut self, entry: &mut SlotEntry) {
         self.set(entry, entry.reserved + 1);
     }
@@ -101,8 +101,9 @@ impl SlotReservations {
         self.reserved -= index.slots().map(|(_, entry)| u64::from(entry.reserved)).sum::<u64>();
     }
 
-    /// Updates a slot's reservation after some of its records were applied. It rises if the slot's
-    /// place was freed just now, which comes back with this pass's checkpoint.
+    /// Updates a slot's reservation after some of its records were applied. The reservation rises
+    /// if the physical slot was just freed. This pass's checkpoint makes that space available
+    /// again.
     pub(crate) fn settle(
         &mut self,
         replicas: &mut ReplicaTable,
@@ -164,7 +165,7 @@ impl SlotReservations {
         });
     }
 
-    /// Whether slots wait for recovery to start above an entry.
+    /// Whether any slots of dropped records are waiting for a checkpoint to free them.
     pub(crate) fn holds(&self) -> bool {
         !self.held.is_empty()
     }
@@ -176,7 +177,7 @@ impl SlotReservations {
         Refusal::Full
     }
 
-    /// Whether records have found no slots since the last checkpoint.
+    /// Whether an append was rejected for lack of slots since the last checkpoint.
     pub(crate) fn has_refused(&self) -> bool {
         self.refused
     }
@@ -191,7 +192,7 @@ impl SlotReservations {
         self.share_grew |= bytes < SHORT_WAL_BYTES;
     }
 
-    /// A volume's share was short and has grown.
+    /// Records that a volume's share was low and has grown.
     pub(crate) fn short_share_grew(&mut self) {
         self.share_grew = true;
     }

@@ -62,7 +62,7 @@ pub(crate) struct WalQueue {
     /// A scratch buffer for encoding entry metadata.
     meta: Vec<u8>,
     outbox: VecDeque<OutboxItem>,
-    /// In the log, but not durable yet.
+    /// The entries that are appended to the WAL but not yet durable.
     pending: VecDeque<(EntryId, PendingWalEntry)>,
     locations: Vec<EntryLocation>,
     framed_upto: EntryId,
@@ -116,7 +116,7 @@ impl WalQueue {
 
     /// Returns how many of `entries_since_cut` would be below a cut made now.
     pub(crate) fn entries_below_cut(&self) -> u64 {
-        // What no frame holds yet comes to lie above the cut.
+        // Entries that are not in a frame yet will be above the cut.
         let above = self.pending.iter().rev().take_while(|(entry, _)| *entry > self.framed_upto);
         let counts = |pending: &PendingWalEntry| {
             matches!(pending, PendingWalEntry::Record { .. } | PendingWalEntry::Control(_))
@@ -237,7 +237,7 @@ impl WalSubmitter<'_> {
                     let Some(sent) = self.journal.wal_queue.outbox.pop_front() else { return };
                     self.was_logged(sent, entry);
                 }
-                // The log's failure is taken up where its completion is.
+                // A WAL failure is handled with the completion that caused it.
                 Err(AppendError::Failed | AppendError::Damaged) => return,
                 Err(AppendError::Full) => {
                     self.journal.wal_queue.blocked = true;
@@ -266,7 +266,7 @@ impl WalSubmitter<'_> {
                     .pending
                     .push_back((entry, PendingWalEntry::Control(control)));
             }
-            // Its volume went before it got there.
+            // The record or its replica was removed before the record reached the WAL.
             (OutboxItem::Record { .. }, None) => {}
             (OutboxItem::Control(control), None) => {
                 self.out.say(control.moot(self.replicas, self.health));
@@ -301,7 +301,8 @@ impl WalSubmitter<'_> {
             meta,
             crcs: record_crcs(record),
             payload: record_payload(record),
-            // What is on stable storage already needs no release, and no look at recovery.
+            // Data that is already durable needs neither a release nor verification during
+            // recovery.
             external: writing.is_some(),
         };
         let entry = match settles {

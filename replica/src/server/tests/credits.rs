@@ -1,4 +1,4 @@
-//! What engines elsewhere are lent.
+//! Tests of the credits that remote engines are lent.
 
 use super::rig::{A, B, Engine, Rig, VOLUME, fence, range, replica, write};
 use crate::disk_store::Event;
@@ -7,7 +7,7 @@ use crate::server::{ConnId, ServerOutput};
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Fence, FromReplica, StreamSession, ToReplica};
 
-/// The credits said since the last look, by stream: `as_of`, slots, bytes.
+/// Returns the credit updates since the last call, as (connection, `as_of`, slots, WAL bytes).
 fn said(rig: &mut Rig) -> Vec<(u64, u64, u64, u64)> {
     let credits = |out| match out {
         ServerOutput::Send(ConnId(conn), FromReplica::Credits { as_of, slots, wal_bytes }) => {
@@ -57,7 +57,7 @@ fn what_comes_is_taken_off_and_said_with_the_record_it_is_as_of() {
     engine.send(&mut rig, vec![write(0, 1, 1), write(31, 2, 1)]);
     assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), lent - 3);
     assert_eq!(said(&mut rig), [], "not worth a message");
-    // Large enough to matter, but not each of them.
+    // These writes cause some updates, but not one each.
     let mut told = Vec::new();
     for start in 0..12 {
         engine.send(&mut rig, vec![write(start * 64 + 1, 24, 1)]);
@@ -67,7 +67,7 @@ fn what_comes_is_taken_off_and_said_with_the_record_it_is_as_of() {
     for (_, as_of, ..) in &told {
         assert!(*as_of > 2 && *as_of <= engine.last);
     }
-    // After a while what differs is said, though most of it is left.
+    // After the minimum interval, a changed balance is sent even if most of the credits are left.
     let mut late = Vec::new();
     for start in 0..12 {
         rig.now_ms += CREDITS_EVERY_MS;
@@ -85,7 +85,7 @@ fn an_engine_that_minds_its_credits_is_never_refused_and_never_stuck() {
     engine.session = 2;
     let first = said(&mut rig);
     let [(1, 0, _, wal_bytes)] = first.as_slice() else { panic!("{first:?}") };
-    // As the engine counts: what it was told, less what it sent since.
+    // Track the balance as an engine does: the last update minus the records sent since.
     let (mut left, each) = (*wal_bytes, 50 * holdfast_types::BLOCK_BYTES as u64);
     let (mut rounds, mut committed) = (0, Lsn::ZERO);
     for number in 0..200_u64 {
@@ -133,7 +133,7 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     engine.session = 2;
     let told = said(&mut rig).pop().unwrap().3;
-    // It uses up what it was told as the only one that writes; then the others begin to.
+    // The engine uses up the credits that it got as the only writer. Then the others start writing.
     let (mut left, each) = (told, 60 * holdfast_types::BLOCK_BYTES as u64);
     while left >= each {
         let append = engine.append(vec![write(left / each % 50 * 64 + 1, 60, 1)]);
@@ -144,7 +144,8 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
         let append = Append { volume: *volume, ..other.append(vec![write(0, 1, 1)]) };
         rig.send(other.conn, ToReplica::Append(append));
     }
-    // All is committed and applied. Its part is too small beside what it was told to be said.
+    // Everything is committed and applied. The engine's new share is too small, relative to its
+    // last update, to trigger another one.
     rig.send(1, ToReplica::Commit(Lsn::new(engine.last)));
     for (volume, other) in &others {
         rig.disk_store.advance_commit(*volume, Lsn::new(other.last));
@@ -152,7 +153,7 @@ fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
     rig.disk_store.drain();
     let heard = said(&mut rig);
     assert!(heard.iter().all(|(conn, ..)| *conn != 1), "{heard:?}");
-    // And then nothing happens any more.
+    // All engines are idle now, so only the periodic review can send an update.
     rig.now_ms += 100;
     rig.server.tick(rig.now_ms);
     rig.server.review(&mut rig.disk_store, rig.now_ms);

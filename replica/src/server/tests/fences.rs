@@ -1,4 +1,4 @@
-//! Promises: who is listened to, who is told, in which order; and what is owed.
+//! Tests of fencing: which stream is accepted, the order of the outputs, and outstanding leases.
 
 use super::rig::{A, B, HERE, Rig, VOLUME, fence, replica, write};
 use crate::disk_store::Event;
@@ -60,7 +60,7 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
         panic!("{out:?}")
     };
     assert_eq!((first.get(), promised.get()), (6, 6));
-    // Nothing that comes on it is heard any more.
+    // Further messages on the old stream are ignored.
     old.send(&mut rig, vec![write(0, 1, 2)]);
     let said = rig.says();
     assert!(
@@ -114,7 +114,7 @@ fn a_release_is_worth_the_lease() {
     assert_eq!(rig.promise(2, 6, 1, B).lease_owed_ms, 0);
 }
 
-/// Past what was granted before the process started, for all it knows.
+/// The time by which a test advances the clock past the start of the process.
 const LEASE_START: u64 = 1;
 
 #[test]
@@ -143,7 +143,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
             "{out:?}"
         );
     }
-    // On the same connection a newer session is as good.
+    // A newer session is also accepted on the same connection.
     assert_eq!(rig.promise(2, 5, 7, A).epoch.get(), 5);
     rig.send(2, ToReplica::Fence(fence(5, A), StreamSession(7)));
     let out = rig.says();
@@ -168,7 +168,7 @@ fn what_the_replica_refuses_fences_nobody() {
     assert!(matches!(refused(&mut rig, other, 2), Refusal::History { .. }));
     assert_eq!(refused(&mut rig, fence(5, B), 3), Refusal::Fenced { promised }, "A's epoch");
     assert_eq!(renew(&mut rig, A).fenced, [], "nothing was promised to B");
-    // The first goes on.
+    // The first engine can still write.
     let mut engine = super::rig::Engine { conn: 1, epoch: 5, session: 1, last: 0, last_epoch: 0 };
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
 }
@@ -199,7 +199,7 @@ fn the_local_engine_is_one_of_them() {
     );
     assert_eq!(rig.server.owed_ms(VOLUME, Epoch::new(6), HERE, rig.now_ms), 1000);
     assert_eq!(renew(&mut rig, A).fenced, [(VOLUME, Epoch::new(6))]);
-    // Acknowledgements of its own are its own.
+    // The server passes the local engine's acknowledgements through.
     rig.others.clear();
     let mut local = super::rig::Engine { conn: 0, epoch: 6, session: 1, last: 1, last_epoch: 5 };
     let append = local.append(vec![write(1, 1, 2)]);
@@ -210,7 +210,7 @@ fn the_local_engine_is_one_of_them() {
         "{:?}",
         rig.others
     );
-    // And then another node's engine comes: this one stops before anything else.
+    // When a remote engine fences the replica, stopping the local engine is the first output.
     rig.others.clear();
     rig.connect(2, B);
     rig.send(2, ToReplica::Fence(super::rig::fence(7, B), StreamSession(1)));

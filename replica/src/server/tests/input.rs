@@ -1,4 +1,4 @@
-//! Whatever a peer sends is input: what no engine sends ends its connection, and harms no one.
+//! Tests that an invalid message from a peer closes its connection and has no other effect.
 
 use super::rig::{A, B, BLOCKS, Engine, HERE, HISTORY, Rig, VOLUME, fence, range, replica, write};
 use crate::server::{ConnId, ServerOutput};
@@ -29,7 +29,7 @@ fn append() -> Append {
     }
 }
 
-/// Messages that no engine sends to a replica that promised epoch 5 on session 1.
+/// Returns messages that are invalid for a replica that promised epoch 5 on session 1.
 fn nonsense() -> Vec<ToReplica> {
     let (tag, epoch, at) = (StreamTag(1), Epoch::new(5), Lsn::ZERO);
     let huge = BlockRange::new(BlockNo::new(u64::MAX - 3), u64::MAX - 3);
@@ -73,7 +73,7 @@ fn what_no_engine_sends_ends_the_stream() {
         rig.send(1, message);
         let out = rig.outputs();
         assert!(is_closed(&out, 1), "{shown}: {out:?}");
-        // And that is all of it: the same engine comes again.
+        // The violation has no lasting effect, and the same node can attach again.
         let mut engine = rig.attach(2, 7, A);
         engine.commit(&mut rig, vec![write(0, 1, 1)]);
     }
@@ -184,7 +184,7 @@ fn a_number_in_use_is_not_used_again() {
         at: Lsn::new(1),
         range: range(0, 1),
     };
-    // A question of another kind may have the same.
+    // A request of another kind may use the same tag.
     rig.send(1, read());
     rig.send(1, ToReplica::Reserve { tag: StreamTag(7), range: range(0, 1) });
     assert_eq!(rig.says().len(), 2);
@@ -227,7 +227,7 @@ fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
         rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
     }
     assert!(is_closed(&rig.says(), 50));
-    // A stream is no source, and a source no stream.
+    // A stream ignores catch-up requests, and a catch-up connection ignores stream messages.
     rig.server.question(
         ConnId(1),
         CatchUpRequest::Records { from: Lsn::new(1) },

@@ -15,12 +15,12 @@ use holdfast_wire::{
     catchup::{CatchUp, CatchUpError, CatchUpSource},
 };
 
-/// The replica that is complete, and the one that is not; both under epoch 5.
+/// An up-to-date replica and a lagging one, both of which have promised epoch 5.
 struct Pair {
     source: Rig,
     sink: Rig,
     ahead: Engine,
-    /// Connects to nodes that are not these fail.
+    /// The nodes that the sink has tried to connect to. Only `COMPLETE` is reachable.
     tried: Vec<NodeId>,
     /// The protocol version that the sink announces.
     protocol: u16,
@@ -46,7 +46,7 @@ impl Pair {
         let _ = self.source.outputs();
     }
 
-    /// The source's log is empty: all of it is in its store.
+    /// Applies the source's whole log.
     fn apply(&mut self) {
         self.source.disk_store.drain();
         let _ = self.source.outputs();
@@ -62,8 +62,8 @@ impl Pair {
         self.sink.send(1, ToReplica::CatchUp(catch_up));
     }
 
-    /// Carries everything back and forth until nothing moves; what else the sink says.
-    /// `meddle` sees each question before it is asked.
+    /// Relays messages between sink and source until the sink is idle, and returns its other
+    /// outputs. `meddle` runs before each request reaches the source.
     fn run(&mut self, mut meddle: impl FnMut(&mut Rig, &mut Engine)) -> Vec<ServerOutput> {
         let mut said = Vec::new();
         for _ in 0..1000 {
@@ -76,7 +76,8 @@ impl Pair {
         panic!("it never ends; {said:?}");
     }
 
-    /// Carries out what the sink wants of the source, and the answers back; what else it says.
+    /// Delivers the sink's requests in `out` to the source and the replies to the sink. Returns the
+    /// remaining outputs.
     fn carry(
         &mut self,
         out: Vec<ServerOutput>,
@@ -116,7 +117,7 @@ impl Pair {
                     source.server.question(conn, question, &mut source.disk_store, now_ms);
                 }
                 ServerOutput::Hangup(pull) => source.close(1000 + pull.0),
-                // What it holds, said once more when it has been said.
+                // An acknowledgement only repeats the result of the catch-up.
                 ServerOutput::Send(_, FromReplica::Ack(_)) => {}
                 out => said.push(out),
             }
@@ -158,7 +159,7 @@ fn records_are_fetched_as_long_as_the_source_has_them() {
     let report = pair.sink.disk_store.volume_report(VOLUME).unwrap();
     assert_eq!((report.last_lsn.get(), report.fetched_lsn), (40, Lsn::ZERO));
     pair.is_level();
-    // Level already: nothing to do.
+    // A second catch-up has nothing to fetch.
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 40);
 }
@@ -167,8 +168,8 @@ fn records_are_fetched_as_long_as_the_source_has_them() {
 fn an_engine_hears_its_credits_as_of_the_end_of_a_pull() {
     let mut pair = Pair::new();
     pair.write((0..40).map(|i| write(i * 3, 1, i as u8 + 1)).collect());
-    // What was said with the promise is as of a record before the pull: to the engine, all
-    // that the pull brought comes off it, and if that is more, it never sends a record again.
+    // The credits sent with the promise predate the catch-up, so the engine deducts all fetched
+    // records from them. Without an update, it could run out and never send a record again.
     pair.catch_up(&[COMPLETE]);
     let mut said = Vec::new();
     loop {
@@ -198,11 +199,11 @@ fn slots_are_fetched_where_the_log_does_not_reach_back() {
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 52);
     pair.is_level();
-    // It goes on as a stream would, right behind.
+    // The engine's stream continues directly after the fetched records.
     let mut engine = Engine { conn: 1, session: 1, ..pair.ahead };
     engine.commit(&mut pair.sink, vec![write(5, 1, 99)]);
     assert_eq!(pair.sink.contents(range(5, 1)), [99]);
-    // And it is all there after a restart.
+    // The data survives a restart.
     let mut sink = pair.sink.restart();
     assert_eq!(sink.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(53));
     assert_eq!(sink.contents(range(140, 2)), [3, 3]);
@@ -257,7 +258,7 @@ fn connecting(rig: &mut Rig) -> PullId {
 
 #[test]
 fn what_comes_newer_ends_a_pull_without_a_word() {
-    // Another call.
+    // A second catch-up request aborts the first.
     let mut pair = Pair::new();
     pair.catch_up(&[COMPLETE]);
     let first = connecting(&mut pair.sink);
@@ -268,11 +269,11 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
         panic!("{out:?}")
     };
     assert_eq!(*hung, first);
-    // The older one's connection is nobody's now.
+    // The aborted catch-up's connection is ignored.
     let Pair { sink, .. } = &mut pair;
     sink.server.source_up(first, &mut sink.disk_store, sink.now_ms);
     assert!(sink.says().is_empty());
-    // A newer session of the same engine.
+    // A newer session of the same engine aborts the catch-up.
     sink.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     let out = sink.says();
     assert!(
@@ -284,7 +285,7 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
         let sources = sources(&[COMPLETE]);
         ToReplica::CatchUp(CatchUp { session, epoch, settle: Lsn::ZERO, sources })
     };
-    // Another engine, whose own goes on while the older stream's end is heard of.
+    // A newer engine aborts it too. That engine's own catch-up survives when the old stream closes.
     sink.send(1, catch_up(2, 5));
     let third = connecting(sink);
     let _ = sink.attach(2, 6, B);
@@ -292,10 +293,10 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
     let _ = connecting(sink);
     sink.close(1);
     assert_eq!(sink.server.pulls().len(), 1, "{third:?} ended with its stream");
-    // The end of the stream.
+    // Closing the requesting stream aborts the catch-up.
     sink.close(2);
     assert!(matches!(sink.says().as_slice(), [ServerOutput::Hangup(_)]));
-    // The local engine.
+    // A fence by the local engine aborts the catch-up.
     let _ = sink.attach(3, 7, B);
     sink.send(3, catch_up(1, 7));
     let _ = connecting(sink);
@@ -326,7 +327,7 @@ fn what_the_disk_store_answers_to_an_earlier_pull_is_not_the_later_ones() {
         panic!("it answers")
     };
     sink.server.answer(pull, answer, &mut sink.disk_store, now_ms);
-    // The disk store is about to answer.
+    // Replace the catch-up while its disk store call is outstanding.
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 50);
     pair.is_level();
@@ -382,7 +383,7 @@ fn a_source_that_dies_in_a_pass_costs_the_pass_and_no_more() {
     for questions in 1..6 {
         pair.catch_up(&[COMPLETE, COMPLETE]);
         let mut asked = 0;
-        // All its connections are gone, before it answers.
+        // The source closes all its connections before it replies.
         let said = pair.run(|source, _| {
             asked += 1;
             if asked == questions {
@@ -390,7 +391,7 @@ fn a_source_that_dies_in_a_pass_costs_the_pass_and_no_more() {
                 source.server.close_all(&mut source.disk_store, now_ms, "gone", |_| true);
             }
         });
-        // Nobody tells the sink but the clock.
+        // The sink notices only through its request timeout.
         let mut all = said;
         if all.is_empty() {
             pair.sink.now_ms += crate::catchup::QUESTION_MS;
@@ -443,7 +444,7 @@ fn so_many_pulls_run_on_a_disk_and_the_others_wait_their_turn() {
         matches!(out.as_slice(), [ServerOutput::Hangup(_), ServerOutput::Connect { volume, .. }] if *volume == expected),
         "{out:?}"
     );
-    // One that cannot be reached makes room in the end.
+    // Catch-ups with unreachable sources eventually fail, which lets the waiting ones start.
     for _ in 0..SOURCE_PASSES_MAX {
         rig.now_ms += CONNECT_MS;
         rig.server.tick(rig.now_ms);

@@ -1,4 +1,4 @@
-//! Questions about data, and space set aside.
+//! Tests of reads, allocation queries, space reservations and truncation.
 
 use super::rig::{A, BLOCKS, Rig, VOLUME, range, write};
 use crate::server::messages::READ_BYTES_MAX;
@@ -81,7 +81,7 @@ fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
         .collect();
     refused.sort_unstable();
     assert_eq!(refused, [1, 2, 3, 4]);
-    // Grown, it is.
+    // After a resize, the same range can be read.
     engine.commit(&mut rig, vec![holdfast_wire::RecordOp::Resize { blocks: BLOCKS + 64 }]);
     rig.send(1, read(5, 2, range(BLOCKS - 1, 2)));
     let said = rig.says();
@@ -94,7 +94,7 @@ fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
     );
 }
 
-/// What a pull logs goes past the stream.
+/// The records that a catch-up appends bypass the stream.
 #[test]
 fn a_volume_that_has_grown_in_what_was_fetched_has_grown_for_the_stream() {
     let mut rig = Rig::new();
@@ -147,7 +147,7 @@ fn space_is_set_aside_and_given_back_by_the_engine_or_when_it_goes() {
     let reserve = |tag| ToReplica::Reserve { tag: StreamTag(tag), range: range(0, 160) };
     rig.send(1, reserve(1));
     let said = rig.outputs();
-    // The credits behind the answer have the slots taken off.
+    // The credit update that follows the reply excludes the reserved slots.
     let [
         ServerOutput::Send(_, FromReplica::Reserved { tag: StreamTag(1), granted: true }),
         ServerOutput::Send(_, FromReplica::Credits { slots, .. }),
@@ -163,7 +163,7 @@ fn space_is_set_aside_and_given_back_by_the_engine_or_when_it_goes() {
     rig.close(1);
     rig.settle();
     assert_eq!(rig.disk_store.credits().slots, before);
-    // What is granted when nobody is there any more goes back, too.
+    // Space is also released if the stream closes before the reservation is answered.
     let _ = rig.attach(2, 5 + 1, A);
     rig.send(2, reserve(1));
     rig.close(2);

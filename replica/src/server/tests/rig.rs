@@ -1,5 +1,5 @@
-//! One node: a disk store on a disk in memory, and the server before it. Its peers are the
-//! test itself, which sends messages and sees exactly what comes of them.
+//! A single test node. The test acts as its peers: it sends messages to the server and checks the
+//! exact outputs.
 
 use crate::disk_store::{
     DiskStore, DiskStoreOptions, Event, FormatOptions, NewVolume, SpareSpace, Tag,
@@ -21,7 +21,7 @@ pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
 pub(crate) const HISTORY: HistoryId = HistoryId::from_u128(77);
 /// The volume's size.
 pub(crate) const BLOCKS: u64 = 4096;
-/// The node itself, and two with engines.
+/// The node under test, and two remote nodes that run engines.
 pub(crate) const HERE: NodeId = NodeId::from_u128(100);
 pub(crate) const A: NodeId = NodeId::from_u128(101);
 pub(crate) const B: NodeId = NodeId::from_u128(102);
@@ -38,7 +38,7 @@ pub(crate) fn fence(epoch: u64, node: NodeId) -> Fence {
     Fence { volume: VOLUME, history: HISTORY, epoch: Epoch::new(epoch), node, encrypted: false }
 }
 
-/// A write of blocks that each say `value`.
+/// Returns a write of blocks that are filled with `value`.
 pub(crate) fn write(start: u64, count: u64, value: u8) -> RecordOp {
     let mut buf = BufPool::new(0).alloc(count as usize * BLOCK_BYTES);
     buf.fill(value);
@@ -54,18 +54,18 @@ pub(crate) struct Rig {
     pub(crate) server: ReplicaServer,
     pub(crate) now_ms: u64,
     queue: IoQueue,
-    /// What the server did not take.
+    /// The disk store events that the server passed through.
     pub(crate) others: Vec<Event>,
     next_tag: u64,
 }
 
 impl Rig {
-    /// With one blank replica.
+    /// Creates a node with one empty replica.
     pub(crate) fn new() -> Self {
         Self::sized(64, 2)
     }
 
-    /// With one blank replica on a disk of this size, of which so much may be unapplied.
+    /// Creates a node with one empty replica, and the given disk size and unapplied limit.
     pub(crate) fn sized(disk_mib: u64, unapplied_mib: u64) -> Self {
         let mut disk = TestDisk::in_order(disk_mib * MIB);
         let segments = 4 * unapplied_mib as u32;
@@ -112,7 +112,7 @@ impl Rig {
         assert!(matches!(done, Some(Event::VolumeChanged { result: Ok(()), .. })), "{done:?}");
     }
 
-    /// A tag of the driver's.
+    /// Returns a new tag for a call that the test makes as the driver.
     pub(crate) fn tag(&mut self) -> Tag {
         self.next_tag += 1;
         Tag(self.next_tag)
@@ -143,7 +143,7 @@ impl Rig {
         panic!("never quiet");
     }
 
-    /// What the server wants done since the last call, after the disk store has done its part.
+    /// Runs the disk store until it is idle, and takes the server's outputs.
     pub(crate) fn outputs(&mut self) -> Vec<ServerOutput> {
         self.settle();
         self.outputs_now()
@@ -155,7 +155,7 @@ impl Rig {
         out
     }
 
-    /// As [`Self::outputs`], but for credits.
+    /// Like [`Self::outputs`], but omits credit updates.
     pub(crate) fn says(&mut self) -> Vec<ServerOutput> {
         let mut out = self.outputs();
         out.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Credits { .. })));
@@ -176,7 +176,7 @@ impl Rig {
         self.server.close(ConnId(conn), &mut self.disk_store, self.now_ms);
     }
 
-    /// Asks for a promise on a stream, on a session, and gets it.
+    /// Sends a fence on a stream, and returns the replica's promise.
     pub(crate) fn promise(&mut self, conn: u64, epoch: u64, session: u64, node: NodeId) -> Promise {
         self.send(conn, ToReplica::Fence(fence(epoch, node), StreamSession(session)));
         let mut said = self.says();
@@ -190,7 +190,7 @@ impl Rig {
         }
     }
 
-    /// A stream that is open, with its promise.
+    /// Opens a stream and fences the replica on it.
     pub(crate) fn attach(&mut self, conn: u64, epoch: u64, node: NodeId) -> Engine {
         self.connect(conn, node);
         let promise = self.promise(conn, epoch, 1, node);
@@ -203,7 +203,7 @@ impl Rig {
         }
     }
 
-    /// What the replica reads, at the latest.
+    /// Reads `range` at the commit LSN, and returns the value of each block.
     pub(crate) fn contents(&mut self, range: BlockRange) -> Vec<u8> {
         let report = self.disk_store.volume_report(VOLUME).unwrap();
         let (tag, at) = (self.tag(), report.commit_lsn);
@@ -223,7 +223,7 @@ impl Rig {
     }
 }
 
-/// An engine elsewhere, as far as it numbers records.
+/// A minimal remote engine, which only assigns LSNs.
 #[derive(Clone, Copy)]
 pub(crate) struct Engine {
     pub(crate) conn: u64,
@@ -234,7 +234,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// The next records, all of what was before being committed.
+    /// Builds the next append, which reports all earlier records as committed.
     pub(crate) fn append(&mut self, ops: Vec<RecordOp>) -> Append {
         let (prev_lsn, prev_epoch) = (Lsn::new(self.last), Epoch::new(self.last_epoch));
         let epoch = Epoch::new(self.epoch);

@@ -1,4 +1,4 @@
-//! What a checkpoint makes durable, whole, wherever the power goes.
+//! Tests that checkpoints are atomic and durable under power loss at any point.
 
 use super::{
     super::{page::SLOT_PAGES, slots::SlotState, *},
@@ -44,7 +44,7 @@ fn a_thousand_random_checkpoints_leak_nothing() {
             rig.model = model;
         }
     }
-    // Emptied, the disk holds no data, and no more metadata than it keeps ready.
+    // After all volumes are removed, the disk holds no data and only its reserve of metadata pages.
     let volumes: Vec<VolumeId> = rig.model.volumes.keys().copied().collect();
     for volume in volumes {
         rig.remove(volume);
@@ -62,7 +62,7 @@ fn a_thousand_random_checkpoints_leak_nothing() {
     assert_eq!(rig.store.slots.total(SlotState::Held), 0);
 }
 
-/// Wherever the power went: while both copies are valid, either may be lost.
+/// Checks that, if both superblock copies are valid, the store survives the loss of either one.
 fn one_copy_is_enough(disk: &TestDisk) {
     let mut both = disk.fork(9);
     let file = both.open("superblock", OpenMode::ReadOnly).unwrap();
@@ -115,7 +115,7 @@ fn cut_everywhere(prepare: impl Fn(&mut Rig), change: impl Fn(&mut Rig)) {
             } else {
                 olds += 1
             }
-            // What follows a crash works, too.
+            // The recovered store accepts further changes and checkpoints.
             after.model = found;
             change(&mut after);
             after.checkpoint();
@@ -189,12 +189,12 @@ fn a_removal_goes_on_after_a_restart_and_ends() {
         if rig.store.dirty_bytes() >= rig.store.dirty_limit() {
             rig.checkpoint();
         }
-        // Each under an interior page of its own.
+        // Each slot gets an interior page of its own.
         rig.write(volume, slot * 46 * 200, 1).unwrap();
     }
     rig.checkpoint();
     rig.remove(volume);
-    // The same volume may come back while its old copy is taken apart.
+    // The volume can be added again while its old replica is being removed.
     rig.add(1);
     rig.checkpoint();
     let mut rig = Rig::open(rig.disk.fork(3));
@@ -221,7 +221,7 @@ fn checkpoints_in_a_row_do_not_starve_a_removal() {
     rig.checkpoint();
     let mut rig = Rig::open(rig.disk);
     assert!(rig.store.remove_volume(volume));
-    // The next begins before the store can queue anything in between.
+    // Each checkpoint begins before the store can queue any other work.
     for _ in 0..100 {
         rig.checkpoint();
     }
@@ -256,7 +256,8 @@ fn volume_states_come_back_with_what_a_page_holds() {
     state.epochs =
         (1..600).map(|n| EpochSpan { epoch: Epoch::new(n), first: Lsn::new(2 * n) }).collect();
     let mut expected = state.clone();
-    // Spans above the applied LSN come back from the WAL; of the others the newest 157.
+    // The page stores the newest 157 spans up to the applied LSN. Later ones are recovered from the
+    // WAL.
     expected.epochs = expected.epochs[500 - 157..500].to_vec();
     rig.checkpoint();
     let rig = Rig::open(rig.disk);
@@ -355,7 +356,7 @@ fn a_pinned_or_fresh_leaf_stays_and_loads_are_merged() {
     while rig.turn() {}
     assert_eq!(rig.events.len(), 1);
     rig.events.clear();
-    // Looked at: from here on only the pin keeps it.
+    // After the first lookup, only the pin keeps the leaf in the cache.
     rig.store.lookup(volume, SlotNo::new(0));
     rig.store.pin(volume, SlotNo::new(0));
     for leaf in 1..300 {

@@ -1,4 +1,4 @@
-//! Bits that flip are noticed, never believed.
+//! Tests that corrupt pages and blocks are detected.
 
 use super::{
     super::{page::PAGE_BYTES, *},
@@ -43,7 +43,8 @@ fn a_flipped_bit_in_any_page_is_found() {
                 assert!(matches!(opened, Err(StoreError::Damaged(_))));
                 continue;
             }
-            // A leaf is found when it is asked for, and only what it maps is lost.
+            // A corrupt leaf is detected when it is loaded, and only the slots that it maps are
+            // lost.
             let mut rig = Rig::open(hurt);
             let misses =
                 (0..20).filter(|leaf| rig.lookup(volume, leaf * 46) == MapLookup::Miss).count();
@@ -121,7 +122,7 @@ fn slot_states_that_disagree_with_the_maps_are_found() {
     let (disk, _) = prepared();
     let mut rig = Rig::open(disk);
     rig.lookup(volume, 46);
-    // Two records for one slot: past the check in `update`, as a bug would.
+    // Simulate a bug by bypassing the check in `update`, so that two records name one slot.
     rig.store.slots.set(phys, slots::SlotState::Held);
     rig.store.update(volume, holdfast_types::SlotNo::new(46), Some(record));
     rig.checkpoint();
@@ -163,7 +164,7 @@ fn a_removal_frees_all_but_what_a_damaged_leaf_named() {
     assert!(!rig.store.is_removing());
     let report = fsck(&mut rig.disk, &FsckOptions::default()).unwrap();
     assert_eq!(report.volumes.len(), 0);
-    // Nobody knows whose they are: they are not given out again.
+    // The damaged leaf's slots are unknown, so they leak instead of being reused.
     let leaked = |fault: &Inconsistency| matches!(fault, Inconsistency::SlotLeaked(_));
     assert!(!report.faults.is_empty() && report.faults.iter().all(leaked), "{report}");
 }

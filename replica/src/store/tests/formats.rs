@@ -1,4 +1,4 @@
-//! Laying a disk out, and telling one that is not ours.
+//! Tests of formatting a disk and of recognising foreign ones.
 
 use super::{
     super::*,
@@ -105,7 +105,7 @@ fn a_newer_format_is_named_and_damage_of_one_copy_is_survived() {
         Err(StoreError::AlreadyFormatted)
     ));
 
-    // The newer of two valid copies counts, wherever it is.
+    // The newer of two valid copies is used, whether it is A or B.
     let mut older = rig.store.superblock.clone();
     older.generation -= 1;
     let mut disk = rig.disk.fork(0);
@@ -146,7 +146,8 @@ fn a_disk_too_small_says_what_it_needs() {
     assert!(matches!(result, Err(StoreError::Options(_))));
 }
 
-/// The ring's last bytes became durable, the space below them did not.
+/// An interrupted format left a sparse ring: its last bytes became durable, but the allocation
+/// before them did not.
 #[test]
 fn a_ring_of_holes_is_no_space_for_data() {
     let ring = u64::from(options().segment_bytes) * u64::from(options().segments);

@@ -1,5 +1,5 @@
-//! The stored forms, byte by byte. A test that fails here means that disks in
-//! the field can no longer be read: bump a version instead.
+//! Golden tests of the on-disk formats. A failure here means that existing disks can no longer be
+//! read, so add a new format version instead of changing the expected bytes.
 
 use super::{
     super::{
@@ -12,7 +12,7 @@ use holdfast_types::{Epoch, EpochSpan, Lsn};
 use holdfast_wal::{Position, RingConfig, StreamId};
 use std::fmt::Write;
 
-/// Sixteen bytes a line; lines of zeroes left out.
+/// Returns a hex dump with 16 bytes per line, omitting lines of zeroes.
 fn dump(page: &[u8]) -> String {
     let mut out = String::new();
     for (at, row) in page.chunks(16).enumerate().filter(|(_, row)| row.iter().any(|b| *b != 0)) {
@@ -208,7 +208,7 @@ fn slot_counts_take_the_place_of_an_epoch_span() {
     assert_eq!(StoredReplica::decode(&page[..]).unwrap().counts, volume.counts);
 }
 
-/// Its fetched LSN is zero, which is what it was.
+/// Version 1 has no fetched LSN, so the field correctly reads as zero.
 #[test]
 fn a_volume_page_of_format_version_1_is_read() {
     let (volume, page) = a_volume(0);

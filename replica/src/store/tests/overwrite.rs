@@ -1,5 +1,5 @@
-//! Devices that are not empty: refused by what they hold, overwritten by what stands for it,
-//! and never blank in between.
+//! Tests of formatting a device that is not empty. It is rejected with a description of its
+//! contents, is overwritten only with its fingerprint, and never looks blank in between.
 
 use super::{
     super::{blank_check::read_ends, *},
@@ -23,7 +23,7 @@ fn open(disk: &mut TestDisk) -> Result<SlotStore, StoreError> {
     SlotStore::open(disk, BufPool::new(0), CACHE_BYTES).map(|(store, _)| store)
 }
 
-/// Puts `bytes` there, in a sector of its own.
+/// Writes `bytes` at offset `at`, and zeroes the rest of that sector.
 fn put(disk: &mut TestDisk, at: u64, bytes: &[u8]) {
     let mut sector = [0; 512];
     let within = (at % 512) as usize;
@@ -31,7 +31,7 @@ fn put(disk: &mut TestDisk, at: u64, bytes: &[u8]) {
     disk.overwrite(DEVICE, at - at % 512, &sector);
 }
 
-/// What refuses the disk.
+/// Returns the description and the fingerprint with which a format rejects the disk.
 fn refusal(disk: &mut TestDisk) -> (String, Fingerprint) {
     match format(disk, &[]) {
         Err(StoreError::Occupied { held, fingerprint }) => (held, fingerprint),
@@ -69,7 +69,7 @@ fn a_device_is_refused_by_what_it_holds_wherever_that_is() {
     }
 }
 
-/// A device with a file system, its copy, and what was at its end before.
+/// Returns a device with a btrfs superblock, its mirror, and an old GPT header at the end.
 fn used() -> TestDisk {
     let mut disk = TestDisk::device(SIZE + (1 << 20));
     put(&mut disk, 65600, b"_BHRfS_M");
@@ -98,7 +98,7 @@ fn a_cut_while_a_device_is_overwritten_leaves_it_refused_or_formatted() {
                     true => marked += 1,
                     false => refused += 1,
                 }
-                // Whoever gave leave need not give it again.
+                // The original fingerprint still permits the overwrite.
                 assert_eq!(now, leave, "{held}");
                 format(&mut disk, &[leave]).unwrap();
             }
@@ -157,7 +157,7 @@ fn a_cut_while_a_holdfast_disk_is_overwritten_leaves_the_old_one_or_the_new() {
     assert!(kept > 1 && marked > 3, "{kept}, {marked}");
 }
 
-/// A volume's RAID or pool, in the device's last slot, would look like the machine's own.
+/// The host would mistake a guest's RAID or pool metadata at the end of the device for its own.
 #[test]
 fn no_slot_is_where_others_look_for_their_data() {
     let mut rig = Rig::new(TestDisk::device(SIZE));

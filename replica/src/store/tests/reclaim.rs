@@ -1,4 +1,4 @@
-//! Space that goes back to what is below, and comes again.
+//! Tests of returning free space to the underlying storage and allocating it again.
 
 use super::{
     super::{slots::SlotState, *},
@@ -28,7 +28,7 @@ fn formatted() -> Rig {
     open(disk)
 }
 
-/// Gives back what there is; how many slots have no space now.
+/// Returns all surplus space to the disk, and then counts the punched slots.
 fn give_all_back(rig: &mut Rig) -> u64 {
     let mut queue = IoQueue::new();
     loop {
@@ -77,11 +77,12 @@ fn a_hole_is_no_free_slot_until_it_has_space_again() {
     assert!(holes > SLOTS / 2, "{holes}");
     assert_eq!(rig.store.slots(), slots - holes);
     assert!(rig.store.free_slots() < free - holes / 2 && rig.store.can_grow());
-    // Nothing of it is stored: the next open finds them.
+    // Punched slots are not persisted. The next open finds them as holes.
     rig.checkpoint();
     let mut rig = open(rig.disk);
     assert_eq!(rig.store.slots(), slots - holes);
-    // Whoever takes all there is gets all: as the test's disk sees to, with space.
+    // All slots can be allocated again. The test disk checks that each has backing space when
+    // written.
     let volume = rig.add(1);
     let mut written = 0;
     loop {

@@ -76,7 +76,8 @@ impl Rig {
         self.model.maps.remove(&volume);
     }
 
-    /// One turn: queue, carry out, take in. `false` when nothing is in flight.
+    /// Submits the store's operations and handles completions. Returns whether any are still in
+    /// flight.
     pub(super) fn turn(&mut self) -> bool {
         let mut queue = IoQueue::new();
         self.store.flush(&mut queue);
@@ -234,7 +235,7 @@ impl Rig {
         fsck_clean(&mut disk, true)
     }
 
-    /// As [`Self::fsck`], of the metadata only.
+    /// Like [`Self::fsck`], but checks only the metadata.
     pub(super) fn fsck_shallow(&mut self) -> FsckReport {
         let mut disk = self.disk.fork(1);
         fsck_clean(&mut disk, false)

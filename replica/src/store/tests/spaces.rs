@@ -1,4 +1,4 @@
-//! Giving slots out and taking them back.
+//! Tests of allocating and freeing slots.
 
 use super::{
     super::{slots::SlotState, *},
@@ -27,8 +27,8 @@ fn a_freed_slot_is_not_given_out_before_its_checkpoint_is_durable() {
     rig.checkpoint();
     let second = rig.write(volume, 0, 2).unwrap();
     assert_eq!(rig.store.deferred_slots(), 1);
-    // Take all there is: neither before the checkpoint nor while it runs may
-    // the freed slot be among it.
+    // Allocate every available slot. The freed slot must not be among them, either before or during
+    // the checkpoint.
     let mut held = Vec::new();
     let mut take_all = |store: &mut SlotStore| {
         while let Some(run) = store.alloc_run(16) {
@@ -81,7 +81,7 @@ fn what_is_promised_can_be_written_however_scattered() {
     rig.checkpoint();
     let report = rig.fsck();
     assert_eq!(report.volumes[0].mapped_slots, promised);
-    // Overwriting needs no more: what is replaced becomes free again.
+    // Discarding needs no further space, because replaced pages and slots become free again.
     for n in 0..promised {
         if rig.store.dirty_bytes() >= rig.store.dirty_limit() || rig.store.free_slots() == 0 {
             rig.checkpoint();
@@ -104,7 +104,7 @@ fn the_data_file_grows_until_there_is_no_space_and_again_when_there_is() {
             taken.push(run);
         }
     }
-    // Everything that the file system had, in steps that got small at its end.
+    // The file has taken all of the file system's space, with smaller steps at the end.
     let slots = rig.store.slots.count();
     assert!((6200..=6400).contains(&slots), "{slots}");
     assert!(!rig.store.can_grow());
@@ -134,8 +134,7 @@ fn an_emptied_metadata_slot_that_a_record_names_is_given_over() {
     let volume = rig.add(1);
     rig.write(volume, 0, 1).unwrap();
     rig.checkpoint();
-    // A metadata slot without pages, as the state on disk has it when a slot was
-    // emptied by the last checkpoint.
+    // Store a metadata slot without pages, as a checkpoint does when it empties one.
     let empty = PhysSlot(100);
     rig.store.slots.set(empty, SlotState::Meta);
     rig.checkpoint();
@@ -154,7 +153,7 @@ fn a_checkpoint_without_space_for_its_pages_fails_and_says_so() {
     rig.checkpoint();
     let old = rig.model.clone();
     while rig.store.alloc_run(1).is_some() {}
-    // Far beyond the dirty limit, against the rule.
+    // Deliberately exceed the dirty limit by far.
     for leaf in 0..400 {
         let record = MapRecord::tombstone(holdfast_types::Lsn::new(1));
         rig.update(volume, leaf * 46 * 200, Some(record));
@@ -209,7 +208,7 @@ fn one_slot_fills_a_hole_and_a_run_takes_the_lowest_row() {
     for slot in 0..1000 {
         slots.set(PhysSlot(slot), SlotState::Held);
     }
-    // A hundred holes, then room.
+    // Free 100 isolated slots, and a run of 100 after them.
     (0..100).for_each(|hole| slots.set(PhysSlot(5 * hole), SlotState::Free));
     (600..700).for_each(|slot| slots.set(PhysSlot(slot), SlotState::Free));
     let single = |slots: &mut slots::SlotAllocator| slots.find_run(1).map(|run| run.start.0);
@@ -217,7 +216,7 @@ fn one_slot_fills_a_hole_and_a_run_takes_the_lowest_row() {
     let run =
         |slots: &mut slots::SlotAllocator| slots.find_run(4).map(|run| (run.start.0, run.count));
     assert_eq!(run(&mut slots), Some((600, 4)));
-    // Across two words, and its last slot comes free last.
+    // This row spans two words of the bitmap, and its last slot is freed last.
     (61..64).for_each(|slot| slots.set(PhysSlot(slot), SlotState::Free));
     slots.set(PhysSlot(60), SlotState::Held);
     assert_eq!(run(&mut slots), Some((600, 4)));
