@@ -34,7 +34,7 @@ fn confirm(
 }
 
 #[test]
-fn a_promise_to_another_node_owes_what_was_granted_and_no_later_grant_adds_to_it() {
+fn later_grants_do_not_extend_a_fenced_engines_lease() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     assert_eq!(granter.owed_ms(5000, VOLUME, epoch(1), A), 0);
@@ -54,7 +54,7 @@ fn a_promise_to_another_node_owes_what_was_granted_and_no_later_grant_adds_to_it
 }
 
 #[test]
-fn a_lost_promise_extends_nothing_until_it_is_known_how_high_it_can_have_been() {
+fn a_lost_promise_suspends_grants_until_the_floor_is_set() {
     // The replica had promised epoch 2 to C, which fenced A, but only its promise of epoch 1
     // survived.
     let mut granter = LeaseGranter::new(B, 1000, 5000);
@@ -87,7 +87,7 @@ fn a_promise_that_is_lost_altogether_counts_as_the_floor() {
 }
 
 #[test]
-fn what_is_confirmed_is_not_owed_any_more() {
+fn a_confirmed_fence_ends_the_lease_wait() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     let _ = renew(&mut granter, 5000, A);
@@ -97,7 +97,7 @@ fn what_is_confirmed_is_not_owed_any_more() {
 }
 
 #[test]
-fn every_earlier_holder_is_owed_its_own() {
+fn the_lease_of_each_earlier_holder_is_tracked_separately() {
     let mut granter = granter();
     let d = NodeId::from_u128(4);
     granter.promise(5000, VOLUME, epoch(1), A);
@@ -115,7 +115,7 @@ fn every_earlier_holder_is_owed_its_own() {
 }
 
 #[test]
-fn the_same_node_and_the_granters_own_wait_for_nothing() {
+fn replacing_an_engine_on_the_same_node_or_the_granter_needs_no_wait() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     let _ = renew(&mut granter, 5000, A);
@@ -127,7 +127,7 @@ fn the_same_node_and_the_granters_own_wait_for_nothing() {
 }
 
 #[test]
-fn a_lease_given_back_is_not_owed() {
+fn a_released_lease_needs_no_wait() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     let _ = renew(&mut granter, 5000, A);
@@ -143,7 +143,7 @@ fn a_lease_given_back_is_not_owed() {
 }
 
 #[test]
-fn after_a_restart_everything_is_owed_to_everyone_and_listed_to_everyone_once() {
+fn a_restarted_granter_assumes_full_leases_and_lists_every_promise() {
     let mut granter = LeaseGranter::new(B, 1000, 7000);
     granter.adopt(7000, VOLUME, epoch(4));
     granter.adopt(7000, OTHER, Epoch::ZERO);
@@ -184,7 +184,7 @@ fn an_epoch_belongs_to_one_node_and_never_goes_back() {
 }
 
 #[test]
-fn more_than_a_grant_can_list_extends_nothing() {
+fn a_grant_that_cannot_list_all_fences_extends_no_lease() {
     let mut granter = LeaseGranter::new(B, 1000, 0);
     let volumes = FENCED_PER_GRANT_MAX as u128 + 5;
     for volume in 0..volumes {
@@ -200,7 +200,7 @@ fn more_than_a_grant_can_list_extends_nothing() {
 }
 
 #[test]
-fn a_deleted_replica_is_nobodys() {
+fn a_deleted_replica_leaves_no_lease_state() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     let _ = renew(&mut granter, 5000, A);
@@ -211,7 +211,7 @@ fn a_deleted_replica_is_nobodys() {
 }
 
 #[test]
-fn a_node_that_was_forgotten_is_told_again() {
+fn an_evicted_holder_is_told_of_fences_again() {
     let mut granter = granter();
     granter.promise(5000, VOLUME, epoch(1), A);
     let _ = renew(&mut granter, 5000, A);

@@ -117,13 +117,13 @@ fn restart_with_full_log(blocks: u64) {
     node.disk_store.create_volume(Tag(0), &new);
     node.until(|event| matches!(event, Event::VolumeChanged { .. }).then_some(()));
     node.fence(1);
-    let place = |lsn: u64| BlockRange::new(BlockNo::new(lsn * 7919 % ((1 << 20) - 16)), blocks);
+    let range_of = |lsn: u64| BlockRange::new(BlockNo::new(lsn * 7919 % ((1 << 20) - 16)), blocks);
     let mut last = 0;
     while node.disk_store.credits().wal_bytes >= blocks * BLOCK_BYTES as u64 {
         let lsn = last + 1;
         if node.disk_store.credits().slots < 2 {
             // Reserve space as an engine would, which makes the data file grow.
-            node.disk_store.reserve(Tag(2), VOLUME, place(lsn));
+            node.disk_store.reserve(Tag(2), VOLUME, range_of(lsn));
             let granted = node.until(|event| match event {
                 Event::Reserved { granted, .. } => Some(*granted),
                 _ => None,
@@ -133,7 +133,7 @@ fn restart_with_full_log(blocks: u64) {
         let op = if lsn == 1 {
             RecordOp::EpochStart
         } else {
-            let range = place(lsn);
+            let range = range_of(lsn);
             let mut data = node.pool.alloc(range.bytes() as usize);
             data.fill(fill(lsn));
             let crc = block_crc(&data[..BLOCK_BYTES]);
@@ -165,7 +165,7 @@ fn restart_with_full_log(blocks: u64) {
     node.fence(2);
     // An empty append matches the log in the new epoch, as a new engine's would.
     node.append(Epoch::new(2), Epoch::new(1), last, Vec::new());
-    node.disk_store.read(Tag(9), VOLUME, Epoch::new(2), all, place(last));
+    node.disk_store.read(Tag(9), VOLUME, Epoch::new(2), all, range_of(last));
     let data = node.until(|event| match event {
         Event::Read { tag: Tag(9), result } => Some(result.as_ref().unwrap().clone()),
         _ => None,

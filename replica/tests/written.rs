@@ -248,7 +248,7 @@ fn random_writes(volume_blocks: u64) -> (f64, f64) {
 /// Each block is written to the WAL and to its slot, plus a share of a frame header and of the map
 /// pages.
 #[test]
-fn small_writes_cost_two_and_a_bit() {
+fn small_writes_have_a_write_amplification_just_above_two() {
     let (ratio, reads) = random_writes(AREA_SLOTS * SLOT_BLOCKS as u64);
     assert!(ratio < 2.4, "{ratio}");
     assert!(reads > 0.0 && reads < 0.1, "{reads} reads of the log for each block");
@@ -263,7 +263,7 @@ fn small_writes_to_a_volume_of_a_tebibyte_cost_the_same() {
 
 /// Whole slots are written directly to the data area, and only their metadata goes to the WAL.
 #[test]
-fn large_writes_cost_what_they_are() {
+fn large_writes_have_a_write_amplification_near_one() {
     let root = tempfile::tempdir().unwrap();
     let mut rig = Rig::new(root.path(), 1 << 16);
     let count = RECORD_BLOCKS_MAX as u64;
@@ -279,7 +279,7 @@ fn large_writes_cost_what_they_are() {
 /// Replaced slots are freed while the writer continues, even though whole-slot writes hardly fill
 /// the WAL.
 #[test]
-fn writing_the_same_place_again_and_again_takes_little_space() {
+fn repeated_overwrites_use_little_space() {
     let root = tempfile::tempdir().unwrap();
     let mut rig = Rig::new(root.path(), 1 << 16);
     let count = RECORD_BLOCKS_MAX as u64;

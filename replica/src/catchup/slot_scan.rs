@@ -125,7 +125,7 @@ mod tests {
 
     /// Sources join, reply at different speeds and fail. Every slot is still fetched exactly once.
     #[test]
-    fn every_slot_is_shown_once_whoever_comes_and_goes() {
+    fn every_slot_is_fetched_once_as_sources_join_and_fail() {
         for seed in 0..500_u64 {
             let mut state = seed;
             let mut below = |most: u64| {

@@ -107,7 +107,7 @@ fn records(from: u64, count: u64, commit: u64) -> CatchUpResponse {
 const PLENTY: Credits = Credits { slots: 1000, wal_bytes: 1 << 30 };
 
 #[test]
-fn a_log_that_reaches_back_gives_records_until_there_are_no_more() {
+fn records_are_fetched_until_the_source_has_no_more() {
     let mut puller = puller(1);
     assert_eq!(wants(&mut puller), ["connect 1"]);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
@@ -154,7 +154,7 @@ fn the_end_of_the_log_is_committed_where_the_source_has_applied_it() {
 }
 
 #[test]
-fn slots_come_in_when_the_replica_has_applied_all_and_one_answer_is_ahead() {
+fn slots_are_fetched_after_settling_with_one_reply_prefetched() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
     puller.answer(puller.lane, opened(15), 2);
@@ -197,7 +197,7 @@ fn slots_come_in_when_the_replica_has_applied_all_and_one_answer_is_ahead() {
 }
 
 #[test]
-fn no_more_is_appended_than_there_is_room_for() {
+fn appends_are_limited_by_credits() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
     puller.answer(puller.lane, opened(10), 2);
@@ -213,7 +213,7 @@ fn no_more_is_appended_than_there_is_room_for() {
 }
 
 #[test]
-fn space_is_asked_for_when_it_is_short() {
+fn space_is_reserved_when_slot_credits_are_short() {
     let mut granted = puller(1);
     granted.source_up(granted.lane, Lsn::new(10), Lsn::new(10), 1);
     granted.answer(granted.lane, opened(10), 2);
@@ -244,7 +244,7 @@ fn space_is_asked_for_when_it_is_short() {
 }
 
 #[test]
-fn a_full_disk_is_the_end() {
+fn a_full_disk_fails_the_catch_up() {
     let mut puller = puller(2);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
     puller.answer(puller.lane, opened(15), 2);
@@ -285,7 +285,7 @@ fn at(state: CatchUpState) -> Puller {
 }
 
 #[test]
-fn answers_that_were_not_asked_for_or_make_no_sense_fail_the_source() {
+fn unexpected_or_invalid_replies_fail_the_source() {
     let failed = |mut puller: Puller, answer: CatchUpResponse| {
         let shown = format!("{:?} {answer:?}", puller.state());
         puller.answer(puller.lane, answer, 9);
@@ -321,7 +321,7 @@ fn answers_that_were_not_asked_for_or_make_no_sense_fail_the_source() {
 }
 
 #[test]
-fn a_source_may_go_at_any_moment() {
+fn a_source_may_disconnect_in_any_state() {
     let immediate = [
         CatchUpState::Connecting,
         CatchUpState::Opening,
@@ -354,7 +354,7 @@ fn a_source_may_go_at_any_moment() {
 }
 
 #[test]
-fn time_runs_out_for_connections_and_answers_but_not_for_the_disk_store() {
+fn connections_requests_and_settling_time_out_but_disk_writes_do_not() {
     for state in [
         CatchUpState::Connecting,
         CatchUpState::Opening,
@@ -378,7 +378,7 @@ fn time_runs_out_for_connections_and_answers_but_not_for_the_disk_store() {
 }
 
 #[test]
-fn refusals_of_the_disk_store_end_it_unless_another_try_may_help() {
+fn disk_store_rejections_end_the_catch_up_unless_retryable() {
     let mut puller = at(CatchUpState::Finishing);
     puller.refused(Refusal::Full, 9);
     assert_eq!(wants(&mut puller), ["connect 2"]);
@@ -396,7 +396,7 @@ fn refusals_of_the_disk_store_end_it_unless_another_try_may_help() {
 }
 
 #[test]
-fn a_refusal_that_comes_late_is_not_the_next_sources() {
+fn a_late_rejection_does_not_fail_the_next_source() {
     let mut puller = at(CatchUpState::Recording);
     puller.source_down(puller.lane, "gone", 9);
     assert_eq!(wants(&mut puller), ["connect 2"]);
@@ -410,7 +410,7 @@ fn a_refusal_that_comes_late_is_not_the_next_sources() {
 }
 
 #[test]
-fn what_was_gained_counts_and_rounds_without_gain_end_it() {
+fn repeated_source_failures_without_progress_end_the_catch_up() {
     let mut puller = puller(1);
     for round in 1..SOURCE_PASSES_MAX {
         puller.source_down(puller.lane, "gone", 0);
@@ -430,7 +430,7 @@ fn what_was_gained_counts_and_rounds_without_gain_end_it() {
 }
 
 #[test]
-fn passes_have_an_end() {
+fn the_number_of_passes_is_bounded() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(0), Lsn::new(0), 1);
     for pass in 1..=u64::from(PASSES_MAX) {
@@ -451,7 +451,7 @@ fn passes_have_an_end() {
 }
 
 #[test]
-fn what_an_earlier_pull_left_on_its_way_is_waited_for() {
+fn a_catch_up_waits_until_earlier_appends_are_durable() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(7), 1);
     puller.answer(puller.lane, opened(5), 2);
@@ -468,7 +468,7 @@ fn what_an_earlier_pull_left_on_its_way_is_waited_for() {
 }
 
 #[test]
-fn a_source_that_goes_while_the_log_is_applied_does_not_make_that_last_for_ever() {
+fn settling_still_times_out_after_the_source_disconnects() {
     let mut puller = puller(2);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
     puller.answer(puller.lane, opened(15), 2);
@@ -482,7 +482,7 @@ fn a_source_that_goes_while_the_log_is_applied_does_not_make_that_last_for_ever(
 }
 
 #[test]
-fn without_room_for_what_is_not_committed_the_engine_goes_on() {
+fn the_engine_takes_over_when_uncommitted_records_do_not_fit() {
     let mut puller = puller(1);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
     puller.answer(puller.lane, opened(10), 2);
@@ -524,7 +524,7 @@ const SECOND: SourceConnId = SourceConnId(2);
 const THIRD: SourceConnId = SourceConnId(3);
 
 #[test]
-fn several_sources_show_a_part_each() {
+fn several_sources_each_send_one_range() {
     let mut puller = shared();
     for lane in [SECOND, THIRD] {
         puller.source_up(lane, Lsn::ZERO, Lsn::ZERO, 5);
@@ -547,7 +547,7 @@ fn several_sources_show_a_part_each() {
 }
 
 #[test]
-fn when_the_first_source_goes_another_takes_its_place() {
+fn an_extra_source_replaces_a_failed_primary() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);
@@ -568,7 +568,7 @@ fn when_the_first_source_goes_another_takes_its_place() {
 }
 
 #[test]
-fn another_source_that_goes_or_makes_no_sense_costs_its_part_alone() {
+fn the_range_of_a_failed_extra_source_is_reassigned() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);
@@ -583,7 +583,7 @@ fn another_source_that_goes_or_makes_no_sense_costs_its_part_alone() {
 }
 
 #[test]
-fn whose_slots_the_disk_store_does_not_take_is_not_asked_for_a_part_again() {
+fn an_extra_source_with_rejected_slots_is_barred() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);

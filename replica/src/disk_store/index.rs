@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_newest_first_and_loses_what_is_applied() {
+    fn a_chain_is_newest_first_and_drops_applied_records() {
         let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
         let slot = SlotNo::new(9);
         for n in 1..=5 {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_write_covers_is_not_walked_over() {
+    fn a_chain_skips_fully_overwritten_records() {
         let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
         let slot = SlotNo::new(3);
         let mut push = |nodes: &mut IndexNodes, n, mask, does| {

@@ -50,7 +50,7 @@ fn a_new_promise_forgets_what_the_old_engine_matched() {
 }
 
 #[test]
-fn truncation_takes_records_marks_and_epochs_back() {
+fn truncation_rolls_back_records_watermarks_and_epochs() {
     let mut log = log();
     log.step(LogTransition::Durable(Lsn::new(6)));
     log.step(LogTransition::Match(StreamSession(1), Lsn::new(6)));

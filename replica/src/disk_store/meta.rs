@@ -317,21 +317,21 @@ impl EntryMeta {
             },
             other => return Err(EntryMetaError::Kind(other)),
         };
-        let stamped = match &body {
+        let auth_blocks = match &body {
             EntryBody::Record {
                 op: MetaOp::Write { range } | MetaOp::Fresh { range, .. }, ..
             } if encrypted => range.count as usize,
             _ => 0,
         };
-        if from.at + stamped * BLOCK_AUTH_BYTES != bytes.len() {
+        if from.at + auth_blocks * BLOCK_AUTH_BYTES != bytes.len() {
             return Err(EntryMetaError::Length(bytes.len()));
         }
-        let stamps = if stamped > 0 {
+        let auths = if auth_blocks > 0 {
             BlockAuth::all_in(&bytes[from.at..]).collect()
         } else {
             BlockAuths::NONE
         };
-        Ok(Self { replica, carried: flags & FLAG_CARRIED != 0, body, auth: stamps })
+        Ok(Self { replica, carried: flags & FLAG_CARRIED != 0, body, auth: auths })
     }
 }
 

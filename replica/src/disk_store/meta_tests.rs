@@ -105,7 +105,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
 }
 
 #[test]
-fn the_stored_form_is_pinned() {
+fn entry_metadata_matches_the_golden_bytes() {
     for (meta, golden) in samples() {
         let bytes = meta.encode(&mut Vec::new()).to_vec();
         assert_eq!(hex::encode(&bytes), golden, "{meta}");
@@ -114,7 +114,7 @@ fn the_stored_form_is_pinned() {
 }
 
 #[test]
-fn every_cut_and_every_excess_is_refused() {
+fn truncated_and_oversized_metadata_is_rejected() {
     for (meta, _) in samples() {
         let bytes = meta.encode(&mut Vec::new()).to_vec();
         for len in 0..bytes.len() {
@@ -127,7 +127,7 @@ fn every_cut_and_every_excess_is_refused() {
 }
 
 #[test]
-fn what_is_not_known_is_refused() {
+fn unknown_or_invalid_fields_are_rejected() {
     let bytes = samples()[0].0.encode(&mut Vec::new()).to_vec();
     let with = |at: usize, value: u8| {
         let mut changed = bytes.clone();

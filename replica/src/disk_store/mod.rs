@@ -377,8 +377,8 @@ impl DiskStore {
 
     /// Sets the free space of an underlying file system on which overwrites consume space
     /// ([`Disk::free_space`]). Call this with each [`Self::tick`].
-    pub fn set_free_space(&mut self, room_bytes: Option<u64>) {
-        self.health.full.set_free_space(room_bytes);
+    pub fn set_free_space(&mut self, free_bytes: Option<u64>) {
+        self.health.full.set_free_space(free_bytes);
     }
 
     /// Returns the error of a write that is waiting for free space. The disk has not failed.

@@ -141,7 +141,7 @@ pub(super) fn record_meta(
         LogOp::Resize { blocks } => MetaOp::Resize { blocks: *blocks },
         LogOp::Snapshot(op) => MetaOp::Snapshot(op.clone()),
     };
-    let stamps = match &record.op {
+    let auths = match &record.op {
         LogOp::Write { crcs, .. } | LogOp::Fresh { crcs, .. } => crcs.auth().clone(),
         LogOp::Discard { .. } | LogOp::EpochStart | LogOp::Resize { .. } | LogOp::Snapshot(_) => {
             BlockAuths::NONE
@@ -150,7 +150,7 @@ pub(super) fn record_meta(
     EntryMeta {
         replica,
         carried,
-        auth: stamps,
+        auth: auths,
         body: EntryBody::Record { lsn, epoch: record.epoch, committed: settled, op },
     }
 }

@@ -178,14 +178,14 @@ impl ReplicaTable {
         self.with_snapshot_ops.iter().copied()
     }
 
-    /// Returns how many free physical slots a slot's records and grants may need. `has_place` means
+    /// Returns how many free physical slots a slot's records and grants may need. `has_phys` means
     /// that its mapped physical slot is writable.
-    pub(super) fn slots_wanted(&self, at: VolIx, slot: SlotNo, has_place: bool) -> u32 {
+    pub(super) fn slots_wanted(&self, at: VolIx, slot: SlotNo, has_phys: bool) -> u32 {
         let Some(volume) = self.get(at) else { return 0 };
         let Some(entry) = volume.index.get(slot) else { return 0 };
         let ops = &volume.snapshot_ops;
         if ops.last_barrier().is_none() {
-            return u32::from(entry.wants_space() && !has_place);
+            return u32::from(entry.wants_space() && !has_phys);
         }
         let granted = (entry.grants > 0).then(|| volume.log.last().next());
         let mut intervals: Vec<usize> = granted
@@ -194,7 +194,7 @@ impl ReplicaTable {
             .map(|lsn| ops.barriers_below(lsn))
             .collect();
         intervals.dedup();
-        intervals.into_iter().filter(|barriers| *barriers > 0 || !has_place).count() as u32
+        intervals.into_iter().filter(|barriers| *barriers > 0 || !has_phys).count() as u32
     }
 
     /// Whether a write at the end of the log shares the space of an earlier write or grant.
@@ -495,7 +495,7 @@ impl Replica {
             entry.grants = entry.grants.saturating_sub(1);
             // The space secured for an earlier record or a grant also covers this record, and a
             // fresh write brings its own physical slot.
-            let has_place = does == SlotEffect::Fresh
+            let has_phys = does == SlotEffect::Fresh
                 || match has_barrier {
                     true => follows_write || was_granted && entry.reserved > 0,
                     false => {
@@ -504,7 +504,7 @@ impl Replica {
                             || storage.store.is_known_writable(self.id, slot)
                     }
                 };
-            if !has_place {
+            if !has_phys {
                 storage.space.reserve(entry);
             }
         }

@@ -116,13 +116,13 @@ impl Storage {
 
     /// Whether there is ample free space for a map of `pages` pages to become shared, given that
     /// half of the free slots may be lent to engines. If not, the data area grows if it can.
-    pub(super) fn has_room_to_share(&mut self, pages: u64) -> bool {
-        let has_room = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
+    pub(super) fn has_space_to_share(&mut self, pages: u64) -> bool {
+        let has_space = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
             && self.store.can_add_map();
-        if !has_room {
+        if !has_space {
             self.store.want_growth();
         }
-        has_room
+        has_space
     }
 
     /// Whether a reservation or a rejected append is waiting for free slots.

@@ -108,16 +108,16 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let place = (self.adopted(disk_store), volume);
+        let replica_key = (self.adopted(disk_store), volume);
         let Some(report) = disk_store.volume_report(volume) else { return };
         if report.promised > epoch {
             return;
         }
         self.replace_owner(None, epoch, StreamSession(u64::MAX), volume, disk_store, now_ms);
-        self.owners.remove(&place);
-        self.abort_pull(place, now_ms);
+        self.owners.remove(&replica_key);
+        self.abort_pull(replica_key, now_ms);
         disk_store.unreserve_all(volume);
-        self.leases.lock().note_copy(place.0, volume, epoch);
+        self.leases.lock().note_copy(replica_key.0, volume, epoch);
         if report.promised < epoch {
             self.fenced.push(ServerOutput::EngineFenced { volume, promised: epoch });
         }

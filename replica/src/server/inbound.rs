@@ -81,14 +81,14 @@ impl ReplicaServer {
         match self.conns.remove(&conn) {
             None | Some(AcceptedConn::Source(_)) => {}
             Some(AcceptedConn::Stream(stream)) => {
-                let place = (stream.disk, stream.volume);
+                let replica_key = (stream.disk, stream.volume);
                 assert_eq!(stream.disk, disk_store.disk_id(), "the connection is of another disk");
                 self.call_in(disk_store, &stream.line);
                 if self.owners.get(&place) == Some(&conn) {
                     self.owners.remove(&place);
                     // The engine that reserved this space is gone.
                     disk_store.unreserve_all(stream.volume);
-                    self.abort_pull_of(place, conn, now_ms);
+                    self.abort_pull_of(replica_key, conn, now_ms);
                 }
             }
         }
@@ -143,9 +143,9 @@ impl ReplicaServer {
     /// Routes an acknowledgement to its stream or catch-up. Returns it if it is for the local
     /// engine.
     pub(super) fn ack(&mut self, ack: Ack, disk_store: &mut DiskStore, now_ms: u64) -> Option<Ack> {
-        let place = (disk_store.disk_id(), ack.volume);
-        let pulled = self.pull_acked(place, ack, disk_store, now_ms);
-        let Some(conn) = self.owners.get(&place).copied() else {
+        let replica_key = (disk_store.disk_id(), ack.volume);
+        let pulled = self.pull_acked(replica_key, ack, disk_store, now_ms);
+        let Some(conn) = self.owners.get(&replica_key).copied() else {
             return (!pulled).then_some(ack);
         };
         let Some(stream) = self.stream(conn) else { return Some(ack) };
@@ -168,11 +168,11 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let place = (disk_store.disk_id(), volume);
-        if self.pull_refused(place, session, refusal, disk_store, now_ms) {
+        let replica_key = (disk_store.disk_id(), volume);
+        if self.pull_refused(replica_key, session, refusal, disk_store, now_ms) {
             return false;
         }
-        let Some(conn) = self.owners.get(&place).copied() else { return true };
+        let Some(conn) = self.owners.get(&replica_key).copied() else { return true };
         match self.stream(conn) {
             // A stream appends nothing before its promise, so an earlier rejection belongs to its
             // predecessor.
@@ -266,8 +266,8 @@ impl ReplicaServer {
                 self.reserved(conn, tag, call, granted, (volume, range), disk_store, now_ms);
             }
             (PendingCall::Question { conn }, answer) => self.source_answers(conn, answer),
-            (PendingCall::Pull { replica_key: place, number, reserved }, answer) => {
-                self.pull_answered(place, number, reserved, answer, disk_store, now_ms);
+            (PendingCall::Pull { replica_key, number, reserved }, answer) => {
+                self.pull_answered(replica_key, number, reserved, answer, disk_store, now_ms);
             }
             (call, answer) => unreachable!("{call:?} was answered by {answer:?}"),
         }

@@ -78,8 +78,8 @@ impl ReplicaServer {
             }
             ToReplica::Read { tag, epoch: of, at, range }
             | ToReplica::ReadAuth { tag, epoch: of, at, range } => {
-                let only_stamps = matches!(message, ToReplica::ReadAuth { .. });
-                let most = if only_stamps { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
+                let auth_only = matches!(message, ToReplica::ReadAuth { .. });
+                let most = if auth_only { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
                 if of != epoch || !is_askable(range, most) {
                     return self.violation(
                         conn,
@@ -94,12 +94,7 @@ impl ReplicaServer {
                 }
                 if self.ask(conn, RequestKey::Read(tag), disk_store, now_ms) {
                     if let Some(stream) = self.stream(conn) {
-                        stream.reads.push_back(WaitingRead {
-                            auth_only: only_stamps,
-                            tag,
-                            at,
-                            range,
-                        });
+                        stream.reads.push_back(WaitingRead { auth_only, tag, at, range });
                     }
                     self.start_reads(conn, disk_store);
                 }
@@ -231,8 +226,7 @@ impl ReplicaServer {
     fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
         loop {
             let Some(stream) = self.stream(conn) else { return };
-            let Some(WaitingRead { auth_only: only_stamps, tag, at, range }) =
-                stream.reads.front().copied()
+            let Some(WaitingRead { auth_only, tag, at, range }) = stream.reads.front().copied()
             else {
                 return;
             };
@@ -245,7 +239,7 @@ impl ReplicaServer {
             let (volume, epoch) = (stream.volume, stream.epoch);
             let call =
                 self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
-            match only_stamps {
+            match auth_only {
                 true => disk_store.read_auth(call, volume, epoch, at, range),
                 false => disk_store.read(call, volume, epoch, at, range),
             }

@@ -84,11 +84,11 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let place = (self.adopted(disk_store), volume);
-        self.abort_pull(place, now_ms);
+        let replica_key = (self.adopted(disk_store), volume);
+        self.abort_pull(replica_key, now_ms);
         let session = catch_up.session;
         let Some(report) = disk_store.volume_report(volume) else {
-            return self.tell(by, place, session, Err(Refusal::Unknown.into()));
+            return self.tell(by, replica_key, session, Err(Refusal::Unknown.into()));
         };
         catch_up.sources.truncate(SOURCES_MAX);
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
@@ -100,8 +100,8 @@ impl ReplicaServer {
             puller.allow_discard_scan();
         }
         let pull = Pull { puller, number, by, links: BTreeMap::new(), runs: false };
-        self.pulls.pulls.insert(place, pull);
-        self.start_waiting(place.0, now_ms);
+        self.pulls.pulls.insert(replica_key, pull);
+        self.start_waiting(replica_key.0, now_ms);
     }
 
     /// Starts a disk's waiting catch-ups, oldest first, up to the concurrency limit.
@@ -109,50 +109,55 @@ impl ReplicaServer {
         loop {
             let of_disk = self.pulls.pulls.iter().filter(|((on, _), _)| *on == disk);
             let (running, waiting): (Vec<_>, Vec<_>) = of_disk.partition(|(_, pull)| pull.runs);
-            let waiting = waiting.into_iter().map(|(place, pull)| {
-                (pull.puller.progress().began_ms.is_none(), pull.number, *place)
+            let waiting = waiting.into_iter().map(|(replica_key, pull)| {
+                (pull.puller.progress().began_ms.is_none(), pull.number, *replica_key)
             });
-            let Some((is_new, _, place)) = waiting.min() else { return };
+            let Some((is_new, _, replica_key)) = waiting.min() else { return };
             if running.len() >= if is_new { PULLS_PER_DISK } else { CONTINUED_PER_DISK } {
                 return;
             }
-            if let Some(pull) = self.pulls.pulls.get_mut(&place) {
+            if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
                 pull.runs = true;
                 pull.puller.start(now_ms);
             }
-            self.act(place, None, now_ms);
+            self.act(replica_key, None, now_ms);
         }
     }
 
     /// Aborts a catch-up without reporting a result, because its requester is gone or has asked
     /// again.
-    pub(super) fn abort_pull(&mut self, place: ReplicaKey, now_ms: u64) {
-        let Some(pull) = self.pulls.pulls.remove(&place) else { return };
+    pub(super) fn abort_pull(&mut self, replica_key: ReplicaKey, now_ms: u64) {
+        let Some(pull) = self.pulls.pulls.remove(&replica_key) else { return };
         self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
-        self.start_waiting(place.0, now_ms);
+        self.start_waiting(replica_key.0, now_ms);
     }
 
     /// Like [`Self::abort_pull`], but only if the stream `by` requested the catch-up.
-    pub(super) fn abort_pull_of(&mut self, place: ReplicaKey, by: ConnId, now_ms: u64) {
-        if self.pulls.pulls.get(&place).is_some_and(|pull| pull.by == Some(by)) {
-            self.abort_pull(place, now_ms);
+    pub(super) fn abort_pull_of(&mut self, replica_key: ReplicaKey, by: ConnId, now_ms: u64) {
+        if self.pulls.pulls.get(&replica_key).is_some_and(|pull| pull.by == Some(by)) {
+            self.abort_pull(replica_key, now_ms);
         }
     }
 
     /// Fails all catch-ups of a failed disk.
     pub(super) fn fail_pulls(&mut self, disk: DiskId, now_ms: u64) {
-        let places: Vec<ReplicaKey> =
+        let replica_keys: Vec<ReplicaKey> =
             self.pulls.pulls.keys().filter(|(on, _)| *on == disk).copied().collect();
-        for place in places {
-            self.end_pull(place, Err(Refusal::DiskFailed.into()), now_ms);
+        for replica_key in replica_keys {
+            self.end_pull(replica_key, Err(Refusal::DiskFailed.into()), now_ms);
         }
     }
 
-    fn end_pull(&mut self, place: ReplicaKey, result: Result<Lsn, CatchUpError>, now_ms: u64) {
-        let Some(pull) = self.pulls.pulls.remove(&place) else { return };
+    fn end_pull(
+        &mut self,
+        replica_key: ReplicaKey,
+        result: Result<Lsn, CatchUpError>,
+        now_ms: u64,
+    ) {
+        let Some(pull) = self.pulls.pulls.remove(&replica_key) else { return };
         self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
         if result.is_ok() {
-            self.pulls.ended.insert(place, (pull.puller.progress(), now_ms + CONTINUES_MS));
+            self.pulls.ended.insert(replica_key, (pull.puller.progress(), now_ms + CONTINUES_MS));
         }
         self.pulls
             .scans_paused_ms
@@ -176,11 +181,11 @@ impl ReplicaServer {
 
     pub(super) fn tick_pulls(&mut self, now_ms: u64) {
         self.pulls.ended.retain(|_, (_, until_ms)| now_ms < *until_ms);
-        let places: Vec<ReplicaKey> = self.pulls.pulls.keys().copied().collect();
-        for place in places {
-            if let Some(pull) = self.pulls.pulls.get_mut(&place) {
+        let replica_keys: Vec<ReplicaKey> = self.pulls.pulls.keys().copied().collect();
+        for replica_key in replica_keys {
+            if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
                 pull.puller.tick(now_ms);
-                self.act(place, None, now_ms);
+                self.act(replica_key, None, now_ms);
             }
         }
     }
@@ -191,25 +196,26 @@ impl ReplicaServer {
         link: PullId,
         disk_store: &DiskStore,
     ) -> Option<(ReplicaKey, SourceConnId, &mut Pull)> {
-        let (place, lane, pull) = self.pulls.pulls.iter_mut().find_map(|(place, pull)| {
-            let (lane, _) = pull.links.iter().find(|(_, of)| **of == link)?;
-            Some((*place, *lane, pull))
-        })?;
-        assert_eq!(place.0, disk_store.disk_id(), "the connection is of another disk");
-        Some((place, lane, pull))
+        let (replica_key, lane, pull) =
+            self.pulls.pulls.iter_mut().find_map(|(replica_key, pull)| {
+                let (lane, _) = pull.links.iter().find(|(_, of)| **of == link)?;
+                Some((*replica_key, *lane, pull))
+            })?;
+        assert_eq!(replica_key.0, disk_store.disk_id(), "the connection is of another disk");
+        Some((replica_key, lane, pull))
     }
 
     /// Reports that the connection to a source is established and its handshake has succeeded.
     pub fn source_up(&mut self, link: PullId, disk_store: &mut DiskStore, now_ms: u64) {
-        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
-        match disk_store.volume_report(place.1) {
+        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
+        match disk_store.volume_report(replica_key.1) {
             Some(report) => {
                 // Release the unused space that was reserved for an earlier connection's records.
-                disk_store.unreserve_all(place.1);
+                disk_store.unreserve_all(replica_key.1);
                 pull.puller.source_up(lane, report.last_lsn, report.durable_lsn, now_ms);
-                self.act(place, Some(disk_store), now_ms);
+                self.act(replica_key, Some(disk_store), now_ms);
             }
-            None => self.end_pull(place, Err(Refusal::Unknown.into()), now_ms),
+            None => self.end_pull(replica_key, Err(Refusal::Unknown.into()), now_ms),
         }
     }
 
@@ -221,10 +227,10 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
+        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
         pull.links.remove(&lane);
         pull.puller.source_down(lane, &cause, now_ms);
-        self.act(place, Some(disk_store), now_ms);
+        self.act(replica_key, Some(disk_store), now_ms);
     }
 
     /// Handles a reply from a source.
@@ -235,28 +241,28 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let Some((place, lane, pull)) = self.linked(link, disk_store) else { return };
+        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
         pull.puller.answer(lane, answer, now_ms);
-        self.offer(place, disk_store, now_ms);
+        self.offer(replica_key, disk_store, now_ms);
     }
 
     /// Offers a catch-up the available credits, and executes its resulting actions.
-    fn offer(&mut self, place: ReplicaKey, disk_store: &mut DiskStore, now_ms: u64) {
-        let lent = self.slots_lent(place.0);
-        if let Some(pull) = self.pulls.pulls.get_mut(&place) {
-            let Credits { slots, wal_bytes } = disk_store.credits_of(place.1);
+    fn offer(&mut self, replica_key: ReplicaKey, disk_store: &mut DiskStore, now_ms: u64) {
+        let lent = self.slots_lent(replica_key.0);
+        if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
+            let Credits { slots, wal_bytes } = disk_store.credits_of(replica_key.1);
             let credits = Credits { slots: slots.saturating_sub(lent), wal_bytes };
             pull.puller.offer(credits, now_ms);
-            self.act(place, Some(disk_store), now_ms);
+            self.act(replica_key, Some(disk_store), now_ms);
         }
     }
 
     pub(super) fn offer_pulls(&mut self, disk_store: &mut DiskStore, now_ms: u64) {
         let disk = disk_store.disk_id();
-        let places: Vec<ReplicaKey> =
+        let replica_keys: Vec<ReplicaKey> =
             self.pulls.pulls.keys().filter(|(on, _)| *on == disk).copied().collect();
-        for place in places {
-            self.offer(place, disk_store, now_ms);
+        for replica_key in replica_keys {
+            self.offer(replica_key, disk_store, now_ms);
         }
     }
 
@@ -264,18 +270,18 @@ impl ReplicaServer {
     /// catch-up instead of the engine.
     pub(super) fn pull_acked(
         &mut self,
-        place: ReplicaKey,
+        replica_key: ReplicaKey,
         ack: Ack,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let Some(pull) = self.pulls.pulls.get_mut(&place) else { return false };
+        let Some(pull) = self.pulls.pulls.get_mut(&replica_key) else { return false };
         let CatchUp { epoch, session, .. } = pull.puller.job().catch_up;
         if (ack.epoch, ack.session) != (epoch, session) {
             return false;
         }
         pull.puller.acked(ack.durable_lsn);
-        self.offer(place, disk_store, now_ms);
+        self.offer(replica_key, disk_store, now_ms);
         true
     }
 
@@ -283,35 +289,35 @@ impl ReplicaServer {
     /// records instead of the engine's.
     pub(super) fn pull_refused(
         &mut self,
-        place: ReplicaKey,
+        replica_key: ReplicaKey,
         session: StreamSession,
         refusal: Refusal,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {
-        let Some(pull) = self.pulls.pulls.get_mut(&place) else { return false };
+        let Some(pull) = self.pulls.pulls.get_mut(&replica_key) else { return false };
         if pull.puller.job().catch_up.session != session || !pull.puller.has_unacked() {
             return false;
         }
         pull.puller.refused(refusal, now_ms);
-        self.act(place, Some(disk_store), now_ms);
+        self.act(replica_key, Some(disk_store), now_ms);
         true
     }
 
     pub(super) fn pull_answered(
         &mut self,
-        place: ReplicaKey,
+        replica_key: ReplicaKey,
         number: u64,
         reserved: Option<BlockRange>,
         answer: Event,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let pull = self.pulls.pulls.get_mut(&place).filter(|pull| pull.number == number);
+        let pull = self.pulls.pulls.get_mut(&replica_key).filter(|pull| pull.number == number);
         let Some(pull) = pull else {
             // The catch-up that made this call has ended, so release any space that it was granted.
             if let (Event::Reserved { tag, granted: true }, Some(range)) = (answer, reserved) {
-                disk_store.unreserve(tag, place.1, range);
+                disk_store.unreserve(tag, replica_key.1, range);
             }
             return;
         };
@@ -323,32 +329,37 @@ impl ReplicaServer {
             Event::Reserved { granted, .. } => pull.puller.reserved(granted, now_ms),
             other => unreachable!("a pull's call was answered by {other:?}"),
         }
-        self.offer(place, disk_store, now_ms);
+        self.offer(replica_key, disk_store, now_ms);
     }
 
     /// Executes a catch-up's pending actions.
-    fn act(&mut self, place: ReplicaKey, mut disk_store: Option<&mut DiskStore>, now_ms: u64) {
-        let Some(pull) = self.pulls.pulls.get_mut(&place) else { return };
+    fn act(
+        &mut self,
+        replica_key: ReplicaKey,
+        mut disk_store: Option<&mut DiskStore>,
+        now_ms: u64,
+    ) {
+        let Some(pull) = self.pulls.pulls.get_mut(&replica_key) else { return };
         let number = pull.number;
         for action in pull.puller.take_actions() {
             match action {
-                PullerAction::Connect(lane, source) => self.connect(place, lane, source),
+                PullerAction::Connect(lane, source) => self.connect(replica_key, lane, source),
                 PullerAction::Hangup(lane) => {
-                    let pull = self.pulls.pulls.get_mut(&place);
+                    let pull = self.pulls.pulls.get_mut(&replica_key);
                     let link = pull.and_then(|pull| pull.links.remove(&lane));
                     self.out.extend(link.map(ServerOutput::Hangup));
                 }
                 PullerAction::Ask(lane, question) => {
-                    let pull = self.pulls.pulls.get(&place);
+                    let pull = self.pulls.pulls.get(&replica_key);
                     let link = pull.and_then(|pull| pull.links.get(&lane));
                     self.out.extend(link.map(|link| ServerOutput::Ask(*link, question)));
                 }
                 PullerAction::DiskStore(call) => match &mut disk_store {
-                    Some(disk_store) => self.call_disk_store(place, number, call, disk_store),
+                    Some(disk_store) => self.call_disk_store(replica_key, number, call, disk_store),
                     None => unreachable!("time alone gives the disk store nothing to do"),
                 },
                 PullerAction::Done(result) => {
-                    let by = self.pulls.pulls.get(&place).and_then(|pull| pull.by);
+                    let by = self.pulls.pulls.get(&replica_key).and_then(|pull| pull.by);
                     let level = result.as_ref().ok().copied();
                     self.end_pull(place, result, now_ms);
                     if let (Some(conn), Some(level), Some(disk_store)) =
@@ -371,29 +382,29 @@ impl ReplicaServer {
         }
     }
 
-    fn connect(&mut self, place: ReplicaKey, lane: SourceConnId, source: CatchUpSource) {
+    fn connect(&mut self, replica_key: ReplicaKey, lane: SourceConnId, source: CatchUpSource) {
         self.pulls.last_link += 1;
         let link = PullId(self.pulls.last_link);
-        if let Some(pull) = self.pulls.pulls.get_mut(&place) {
+        if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
             pull.links.insert(lane, link);
         }
-        let (disk, volume) = place;
+        let (disk, volume) = replica_key;
         self.out.push(ServerOutput::Connect { pull: link, disk, volume, source });
     }
 
     fn call_disk_store(
         &mut self,
-        place: ReplicaKey,
+        replica_key: ReplicaKey,
         number: u64,
         call: DiskStoreCall,
         disk_store: &mut DiskStore,
     ) {
-        let volume = place.1;
+        let volume = replica_key.1;
         let reserved = match &call {
             DiskStoreCall::Reserve(range) => Some(*range),
             _ => None,
         };
-        let mut tag = || self.calls.add(PendingCall::Pull { replica_key: place, number, reserved });
+        let mut tag = || self.calls.add(PendingCall::Pull { replica_key, number, reserved });
         match call {
             DiskStoreCall::SettleAll => disk_store.settle_all(tag(), volume),
             DiskStoreCall::BeginPass(opened) => disk_store.begin_pass(tag(), volume, opened),

@@ -118,7 +118,7 @@ impl LeafCache {
             None => frame.page.fill(0),
         }
         frame.key = key;
-        frame.allocated = from.map_or(0, |(_, placed)| placed);
+        frame.allocated = from.map_or(0, |(_, allocated)| allocated);
         frame.live = true;
         frame.dirty = false;
         frame.fresh = fresh;

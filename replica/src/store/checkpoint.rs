@@ -128,7 +128,7 @@ impl SlotStore {
     pub(crate) fn begin_checkpoint(&mut self, log: LogInfo) {
         assert!(self.checkpoint.is_none(), "a checkpoint runs already");
         assert!(self.failure.is_none(), "the store has failed");
-        let Some(place) = self.files.logs.location(log.ring.file) else {
+        let Some(location) = self.files.logs.location(log.ring.file) else {
             panic!("the log of another disk");
         };
         self.step_removals();
@@ -155,7 +155,7 @@ impl SlotStore {
         superblock.snapshots =
             self.has_snapshots.then_some(SnapshotRoot { frozen_pages: TreeRoot::EMPTY, slots: 0 });
         let Ring { base, config, stream, indexed, .. } = log.ring;
-        superblock.log = place;
+        superblock.log = location;
         (superblock.wal_base, superblock.config) = (base, config);
         (superblock.stream, superblock.indexed) = (stream, indexed);
         superblock.slots = self.slots_to_record();
@@ -229,24 +229,24 @@ impl SlotStore {
             && running.pages_in_flight + BATCH_PAGES <= PAGES_IN_FLIGHT_MAX
         {
             let mut batch = self.pool.alloc(BATCH_PAGES as usize * PAGE_BYTES);
-            let mut places = take(&mut self.lists.page_numbers);
+            let mut page_numbers = take(&mut self.lists.page_numbers);
             for page in batch.chunks_exact_mut(PAGE_BYTES) {
                 match self.make_page(running, page) {
-                    Some(place) => places.push(place),
+                    Some(location) => page_numbers.push(location),
                     None => break,
                 }
             }
-            running.pages_in_flight += places.len() as u64;
-            self.push_pages(&batch.freeze(), &places, queue);
-            places.clear();
-            self.lists.page_numbers = places;
+            running.pages_in_flight += page_numbers.len() as u64;
+            self.push_pages(&batch.freeze(), &page_numbers, queue);
+            page_numbers.clear();
+            self.lists.page_numbers = page_numbers;
         }
     }
 
     /// Queues one write for each run of adjacent pages.
-    fn push_pages(&mut self, batch: &Buf, places: &[u64], queue: &mut IoQueue) {
+    fn push_pages(&mut self, batch: &Buf, page_numbers: &[u64], queue: &mut IoQueue) {
         let mut at = 0;
-        for run in places.chunk_by(|a, b| a + 1 == *b) {
+        for run in page_numbers.chunk_by(|a, b| a + 1 == *b) {
             let bytes = run.len() * PAGE_BYTES;
             queue.push(
                 token(StoreIoPurpose::WritePages, run.len() as u64),
@@ -429,9 +429,8 @@ impl SlotStore {
         self.collected_durably();
         self.release(&mut done.freed_pages, &mut done.deferred);
         let Checkpoint { volumes, gone, freed_pages, deferred, .. } = done;
-        let SpareLists { page_numbers: places, bufs, .. } = take(&mut self.lists);
-        self.lists =
-            SpareLists { volumes, gone, freed_pages, deferred, page_numbers: places, bufs };
+        let SpareLists { page_numbers, bufs, .. } = take(&mut self.lists);
+        self.lists = SpareLists { volumes, gone, freed_pages, deferred, page_numbers, bufs };
         tracing::debug!(generation = self.superblock.generation, "checkpoint done");
         Some(StoreEvent::CheckpointDone)
     }
@@ -463,11 +462,13 @@ impl Checkpoint {
     ) -> Option<u64> {
         let mut child = super::page::PageRef::NONE;
         if present {
-            let Some(place) = pool.take() else { unreachable!("as many as needed were reserved") };
+            let Some(location) = pool.take() else {
+                unreachable!("as many as needed were reserved")
+            };
             self.pages_to_write -= 1;
             let mut identity = tree.identity(level, index);
             identity.owner = owner;
-            child.page = place;
+            child.page = location;
             child.generation = self.superblock.generation;
             child.crc = seal(page, &identity, child.generation);
         }

@@ -81,8 +81,8 @@ impl LeafFormat {
 
     /// Returns the bitmap of a leaf's records that have a physical slot.
     pub(super) fn allocated(self, leaf: u64, page: &[u8]) -> u64 {
-        let placed = self.decode(leaf, page).filter(|(_, record)| record.phys.is_some());
-        placed.fold(0, |bits, (slot, _)| bits | self.bit_of(slot))
+        let allocated = self.decode(leaf, page).filter(|(_, record)| record.phys.is_some());
+        allocated.fold(0, |bits, (slot, _)| bits | self.bit_of(slot))
     }
 
     /// The records of a leaf page, with the slots they belong to.

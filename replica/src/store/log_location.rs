@@ -50,23 +50,23 @@ impl LogLocation {
 }
 
 impl LogFiles {
-    pub(super) fn of(place: LogLocation, file: FileId) -> Self {
+    pub(super) fn of(location: LogLocation, file: FileId) -> Self {
         let mut files = Self::default();
-        files.set(place, file);
+        files.set(location, file);
         files
     }
 
-    fn set(&mut self, place: LogLocation, file: FileId) {
-        self.0[usize::from(place.second) + 2 * usize::from(place.apart)] = Some(file);
+    fn set(&mut self, location: LogLocation, file: FileId) {
+        self.0[usize::from(location.second) + 2 * usize::from(location.apart)] = Some(file);
     }
 
-    pub(super) fn get(&self, place: LogLocation) -> Option<FileId> {
-        self.0[usize::from(place.second) + 2 * usize::from(place.apart)]
+    pub(super) fn get(&self, location: LogLocation) -> Option<FileId> {
+        self.0[usize::from(location.second) + 2 * usize::from(location.apart)]
     }
 
     /// Returns the location of an open WAL file.
     pub(super) fn location(&self, file: FileId) -> Option<LogLocation> {
-        LogLocation::ALL.into_iter().find(|place| self.get(*place) == Some(file))
+        LogLocation::ALL.into_iter().find(|location| self.get(*location) == Some(file))
     }
 }
 
@@ -85,8 +85,8 @@ impl SlotStore {
         apart: bool,
     ) -> Result<Option<Ring>, StoreError> {
         let device = self.superblock.device;
-        let Some(place) = self.superblock.log.next(apart, device) else { return Ok(None) };
-        let name = place.name(self.superblock.disk);
+        let Some(location) = self.superblock.log.next(apart, device) else { return Ok(None) };
+        let name = location.name(self.superblock.disk);
         let file = match disk.open(&name, OpenMode::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 disk.open(&name, OpenMode::CreateNew)
@@ -94,7 +94,7 @@ impl SlotStore {
             opened => opened,
         };
         let file = file.map_err(StoreError::io(format!("cannot open file {name}")))?;
-        self.files.logs.set(place, file);
+        self.files.logs.set(location, file);
         let (base, config) = match device && !apart {
             true => fitting(&self.superblock, config),
             false => (0, config),
@@ -106,12 +106,12 @@ impl SlotStore {
     /// Returns the unused WAL files that an earlier move left behind, with their lengths.
     pub(crate) fn spare_logs(&mut self, disk: &mut dyn Disk) -> Vec<(FileId, u64)> {
         let Superblock { disk: id, log, device, .. } = self.superblock;
-        let spare = LogLocation::ALL.into_iter().filter(|place| *place != log);
-        let spare = spare.filter(|place| place.apart || !device);
+        let spare = LogLocation::ALL.into_iter().filter(|location| *location != log);
+        let spare = spare.filter(|location| location.apart || !device);
         let mut found = Vec::new();
-        for place in spare {
-            let Ok(file) = disk.open(&place.name(id), OpenMode::Existing) else { continue };
-            self.files.logs.set(place, file);
+        for location in spare {
+            let Ok(file) = disk.open(&location.name(id), OpenMode::Existing) else { continue };
+            self.files.logs.set(location, file);
             found.extend(disk.len(file).ok().filter(|len| *len > 0).map(|len| (file, len)));
         }
         found
@@ -137,11 +137,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_goes_where_it_is_not() {
-        for place in LogLocation::ALL {
+    fn the_next_wal_location_differs_from_the_current_one() {
+        for location in LogLocation::ALL {
             for apart in [false, true] {
-                let next = place.next(apart, false);
-                assert!(next.is_some_and(|next| next != place && next.apart == apart));
+                let next = location.next(apart, false);
+                assert!(next.is_some_and(|next| next != location && next.apart == apart));
             }
         }
         let own = LogLocation { second: false, apart: false };

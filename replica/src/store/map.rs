@@ -72,7 +72,7 @@ impl SlotStore {
     pub(crate) fn is_known_writable(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
         let key = self.key(volume, slot);
         let bit = self.leaf_format(key.0).bit_of(slot);
-        let is_allocated = self.cache.allocated(key).is_some_and(|placed| *placed & bit != 0);
+        let is_allocated = self.cache.allocated(key).is_some_and(|allocated| *allocated & bit != 0);
         if !is_allocated || self.volumes.get(key.0).is_some_and(|head| head.copy_upto == Lsn::ZERO)
         {
             return is_allocated;
@@ -106,12 +106,12 @@ impl SlotStore {
         &mut self,
         volume: impl Into<MapId>,
         slot: SlotNo,
-        stamps: &[BlockAuth; SLOT_BLOCKS],
+        auths: &[BlockAuth; SLOT_BLOCKS],
     ) {
         let key = self.key(volume, slot);
         let at = self.leaf_format(key.0).auth_at(slot);
         let Some(page) = self.cache.get_mut(key) else { unreachable!("it was just updated") };
-        page[at].copy_from_slice(stamps.map(|stamp| stamp.0).as_flattened());
+        page[at].copy_from_slice(auths.map(|block_auth| block_auth.0).as_flattened());
     }
 
     /// Returns the lowest slot at or above `from` whose map leaf exists and is newer than
@@ -194,8 +194,8 @@ impl SlotStore {
             Ok(_) if self.cache.contains(key) => None,
             Ok(page) => match self.check_leaf(key, &page) {
                 Ok(()) => {
-                    let placed = self.leaf_format(key.0).allocated(key.1, &page);
-                    self.cache.insert(key, Some((&page, placed)), true);
+                    let allocated = self.leaf_format(key.0).allocated(key.1, &page);
+                    self.cache.insert(key, Some((&page, allocated)), true);
                     None
                 }
                 Err(why) => {
@@ -236,9 +236,9 @@ impl SlotStore {
             unreachable!("a map stays while its leaves are read")
         };
         check(page, &here.map.identity(0, key.1), here.map.leaf(key.1))?;
-        let mut places =
+        let mut phys_slots =
             self.leaf_format(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
-        match places.find(|phys| self.slots.get(*phys) != Some(SlotState::Data)) {
+        match phys_slots.find(|phys| self.slots.get(*phys) != Some(SlotState::Data)) {
             Some(phys) => Err(format!("the map names slot {}, which holds no data", phys.0)),
             None => Ok(()),
         }
@@ -293,9 +293,9 @@ impl SlotStore {
         }
         let (new, bit) =
             (record.and_then(|record| record.phys), self.leaf_format(key.0).bit_of(slot));
-        let Some(placed) = self.cache.allocated(key) else { unreachable!("just made resident") };
-        assert_eq!(*placed & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
-        *placed = if new.is_some() { *placed | bit } else { *placed & !bit };
+        let Some(allocated) = self.cache.allocated(key) else { unreachable!("just made resident") };
+        assert_eq!(*allocated & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
+        *allocated = if new.is_some() { *allocated | bit } else { *allocated & !bit };
         self.touch_leaf(key);
         if old == new {
             return;

@@ -67,17 +67,17 @@ mod tests {
     }
 
     #[test]
-    fn slots_come_out_from_the_lowest_on_and_in_runs() {
-        let mut hollow = PunchedSlots::default();
-        assert_eq!(hollow.take_lowest(1), None);
-        hollow.add(run(300, 5));
-        hollow.add(run(60, 70));
-        assert_eq!(hollow.count(), 75);
-        assert_eq!(hollow.take_lowest(10), Some(run(60, 10)));
-        assert_eq!(hollow.take_lowest(1000), Some(run(70, 60)));
-        hollow.add(run(3, 1));
-        assert_eq!(hollow.take_lowest(9), Some(run(3, 1)));
-        assert_eq!(hollow.take_lowest(9), Some(run(300, 5)));
-        assert_eq!((hollow.take_lowest(9), hollow.count()), (None, 0));
+    fn punched_slots_are_taken_in_runs_lowest_first() {
+        let mut punched = PunchedSlots::default();
+        assert_eq!(punched.take_lowest(1), None);
+        punched.add(run(300, 5));
+        punched.add(run(60, 70));
+        assert_eq!(punched.count(), 75);
+        assert_eq!(punched.take_lowest(10), Some(run(60, 10)));
+        assert_eq!(punched.take_lowest(1000), Some(run(70, 60)));
+        punched.add(run(3, 1));
+        assert_eq!(punched.take_lowest(9), Some(run(3, 1)));
+        assert_eq!(punched.take_lowest(9), Some(run(300, 5)));
+        assert_eq!((punched.take_lowest(9), punched.count()), (None, 0));
     }
 }

@@ -66,7 +66,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn it_is_a_set() {
+    fn a_sorted_set_behaves_like_a_btree_set() {
         let mut random = 7u64;
         let (mut set, mut model) = (SortedSet::default(), BTreeSet::new());
         for _ in 0..5000 {

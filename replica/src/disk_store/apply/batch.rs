@@ -163,7 +163,7 @@ impl ApplyBatch {
                 }
             }
             if let Some(volume) = replicas.get(at) {
-                let (log, form) = (&volume.log, LeafFormat::of(volume.encrypted));
+                let (log, format) = (&volume.log, LeafFormat::of(volume.encrypted));
                 let end = log.appliable().min(log.known());
                 let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
@@ -207,8 +207,8 @@ impl ApplyBatch {
                     self.charge += record.op.charge();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
-                        let (leaf, nth) = form.locate(slot);
-                        let slots = self.leaves.entry((at, form, leaf)).or_default();
+                        let (leaf, nth) = format.locate(slot);
+                        let slots = self.leaves.entry((at, format, leaf)).or_default();
                         self.slots += usize::from(*slots & 1 << nth == 0);
                         *slots |= 1 << nth;
                         looked += 1;
@@ -222,9 +222,9 @@ impl ApplyBatch {
             self.chosen = Lsn::ZERO;
         }
         let leaves = self.leaves.drain();
-        self.order.extend(leaves.map(|((volume, form, leaf), slots)| BatchLeaf {
+        self.order.extend(leaves.map(|((volume, format, leaf), slots)| BatchLeaf {
             volume,
-            format: form,
+            format,
             leaf,
             slots,
         }));

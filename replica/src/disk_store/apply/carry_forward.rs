@@ -208,14 +208,14 @@ impl CarryForwarder<'_> {
         let committed = volume.log.settled();
         let meta = record_meta(volume.replica, lsn, committed, record, true);
         let bytes = Entry::ring_bytes(payload.as_ref().map_or(0, |payload| payload.len()) as u64);
-        let Journal { wal, wal_queue: intake, .. } = self.journal;
+        let Journal { wal, wal_queue, .. } = self.journal;
         let kept = wal.ring().config.segment() / KEPT_FOR_EPOCHS_DIVISOR;
         if wal.free_reserved_bytes() < bytes + kept {
             return Err(CarryStall::Full);
         }
         let copy = PendingWalEntry::Carried { volume: at, lsn, of, payload_at: None, committed };
         // Data in fresh slots is already durable, because the original entry is.
-        match intake.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {
+        match wal_queue.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {
             Ok(_) => Ok(()),
             Err(AppendError::Full) => Err(CarryStall::Full),
             Err(AppendError::Failed | AppendError::Damaged) => Err(CarryStall::Waits),

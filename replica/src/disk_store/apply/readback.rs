@@ -121,10 +121,10 @@ impl Applier<'_> {
         while readback.writes < at_a_time
             && let Some(((run, key), data)) = readback.ready.pop_front()
         {
-            let Some(place) = readback.slots[key as usize].0.place() else {
+            let Some(phys) = readback.slots[key as usize].0.phys() else {
                 unreachable!("data is read to be written")
             };
-            let (file, base) = storage.store.location(place);
+            let (file, base) = storage.store.location(phys);
             let offset = base + (run.blocks().start * BLOCK_BYTES) as u64;
             let mut bufs = out.bufs();
             bufs.push(data);

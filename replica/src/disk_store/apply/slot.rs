@@ -72,7 +72,7 @@ pub(super) struct SlotUpdate {
 
 impl SlotUpdate {
     /// Returns the physical slot that receives the data.
-    pub(super) fn place(&self) -> Option<PhysSlot> {
+    pub(super) fn phys(&self) -> Option<PhysSlot> {
         match self.outcome {
             MapUpdate::Becomes(record) => record.phys,
             MapUpdate::Stays(_) => None,
@@ -234,14 +234,14 @@ impl Applier<'_> {
                     merge.stores_data = true;
                     let first = slot.first_block();
                     let nth = (first.get() - range.start.get()) as usize;
-                    let place = PhysSlot(slots[nth / SLOT_BLOCKS]);
+                    let phys = PhysSlot(slots[nth / SLOT_BLOCKS]);
                     if take == 0 {
-                        if merge.old_phys() != Some(place) {
-                            task.superseded.push(place);
+                        if merge.old_phys() != Some(phys) {
+                            task.superseded.push(phys);
                         }
                         continue;
                     }
-                    merge.new_phys = Some(place);
+                    merge.new_phys = Some(phys);
                     for i in bits(take) {
                         let block = BlockNo::new(first.get() + i as u64);
                         merge.set(i, bound_crc(crcs[nth + i], family, block));
@@ -337,8 +337,8 @@ impl Applier<'_> {
     /// Writes the slot's new blocks, merging adjacent ones into one operation.
     fn write_slot(&mut self, number: usize) {
         let Some(task) = self.tasks.get_mut(number) else { return };
-        if let Some(place) = task.update.place() {
-            let (file, base) = self.storage.store.location(place);
+        if let Some(phys) = task.update.phys() {
+            let (file, base) = self.storage.store.location(phys);
             let mut i = 0;
             while i < SLOT_BLOCKS {
                 if task.data[i].is_none() {
@@ -386,32 +386,32 @@ impl Applier<'_> {
         let Some(task) = self.tasks.try_remove(number) else { return };
         self.batch.copies -= usize::from(task.copied.is_some());
         self.update_map(&task.update);
-        for place in task.superseded {
-            self.storage.store.free_deferred(place);
+        for phys in task.superseded {
+            self.storage.store.free_deferred(phys);
         }
     }
 
     /// Updates the map and the index together, once the slot's data has been written.
     pub(super) fn update_map(&mut self, update: &SlotUpdate) {
         let SlotUpdate { volume: at, slot, target, .. } = *update;
-        let stamps =
+        let auths =
             self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, target, slot));
         let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
-        let has_place = match update.outcome {
-            MapUpdate::Stays(has_place) => has_place,
+        let has_phys = match update.outcome {
+            MapUpdate::Stays(has_phys) => has_phys,
             MapUpdate::Becomes(record) => {
                 self.storage.store.update(volume.id, slot, Some(record));
-                if let Some(stamps) = &stamps {
-                    self.storage.store.set_auth(volume.id, slot, stamps);
+                if let Some(auths) = &auths {
+                    self.storage.store.set_auth(volume.id, slot, auths);
                 }
                 self.storage.store.is_writable(volume.id, &record)
             }
         };
         self.storage.store.unpin(volume.id, slot);
         self.replicas.slot_applied(at, slot, target);
-        self.storage.space.settle(self.replicas, at, slot, has_place);
+        self.storage.space.settle(self.replicas, at, slot, has_phys);
     }
 }
 

@@ -51,9 +51,9 @@ impl BlockLocator<'_> {
                 return found;
             }
         }
-        for (i, stamp) in self.store.auth(volume.id, slot).enumerate() {
+        for (i, block_auth) in self.store.auth(volume.id, slot).enumerate() {
             if wanted & 1 << i != 0 {
-                found[i] = stamp;
+                found[i] = block_auth;
             }
         }
         found

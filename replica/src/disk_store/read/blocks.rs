@@ -205,8 +205,8 @@ impl ReadHandler<'_> {
     pub(crate) fn resolve_read(&mut self, number: usize) {
         let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
         let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
-        let stamps_at = encrypted.map(|volume| volume.seen(task.at));
-        if stamps_at.is_some() && task.resolved == 0 {
+        let auth_lsn = encrypted.map(|volume| volume.seen(task.at));
+        if auth_lsn.is_some() && task.resolved == 0 {
             task.auth = BlockAuths::with_capacity(task.range.count as usize);
         }
         while task.resolved < task.range.count {
@@ -224,14 +224,14 @@ impl ReadHandler<'_> {
                     return;
                 }
                 Ok(()) => {
-                    if let Some(seen) = stamps_at {
-                        let stamps = self.finder().find_auth(
+                    if let Some(seen) = auth_lsn {
+                        let auths = self.finder().find_auth(
                             task.volume,
                             (Lsn::ZERO, seen),
                             block.slot(),
                             mask,
                         );
-                        task.auth.extend(stamps[first..first + count].iter().copied());
+                        task.auth.extend(auths[first..first + count].iter().copied());
                     }
                     if task.wanted == ReadKind::Auth {
                         task.resolved += count as u64;

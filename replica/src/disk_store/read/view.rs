@@ -49,8 +49,11 @@ impl SlotView {
 
     /// Leaves out the blocks that are not `wanted`.
     pub(crate) fn narrow(&mut self, wanted: BlockMask) {
-        let stamps = bits(self.mask).zip(self.auth.iter());
-        self.auth = stamps.filter(|(i, _)| wanted & 1 << i != 0).map(|(_, stamp)| *stamp).collect();
+        let auths = bits(self.mask).zip(self.auth.iter());
+        self.auth = auths
+            .filter(|(i, _)| wanted & 1 << i != 0)
+            .map(|(_, block_auth)| *block_auth)
+            .collect();
         (self.mask, self.kept) = (self.mask & wanted, self.mask & !wanted);
     }
 
@@ -113,9 +116,11 @@ impl BlockLocator<'_> {
         let mut view = SlotView::empty();
         self.add_mapped(&mut view, map, slot, &record, BlockMask::MAX);
         if self.store.frozen_state(id).is_some_and(|state| state.encrypted) {
-            let stamps = self.store.auth(map, slot).enumerate();
-            view.auth =
-                stamps.filter(|(i, _)| record.mask & 1 << i != 0).map(|(_, stamp)| stamp).collect();
+            let auths = self.store.auth(map, slot).enumerate();
+            view.auth = auths
+                .filter(|(i, _)| record.mask & 1 << i != 0)
+                .map(|(_, block_auth)| block_auth)
+                .collect();
         }
         Ok(Some(view))
     }
@@ -174,8 +179,8 @@ impl BlockLocator<'_> {
             self.add_mapped(&mut view, volume.id.into(), slot, &map, wanted);
         }
         if volume.encrypted {
-            let stamps = self.slot_auth(at, seen, slot);
-            view.auth = bits(view.mask).map(|i| stamps[i]).collect();
+            let auths = self.slot_auth(at, seen, slot);
+            view.auth = bits(view.mask).map(|i| auths[i]).collect();
         }
         Ok((view.lsn > Lsn::ZERO).then_some(view))
     }

@@ -84,10 +84,10 @@ impl CopyRun {
     }
 
     /// Extends the run with a block if it is next both in the volume and on the device.
-    fn continues(&mut self, item: u32, block: u64, place: (FileId, u64), crc: u32) -> bool {
+    fn continues(&mut self, item: u32, block: u64, location: (FileId, u64), crc: u32) -> bool {
         let blocks = self.crcs.len() as u64;
         let next = (self.file, self.offset + blocks * BLOCK_BYTES as u64);
-        let fits = self.item == item && self.block + blocks == block && next == place;
+        let fits = self.item == item && self.block + blocks == block && next == location;
         if fits {
             self.crcs.push(crc);
         }
@@ -133,11 +133,11 @@ pub(crate) fn add_block(
     runs: &mut Vec<CopyRun>,
     item: u32,
     block: u64,
-    place: (FileId, u64),
+    location: (FileId, u64),
     crc: u32,
 ) {
-    if !runs.last_mut().is_some_and(|last| last.continues(item, block, place, crc)) {
-        runs.push(CopyRun::new(item, block, place, crc));
+    if !runs.last_mut().is_some_and(|last| last.continues(item, block, location, crc)) {
+        runs.push(CopyRun::new(item, block, location, crc));
     }
 }
 

@@ -72,12 +72,12 @@ impl DigestTask {
     /// Adds the digests of a batch that has been read and verified.
     pub(crate) fn take_wave(&mut self, runs: &[CopyRun]) {
         let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
-        for SlotItem { slot, mask, auth: stamps, .. } in self.items.drain(..) {
-            let mut stamps = stamps.iter();
+        for SlotItem { slot, mask, auth: auths, .. } in self.items.drain(..) {
+            let mut auths = auths.iter();
             let mut crcs = [0; SLOT_BLOCKS];
             for (i, crc) in crcs.iter_mut().enumerate().filter(|(i, _)| mask & (1 << i) != 0) {
                 let Some(found) = read.next() else { unreachable!("every block was read ({i})") };
-                *crc = stamps.next().map_or(found, |stamp| stamp.digest(found));
+                *crc = auths.next().map_or(found, |block_auth| block_auth.digest(found));
             }
             self.found.push(SlotDigest { slot, mask, crcs });
         }

@@ -315,8 +315,8 @@ impl FillHandler<'_> {
         // A failed disk allocates nothing more, so the unused slots need not be freed.
         if !self.health.has_failed() {
             for plan in &task.plans[task.turned..] {
-                if let SlotFillPlan::Move(place) = plan {
-                    self.storage.store.free_unused(*place);
+                if let SlotFillPlan::Move(phys) = plan {
+                    self.storage.store.free_unused(*phys);
                 }
             }
         }
@@ -386,13 +386,13 @@ impl FillHandler<'_> {
                 }
                 return None;
             };
-            if let SlotFillPlan::Move(place) = plan {
+            if let SlotFillPlan::Move(phys) = plan {
                 task.in_flight += match base {
                     Some(base) => {
                         self.read_kept(number, task.plans.len(), base, copy.kept);
                         1
                     }
-                    None => self.write_blocks(number, place, copy.mask, &copy.data),
+                    None => self.write_blocks(number, phys, copy.mask, &copy.data),
                 };
                 task.grant.bytes = task.grant.bytes.saturating_sub(copy.crcs.len() * BLOCK_BYTES);
             }
@@ -430,13 +430,13 @@ impl FillHandler<'_> {
                 return None;
             }
             let (volume, map) = (self.replicas.get_mut(task.volume)?, task.target.map);
-            let place = match plan {
+            let phys = match plan {
                 SlotFillPlan::Keep => {
                     task.turned += 1;
                     continue;
                 }
                 SlotFillPlan::Tombstone => None,
-                SlotFillPlan::Move(place) | SlotFillPlan::Patch(place) => Some(place),
+                SlotFillPlan::Move(phys) | SlotFillPlan::Patch(phys) => Some(phys),
             };
             let here = match self.storage.store.lookup(map, copy.slot) {
                 MapLookup::Miss => return Some(copy.slot),
@@ -450,12 +450,12 @@ impl FillHandler<'_> {
                 >= Some(copy.lsn)
             {
                 // Records applied in the meantime have made the local slot at least as new.
-                if let SlotFillPlan::Move(place) = plan {
-                    self.storage.store.free_unused(place);
+                if let SlotFillPlan::Move(phys) = plan {
+                    self.storage.store.free_unused(phys);
                 }
                 continue;
             }
-            let record = record_of(self.storage.store.family(map), copy, here, place);
+            let record = record_of(self.storage.store.family(map), copy, here, phys);
             self.storage.store.update(map, copy.slot, Some(record));
             if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
                 let auth = auth_of(copy, self.storage.store.auth(map, copy.slot));
@@ -468,7 +468,7 @@ impl FillHandler<'_> {
             // The fetched LSN must become durable no later than the slot.
             volume.raise_fetched(task.applied, &mut self.storage.store);
             let (at, slot) = (task.volume, copy.slot);
-            self.storage.space.settle(self.replicas, at, slot, place.is_some());
+            self.storage.space.settle(self.replicas, at, slot, phys.is_some());
         }
         None
     }

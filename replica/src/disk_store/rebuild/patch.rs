@@ -96,7 +96,7 @@ impl FillHandler<'_> {
         let (copy, plan) = (&task.slots[nth as usize], task.plans[nth as usize]);
         match (result, plan) {
             (Ok(_), _) if self.health.has_failed() => {}
-            (Ok(OpResult::Read(old)), SlotFillPlan::Move(place)) => {
+            (Ok(OpResult::Read(old)), SlotFillPlan::Move(phys)) => {
                 let (old, mut fetched) = (old.freeze(), BufCursor::new(&copy.data));
                 let (mask, mut data) = (copy.mask | copy.kept, Vec::new());
                 for i in bits(mask) {
@@ -105,7 +105,7 @@ impl FillHandler<'_> {
                         _ => data.push(old.slice(i * BLOCK_BYTES..(i + 1) * BLOCK_BYTES)),
                     }
                 }
-                self.fills.tasks[number].in_flight += self.write_blocks(number, place, mask, &data);
+                self.fills.tasks[number].in_flight += self.write_blocks(number, phys, mask, &data);
             }
             (Ok(other), plan) => unreachable!("a read for {plan:?} ended as {other:?}"),
             (Err(_), _) => task.failed = Some(FillError::NoBase),

@@ -17,11 +17,11 @@ impl FillHandler<'_> {
     pub(super) fn write_blocks(
         &mut self,
         number: usize,
-        place: PhysSlot,
+        phys: PhysSlot,
         mask: BlockMask,
         data: &[Buf],
     ) -> u32 {
-        let (file, base) = self.storage.store.location(place);
+        let (file, base) = self.storage.store.location(phys);
         let mut left = BufCursor::new(data);
         let mut writes = 0;
         let mut i = 0;
@@ -65,14 +65,14 @@ pub(super) fn record_of(
 }
 
 pub(super) fn auth_of(copy: &SlotCopy, old: impl Iterator<Item = BlockAuth>) -> SlotAuth {
-    let mut stamps = [BlockAuth::HOLE; SLOT_BLOCKS];
-    for (i, stamp) in old.enumerate().filter(|(i, _)| copy.kept & 1 << i != 0) {
-        stamps[i] = stamp;
+    let mut auths = [BlockAuth::HOLE; SLOT_BLOCKS];
+    for (i, block_auth) in old.enumerate().filter(|(i, _)| copy.kept & 1 << i != 0) {
+        auths[i] = block_auth;
     }
-    for (i, stamp) in bits(copy.mask).zip(copy.crcs.auth().iter()) {
-        stamps[i] = *stamp;
+    for (i, block_auth) in bits(copy.mask).zip(copy.crcs.auth().iter()) {
+        auths[i] = *block_auth;
     }
-    stamps
+    auths
 }
 
 /// Validates a slot from a source, and describes the problem if there is one.

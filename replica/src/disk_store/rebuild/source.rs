@@ -64,13 +64,13 @@ impl SlotsTask {
     pub(crate) fn take_answer(&mut self, runs: Vec<CopyRun>) -> (Vec<SlotCopy>, Option<SlotNo>) {
         let mut runs = runs.into_iter().peekable();
         let copies = self.items.drain(..).zip(0..).map(|(item, number)| {
-            let SlotItem { slot, lsn, mask, kept, auth: stamps } = item;
+            let SlotItem { slot, lsn, mask, kept, auth: auths } = item;
             let mut copy = SlotCopy {
                 slot,
                 lsn,
                 mask,
                 kept,
-                crcs: BlockCrcs::new().with_auth(stamps),
+                crcs: BlockCrcs::new().with_auth(auths),
                 data: smallvec::SmallVec::new(),
             };
             while let Some(run) = next_of(&mut runs, number) {
@@ -355,9 +355,9 @@ fn add_blocks(
     item: u32,
     range: BlockRange,
     crcs: &[u32],
-    place: impl Fn(usize) -> (FileId, u64),
+    location: impl Fn(usize) -> (FileId, u64),
 ) {
     for (nth, crc) in crcs.iter().enumerate() {
-        add_block(runs, item, range.start.get() + nth as u64, place(nth), *crc);
+        add_block(runs, item, range.start.get() + nth as u64, location(nth), *crc);
     }
 }

@@ -64,10 +64,10 @@ impl DiskStore {
             end: end.to_string(),
             suspect: end.is_suspect(),
         };
-        let intake = WalQueue::behind(replayed.last_entry, end.entries);
+        let wal_queue = WalQueue::behind(replayed.last_entry, end.entries);
         let disk_store = Self {
             replicas,
-            journal: Journal::new(wal, intake, options.unapplied_bytes_max),
+            journal: Journal::new(wal, wal_queue, options.unapplied_bytes_max),
             storage,
             apply_pass: ApplyPass::new(log.start),
             log_migration: LogMigration::default(),

@@ -100,9 +100,9 @@ impl<'a> Replay<'a> {
                         ));
                     }
                     None => {
-                        let is_stamped = !meta.auth.is_empty();
+                        let has_auth = !meta.auth.is_empty();
                         let op = log_op(op, entry, &meta.auth)?;
-                        if op.stores_data() && is_stamped != replica.state.encrypted {
+                        if op.stores_data() && has_auth != replica.state.encrypted {
                             return Err(format!(
                                 "the encryption of record {lsn} does not match its volume"
                             ));
@@ -266,8 +266,8 @@ impl Visitor for Replay<'_> {
     }
 }
 
-fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, stamps: &BlockAuths) -> Result<LogOp, String> {
-    let crcs = || entry.crcs.iter().copied().collect::<BlockCrcs>().with_auth(stamps.clone());
+fn log_op(op: MetaOp, entry: &RecoveredEntry<'_>, auths: &BlockAuths) -> Result<LogOp, String> {
+    let crcs = || entry.crcs.iter().copied().collect::<BlockCrcs>().with_auth(auths.clone());
     let fits = |blocks: u64| {
         if entry.crcs.len() as u64 == blocks {
             Ok(())

@@ -52,7 +52,7 @@ fn a_share_ends_when_the_other_volume_stops_or_deepens() {
 }
 
 #[test]
-fn a_deep_volume_gets_as_much_as_does_not_slow_down_a_light_one() {
+fn a_deep_volumes_share_grows_until_a_light_volume_slows_down() {
     for (harmless, expected) in [(200, 200..=400), (1200, 500..=1400), (10_000, 3200..=3200)] {
         let (mut disk, mut share) = (DiskSharing::default(), 0);
         for now_ms in (0..20_000).step_by(100) {
@@ -135,7 +135,7 @@ fn background_work_is_unlimited_only_without_clients() {
 }
 
 #[test]
-fn the_rate_drops_now_and_then_so_that_engines_see_their_own_latency() {
+fn the_background_rate_drops_periodically_to_probe_latency() {
     let (mut disk, mut probes) = (DiskSharing::default(), Vec::new());
     for now_ms in (0..25_000).step_by(100) {
         report(&mut disk, 0, ClientLoad { has_background: true, ..load(100, 80) }, now_ms);

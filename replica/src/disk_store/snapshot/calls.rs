@@ -37,7 +37,7 @@ impl DiskStore {
         let pages = self.storage.store.page_count(volume);
         self.replicas.may_show(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
-            && self.storage.has_room_to_share(pages)
+            && self.storage.has_space_to_share(pages)
     }
 
     /// Serves a request about a replica's snapshots, once they are applied. Answered by

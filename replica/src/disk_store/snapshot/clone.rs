@@ -68,7 +68,7 @@ impl SnapshotHandler<'_> {
         if !clone.read_only
             && !self
                 .storage
-                .has_room_to_share(self.storage.store.page_count(MapId::Frozen(*origin)))
+                .has_space_to_share(self.storage.store.page_count(MapId::Frozen(*origin)))
         {
             return if self.storage.store.can_grow() {
                 Ok(())

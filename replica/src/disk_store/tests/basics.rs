@@ -217,7 +217,7 @@ fn appends_that_do_not_fit_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn records_that_no_engine_makes_are_refused() {
+fn malformed_records_are_rejected() {
     let (mut rig, mut writer) = start();
     let pool = BufPool::new(0);
     let RecordOp::Write { data: one, crcs, .. } = write_op(&pool, 0, 1, 1) else { unreachable!() };
@@ -335,7 +335,7 @@ fn a_read_never_sees_what_is_not_committed() {
 }
 
 #[test]
-fn what_cannot_be_applied_is_carried_forward_and_pins_nothing() {
+fn unsettled_records_are_carried_forward_and_do_not_pin_the_wal() {
     let (mut rig, mut writer) = start();
     let stuck = VolumeId::from_u128(6);
     rig.create(stuck, 4096);
@@ -398,7 +398,7 @@ fn a_deleted_volume_is_gone_and_its_space_comes_back() {
 }
 
 #[test]
-fn a_resize_counts_from_its_record_on() {
+fn a_resize_takes_effect_at_its_record() {
     let (mut rig, mut writer) = start();
     writer.append(&mut rig, vec![RecordOp::Resize { blocks: 8192 }]);
     writer.write(&mut rig, 8000, 1, 4);
@@ -418,7 +418,7 @@ fn a_resize_counts_from_its_record_on() {
 /// A replica that is created late must start with size 0. Any other size could be ahead of or
 /// behind the resize records in its log.
 #[test]
-fn a_replica_of_no_size_learns_it_from_the_log() {
+fn a_replica_of_size_zero_learns_its_size_from_the_log() {
     let mut rig = Rig::new(1);
     rig.create(VOLUME, 0);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
@@ -454,7 +454,7 @@ fn a_flipped_bit_is_never_served() {
 }
 
 #[test]
-fn the_first_failed_write_is_the_last() {
+fn the_first_failed_write_fails_the_disk() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 1, 1);
     writer.commit_all(&mut rig);
@@ -530,7 +530,7 @@ fn a_read_below_what_is_being_applied_sees_the_newer_version() {
 }
 
 #[test]
-fn a_read_that_a_round_overtakes_is_looked_up_again() {
+fn a_read_that_races_with_an_apply_pass_is_retried() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 1, 10);
     writer.commit_all(&mut rig);
@@ -554,7 +554,7 @@ fn a_read_that_a_round_overtakes_is_looked_up_again() {
 }
 
 #[test]
-fn after_a_quiet_while_everything_is_applied() {
+fn an_idle_disk_applies_everything() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 1, 1);
     writer.commit_all(&mut rig);
@@ -571,7 +571,7 @@ fn after_a_quiet_while_everything_is_applied() {
 }
 
 #[test]
-fn what_comes_in_the_same_turn_as_a_cut_lies_above_it_and_is_left_to_the_next() {
+fn an_entry_logged_in_the_turn_of_a_cut_is_left_to_the_next_pass() {
     let (mut rig, mut writer) = start();
     writer.commit_all(&mut rig);
     rig.drain();
@@ -604,7 +604,7 @@ fn payload_beyond_the_cache_is_read_back_from_the_log() {
 }
 
 #[test]
-fn a_full_disk_promises_nothing_and_finds_room_when_some_is_freed() {
+fn a_full_disk_grants_new_slots_only_after_some_are_freed() {
     let mut rig = Rig::with(4, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
@@ -642,7 +642,7 @@ fn a_full_disk_promises_nothing_and_finds_room_when_some_is_freed() {
 }
 
 #[test]
-fn credits_shrink_with_what_is_logged_and_growing_again_is_said() {
+fn credits_shrink_with_appends_and_their_growth_is_reported() {
     let (mut rig, mut writer) = start();
     writer.commit_all(&mut rig);
     let before = rig.disk_store.credits();
@@ -660,7 +660,7 @@ fn credits_shrink_with_what_is_logged_and_growing_again_is_said() {
 }
 
 #[test]
-fn a_disk_tells_how_much_of_it_each_replica_takes() {
+fn a_disk_reports_the_space_of_each_replica() {
     let mut rig = Rig::new(6);
     let other = VolumeId::from_u128(6);
     let empty = rig.disk_store.disk_space();
@@ -724,7 +724,7 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
 }
 
 #[test]
-fn an_answer_about_a_range_full_of_holes_ends_early() {
+fn the_status_of_a_fragmented_range_is_capped_at_the_extent_limit() {
     let (mut rig, _) = start();
     let volume = VolumeId::from_u128(6);
     rig.create(volume, 9000);
@@ -746,7 +746,7 @@ fn an_answer_about_a_range_full_of_holes_ends_early() {
 }
 
 #[test]
-fn a_log_too_small_for_the_largest_record_is_not_made() {
+fn format_rejects_invalid_segment_sizes() {
     for segment_bytes in [0, 512 * 1024, (1 << 20) + 4096] {
         let mut disk = TestDisk::delayed(0, 64 << 20);
         let format = FormatOptions { segment_bytes, segments: 4, capacity_bytes: None };

@@ -15,7 +15,7 @@ const SPARSE: u64 = 1 << 24;
 const SMALL: u64 = 4096;
 
 #[test]
-fn a_blank_replica_becomes_level_from_the_log_alone() {
+fn an_empty_replica_catches_up_from_the_log_alone() {
     let mut pair = Pair::new(1, SMALL);
     pair.write_some(5);
     assert!(pair.source.marks().0 < pair.source.marks().1);
@@ -28,7 +28,7 @@ fn a_blank_replica_becomes_level_from_the_log_alone() {
 }
 
 #[test]
-fn a_blank_replica_becomes_level_by_slots_and_then_by_deltas() {
+fn an_empty_replica_catches_up_by_slots_and_then_by_deltas() {
     let mut pair = Pair::new(2, SPARSE);
     pair.write_some(150);
     pair.source.drain();
@@ -50,7 +50,7 @@ fn a_blank_replica_becomes_level_by_slots_and_then_by_deltas() {
 }
 
 #[test]
-fn writes_go_on_at_the_source_meanwhile() {
+fn a_catch_up_completes_while_the_source_is_written() {
     for seed in 0..12 {
         let mut pair = Pair::new(100 + seed, if seed % 2 == 0 { SMALL } else { SPARSE });
         pair.write_some(80);
@@ -76,7 +76,7 @@ fn writes_go_on_at_the_source_meanwhile() {
 /// The sink loses power in every turn of a pull, again and again, each time a turn
 /// later; the source loses it now and then.
 #[test]
-fn a_cut_at_any_moment_costs_only_time() {
+fn a_catch_up_survives_power_loss_at_any_moment() {
     for seed in 0..6 {
         let mut pair = Pair::new(200 + seed, if seed % 2 == 0 { SMALL } else { SPARSE });
         pair.write_some(60);
@@ -123,7 +123,7 @@ fn a_cut_at_any_moment_costs_only_time() {
 }
 
 #[test]
-fn a_cut_while_blocks_are_overwritten_leaves_a_replica_that_is_intact_or_marked() {
+fn power_loss_during_a_patch_leaves_the_replica_intact_or_marked() {
     let mut pair = Pair::new(300, SMALL);
     pair.write_small(200);
     pair.source.drain();
@@ -183,7 +183,7 @@ fn discards_travel_through_a_replica_that_never_had_the_data() {
 }
 
 #[test]
-fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
+fn a_full_sink_fails_the_catch_up_and_resumes_once_space_is_freed() {
     let other = holdfast_types::VolumeId::from_u128(6);
     let mut pair = Pair::on(4, SMALL, 12 * MIB);
     pair.sink.create(other, SMALL);
@@ -256,7 +256,7 @@ fn a_nearly_full_sink_is_replaced_slot_by_slot() {
 }
 
 #[test]
-fn what_no_source_says_is_refused() {
+fn malformed_source_replies_are_rejected() {
     let mut pair = Pair::new(6, SMALL);
     pair.write_some(30);
     pair.source.drain();
@@ -300,7 +300,7 @@ fn what_no_source_says_is_refused() {
 
 /// A replica with fetched slots that are ahead of its log rejects reads, slot requests and digests.
 #[test]
-fn a_replica_with_slots_of_the_future_is_no_source_and_serves_no_past() {
+fn a_replica_with_slots_ahead_of_its_log_serves_no_data() {
     let mut pair = Pair::new(7, SMALL);
     pair.write_some(30);
     pair.source.drain();
@@ -349,7 +349,7 @@ fn records_that_a_fetched_slot_has_already_are_skipped() {
 }
 
 #[test]
-fn a_volume_that_is_deleted_meanwhile_takes_its_calls_along() {
+fn deleting_a_replica_ends_its_fill_calls_without_leaks() {
     for steps in 0..40 {
         let mut pair = Pair::new(300 + steps, SMALL);
         pair.write_some(40);
@@ -384,7 +384,7 @@ fn a_volume_that_is_deleted_meanwhile_takes_its_calls_along() {
 
 /// A fence and a truncation during a catch-up do not change the LSN that the log jumps to.
 #[test]
-fn a_new_engine_in_the_middle_of_a_pull_changes_nothing_of_what_is_committed() {
+fn a_new_engine_during_a_catch_up_preserves_committed_data() {
     let mut pair = Pair::new(10, SMALL);
     pair.write_some(40);
     pair.source.drain();

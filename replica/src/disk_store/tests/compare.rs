@@ -37,7 +37,7 @@ fn is_corrupt<T: std::fmt::Debug>(result: &Result<T, ReadError>, block: u64) {
 }
 
 #[test]
-fn a_digest_says_what_is_present_at_an_lsn_wherever_it_lies() {
+fn a_digest_covers_the_map_the_wal_and_fresh_slots_at_an_lsn() {
     let (mut rig, mut writer) = start(small_options());
     writer.write(&mut rig, 3, 2, 100);
     writer.write(&mut rig, 16 * 1000, 32, 500);
@@ -96,7 +96,7 @@ fn a_digest_finds_one_flipped_bit_in_the_data_file_and_in_the_log() {
 }
 
 #[test]
-fn a_source_hands_out_nothing_that_does_not_match_its_checksum() {
+fn a_source_never_serves_corrupt_blocks() {
     let (mut rig, mut writer) = start(small_options());
     writer.write(&mut rig, 10, 3, 100);
     writer.commit_all(&mut rig);
@@ -121,7 +121,7 @@ fn a_source_hands_out_nothing_that_does_not_match_its_checksum() {
 
 /// An apply pass overwrites blocks in place while a source is about to read them.
 #[test]
-fn a_source_follows_what_moves_under_it() {
+fn a_source_serves_consistent_slots_during_an_apply_pass() {
     for seed in 0..20 {
         let mut rig = Rig::with(seed, 96 * MIB, small_options());
         rig.create(VOLUME, BLOCKS);
@@ -200,7 +200,7 @@ fn a_hold_that_has_used_up_the_credits_of_its_volume_ends() {
 }
 
 #[test]
-fn a_hold_gives_way_to_a_replica_that_fetches_from_here() {
+fn a_hold_ends_when_it_blocks_a_catch_up() {
     let (mut rig, mut writer) = start(small_options());
     writer.commit_all(&mut rig);
     rig.drain();
@@ -223,7 +223,7 @@ fn a_hold_can_be_renewed_after_a_catch_up_has_passed_it() {
 
 /// A hold on one volume must not stall the others.
 #[test]
-fn a_hold_that_leaves_the_log_no_room_ends() {
+fn a_hold_ends_when_it_fills_the_wal() {
     let (mut rig, mut writer) = start(small_options());
     rig.create(OTHER, BLOCKS);
     let mut other = Writer::attach(&mut rig, OTHER, 1);

@@ -54,7 +54,7 @@ fn shown(rig: &mut Rig) -> (Lsn, Vec<u64>) {
 }
 
 #[test]
-fn after_a_cut_at_any_moment_of_a_round_every_slot_can_be_shown() {
+fn every_slot_can_be_served_after_power_loss_during_an_apply_pass() {
     let (mut before, mut in_it) = (0, 0);
     for turns in 0.. {
         let mut rig = written(turns);
@@ -77,7 +77,7 @@ fn after_a_cut_at_any_moment_of_a_round_every_slot_can_be_shown() {
 /// Only the pass that applies a volume's last records needs a commit note for them. The note itself
 /// must not trigger another pass.
 #[test]
-fn a_note_is_written_once_and_is_no_work() {
+fn a_commit_note_is_written_once_and_triggers_no_pass() {
     let mut rig = written(1);
     rig.drain();
     let head = rig.disk_store.journal.wal.cut().position;

@@ -49,7 +49,7 @@ fn fail_fresh_write(rig: &mut Rig, writer: &mut Writer, small: u64) {
 }
 
 #[test]
-fn what_waits_for_the_log_when_the_data_area_fails_stays_out_of_it() {
+fn queued_entries_are_not_logged_after_a_data_write_fails() {
     let (mut rig, mut writer) = start();
     writer.commit_all(&mut rig);
     fail_fresh_write(&mut rig, &mut writer, holdfast_wal::WINDOW_DEFAULT as u64 + 2);
@@ -60,7 +60,7 @@ fn what_waits_for_the_log_when_the_data_area_fails_stays_out_of_it() {
 
 /// The failed write's flush may have lost applied data, and a second sync would not report that.
 #[test]
-fn a_checkpoint_ends_with_the_disk() {
+fn a_disk_failure_stops_the_running_checkpoint() {
     let (mut rig, mut writer) = start();
     writer.write(&mut rig, 0, 4, 1);
     writer.commit_all(&mut rig);

@@ -37,7 +37,7 @@ fn goes_on(rig: &mut Rig, epoch: u64) {
 }
 
 #[test]
-fn the_old_engine_is_refused_in_all_that_it_asks_and_the_new_one_finds_everything() {
+fn a_new_history_rejects_the_old_engine_and_keeps_all_records() {
     let (mut rig, mut old) = written(1);
     begin(&mut rig, 4, NEXT).unwrap();
     old.write(&mut rig, 1, 1, 900);
@@ -55,7 +55,7 @@ fn the_old_engine_is_refused_in_all_that_it_asks_and_the_new_one_finds_everythin
 }
 
 #[test]
-fn what_was_decided_before_a_later_engine_came_is_void() {
+fn a_new_history_below_the_promised_epoch_is_rejected() {
     let (mut rig, _) = written(2);
     rig.fence(VOLUME, 5).unwrap();
     assert!(begin(&mut rig, 4, NEXT).unwrap_err().contains("has promised epoch 5"));
@@ -69,7 +69,7 @@ fn what_was_decided_before_a_later_engine_came_is_void() {
 /// Once acknowledged, the new history survives a power loss at any moment, including after a
 /// checkpoint has cut its entry from the WAL.
 #[test]
-fn a_history_that_was_answered_outlives_power_cuts() {
+fn an_acknowledged_history_survives_power_loss() {
     let (mut cut, mut kept) = (0, 0);
     for turns in 0..40 {
         let (mut rig, _) = written(100 + turns);
@@ -100,7 +100,7 @@ fn a_history_that_was_answered_outlives_power_cuts() {
 }
 
 #[test]
-fn a_replica_with_a_damaged_log_starts_over_first() {
+fn a_damaged_log_must_be_reset_before_a_new_history() {
     let (mut rig, mut writer) = written(3);
     for value in 3..9 {
         writer.write(&mut rig, value, 1, 100 + value);
@@ -124,7 +124,7 @@ fn a_replica_with_a_damaged_log_starts_over_first() {
 }
 
 #[test]
-fn what_the_old_engine_had_committed_elsewhere_is_not_what_comes_now() {
+fn a_new_history_caps_the_commit_lsn_at_the_end_of_the_log() {
     let (mut rig, old) = written(4);
     // Other replicas have committed up to LSN 5, but this replica's log ends at 3.
     Writer { commit: 5, ..old }.append(&mut rig, Vec::new());

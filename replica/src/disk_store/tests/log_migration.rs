@@ -64,7 +64,7 @@ fn a_log_moves_under_a_writer_and_nothing_is_lost() {
 }
 
 #[test]
-fn what_is_not_known_to_be_committed_keeps_the_log_where_it_is() {
+fn an_uncommitted_record_postpones_the_wal_move() {
     let (mut rig, mut writer) = started(2);
     let last = writer.write(&mut rig, 3, 1, 33);
     rig.acked(VOLUME, last);
@@ -78,7 +78,7 @@ fn what_is_not_known_to_be_committed_keeps_the_log_where_it_is() {
 }
 
 #[test]
-fn a_new_log_for_which_there_is_no_room_is_given_up_and_does_not_make_the_disk_full() {
+fn a_wal_move_without_free_space_is_abandoned_and_writes_continue() {
     let (mut rig, mut writer) = started(3);
     ask(&mut rig);
     let mut now_ms = 0;

@@ -27,7 +27,7 @@ fn is_map_of(volume: VolumeId, page: &[u8]) -> bool {
 }
 
 #[test]
-fn a_write_under_a_damaged_page_gives_one_replica_up_and_the_disk_goes_on() {
+fn a_write_under_a_damaged_map_page_fails_only_its_replica() {
     let mut rig = written(1);
     assert!(rig.disk.damage("data", |page| is_map_of(VOLUME, page)) > 0);
     rig.disk.power_cut();

@@ -15,8 +15,8 @@ use holdfast_wire::{Fence, RecordOp, Truncate};
 const BLOCKS: u64 = 1 << 18;
 /// The number of regions that are written. They span many leaves, but are few enough for writes to
 /// overlap.
-const PLACES: u64 = 60;
-const PLACE_BLOCKS: u64 = 46 * 16 * 3 + 16;
+const REGIONS: u64 = 60;
+const REGION_BLOCKS: u64 = 46 * 16 * 3 + 16;
 
 /// Slots left free on a disk that is to be full.
 const FREE_SLOTS: u64 = 24;
@@ -139,12 +139,12 @@ impl Test {
     }
 
     fn some_range(&mut self, blocks_max: u64, whole_slots: bool) -> BlockRange {
-        let place = self.rng.below(PLACES) * PLACE_BLOCKS;
+        let region = self.rng.below(REGIONS) * REGION_BLOCKS;
         if whole_slots {
             let slots = 1 + self.rng.below(blocks_max / 16);
-            return range((place + self.rng.below(48)) / 16 * 16, slots * 16);
+            return range((region + self.rng.below(48)) / 16 * 16, slots * 16);
         }
-        range(place + self.rng.below(48), 1 + self.rng.below(blocks_max))
+        range(region + self.rng.below(48), 1 + self.rng.below(blocks_max))
     }
 
     fn some_op(&mut self) -> Op {
@@ -398,12 +398,12 @@ impl Test {
     /// Compares the data and allocation status of every region with the model.
     fn verify_all(&mut self) {
         for at in 0..self.volumes.len() {
-            for place in 0..PLACES {
+            for region in 0..REGIONS {
                 let (id, epoch, commit) = {
                     let volume = &self.volumes[at];
                     (volume.writer.volume, volume.writer.epoch, volume.commit)
                 };
-                let run = range(place * PLACE_BLOCKS, 160);
+                let run = range(region * REGION_BLOCKS, 160);
                 let got = self.rig.read(id, epoch, commit, run).unwrap();
                 let status = self.rig.status(id, epoch, commit, run);
                 let held = status.iter().flat_map(|(n, held)| (0..*n).map(|_| *held));
@@ -507,7 +507,7 @@ const SEEDS: std::ops::Range<u64> = 0..12;
 
 /// Seeds that once found a fault.
 #[test]
-fn what_the_model_found_before_stays_found() {
+fn regression_seeds_match_the_model() {
     // A reservation waited for a removal, which waited for a checkpoint.
     run(362, 4, 400);
     // A volume was deleted while an apply pass wrote to its slots.

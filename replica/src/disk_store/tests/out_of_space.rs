@@ -25,7 +25,7 @@ fn fill(rig: &mut Rig, writer: &mut Writer, left: u64) -> u64 {
 /// Each mapped slot has its own map leaf, so one discard dirties hundreds of pages. The checkpoint
 /// must succeed even though the disk is full.
 #[test]
-fn a_discard_of_scattered_slots_does_not_need_what_a_full_disk_has_not() {
+fn a_discard_of_scattered_slots_succeeds_on_a_full_disk() {
     let mut rig = Rig::with(5, 64 * MIB, options());
     rig.create(VOLUME, 1 << 24);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
@@ -51,7 +51,7 @@ fn a_discard_of_scattered_slots_does_not_need_what_a_full_disk_has_not() {
 /// Reservations for uncommitted writes can cover all free slots. The data area must then grow for
 /// other volumes.
 #[test]
-fn the_disk_grows_when_all_that_is_free_is_set_aside() {
+fn the_data_area_grows_when_all_free_slots_are_reserved() {
     let mut rig = Rig::with(6, 1024 * MIB, options());
     rig.create(VOLUME, 1 << 24);
     rig.create(OTHER, 1 << 24);
@@ -67,7 +67,7 @@ fn the_disk_grows_when_all_that_is_free_is_set_aside() {
 /// An engine sends a record to every replica if a quorum has space for it. A full replica rejects
 /// the record, and its disk keeps working.
 #[test]
-fn what_there_are_no_slots_for_is_refused() {
+fn a_full_disk_rejects_writes_to_unmapped_slots() {
     let mut rig = Rig::with(7, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
@@ -102,7 +102,7 @@ fn what_there_are_no_slots_for_is_refused() {
 
 /// A rejection triggers an apply pass, so an engine that retries need not wait for an idle disk.
 #[test]
-fn what_is_refused_for_want_of_slots_has_those_that_were_freed_come_back() {
+fn a_rejected_append_triggers_a_pass_that_frees_slots() {
     let mut rig = Rig::with(7, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);
     let mut writer = Writer::attach(&mut rig, VOLUME, 1);
@@ -122,7 +122,7 @@ fn what_is_refused_for_want_of_slots_has_those_that_were_freed_come_back() {
 /// After a restart, uncommitted overwrites of mapped slots reserve free slots as a precaution.
 /// These reservations are released as soon as the space is needed.
 #[test]
-fn a_full_disk_that_started_anew_takes_what_it_took_before() {
+fn a_restart_does_not_reduce_the_usable_space_of_a_full_disk() {
     const FREE: u64 = 4;
     let mut rig = Rig::with(7, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);
@@ -158,7 +158,7 @@ fn a_full_disk_that_started_anew_takes_what_it_took_before() {
 /// Engines overwrite mapped slots even without slot credits. They may resend those overwrites
 /// together with records that use up all credits, so overwrites must leave the free slots alone.
 #[test]
-fn what_is_overwritten_takes_no_slots_that_are_promised_to_what_is_new() {
+fn overwrites_do_not_use_slots_promised_to_new_data() {
     const FREE: u64 = 4;
     let mut rig = Rig::with(7, 14 * MIB, options());
     rig.create(VOLUME, 1 << 20);

@@ -49,7 +49,7 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut Rig)) -> usize {
 }
 
 #[test]
-fn a_round_hurries_as_room_gets_short() {
+fn a_pass_speeds_up_as_the_wal_fills() {
     let calm = at_a_time(3, |_| {});
     let urgent = at_a_time(7, |_| {});
     assert!(calm < APPLY_IN_FLIGHT_MAX * 2 / 3, "{calm} at a time, with room left");
@@ -57,7 +57,7 @@ fn a_round_hurries_as_room_gets_short() {
 }
 
 #[test]
-fn a_round_hurries_when_nobody_writes_or_someone_waits() {
+fn a_pass_runs_at_full_depth_when_idle_or_draining() {
     let quiet = |rig: &mut Rig| {
         rig.disk_store.tick(1);
         rig.disk_store.tick(2001);
@@ -80,7 +80,7 @@ fn a_pass_does_not_hurry_while_clients_read() {
 /// The device performs a fixed number of operations per step, and the writer gets those that the
 /// apply pass does not use.
 #[test]
-fn a_writer_who_never_pauses_keeps_a_level_rate() {
+fn a_continuous_writer_keeps_a_steady_rate() {
     const IN_STEP: u64 = 24;
     const SLOTS: u64 = 8192;
     let options =
@@ -112,7 +112,7 @@ fn a_writer_who_never_pauses_keeps_a_level_rate() {
 }
 
 #[test]
-fn a_round_without_data_to_write_lets_others_have_their_turn() {
+fn a_pass_without_data_writes_yields_between_turns() {
     const DISCARDS: u64 = 4;
     const SLOTS: u64 = 2 * APPLY_IN_TURN_MAX as u64;
     let mut rig = Rig::with(7, 128 * MIB, options());
@@ -136,7 +136,7 @@ fn a_round_without_data_to_write_lets_others_have_their_turn() {
 }
 
 #[test]
-fn whole_slots_that_are_overwritten_again_and_again_take_the_room_of_the_old() {
+fn repeated_whole_slot_overwrites_reuse_freed_slots() {
     const RECORDS: u64 = 256;
     let mut rig = Rig::with(7, 1024 * MIB, options());
     // Raise the limit, so that the backlog in the WAL never triggers a pass.

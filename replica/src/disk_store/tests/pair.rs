@@ -217,10 +217,10 @@ impl Pair {
     pub(super) fn write_some(&mut self, records: u64) {
         for _ in 0..records {
             // The regions span many map leaves, but are few enough for writes to overlap.
-            let place = self.rng.below(40) * (self.blocks / 40);
+            let region = self.rng.below(40) * (self.blocks / 40);
             let start = match self.rng.one_in(2) {
-                true => place.next_multiple_of(16),
-                false => place + self.rng.below(20),
+                true => region.next_multiple_of(16),
+                false => region + self.rng.below(20),
             };
             let count = match self.rng.below(4) {
                 0 => 16 * (1 + self.rng.below(4)),

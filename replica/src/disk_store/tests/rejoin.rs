@@ -46,7 +46,7 @@ fn damage_some_frame(rig: &mut Rig, pick: u64) -> bool {
 }
 
 #[test]
-fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
+fn a_replica_with_a_damaged_log_is_reset_and_catches_up() {
     let mut damaged = 0;
     for seed in 0..16 {
         let mut pair = Pair::new(300 + seed, if seed % 2 == 0 { 4096 } else { 1 << 24 });
@@ -124,7 +124,7 @@ fn a_replica_with_a_damaged_log_starts_over_and_becomes_level() {
 /// The disk has two replicas, one of which is its volume's only copy. That replica keeps the
 /// records that the WAL marks as committed when the other one is reset.
 #[test]
-fn who_does_not_start_over_stays_suspect_and_keeps_what_is_committed() {
+fn a_replica_that_is_not_reset_stays_suspect_and_keeps_committed_data() {
     let mut rig = Rig::new(7);
     rig.create(VOLUME, 4096);
     rig.create(SOLE, 4096);
@@ -197,7 +197,7 @@ fn a_promise_on_a_damaged_log_leaves_the_log_as_it_is() {
 
 /// No engine will fence the replica of a deleted volume, and a damaged WAL cannot log its deletion.
 #[test]
-fn a_replica_of_a_deleted_volume_goes_without_being_asked() {
+fn a_suspect_replica_of_a_deleted_volume_is_removed_without_a_fence() {
     let mut rig = Rig::new(9);
     rig.create(VOLUME, 4096);
     rig.create(SOLE, 4096);

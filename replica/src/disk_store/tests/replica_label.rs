@@ -31,7 +31,7 @@ fn a_replica_label_is_on_disk_within_seconds_although_nobody_writes() {
 }
 
 #[test]
-fn a_stopped_disk_says_what_its_log_has_come_to() {
+fn the_inventory_of_a_stopped_disk_includes_its_wal() {
     let mut rig = Rig::new(2);
     for volume in [VOLUME, OTHER] {
         rig.create(volume, 4096);

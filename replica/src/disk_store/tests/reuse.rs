@@ -28,7 +28,7 @@ fn fresh_slots(rig: &Rig, volume: VolumeId) -> Vec<u64> {
 /// The first piece of a pass applies a volume's fresh slot, and the second frees it because the
 /// volume is deleted. Another volume reuses the slot before the start of the WAL has moved.
 #[test]
-fn a_slot_of_a_deleted_volume_that_another_uses_is_the_others() {
+fn a_reused_slot_of_a_deleted_volume_survives_recovery() {
     // With such a small cache, an apply pass needs many pieces.
     let mut rig = Rig::with(3, 64 * MIB, DiskStoreOptions { map_cache_bytes: 4096, ..options() });
     let attach = |rig: &mut Rig, volume| {

@@ -22,7 +22,7 @@ fn later(rig: &mut Rig, now_ms: &mut u64) {
 }
 
 #[test]
-fn what_the_log_finds_no_space_for_is_durable_when_there_is_some() {
+fn wal_writes_wait_for_free_space_and_then_become_durable() {
     let (mut rig, mut writer) = start();
     let mut now_ms = 1000;
     rig.disk.lacks_space = true;
@@ -55,7 +55,7 @@ fn what_the_log_finds_no_space_for_is_durable_when_there_is_some() {
 
 /// Space runs out during each kind of write: fresh slots, applied data, map pages and superblocks.
 #[test]
-fn rounds_and_checkpoints_go_on_when_there_is_space_again() {
+fn apply_passes_and_checkpoints_resume_when_space_returns() {
     let (mut rig, mut writer) = start();
     let mut now_ms = 1000;
     for round in 0..60 {
@@ -106,7 +106,7 @@ fn held_writes_end_when_the_disk_fails() {
 /// If overwrites consume space, credits stop before the space runs out. Discards are still
 /// accepted.
 #[test]
-fn nothing_is_promised_when_there_is_little_room_to_copy_to() {
+fn no_slots_are_granted_on_a_nearly_full_copy_on_write_file_system() {
     let (mut rig, mut writer) = start();
     rig.disk_store.set_free_space(Some(1000 * MIB));
     let slots = rig.disk_store.credits().slots;

@@ -65,9 +65,9 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn new(wal: Wal, intake: WalQueue, unapplied_bytes_max: u64) -> Self {
+    pub(crate) fn new(wal: Wal, wal_queue: WalQueue, unapplied_bytes_max: u64) -> Self {
         let limits = UnappliedLimits::of(wal.ring(), unapplied_bytes_max);
-        Self { wal, wal_queue: intake, fresh: FreshWrites::default(), limits }
+        Self { wal, wal_queue, fresh: FreshWrites::default(), limits }
     }
 
     pub(crate) fn limits(&self) -> &UnappliedLimits {

@@ -97,8 +97,8 @@ impl OutOfSpace {
         }
     }
 
-    pub(crate) fn set_free_space(&mut self, room_bytes: Option<u64>) {
-        self.free_space_bytes = room_bytes;
+    pub(crate) fn set_free_space(&mut self, free_bytes: Option<u64>) {
+        self.free_space_bytes = free_bytes;
     }
 
     /// Whether no space may be promised, regardless of how many slots are free.

@@ -66,7 +66,7 @@ impl ReserveHandler<'_> {
             let Some(volume) = self.replicas.get(at) else {
                 return self.deny_reserve(number);
             };
-            let has_place = self.replicas.is_spoken_for(volume, slot)
+            let has_phys = self.replicas.is_spoken_for(volume, slot)
                 || volume.snapshot_ops.last_barrier().is_none()
                     && match self.storage.store.lookup(volume.id, slot) {
                         MapLookup::Miss => {
@@ -94,7 +94,7 @@ impl ReserveHandler<'_> {
             let Some(volume) = self.replicas.get_mut(at) else {
                 return self.deny_reserve(number);
             };
-            if !has_place {
+            if !has_phys {
                 self.storage.space.reserve(volume.index.entry(slot));
             }
             volume.index.entry(slot).grants += 1;

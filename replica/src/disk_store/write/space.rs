@@ -80,16 +80,16 @@ impl SlotReservations {
         entry.reserved = slots;
     }
 
-    /// Releases what a slot's records and grants do not need. `has_place` means that its mapped
+    /// Releases what a slot's records and grants do not need. `has_phys` means that its mapped
     /// physical slot is known to be writable.
     pub(crate) fn release_unwanted(
         &mut self,
         replicas: &mut ReplicaTable,
         at: VolIx,
         slot: SlotNo,
-        has_place: bool,
+        has_phys: bool,
     ) {
-        let wanted = replicas.slots_wanted(at, slot, has_place);
+        let wanted = replicas.slots_wanted(at, slot, has_phys);
         let Some(volume) = replicas.get_mut(at) else { return };
         let Some(entry) = volume.index.get_mut(slot) else { return };
         self.set(entry, entry.reserved.min(wanted));
@@ -109,9 +109,9 @@ impl SlotReservations {
         replicas: &mut ReplicaTable,
         at: VolIx,
         slot: SlotNo,
-        has_place: bool,
+        has_phys: bool,
     ) {
-        let wanted = replicas.slots_wanted(at, slot, has_place);
+        let wanted = replicas.slots_wanted(at, slot, has_phys);
         let Some(volume) = replicas.get_mut(at) else { return };
         let Some(entry) = volume.index.get_mut(slot) else { return };
         self.set(entry, wanted);

@@ -19,7 +19,7 @@ fn said(rig: &mut Rig) -> Vec<(u64, u64, u64, u64)> {
 }
 
 #[test]
-fn slots_lent_to_one_are_lent_to_no_other() {
+fn slot_credits_are_lent_exclusively() {
     let mut rig = Rig::new();
     let volumes: Vec<_> = (2..8).map(VolumeId::from_u128).collect();
     volumes.iter().for_each(|volume| rig.create(*volume));
@@ -48,7 +48,7 @@ fn slots_lent_to_one_are_lent_to_no_other() {
 }
 
 #[test]
-fn what_comes_is_taken_off_and_said_with_the_record_it_is_as_of() {
+fn records_are_deducted_from_credits_and_updates_carry_their_lsn() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     let _ = said(&mut rig);
@@ -119,7 +119,7 @@ fn an_engine_that_minds_its_credits_is_never_refused_and_never_stuck() {
 }
 
 #[test]
-fn what_others_wrote_does_not_keep_an_engine_waiting_when_they_stop() {
+fn the_periodic_review_unblocks_an_engine_without_credits() {
     let mut rig = Rig::sized(2048, 16);
     let volumes: Vec<_> = (2..10).map(VolumeId::from_u128).collect();
     volumes.iter().for_each(|volume| rig.create(*volume));

@@ -16,7 +16,7 @@ fn renew(rig: &mut Rig, from: holdfast_types::NodeId) -> LeaseGrant {
 }
 
 #[test]
-fn a_promise_is_answered_when_it_is_durable_with_credits_behind_it() {
+fn a_promise_is_sent_once_durable_and_followed_by_credits() {
     let mut rig = Rig::new();
     rig.connect(1, A);
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
@@ -71,7 +71,7 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
 }
 
 #[test]
-fn what_is_owed_is_said_as_of_the_answer() {
+fn the_lease_wait_is_computed_when_the_promise_is_sent() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     assert_eq!(renew(&mut rig, A).fenced, []);
@@ -103,7 +103,7 @@ fn after_a_restart_a_whole_lease_is_owed_and_every_node_is_told() {
 }
 
 #[test]
-fn a_release_is_worth_the_lease() {
+fn a_release_spares_the_next_engine_the_lease_wait() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     renew(&mut rig, A);
@@ -151,7 +151,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
 }
 
 #[test]
-fn what_the_replica_refuses_fences_nobody() {
+fn a_rejected_fence_does_not_affect_the_current_engine() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     rig.connect(2, B);
@@ -174,7 +174,7 @@ fn what_the_replica_refuses_fences_nobody() {
 }
 
 #[test]
-fn the_local_engine_is_one_of_them() {
+fn local_and_remote_engines_fence_each_other() {
     let mut rig = Rig::new();
     let mut remote = rig.attach(1, 5, A);
     renew(&mut rig, A);
@@ -236,7 +236,7 @@ fn a_refused_local_fence_changes_nothing() {
 }
 
 #[test]
-fn only_a_replica_that_is_here_is_connected_to() {
+fn connections_to_missing_replicas_or_failed_disks_are_rejected() {
     let mut rig = Rig::new();
     let other = VolumeId::from_u128(9);
     let server = &mut rig.server;
@@ -256,7 +256,7 @@ fn only_a_replica_that_is_here_is_connected_to() {
 }
 
 #[test]
-fn a_failed_disk_is_said_on_every_stream_which_ends() {
+fn a_disk_failure_is_reported_on_every_stream_and_closes_it() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     rig.connect(2, B);

@@ -65,7 +65,7 @@ fn nonsense() -> Vec<ToReplica> {
 }
 
 #[test]
-fn what_no_engine_sends_ends_the_stream() {
+fn an_invalid_message_closes_the_stream() {
     for (number, message) in nonsense().into_iter().enumerate() {
         let mut rig = Rig::new();
         let _ = rig.attach(1, 5, A);
@@ -80,7 +80,7 @@ fn what_no_engine_sends_ends_the_stream() {
 }
 
 #[test]
-fn nothing_but_a_fence_comes_first() {
+fn a_request_before_the_fence_closes_the_stream() {
     let (tag, epoch, at) = (StreamTag(1), Epoch::new(5), Lsn::ZERO);
     let messages = [
         ToReplica::Append(append()),
@@ -110,7 +110,7 @@ fn nothing_but_a_fence_comes_first() {
 }
 
 #[test]
-fn records_that_make_no_sense_are_refused_and_nothing_is_counted_for_them() {
+fn malformed_records_are_rejected_and_the_stream_stays_usable() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let record =
@@ -174,7 +174,7 @@ fn records_that_make_no_sense_are_refused_and_nothing_is_counted_for_them() {
 }
 
 #[test]
-fn a_number_in_use_is_not_used_again() {
+fn a_duplicate_request_tag_closes_the_stream() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
@@ -195,7 +195,7 @@ fn a_number_in_use_is_not_used_again() {
 }
 
 #[test]
-fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
+fn invalid_or_concurrent_catch_up_requests_close_the_connection() {
     let questions = [
         CatchUpRequest::Open { above: Lsn::new(u64::MAX), settle: Lsn::ZERO },
         CatchUpRequest::Open { above: Lsn::ZERO, settle: Lsn::new(u64::MAX) },
@@ -242,7 +242,7 @@ fn a_source_is_asked_one_question_at_a_time_and_about_what_there_is() {
 }
 
 #[test]
-fn an_unknown_connection_is_nobody() {
+fn messages_on_an_unknown_connection_are_ignored() {
     let mut rig = Rig::new();
     rig.send(77, ToReplica::Fence(fence(6, A), StreamSession(2)));
     rig.close(77);

@@ -165,7 +165,7 @@ fn records_are_fetched_as_long_as_the_source_has_them() {
 }
 
 #[test]
-fn an_engine_hears_its_credits_as_of_the_end_of_a_pull() {
+fn an_engine_gets_new_credits_after_a_catch_up() {
     let mut pair = Pair::new();
     pair.write((0..40).map(|i| write(i * 3, 1, i as u8 + 1)).collect());
     // The credits sent with the promise predate the catch-up, so the engine deducts all fetched
@@ -257,7 +257,7 @@ fn connecting(rig: &mut Rig) -> PullId {
 }
 
 #[test]
-fn what_comes_newer_ends_a_pull_without_a_word() {
+fn a_superseded_catch_up_is_aborted_without_a_result() {
     // A second catch-up request aborts the first.
     let mut pair = Pair::new();
     pair.catch_up(&[COMPLETE]);
@@ -307,7 +307,7 @@ fn what_comes_newer_ends_a_pull_without_a_word() {
 }
 
 #[test]
-fn what_the_disk_store_answers_to_an_earlier_pull_is_not_the_later_ones() {
+fn a_catch_up_ignores_disk_store_replies_to_its_predecessor() {
     let mut pair = Pair::new();
     pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
     pair.apply();
@@ -334,7 +334,7 @@ fn what_the_disk_store_answers_to_an_earlier_pull_is_not_the_later_ones() {
 }
 
 #[test]
-fn the_local_replica_is_made_level_for_the_local_engine() {
+fn the_local_engine_can_order_a_catch_up() {
     let mut pair = Pair::new();
     pair.write(vec![write(0, 1, 1), write(30, 40, 2)]);
     pair.apply();
@@ -376,7 +376,7 @@ fn a_failed_disk_ends_a_pull() {
 }
 
 #[test]
-fn a_source_that_dies_in_a_pass_costs_the_pass_and_no_more() {
+fn a_catch_up_retries_after_its_source_fails_during_a_pass() {
     let mut pair = Pair::new();
     pair.write((0..50).map(|i| write(i * 70, 8, i as u8 + 1)).collect());
     pair.apply();
@@ -405,7 +405,7 @@ fn a_source_that_dies_in_a_pass_costs_the_pass_and_no_more() {
 }
 
 #[test]
-fn so_many_pulls_run_on_a_disk_and_the_others_wait_their_turn() {
+fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     let mut rig = Rig::new();
     let count = PULLS_PER_DISK as u64 + 3;
     for number in 0..count {

@@ -11,7 +11,7 @@ fn read(tag: u64, at: u64, range: BlockRange) -> ToReplica {
 }
 
 #[test]
-fn reads_and_questions_are_answered_under_their_number() {
+fn read_and_status_replies_carry_the_request_tag() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(2, 2, 9)]);
@@ -48,7 +48,7 @@ fn reads_and_questions_are_answered_under_their_number() {
 }
 
 #[test]
-fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
+fn requests_beyond_the_log_or_the_volume_are_rejected() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 9)]);
@@ -96,7 +96,7 @@ fn what_is_not_here_is_refused_and_what_is_beyond_the_volume_is_not_here() {
 
 /// The records that a catch-up appends bypass the stream.
 #[test]
-fn a_volume_that_has_grown_in_what_was_fetched_has_grown_for_the_stream() {
+fn a_stream_sees_a_resize_that_a_catch_up_fetched() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 9)]);
@@ -120,7 +120,7 @@ fn a_volume_that_has_grown_in_what_was_fetched_has_grown_for_the_stream() {
 }
 
 #[test]
-fn the_disk_store_has_so_many_bytes_to_read_at_a_time_and_all_are_read() {
+fn reads_beyond_the_byte_limit_are_queued_and_complete() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let blocks = BLOCKS;
@@ -140,7 +140,7 @@ fn the_disk_store_has_so_many_bytes_to_read_at_a_time_and_all_are_read() {
 }
 
 #[test]
-fn space_is_set_aside_and_given_back_by_the_engine_or_when_it_goes() {
+fn reserved_space_is_released_on_request_or_disconnect() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let before = rig.disk_store.credits().slots;
@@ -173,7 +173,7 @@ fn space_is_set_aside_and_given_back_by_the_engine_or_when_it_goes() {
 }
 
 #[test]
-fn a_new_promise_forgets_what_was_asked_for_before() {
+fn a_new_fence_drops_outstanding_requests() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     let before = rig.disk_store.credits().slots;
@@ -192,7 +192,7 @@ fn a_new_promise_forgets_what_was_asked_for_before() {
 }
 
 #[test]
-fn a_tail_is_dropped_when_it_is_durable() {
+fn a_truncation_is_answered_once_it_is_durable() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 1)]);

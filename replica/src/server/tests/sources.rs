@@ -55,7 +55,7 @@ fn a_source_answers_from_its_log_and_from_its_slots() {
 }
 
 #[test]
-fn so_many_at_a_time_and_one_of_a_node() {
+fn source_connections_are_limited_per_disk_and_to_one_per_node() {
     let mut rig = Rig::new();
     let open = |rig: &mut Rig, conn: u64, node: u128| {
         let node = NodeId::from_u128(node);
@@ -80,7 +80,7 @@ fn so_many_at_a_time_and_one_of_a_node() {
 }
 
 #[test]
-fn nobody_hears_an_answer_after_the_connection_is_gone() {
+fn a_reply_for_a_closed_connection_is_dropped() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     engine.commit(&mut rig, vec![write(0, 1, 1)]);

@@ -130,7 +130,7 @@ fn cut_everywhere(prepare: impl Fn(&mut Rig), change: impl Fn(&mut Rig)) {
 }
 
 #[test]
-fn a_cut_at_any_operation_leaves_the_old_state_or_the_new_one() {
+fn power_loss_at_any_operation_leaves_the_old_or_the_new_state() {
     cut_everywhere(
         |rig| {
             let volume = rig.add(1);
@@ -156,7 +156,7 @@ fn a_cut_at_any_operation_leaves_the_old_state_or_the_new_one() {
 }
 
 #[test]
-fn a_cut_during_a_removal_loses_nothing_and_leaks_nothing() {
+fn power_loss_during_a_removal_loses_and_leaks_nothing() {
     cut_everywhere(
         |rig| {
             rig.add(1);
@@ -246,7 +246,7 @@ fn checkpoints_in_a_row_do_not_starve_a_removal_of_leaves_in_memory() {
 }
 
 #[test]
-fn volume_states_come_back_with_what_a_page_holds() {
+fn volume_state_survives_a_reopen_with_the_epoch_spans_that_fit() {
     let mut rig = Rig::new(TestDisk::directory(GIB));
     let volume = rig.add(1);
     let state = rig.store.volume_mut(volume).unwrap();
@@ -266,7 +266,7 @@ fn volume_states_come_back_with_what_a_page_holds() {
 }
 
 #[test]
-fn a_large_sparse_volume_costs_what_it_holds() {
+fn a_large_sparse_volume_needs_few_pages() {
     let mut rig = Rig::new(TestDisk::directory(GIB));
     let volume = rig.add(1);
     let far = (1u64 << 40) / 65536 - 1;

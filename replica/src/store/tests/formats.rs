@@ -13,7 +13,7 @@ fn open(disk: &mut TestDisk) -> Result<(SlotStore, LogInfo), StoreError> {
 }
 
 #[test]
-fn a_cut_in_the_middle_of_a_format_leaves_nothing_half_valid() {
+fn a_format_is_atomic_under_power_loss() {
     for device in [false, true] {
         let blank =
             || if device { TestDisk::device(64 << 20) } else { TestDisk::directory(64 << 20) };
@@ -46,7 +46,7 @@ fn a_cut_in_the_middle_of_a_format_leaves_nothing_half_valid() {
 }
 
 #[test]
-fn what_is_not_ours_is_left_alone() {
+fn format_rejects_foreign_data() {
     let mut disk = TestDisk::directory(1 << 30);
     disk.add_file("data", &[9; 4096]);
     assert!(matches!(
@@ -149,7 +149,7 @@ fn a_disk_too_small_says_what_it_needs() {
 /// An interrupted format left a sparse ring: its last bytes became durable, but the allocation
 /// before them did not.
 #[test]
-fn a_ring_of_holes_is_no_space_for_data() {
+fn holes_in_a_leftover_ring_do_not_count_as_data_space() {
     let ring = u64::from(options().segment_bytes) * u64::from(options().segments);
     let mut disk = TestDisk::directory(ring + (16 << 20));
     disk.add_file("superblock", &[0; 8192]);

@@ -124,16 +124,16 @@ fn map_leaf() {
 }
 
 #[test]
-fn map_leaf_with_stamps() {
-    let (form, slot) = (LeafFormat::Authenticated, holdfast_types::SlotNo::new(3 * 6 + 5));
+fn map_leaf_with_authentication_metadata() {
+    let (format, slot) = (LeafFormat::Authenticated, holdfast_types::SlotNo::new(3 * 6 + 5));
     let (mut page, mut crcs) = (blank(), [0; 16]);
     crcs[15] = 0x1010_1010;
     let (phys, lsn) = (Some(PhysSlot(0x99)), Lsn::new(0x1234));
     let record = MapRecord { phys, lsn, mask: 0x8000, birth: lsn, crcs };
-    record.encode(&mut page[form.record_at(slot)]);
-    page[form.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
+    record.encode(&mut page[format.record_at(slot)]);
+    page[format.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
     pinned("map leaf with stamps", &page[..], include_str!("golden/map-leaf-stamps.txt"));
-    assert_eq!(form.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
+    assert_eq!(format.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn slot_state_page() {
 }
 
 #[test]
-fn the_forms_of_snapshots() {
+fn snapshot_formats_match_the_golden_bytes() {
     let snapshots =
         Some(SnapshotRoot { frozen_pages: TreeRoot { child: child(3), height: 2 }, slots: 0x4321 });
     let superblock = Superblock { snapshots, ..a_superblock() };

@@ -45,7 +45,7 @@ fn signatures(disk: &mut TestDisk) -> Vec<&'static str> {
 }
 
 #[test]
-fn a_device_is_refused_by_what_it_holds_wherever_that_is() {
+fn a_device_with_a_signature_at_any_known_offset_is_rejected() {
     for (name, at, bytes) in [
         ("btrfs", 65600, &b"_BHRfS_M"[..]),
         ("jfs", 32768, b"JFS1"),
@@ -80,7 +80,7 @@ fn used() -> TestDisk {
 }
 
 #[test]
-fn a_cut_while_a_device_is_overwritten_leaves_it_refused_or_formatted() {
+fn power_loss_during_an_overwrite_leaves_a_device_rejected_or_formatted() {
     let (mut refused, mut marked, mut formatted) = (0, 0, 0);
     for cut in 0.. {
         let mut disk = used();
@@ -118,7 +118,7 @@ fn a_cut_while_a_device_is_overwritten_leaves_it_refused_or_formatted() {
 }
 
 #[test]
-fn a_cut_while_a_holdfast_disk_is_overwritten_leaves_the_old_one_or_the_new() {
+fn an_overwrite_of_a_holdfast_disk_can_be_repeated_after_power_loss() {
     let mut rig = Rig::new(TestDisk::device(SIZE));
     let volume = rig.add(1);
     rig.write(volume, 3, 0xffff).unwrap();
@@ -159,7 +159,7 @@ fn a_cut_while_a_holdfast_disk_is_overwritten_leaves_the_old_one_or_the_new() {
 
 /// The host would mistake a guest's RAID or pool metadata at the end of the device for its own.
 #[test]
-fn no_slot_is_where_others_look_for_their_data() {
+fn no_slot_overlaps_the_signature_area_at_the_end_of_a_device() {
     let mut rig = Rig::new(TestDisk::device(SIZE));
     let volume = rig.add(1);
     let mut slots = 0;

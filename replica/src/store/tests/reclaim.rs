@@ -70,7 +70,7 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
 }
 
 #[test]
-fn a_hole_is_no_free_slot_until_it_has_space_again() {
+fn a_punched_slot_is_not_free_until_it_is_reallocated() {
     let mut rig = formatted();
     let (free, slots) = (rig.store.free_slots(), rig.store.slots());
     let holes = give_all_back(&mut rig);
@@ -102,7 +102,7 @@ fn a_hole_is_no_free_slot_until_it_has_space_again() {
 }
 
 #[test]
-fn what_nobody_takes_back_stays_free() {
+fn slots_stay_free_if_discard_is_unsupported() {
     let mut rig = formatted();
     let free = rig.store.free_slots();
     let mut queue = IoQueue::new();

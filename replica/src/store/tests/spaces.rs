@@ -129,7 +129,7 @@ fn the_data_file_grows_until_there_is_no_space_and_again_when_there_is() {
 }
 
 #[test]
-fn an_emptied_metadata_slot_that_a_record_names_is_given_over() {
+fn a_wal_record_can_claim_an_empty_metadata_slot() {
     let mut rig = small(16);
     let volume = rig.add(1);
     rig.write(volume, 0, 1).unwrap();
