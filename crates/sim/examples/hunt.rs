@@ -1,16 +1,16 @@
-//! Hunts mutants outside of the tests.
+//! Runs the simulator with mutants enabled, outside the test suite.
 //!
 //! `cargo run --profile ci -p holdfast-sim --features mutants --example hunt -- …`
 //!
-//! - nothing: every hunt of the table, and the seeds that each needed;
-//! - `--table`: the table of `docs/mutants.md`;
-//! - `MUTANT SCENARIO [SEEDS [FIRST]]`: what of these seeds shows the mutant, and how.
+//! - no arguments: runs every mutant, and prints how many seeds it took to catch each;
+//! - `--table`: prints the table of `docs/mutants.md`;
+//! - `MUTANT SCENARIO [SEEDS [FIRST]]`: prints how these seeds detect the mutant.
 
 #[cfg(feature = "mutants")]
 fn main() -> Result<(), String> {
     use holdfast_sim::mutants;
     let args: Vec<String> = std::env::args().skip(1).collect();
-    // What mutants make the code under test say is of no interest.
+    // Mutants often make the code under test panic, so panic messages are suppressed.
     std::panic::set_hook(Box::new(|_| {}));
     match args.first().map(String::as_str) {
         None => {
@@ -30,7 +30,7 @@ fn main() -> Result<(), String> {
     Ok(())
 }
 
-/// Runs seeds with a mutant, and tells what it showed as: how often, and first where.
+/// Runs seeds with a mutant, and prints the count and the first seed of each kind of detection.
 #[cfg(feature = "mutants")]
 fn survey(
     name: &str,

@@ -3,20 +3,20 @@
 
 use crate::rng::SimRng;
 
-/// What a clock is fast or slow by at most, in parts per million: as much as time synchronisation may slew
-/// one (adjtimex(2)). The node's own clock is not slewed, and quartz keeps within 100; but nodes of the first release have a
-/// slewed one, and leases are to hold beside them.
+/// The maximum clock drift in parts per million, which is the most that time synchronisation may
+/// slew a clock (adjtimex(2)). A node's clock is not slewed, and quartz stays within 100 ppm. But
+/// nodes of the first release use a slewed clock, and leases must be safe with them too.
 pub const DRIFT_PPM_MAX: u64 = 100_000;
-/// What clocks differ by at most, in milliseconds: each counts from its machine's boot.
+/// The maximum initial offset between clocks. Each clock counts from its machine's boot.
 const OFFSET_MS_MAX: u64 = 10_000_000;
 
 /// The clock of one machine.
 #[derive(Clone, Copy, Debug)]
 pub struct SimClock {
-    /// What it showed at `since_ns`, in nanoseconds.
+    /// The clock's reading at simulated time `since_ns`.
     shown_ns: u64,
     since_ns: u64,
-    /// Nanoseconds that it counts in a million.
+    /// The nanoseconds that the clock advances per million simulated nanoseconds.
     rate: u64,
 }
 
@@ -25,18 +25,18 @@ impl SimClock {
     #[must_use]
     pub fn draw(rng: &mut SimRng, now_ns: u64) -> Self {
         let shown_ns = rng.within(0..OFFSET_MS_MAX * 1_000_000);
-        // Nothing in between: what goes wrong, does so between the slowest and the fastest.
+        // Only the two extreme rates are drawn, because they are the worst case.
         let rate = 1_000_000 - DRIFT_PPM_MAX + 2 * DRIFT_PPM_MAX * rng.within(0..2);
         Self { shown_ns, since_ns: now_ns, rate }
     }
 
-    /// What it shows at simulated time `now_ns`, in milliseconds.
+    /// Returns the reading in milliseconds at simulated time `now_ns`.
     #[must_use]
     pub fn ms(&self, now_ns: u64) -> u64 {
         self.ns(now_ns) / 1_000_000
     }
 
-    /// The same in nanoseconds, as a runtime that measures finer sees it.
+    /// Returns the reading in nanoseconds at simulated time `now_ns`.
     #[must_use]
     pub fn ns(&self, now_ns: u64) -> u64 {
         let passed = u128::from(now_ns.saturating_sub(self.since_ns)) * u128::from(self.rate);

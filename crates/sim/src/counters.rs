@@ -1,5 +1,4 @@
-//! What happened in a run, in numbers: a run in which little happened proves
-//! little, so the tests ask for minima.
+//! Event counters of a run. An uneventful run proves little, so the tests require minimum counts.
 
 use std::fmt;
 
@@ -12,12 +11,12 @@ macro_rules! counts {
         }
 
         impl Counts {
-            /// Adds another run's.
+            /// Adds the counts of another run.
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
 
-            /// Name and value of each.
+            /// Returns the name and value of each counter.
             pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
@@ -40,27 +39,27 @@ counts! {
     cuts_in_checkpoint,
     /// Power cuts while a disk was being formatted.
     cuts_in_format,
-    /// Logs that went on in another ring.
+    /// Logs that moved to another ring.
     logs_moved,
     /// Power cuts while a log was about to move.
     cuts_in_log_move,
-    /// Those of them on a disk of the first release's format.
+    /// Power cuts during a log move on a disk in the first release's format.
     cuts_in_conversion,
-    /// Reads that waited until their place in the log was written again.
+    /// Reads that were delayed until their position in the log had been overwritten.
     log_reads_overtaken,
-    /// Reads that waited until their slot was.
+    /// Reads that were delayed until their slot had been overwritten.
     slot_reads_overtaken,
     /// Logs whose last frame had been written in part.
     torn_tails,
-    /// Processes killed under power.
+    /// Processes killed without a power cut.
     kills,
-    /// Undurable changes that a cut kept.
+    /// Volatile changes that survived a power cut.
     changes_kept,
-    /// Undurable changes that a cut lost.
+    /// Volatile changes that were lost in a power cut.
     changes_lost,
-    /// Undurable changes that a cut tore.
+    /// Volatile changes that were torn by a power cut.
     changes_torn,
-    /// Recoveries that ended well.
+    /// Successful recoveries.
     recoveries,
     /// Records that recoveries found in the log.
     records_recovered,
@@ -68,7 +67,7 @@ counts! {
     unacked_recovered,
     /// Recovered logs that had lost records never acknowledged.
     unacked_lost,
-    /// Runs of free slots given back to the disk below.
+    /// Runs of free slots that were discarded on the underlying disk.
     given_back,
     /// Bits flipped at rest.
     bit_flips,
@@ -84,7 +83,7 @@ counts! {
     slow_disks,
     /// Disks filled up by others.
     full_disks,
-    /// Disks that had room again.
+    /// Full disks that regained free space.
     room_again,
     /// Engines that stopped because no quorum had space for their last records.
     engines_out_of_space,
@@ -94,17 +93,17 @@ counts! {
     broken_disks,
     /// Writes lost or misdirected.
     astray,
-    /// Those of them that nothing could have noticed, and that were carried out late.
+    /// Lost or misdirected writes that were undetectable, and were therefore applied late.
     made_good,
-    /// Writes of engines that are gone, decided as another serves.
+    /// Unanswered writes of an old engine whose outcome became final when a new engine served.
     writes_decided,
     /// Disks that latched as failed.
     disks_failed,
     /// Operations that the disk failed with ENOSPC.
     no_space,
-    /// Writes refused to the client for want of space.
+    /// Client writes that were refused for lack of space.
     space_refused,
-    /// Appends that waited for room in the log.
+    /// Appends that waited for free space in the log.
     log_full,
     /// Durable writes of the log.
     wal_writes,
@@ -138,37 +137,37 @@ counts! {
     cuts_of_all,
     /// Processes paused.
     pauses,
-    /// Those of them that outlasted a lease.
+    /// Pauses that outlasted a lease.
     pauses_beyond_lease,
     /// Nodes cut off from all others.
     partitions,
-    /// Directions cut.
+    /// One-way partitions.
     one_way,
-    /// Directions made slow.
+    /// Links that were slowed in one direction.
     slow_links,
-    /// Directions of connections held back.
+    /// Connections that were stalled in one direction.
     holds,
     /// Connections lost.
     resets,
-    /// Messages of which a bit flipped on the way.
+    /// Messages in which a bit flipped in transit.
     frames_damaged,
-    /// Peers taken for gone because they were silent.
+    /// Peers that timed out.
     peers_silent,
     /// Times the metadata group lost its quorum.
     metadata_away,
-    /// Times that it had it again while things still went wrong.
+    /// Times the metadata group regained its quorum during the fault phase.
     metadata_back,
-    /// Questions that the metadata group has carried out.
+    /// Proposals that the metadata group applied.
     questions,
     /// Attachments to another node, or to the same one again.
     attaches,
-    /// Those of them while the old engine lived on, out of reach or not.
+    /// Attachments made while the old engine was still running, reachable or not.
     hand_overs,
-    /// Engines that came to serve.
+    /// Engines that started serving.
     served,
     /// Engines that stopped because they were fenced off.
     engines_fenced,
-    /// Reads answered by an engine while another one of the volume was there.
+    /// Reads by an engine while another engine of the volume existed.
     reads_in_hand_over,
     /// Reads sent to another node.
     remote_reads,
@@ -180,19 +179,19 @@ counts! {
     streams_between_shards,
     /// Changes of replica sets that engines asked for.
     set_proposals,
-    /// Sets from which a member was taken.
+    /// Replica sets that lost a member.
     set_shrunk,
-    /// Sets that became whole again.
+    /// Replica set changes after which every replica votes.
     set_grown,
-    /// Blocks that were written anew because a replica had a bad copy.
+    /// Blocks that were rewritten because a replica had a bad copy.
     blocks_mended,
     /// Scrubs that have read every replica.
     scrubs,
-    /// Times that a scrub had to come back for a replica.
+    /// Times a scrub had to retry a replica later.
     scrubs_put_off,
     /// Blocks that scrubs have compared.
     blocks_scrubbed,
-    /// Copies of blocks that went bad where only a scrub finds them.
+    /// Block copies that were corrupted where only a scrub can find them.
     blocks_rotted,
     /// Blocks that engines have encrypted.
     blocks_encrypted,
@@ -200,31 +199,31 @@ counts! {
     messages_sealed,
     /// Records of TLS that were refused for a flipped bit.
     records_refused,
-    /// Questions to members for the versions of blocks.
+    /// Requests to members for the versions of encrypted blocks.
     polls,
     /// Copies of encrypted blocks that were forged, checksums included.
     blocks_forged,
-    /// Times that an engine has noticed one.
+    /// Forged blocks that an engine detected.
     forgeries_noticed,
     /// Disks that another node has taken over.
     disks_taken_over,
-    /// Volumes that went on from one replica.
+    /// Volumes that were recovered from one replica, accepting data loss.
     losses_declared,
-    /// Times that the metadata group went on from an old catalogue.
+    /// Recoveries of the metadata group from an old catalogue.
     metadata_recovered,
-    /// Nodes that were to be emptied.
+    /// Node drains that were requested.
     drains,
-    /// Engines that went to another node while their clients stayed.
+    /// Engines that moved to another node while their clients stayed connected.
     engines_moved,
     /// Connections of nodes that relay to the engine's node.
     relays_admitted,
-    /// Bytes that they passed on.
+    /// Bytes that relays forwarded.
     relayed_bytes,
-    /// Replicas that were built anew in place of others.
+    /// Replacement replicas that were added.
     replicas_added,
-    /// Replicas that were given up because others are in their place.
+    /// Replicas that were dropped after being replaced.
     replicas_dropped,
-    /// Replicas that were to move to another disk, and had none the worse.
+    /// Healthy replicas that were told to move to another disk.
     replicas_moved,
     /// Replicas that were added beside another on the same node, to replace it.
     moves_within_nodes,
@@ -234,49 +233,50 @@ counts! {
     sent_from_window,
     /// Catch-ups asked of members.
     catch_ups,
-    /// Connections to sources.
+    /// Connections to catch-up sources.
     pulls,
-    /// Answers of sources that held records.
+    /// Catch-up responses that contained records.
     pulls_by_records,
     /// Records fetched.
     records_fetched,
-    /// Answers of sources that held slots.
+    /// Catch-up responses that contained slots.
     pulls_by_slots,
     /// Slots fetched.
     slots_fetched,
     /// Fetched slots of which only the changed blocks were sent.
     slots_patched,
-    /// Appends refused because the record before them is another one.
+    /// Appends that were rejected because their predecessor did not match.
     mismatches,
     /// Writes acknowledged.
     writes_acked,
     /// Writes whose outcome their clients never learnt.
     unknown_outcomes,
-    /// Blocks of such writes that were decided: a newer connection of the client changed something.
+    /// Blocks of unanswered writes whose outcome became final through a write on the client's newer
+    /// connection.
     late_writes_decided,
     /// Writes that an identified client abandoned while the network delayed them.
     writes_abandoned,
-    /// Clients that gave a node up.
+    /// Clients that abandoned a node.
     clients_left,
     /// Requests answered with an error.
     errors,
-    /// Disks compared with what they were counted for.
+    /// Disks whose durable image was checked for a record that they had acknowledged.
     disks_compared,
     /// Replicas compared with all that was committed.
     digests,
     /// Snapshots whose creation was committed.
     snapshots,
-    /// Those of encrypted volumes.
+    /// Snapshots of encrypted volumes.
     snapshots_encrypted,
-    /// Those that ended a pause, as in a group.
+    /// Snapshots that ended a write pause, as in a group.
     snapshots_paused,
     /// Snapshots whose deletion was committed.
     snapshots_deleted,
-    /// Those that were deleted while a replica had no room for a snapshot.
+    /// Snapshots that were deleted while a replica had no free space for a snapshot.
     snapshots_deleted_when_full,
-    /// Those that the volume was last reverted to.
+    /// Deleted snapshots that were the target of the volume's last revert.
     revert_targets_deleted,
-    /// Those that a clone was made from.
+    /// Deleted snapshots that were the origin of a clone.
     origins_deleted,
     /// Creates and reverts that were refused for lack of space.
     snapshots_refused,
@@ -286,7 +286,7 @@ counts! {
     snapshot_records_in_catch_up,
     /// Committed reverts.
     reverts,
-    /// Those whose target was no ancestor of the head.
+    /// Reverts whose target was not an ancestor of the head.
     reverts_forward,
     /// Catch-up requests for the slots of a frozen map.
     frozen_maps_fetched,
@@ -294,7 +294,7 @@ counts! {
     pulls_past_revert,
     /// Writable clones that were put into service.
     clones,
-    /// Those whose origin was a snapshot of a clone.
+    /// Clones whose origin was a snapshot of a clone.
     clones_of_clones,
     /// Replicas of clones that were added on other disks.
     clone_replicas_added,

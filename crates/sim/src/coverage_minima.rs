@@ -1,18 +1,17 @@
-//! What a thousand seeds of each scenario must have seen at least: calm schedules
-//! prove nothing. Each is about half of what is usual; a change that makes
-//! something rarer than that must say where the evidence went.
+//! The minimum event counts for a thousand seeds of each scenario, since uneventful runs prove
+//! nothing. Each minimum is about half the usual count. A change that makes an event rarer than
+//! that must explain the lost coverage.
 
 use crate::{counters::Counts, runs::Scenario};
 
-/// The seeds that the minima are given for.
+/// The number of seeds to which the minima refer.
 pub const SEEDS: u64 = 1000;
-/// With fewer seeds than this nothing is judged.
+/// Runs with fewer seeds than this are not checked for coverage.
 pub const SEEDS_MIN: u64 = 20;
-/// A minimum that is scaled down to less than this is not judged: chance alone
-/// could miss it.
+/// A minimum that scales to less than this is skipped, because a run could miss it by chance.
 const JUDGED_MIN: u64 = 5;
 
-/// What `scenario` must have seen in [`SEEDS`] seeds, by the count's name.
+/// Returns the minimum of each counter, by name, for [`SEEDS`] seeds of `scenario`.
 #[must_use]
 pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
     match scenario {
@@ -99,7 +98,7 @@ const REIGNS: &[(&str, u64)] = &[
 ];
 
 const CLUSTER: &[(&str, u64)] = &[
-    // The life of engines.
+    // Engine life cycle.
     ("epochs", 2_300),
     ("served", 2_000),
     ("hand_overs", 350),
@@ -119,7 +118,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("kills", 450),
     ("pauses", 300),
     ("pauses_beyond_lease", 250),
-    // What disks do beside that, and what comes of it.
+    // Other disk faults and their consequences.
     ("slow_disks", 200),
     ("full_disks", 100),
     ("no_space", 330),
@@ -146,7 +145,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("resets", 330),
     ("metadata_away", 80),
     ("metadata_back", 70),
-    // Sets, and the three ways of getting level.
+    // Replica set changes, and the three kinds of catch-up.
     ("set_shrunk", 600),
     ("set_grown", 450),
     ("replicas_added", 200),
@@ -158,8 +157,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("pulls_by_records", 1_800),
     ("pulls_by_slots", 1_300),
     ("slots_patched", 1_200),
-    // What the clients and the end see.
-    // Last resorts.
+    // Disaster recovery, encryption, client operations and the final checks.
     ("disks_taken_over", 75),
     ("losses_declared", 75),
     ("metadata_recovered", 25),
@@ -262,8 +260,8 @@ const BACKUPS: &[(&str, u64)] = &[
     ("operations", 4_000),
 ];
 
-/// What `counts` lacks of what `seeds` seeds of `scenario` must have seen; `None`
-/// if they are too few to say.
+/// Describes the counters that are below their minimum for `seeds` seeds of `scenario`. Returns
+/// `None` if there are too few seeds to check.
 #[must_use]
 pub fn missing(scenario: Scenario, counts: &Counts, seeds: u64) -> Option<Vec<String>> {
     if seeds < SEEDS_MIN {
@@ -286,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_minimum_is_of_a_count() {
+    fn every_minimum_names_a_counter() {
         for scenario in Scenario::ALL {
             for (name, _) in of(scenario) {
                 assert!(Counts::default().each().any(|count| count.0 == *name), "{name}");
@@ -295,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_and_too_few_seeds_are_not_judged() {
+    fn missed_minima_are_reported_and_short_runs_are_skipped() {
         let enough = Counts {
             epochs: 9_000,
             truncations: 11_000,

@@ -1,19 +1,19 @@
-//! Deterministic simulator: seeded disks with faults under the shipping code.
+//! A deterministic simulator that runs the production code under seeded faults.
 //!
-//! Everything random comes from a seed, so a failure is a number that anyone can
-//! replay: `cargo run --release -p holdfast-sim -- --seeds 1000`, and then
-//! `-- replica --replay SEED --trace`. What goes wrong is planned before a run
-//! begins, so parts of the plan can be left out, and a failing one is made smaller
-//! until nothing in it can be spared.
+//! All randomness comes from a seed, so every failure can be replayed: run
+//! `cargo run --release -p holdfast-sim -- --seeds 1000`, and then
+//! `-- replica --replay SEED --trace`. Faults are planned before a run begins, so steps can be left
+//! out, and a failing plan can be shrunk to a minimal one.
 //!
-//! - [`disk`]: a disk that loses, keeps or tears whatever is not durable, and fails;
-//! - [`model`]: what an engine and its clients know, whatever crashes;
+//! - [`disk`]: a disk that fails, and that loses, keeps or tears volatile writes;
+//! - [`model`]: reference models, which survive simulated crashes;
 //! - [`invariants`]: the design's properties as checks, one file each;
-//! - [`nbd`]: a client's half of the protocol;
-//! - [`scenario`]: what is run: the log by itself, a whole replica, whole clusters;
-//! - [`runs`]: many seeds of it; [`counters`] and [`coverage_minima`]: how much must happen in them;
-//! - [`plan`] and [`shrink`]: what a seed draws, and how it is made smaller;
-//! - `mutants` (feature `mutants`): deliberate faults, each caught by an invariant.
+//! - [`nbd`]: the client side of NBD;
+//! - [`scenario`]: the systems under test, from a single log to whole clusters;
+//! - [`runs`]: execution of many seeds;
+//! - [`counters`] and [`coverage_minima`]: event counts and their required minima;
+//! - [`plan`] and [`shrink`]: the steps of a seed, and their minimisation;
+//! - `mutants` (feature `mutants`): deliberate bugs, each caught by an invariant.
 
 pub mod clock;
 pub mod counters;

@@ -1,19 +1,18 @@
-//! The metadata group as its users see it: one catalogue, the shipping
-//! [`Catalogue::apply`], one command after the other. How a Raft group comes to
-//! agree is tested where it lives; here it is a service that may be slow, may
-//! be away, and never answers a question twice in different ways.
+//! A model of the metadata group: one catalogue, to which the production [`Catalogue::apply`]
+//! applies commands in order. Raft itself is tested in `holdfast_meta`. Here the group is a service
+//! that may be slow or unavailable, and whose requests are idempotent.
 
 use holdfast_meta::{Catalogue, Command, CommandOutcome, Rejected};
 use std::{collections::BTreeMap, rc::Rc};
 
-/// Names a question, so that its repetition gets the first answer.
+/// Identifies a request, so that a retry gets the original result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MetadataRequestId(pub u64);
 
-/// What a command led to.
+/// The outcome of a command, or the reason for its rejection.
 pub type CommandResult = Result<CommandOutcome, Rejected>;
 
-/// The service.
+/// The simulated metadata group.
 #[derive(Debug, Default)]
 pub struct SimMetadata {
     catalogue: Rc<Catalogue>,
@@ -22,7 +21,8 @@ pub struct SimMetadata {
 }
 
 impl SimMetadata {
-    /// Carries a command out, unless it was before; `None` while the group is away.
+    /// Applies a command, or returns its earlier result. Returns `None` while the group has no
+    /// quorum.
     pub fn ask(&mut self, id: MetadataRequestId, command: &Command) -> Option<CommandResult> {
         if self.away {
             return None;
@@ -35,13 +35,13 @@ impl SimMetadata {
         Some(answer)
     }
 
-    /// The catalogue now: what the group has agreed on.
+    /// Returns the committed catalogue.
     #[must_use]
     pub fn catalogue(&self) -> &Rc<Catalogue> {
         &self.catalogue
     }
 
-    /// Another group has taken its place, with that catalogue; it has answered nothing yet.
+    /// Replaces the group with a new one that starts from `catalogue` and remembers no requests.
     pub fn replace(&mut self, catalogue: Catalogue) {
         self.catalogue = Rc::new(catalogue);
         self.answers.clear();
@@ -65,7 +65,7 @@ mod tests {
     use holdfast_types::ClusterId;
 
     #[test]
-    fn a_repeated_question_gets_the_first_answer() {
+    fn a_retried_request_gets_the_first_result() {
         let mut metadata = SimMetadata::default();
         let init = |id| Command::InitCluster { cluster: ClusterId::from_u128(id) };
         metadata.set_away(true);

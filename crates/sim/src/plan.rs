@@ -1,31 +1,30 @@
-//! What a seed's run is made of, and how it is made smaller. Every scenario draws
-//! a list of *steps* before it begins (blows on a cluster, lives of a node, cuts
-//! of a power supply), and each step draws from a seed of its own, so that one that
-//! is left out changes nothing that was drawn for the others.
+//! The plan of a run, and how it is trimmed. Every scenario draws a list of *steps* in advance,
+//! such as cluster faults, node restarts or power cuts. Each step has its own seed, so omitting one
+//! does not change the random choices of the others.
 
 use std::fmt;
 
-/// What a run is made of.
+/// The steps and dimensions of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Each step's number, and what it is.
+    /// The number and description of each step.
     pub steps: Vec<(usize, String)>,
-    /// For how long it goes on, see [`Trim::until`]; zero if that has no meaning.
+    /// The length of the run in the unit of [`Trim::until`], or zero if it does not apply.
     pub until: u64,
-    /// Volumes; zero if there is no choice.
+    /// The number of volumes, or zero if it is fixed.
     pub volumes: usize,
-    /// Clients; zero if there is no choice.
+    /// The number of clients, or zero if it is fixed.
     pub clients: usize,
 }
 
-/// What is left out of a run. Nothing, as a rule; a run that fails is made smaller
-/// by it, see [`crate::shrink`].
+/// Limits on a run's plan. The default omits nothing. [`crate::shrink`] uses them to minimise a
+/// failing run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trim {
-    /// Of the steps that were planned, only these are taken; by number.
+    /// The numbers of the steps to keep.
     pub only: Option<Vec<usize>>,
-    /// Nothing goes wrong after so many milliseconds of simulated time; where
-    /// steps have a length in turns: no more turns than this.
+    /// The simulated time in milliseconds at which faults end, or the maximum number of turns in
+    /// scenarios that count turns.
     pub until: Option<u64>,
     /// No more volumes than this.
     pub volumes: Option<usize>,
@@ -40,7 +39,7 @@ impl Trim {
         self.only.as_ref().is_none_or(|only| only.contains(&number))
     }
 
-    /// `turns`, or what they are limited to.
+    /// Returns `turns`, capped at `until`.
     #[must_use]
     pub fn turns(&self, turns: u64) -> u64 {
         self.until.map_or(turns, |until| until.min(turns))
@@ -53,14 +52,14 @@ impl Trim {
         kept.map(|number| (number, name.to_owned())).collect()
     }
 
-    /// `value`, or what it is limited to; never none.
+    /// Returns `value`, capped at `limit`. A limit of zero counts as one.
     #[must_use]
     pub fn limit(limit: Option<usize>, value: usize) -> usize {
         limit.map_or(value, |limit| limit.clamp(1, value))
     }
 }
 
-/// As the command line takes it, with a space before each option.
+/// Formats the limits as command line options, each preceded by a space.
 impl fmt::Display for Trim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(only) = &self.only {

@@ -25,7 +25,7 @@ impl SimRng {
         Self::new(seed ^ salt)
     }
 
-    /// The same for one of several alike parts.
+    /// Returns an independent stream for the `nth` instance of a part.
     #[must_use]
     pub fn nth(seed: u64, part: &str, nth: usize) -> Self {
         Self::of(seed ^ (nth as u64 + 1) << 32, part)
@@ -46,7 +46,7 @@ impl SimRng {
         parts > 0 && self.0.random_ratio(parts.min(1_000_000), 1_000_000)
     }
 
-    /// Any 64 bits: a seed for a part.
+    /// Returns 64 random bits, for example to seed another generator.
     pub fn bits(&mut self) -> u64 {
         self.0.random()
     }

@@ -1,4 +1,4 @@
-//! Many seeds of every scenario, on a few threads, and what they add up to.
+//! Runs many seeds of a scenario in parallel, and sums their counters.
 
 use crate::{
     counters::Counts,
@@ -16,24 +16,24 @@ use std::{
     },
 };
 
-/// What a seed is run on.
+/// A system under test, with its workload and faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
     /// The log by itself, random crashes and damage.
     Log,
     /// A whole replica, random crashes and faults.
     Replica,
-    /// A whole replica, cut after every operation that the disk ends.
+    /// A whole replica, with a power cut after each disk completion.
     EveryCut,
-    /// Replicas under engines that are wrong about their logs.
+    /// Replicas that receive appends whose predecessors may not match their logs.
     Matching,
     /// Engines one after the other over the same replicas, messages in any order.
     Reigns,
-    /// A whole cluster, and everything that can happen to one.
+    /// A whole cluster under all kinds of faults.
     Cluster,
-    /// The same on disks that others have nearly filled.
+    /// A cluster whose disks are nearly full.
     FullDisks,
-    /// A whole cluster that is scrubbed all the while, and whose blocks rot in the end.
+    /// A cluster that is scrubbed continuously, and suffers bit rot at the end.
     Scrubs,
     /// An encrypted volume whose replicas are tampered with.
     Forgery,
@@ -43,7 +43,7 @@ pub enum Scenario {
 
 /// Turns of an [`Scenario::EveryCut`] workload.
 pub const EVERY_CUT_TURNS: u64 = 60;
-/// Ways in which each of its cuts tears.
+/// The number of random tear patterns that are tried for each power cut.
 pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
@@ -66,7 +66,7 @@ impl Scenario {
         self.run_trimmed(seed, &Trim::default(), trace)
     }
 
-    /// What a seed's run is made of, but for what `trim` leaves out.
+    /// Returns the plan of a seed, trimmed by `trim`.
     #[must_use]
     pub fn plan(self, seed: u64, trim: &Trim) -> Plan {
         match self {
@@ -88,7 +88,7 @@ impl Scenario {
         }
     }
 
-    /// Runs one seed, but for what `trim` leaves out.
+    /// Runs one seed with its plan trimmed by `trim`.
     pub fn run_trimmed(
         self,
         seed: u64,
@@ -149,7 +149,7 @@ pub struct Failure {
     pub scenario: Scenario,
     /// The seed.
     pub seed: u64,
-    /// What did not hold.
+    /// The violation that ended the run.
     pub violation: Violation,
 }
 
@@ -159,9 +159,9 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Runs seeds of `scenario` on `threads` threads until one fails, or to their end if
-/// it is to `keep_going`; the failures by seed. `on_start` is told, on the thread that
-/// will run it, of each seed.
+/// Runs seeds of `scenario` on `threads` threads, and returns the total counts and the failures in
+/// seed order. It stops at the first failure unless `keep_going` is set. `on_start` is called for
+/// each seed on the thread that runs it.
 pub fn run_seeds(
     scenario: Scenario,
     seeds: Range<u64>,

@@ -1,9 +1,8 @@
-//! What happens when: events of a simulation in the order of simulated time,
-//! and of their making where the time is the same.
+//! The event queue, ordered by simulated time and then by insertion.
 
 use std::collections::BTreeMap;
 
-/// Events to come.
+/// The pending events and the current simulated time.
 #[derive(Debug)]
 pub struct Schedule<E> {
     now_ns: u64,
@@ -41,13 +40,13 @@ impl<E> Schedule<E> {
         self.events.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
 
-    /// Time goes on to `now_ns`, for what is kept elsewhere; nothing here is due before.
+    /// Advances the time for an event that is queued elsewhere. No event here may be due earlier.
     pub fn advance_to(&mut self, now_ns: u64) {
         debug_assert!(self.due_ns().is_none_or(|due_ns| due_ns >= now_ns));
         self.now_ns = self.now_ns.max(now_ns);
     }
 
-    /// The next event; time goes on to its moment.
+    /// Removes the next event, and advances the time to it.
     pub fn take_next(&mut self) -> Option<E> {
         let ((at_ns, _), event) = self.events.pop_first()?;
         self.now_ns = at_ns;
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_the_order_of_their_times_and_then_of_their_making() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut schedule = Schedule::default();
         schedule.at(7, "c");
         schedule.at(5, "a");

@@ -1,17 +1,14 @@
-//! Makes the schedule of a failing run smaller, by delta debugging: leaves parts of
-//! its plan out for as long as the run still fails in the same way. The same way is
-//! the same invariant, or the same assertion: a schedule that fails for another
-//! reason would lead whoever reads it astray.
+//! Minimises a failing run by delta debugging. It removes parts of the plan as long as the same
+//! invariant or assertion fails, since a different failure would be misleading.
 //!
-//! What runs a schedule is the caller's: in the same process where a panic can be
-//! caught, in a process of its own where it cannot.
+//! The caller runs each candidate: in the same process if panics can be caught, and otherwise in a
+//! child process.
 
 use crate::plan::{Plan, Trim};
 
-/// Runs before what was found so far has to do. Each takes a fraction of a second.
+/// The maximum number of runs in a search. Each takes a fraction of a second.
 const RUNS_MAX: u32 = 400;
-/// Rounds over all that can be left out: leaving out steps may allow for fewer
-/// clients, and the reverse.
+/// The maximum passes over all dimensions. Removing steps may allow fewer clients, and vice versa.
 const ROUNDS_MAX: u32 = 3;
 
 /// How a run failed.
@@ -19,23 +16,23 @@ const ROUNDS_MAX: u32 = 3;
 pub struct FailureSignature {
     /// The invariant, or where the assertion is.
     pub kind: String,
-    /// What was seen.
+    /// The failure's message.
     pub what: String,
 }
 
 /// The smallest schedule that was found.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// What is left out.
+    /// The limits that produce the schedule.
     pub trim: Trim,
-    /// How it fails.
+    /// The failure of the trimmed run.
     pub failing: FailureSignature,
-    /// Runs that it took.
+    /// The number of runs in the search.
     pub runs: u32,
 }
 
-/// Shrinks `plan`, of which `run` says how it fails when a part of it is left out.
-/// `None` if it does not fail at all.
+/// Shrinks `plan`. `run` executes a trimmed plan and returns its failure. Returns `None` if the
+/// full plan does not fail.
 pub fn shrink(plan: &Plan, run: impl FnMut(&Trim) -> Option<FailureSignature>) -> Option<Shrunk> {
     let mut search = Search { run, runs: 0 };
     let failing = search.run(&Trim::default())?;
@@ -67,7 +64,7 @@ impl<R: FnMut(&Trim) -> Option<FailureSignature>> Search<R> {
         (self.run)(trim)
     }
 
-    /// Takes `trim` for the best if it fails as the whole did.
+    /// Adopts `trim` as the best result if it fails like the full plan.
     fn accepts(&mut self, best: &mut Shrunk, trim: Trim) -> bool {
         if self.runs >= RUNS_MAX || trim == best.trim {
             return false;
@@ -79,7 +76,7 @@ impl<R: FnMut(&Trim) -> Option<FailureSignature>> Search<R> {
         true
     }
 
-    /// Fewer of something: from one on, the first number that still fails.
+    /// Finds the smallest count, from one upwards, that still fails.
     fn fewer(&mut self, best: &mut Shrunk, count: usize, set: impl Fn(&mut Trim, usize)) {
         for fewer in 1..count {
             let mut trim = best.trim.clone();
@@ -90,11 +87,11 @@ impl<R: FnMut(&Trim) -> Option<FailureSignature>> Search<R> {
         }
     }
 
-    /// Steps in chunks: halves first, then ever smaller ones, down to one at a time.
+    /// Removes steps in chunks of decreasing size, from halves down to single steps.
     fn leave_out_steps(&mut self, best: &mut Shrunk) {
         let mut size = steps_of(best).len().div_ceil(2);
         while size > 0 {
-            // From the end: what fell last is the least likely to matter.
+            // Start at the end, because the last steps are the least likely to matter.
             let mut end = steps_of(best).len();
             let mut any = false;
             while end > 0 {
@@ -112,7 +109,7 @@ impl<R: FnMut(&Trim) -> Option<FailureSignature>> Search<R> {
         }
     }
 
-    /// Shorter: as short as a halving search finds.
+    /// Shortens the run by binary search.
     fn shorten(&mut self, best: &mut Shrunk, until: u64) {
         let (mut low, mut high) = (0, best.trim.until.unwrap_or(until));
         while high > low + 1 && high - low > high / 16 {
@@ -143,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_matter_is_left_out() {
+    fn irrelevant_steps_are_removed() {
         let shrunk = shrink(&plan(40), |trim| {
             let fails = trim.keeps(3)
                 && trim.keeps(17)
@@ -162,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn another_failure_is_not_the_same() {
+    fn shrinking_preserves_the_kind_of_failure() {
         let shrunk = shrink(&plan(8), |trim| match trim.keeps(5) {
             true => failing("I3"),
             false => failing("Liveness"),
@@ -171,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_is_not_shrunk() {
+    fn a_passing_plan_is_not_shrunk() {
         assert!(shrink(&plan(8), |_| None).is_none());
     }
 

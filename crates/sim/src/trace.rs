@@ -1,5 +1,5 @@
-//! What happened in a simulation, as a hash that two runs of one seed share, and
-//! on demand as text: one line an event, with its simulated time, where, and what.
+//! The trace of a simulation. It is a hash that all runs of one seed share, and optionally text
+//! with one line per event: its simulated time, node and description.
 
 use std::{
     cell::{Cell, RefCell},
@@ -23,12 +23,12 @@ struct State {
     text: TraceOutput,
 }
 
-/// What becomes of the text.
+/// The destination of the trace's text.
 enum TraceOutput {
-    /// It is not made.
+    /// No text is generated.
     None,
     Printed,
-    /// The last so many lines are kept.
+    /// The given number of most recent lines is kept.
     Kept(usize, RefCell<VecDeque<String>>),
 }
 
@@ -43,9 +43,8 @@ impl Default for State {
     }
 }
 
-/// A multiplicative hash over words, with odd constants without structure (the
-/// fractions of the golden ratio and of pi): quick, and good enough to tell two
-/// schedules apart.
+/// Constants of a multiplicative hash: the fractional parts of the golden ratio and of pi, both
+/// odd. The hash is fast, and good enough to distinguish schedules.
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FACTOR: u64 = 0x243f_6a88_85a3_08d3;
 
@@ -66,19 +65,19 @@ impl Trace {
         Self::with(TraceOutput::Kept(lines, RefCell::default()))
     }
 
-    /// The same trace, for what happens at `node`.
+    /// Returns a handle on the same trace that attributes events to `node`.
     #[must_use]
     pub fn of_node(&self, node: usize) -> Self {
         Self { node: Some(node), ..self.clone() }
     }
 
-    /// Simulated time is `now_ns` from now on.
+    /// Sets the simulated time of subsequent events.
     pub fn at(&self, now_ns: u64) {
         self.state.now_ns.set(now_ns);
     }
 
-    /// Notes an event. `words` and the time enter the hash; `text` is made only for
-    /// people.
+    /// Records an event. `words` and the time enter the hash. `text` is called only if text is
+    /// wanted.
     pub fn note(&self, words: &[u64], text: impl FnOnce() -> String) {
         let State { hash, events, now_ns, text: kept } = &*self.state;
         let node = self.node.map_or(0, |node| node as u64 + 1);
@@ -97,7 +96,7 @@ impl Trace {
         match kept {
             TraceOutput::None => {}
             TraceOutput::Printed => {
-                // Nobody may read to the end.
+                // The reader may have closed the pipe.
                 let _ = writeln!(io::stdout(), "{line}");
             }
             TraceOutput::Kept(lines, kept) => {
@@ -143,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_word_the_time_and_the_node_count() {
+    fn the_hash_covers_every_word_the_time_and_the_node() {
         let hash = |ns, node, words: &[u64]| {
             let trace = Trace::default().of_node(node);
             trace.at(ns);

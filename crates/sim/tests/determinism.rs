@@ -1,5 +1,5 @@
-//! One seed is one run, wherever it runs: two processes, which share no addresses and
-//! no hash keys, see the same events and commands in the same order.
+//! Checks that a seed determines its run. Two processes, with different addresses and hash keys,
+//! must see the same events and commands in the same order.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -27,7 +27,7 @@ fn lines_of(child: Child) -> Vec<String> {
 }
 
 #[test]
-fn two_processes_see_the_same() {
+fn two_processes_produce_the_same_traces() {
     let (one, other) = (hashes(), hashes());
     let (one, other) = (lines_of(one), lines_of(other));
     assert_eq!(one.len(), Scenario::ALL.len() * SEEDS as usize, "{one:?}");

@@ -1,5 +1,5 @@
-//! Each mutant is caught by the one invariant that it is said to break, within the seeds
-//! that there are for it. That these are green without it is for `seeds.rs` to say.
+//! Checks that each mutant is caught by its designated invariant within its seed budget. `seeds.rs`
+//! checks that the scenarios pass without mutants.
 #![cfg(feature = "mutants")]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -7,7 +7,7 @@ use holdfast_sim::mutants::{HUNTS, report, run_all, table};
 use holdfast_types::mutant::{self, Mutant};
 use std::{fs, path::Path};
 
-/// Threads: as many as continuous integration has cores.
+/// The number of cores in continuous integration.
 const THREADS: usize = 2;
 /// The seeds that caught the slowest mutants: one less than the count that the example `hunt`
 /// prints. An outdated hint only costs time, because the search then starts from zero.
@@ -38,7 +38,7 @@ const HINTS: &[(Mutant, u64)] = &[
 
 #[test]
 fn every_mutant_is_caught_by_the_invariant_that_it_breaks() {
-    // What mutants make the code under test say is of no interest.
+    // Mutants often make the code under test panic, so panic messages are suppressed.
     std::panic::set_hook(Box::new(|_| {}));
     let outcomes = run_all(THREADS, HINTS);
     let _ = std::panic::take_hook();
@@ -64,7 +64,7 @@ fn every_mutant_has_one_hunt() {
 }
 
 #[test]
-fn the_switch_is_one_thread_s() {
+fn the_mutant_switch_is_thread_local() {
     let (on, off) = (Mutant::ALL[0], Mutant::ALL[1]);
     mutant::set(Some(on));
     assert!(mutant::active(on) && !mutant::active(off));
@@ -88,7 +88,7 @@ fn the_code_of_each_mutant_is_where_its_table_says() {
 }
 
 #[test]
-fn the_page_has_the_table() {
+fn the_documented_mutant_table_is_current() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/mutants.md");
     let page = fs::read_to_string(page).expect("docs/mutants.md");
     let rows: Vec<&str> = page.lines().filter(|line| line.starts_with('|')).collect();

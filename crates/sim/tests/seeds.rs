@@ -1,6 +1,6 @@
-//! A share of the simulation that fits into every test run, held against the same
-//! minima as the long one: a calm schedule proves nothing.
-//! `cargo run --release -p holdfast-sim -- --seeds 1000` is the long way.
+//! Short simulations for every test run, with the same coverage minima as long ones, since an
+//! uneventful run proves nothing. For a long run, use
+//! `cargo run --release -p holdfast-sim -- --seeds 1000`.
 
 use holdfast_sim::{
     coverage_minima,
@@ -51,12 +51,12 @@ fn engines_follow_each_other_whatever_the_order_of_messages() {
 }
 
 #[test]
-fn a_cluster_survives_whatever_befalls_it() {
+fn a_cluster_survives_random_faults() {
     run(Scenario::Cluster, 250);
 }
 
 #[test]
-fn a_cluster_survives_it_on_full_disks_too() {
+fn a_cluster_survives_random_faults_on_full_disks() {
     run(Scenario::FullDisks, 100);
 }
 
@@ -75,9 +75,10 @@ fn backups_and_restorable_times_survive_crashes_moves_and_collectors() {
     run(Scenario::Backups, 100);
 }
 
-/// In this seed a log loses the deletion of a replica, and another of its volume is wanted on that disk.
+/// In this seed, log damage undoes a replica's deletion, and a new replica of the volume is then
+/// placed on that disk.
 #[test]
-fn a_replica_that_damage_has_brought_back_makes_room() {
+fn a_replica_resurrected_by_log_damage_yields_to_its_successor() {
     let (_, failures) = run_seeds(Scenario::Cluster, 5176..5177, 1, false, |_| ());
     assert!(failures.is_empty(), "{}", failures[0]);
 }

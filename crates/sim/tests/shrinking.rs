@@ -1,4 +1,4 @@
-//! A schedule that fails is made smaller, and what is left still fails in the same way.
+//! Checks that a failing schedule shrinks, and that the result fails in the same way.
 #![cfg(feature = "mutants")]
 
 use holdfast_sim::{
@@ -15,12 +15,12 @@ fn failing(scenario: Scenario, seed: u64, trim: &Trim) -> Option<FailureSignatur
     Some(FailureSignature { kind: violation.invariant.to_string(), what: violation.what })
 }
 
-/// Shrinks the first seed on which `mutant` shows.
+/// Shrinks the first seed that detects `mutant`.
 fn shrinks(mutant: Mutant, scenario: Scenario) {
     mutant::set(Some(mutant));
     let found = (0..200).find_map(|seed| {
         let failing = failing(scenario, seed, &Trim::default())?;
-        // There must be something to leave out.
+        // The plan needs enough steps to shrink.
         (scenario.plan(seed, &Trim::default()).steps.len() > 4).then_some((seed, failing))
     });
     let Some((seed, whole)) = found else { panic!("{mutant:?} does not show in {scenario}") };
@@ -50,6 +50,6 @@ fn a_schedule_of_a_cluster_shrinks() {
 }
 
 #[test]
-fn lives_of_a_replica_shrink() {
+fn a_schedule_of_a_replica_shrinks() {
     shrinks(Mutant::AckBeforeFlush, Scenario::Replica);
 }

@@ -3,36 +3,36 @@
 
 use super::image::{Image, PAGE_BYTES, PAGE_SECTORS, PageData, page_of};
 
-/// What is read where space was given back, now and then.
+/// The byte that discarded pages sometimes read as.
 const GARBAGE: u8 = 0xdb;
 
 /// A change of one file.
 #[derive(Clone)]
 pub(super) struct Change {
-    /// Number of the completion that ended it; a sync submitted later covers it.
+    /// The sequence number of its completion. A sync that is submitted later covers the change.
     pub(super) completed_at: u64,
     /// First page.
     pub(super) first: u64,
-    /// What becomes of the pages from there on.
+    /// The change to each page, starting at `first`.
     pub(super) pages: Vec<PageChange>,
     /// A sync that should have covered it failed: no later sync makes it durable.
     pub(super) doomed: bool,
-    /// In flight, and a read has seen some of it: its user's death does not undo it.
+    /// A read saw part of the change while it was in flight, so killing the process cannot undo it.
     pub(super) seen: bool,
 }
 
-/// What becomes of one page.
+/// The change to one page.
 #[derive(Clone)]
 pub(super) enum PageChange {
-    /// Nothing, or nothing any more: a later change is already durable.
+    /// The page is unchanged, or a later change to it is already durable.
     Nothing,
     /// New content.
     Write(PageData),
-    /// Its space is given back.
+    /// The page is deallocated.
     Punch,
-    /// Its space is given back, and the device says what it likes there.
+    /// The page is discarded and reads as garbage.
     Garble,
-    /// It gets space of its own.
+    /// The page is allocated.
     Allocate,
 }
 
@@ -50,7 +50,7 @@ impl Change {
         self.first < end && first < self.end()
     }
 
-    /// It gives space and nothing else.
+    /// Returns whether the change only allocates space.
     pub(super) fn is_allocation(&self) -> bool {
         self.pages.iter().all(|page| matches!(page, PageChange::Allocate))
     }
@@ -60,8 +60,8 @@ impl Change {
         (self.pages.len() * PAGE_SECTORS) as u64
     }
 
-    /// Carries it out on `image`, as far as `keep` says for each sector, counted
-    /// from the change's start. Space is given or taken for whole pages.
+    /// Applies to `image` the sectors that `keep` selects, numbered from the start of the change.
+    /// Allocation and deallocation affect whole pages.
     pub(super) fn apply(&self, image: &mut Image, mut keep: impl FnMut(u64) -> bool) {
         for (index, page) in self.pages.iter().enumerate() {
             let base = (index * PAGE_SECTORS) as u64;
@@ -84,7 +84,7 @@ impl Change {
         }
     }
 
-    /// Carries it out on `image` in full.
+    /// Applies the whole change to `image`.
     pub(super) fn apply_all(&self, image: &mut Image) {
         self.apply(image, |_| true);
     }

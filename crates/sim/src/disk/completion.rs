@@ -1,4 +1,4 @@
-//! How operations end: carried out, failed, or cut off with the power.
+//! Completion of disk operations: success, failure, or interruption by a power cut.
 
 use super::{
     InFlight, Kind, PAGE_BYTES, Power, SimDisk, SimFile,
@@ -14,7 +14,7 @@ impl SimDisk {
         if self.power == Power::OffAfter(self.completions) {
             self.power = Power::Off;
             self.trace.note(&[3], || format!("disk: power off after {}", self.completions));
-            // The changes stay in flight: the cut decides about them.
+            // The changes stay in flight, so that the power cut decides which of them survive.
             for op in &mut self.in_flight {
                 let kind = std::mem::replace(&mut op.kind, Kind::Sync { covers: 0 });
                 let (kept, gone) = split(kind);
@@ -85,8 +85,8 @@ impl SimDisk {
         Completion { token: op.token, result: Ok(result), unwritten: None }
     }
 
-    /// A failed write may have been carried out in any part; after a failed sync
-    /// nothing says which of the writes that it covered are durable.
+    /// Fails an operation. Any part of a failed write may have been applied. After a failed sync,
+    /// it is unknown which of the covered writes are durable.
     fn end_with_fault(&mut self, op: InFlight) -> Completion {
         self.counts.io_errors += 1;
         match &op.kind {
@@ -121,7 +121,7 @@ impl SimDisk {
         let change = op.kind.change()?;
         let name = &self.files[op.file].name;
         if self.options.device {
-            // The log's own disk never ends.
+            // A separate log disk has unlimited capacity.
             if op.file > 0 || op.offset + op.len <= self.options.capacity_bytes {
                 return None;
             }
@@ -156,8 +156,8 @@ impl SimDisk {
         }
     }
 
-    /// Fills a read from the live image, after any sectors of the writes in
-    /// flight beside it have reached that.
+    /// Fills a read from the live image, after applying random sectors of overlapping writes in
+    /// flight.
     fn fill(&mut self, op: &mut InFlight) {
         let first = op.offset / PAGE_BYTES as u64;
         let end = first + op.len / PAGE_BYTES as u64;
@@ -180,7 +180,8 @@ impl SimDisk {
     }
 }
 
-/// What stays in flight of an operation that the power failed under, and its name.
+/// Returns the part of an operation that stays in flight after a power cut, and the operation's
+/// name.
 fn split(kind: Kind) -> (Kind, &'static str) {
     let name = kind.name();
     match kind {

@@ -1,4 +1,4 @@
-//! The simulated disk behind the seam that every disk is behind.
+//! The simulated disk's implementation of the `Disk` trait.
 
 use super::{Handle, Image, PAGE_BYTES, Power, SimDisk, SimFile};
 use holdfast_io::{Completion, Disk, FileId, IoQueue, OpenMode};

@@ -2,7 +2,7 @@
 
 use super::SimDisk;
 
-/// How often operations fail, in a million, and what else is wrong.
+/// The faults to inject. Error rates are per million operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Reads that fail with EIO.
@@ -11,11 +11,11 @@ pub struct Faults {
     pub write_errors: u32,
     /// Syncs that fail with EIO; what they covered is never durable afterwards.
     pub sync_errors: u32,
-    /// Allocations that fail with ENOSPC although there is room.
+    /// Allocations that fail with ENOSPC although there is free space.
     pub allocate_errors: u32,
-    /// Operations take so many times as long; zero and one: as long as they do.
+    /// The latency multiplier. Zero and one both mean normal latency.
     pub slowness: u32,
-    /// Somebody else has taken all space that no file has yet.
+    /// Another user of the file system has taken all free space.
     pub full: bool,
 }
 
@@ -38,25 +38,24 @@ impl SimDisk {
         self.faults_until_ns = None;
     }
 
-    /// Injects `faults` until then, whoever uses the disk meanwhile: they outlive a
-    /// process and a loss of power.
+    /// Injects `faults` until `until_ns`. They persist across process restarts and power cuts.
     pub fn set_faults_until(&mut self, faults: Faults, until_ns: u64) {
         self.faults = faults;
         self.faults_until_ns = Some(until_ns);
     }
 
-    /// Others take, or give back, space beside the files here; so much of it is theirs now.
+    /// Sets the space that other users of the file system occupy.
     pub fn set_taken(&mut self, bytes: u64) {
         self.taken_bytes = bytes;
     }
 
-    /// Space that others have taken.
+    /// Returns the bytes that other users of the file system occupy.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken_bytes
     }
 
-    /// What goes wrong now.
+    /// Returns the faults that are currently active.
     #[must_use]
     pub fn faults(&self) -> Faults {
         match self.faults_until_ns {

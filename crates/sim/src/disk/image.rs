@@ -30,7 +30,7 @@ impl Group {
     }
 }
 
-/// One file's content and which of its pages have space of their own.
+/// A file's content and its page allocation bitmap.
 #[derive(Clone, Default)]
 pub(super) struct Image {
     groups: Vec<Option<Rc<Group>>>,
@@ -49,7 +49,6 @@ impl Image {
         self.bytes = self.bytes.max(bytes);
     }
 
-    /// Pages that have space of their own.
     pub(super) fn allocated_pages(&self) -> u64 {
         self.allocated_pages
     }
@@ -60,7 +59,6 @@ impl Image {
         group.pages[(number % GROUP_PAGES) as usize].clone()
     }
 
-    /// Whether page `number` has space of its own.
     pub(super) fn is_allocated(&self, number: u64) -> bool {
         match self.groups.get((number / GROUP_PAGES) as usize) {
             Some(Some(group)) => group.allocated & (1 << (number % GROUP_PAGES)) != 0,
@@ -68,7 +66,7 @@ impl Image {
         }
     }
 
-    /// Replaces the content of page `number`, which takes space for it.
+    /// Allocates page `number` and replaces its content.
     pub(super) fn set_page(&mut self, number: u64, data: PageData) {
         self.allocate(number);
         self.group_mut(number).pages[(number % GROUP_PAGES) as usize] = data;
@@ -93,7 +91,7 @@ impl Image {
         }
     }
 
-    /// Gives page `number` space of its own; its content stays.
+    /// Allocates page `number` without changing its content.
     pub(super) fn allocate(&mut self, number: u64) {
         self.extend_to((number + 1) * PAGE_BYTES as u64);
         if !self.is_allocated(number) {
@@ -102,7 +100,7 @@ impl Image {
         }
     }
 
-    /// Takes page `number`'s space away: it reads as zeroes.
+    /// Deallocates page `number`, which then reads as zeroes.
     pub(super) fn punch(&mut self, number: u64) {
         if self.is_allocated(number) {
             let group = self.group_mut(number);

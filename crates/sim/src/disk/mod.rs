@@ -1,4 +1,4 @@
-//! A simulated disk: seeded, with every liberty that a real one may take.
+//! A seeded, simulated disk that reorders, loses and tears writes as a real disk may.
 //!
 //! Operations end in a seeded random order. A write reaches the *live* image
 //! when it ends (a read that overlaps it may see any of its sectors before).
@@ -40,50 +40,50 @@ pub struct DiskOptions {
     pub capacity_bytes: u64,
 }
 
-/// What a disk did, for the run's totals.
+/// A disk's event counters, which are added to the run's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounters {
     /// Operations that failed with an injected EIO.
     pub io_errors: u64,
-    /// Operations that failed for want of space.
+    /// Operations that failed for lack of space.
     pub no_space: u64,
     /// Bits flipped.
     pub bit_flips: u64,
     /// Writes lost or misdirected.
     pub astray: u64,
-    /// Undurable changes that the last cut kept whole.
+    /// Volatile changes that fully survived the last power cut.
     pub kept: u64,
-    /// Undurable changes that the last cut lost whole.
+    /// Volatile changes that were fully lost in the last power cut.
     pub lost: u64,
-    /// Undurable changes that the last cut tore.
+    /// Volatile changes that the last power cut tore.
     pub torn: u64,
 }
 
 /// Typical duration of an operation, in nanoseconds.
 const LATENCY_NS: std::ops::Range<u64> = 20_000..200_000;
-/// Duration of the few that straggle, so that others overtake them by far.
+/// The latency of stragglers, which many later operations overtake.
 const STRAGGLER_NS: std::ops::Range<u64> = 200_000..5_000_000;
-/// Stragglers among a hundred.
+/// The percentage of operations that are stragglers.
 const STRAGGLER_PERCENT: u32 = 8;
 
 /// A deterministic simulated disk with a live and a durable image, and seeded faults.
 pub struct SimDisk {
     rng: SimRng,
-    /// What it says to [`holdfast_io::Disk::flushes`]: a hint on which nothing may depend but speed.
+    /// The result of [`holdfast_io::Disk::flushes`], a hint that may affect only performance.
     flushes: bool,
     trace: Trace,
     options: DiskOptions,
     faults: Faults,
-    /// Until then; `None`: for good.
+    /// When the faults end, or `None` if they are permanent.
     faults_until_ns: Option<u64>,
-    /// Space that others have taken.
+    /// The space that other users of the file system occupy.
     taken_bytes: u64,
     aim: Option<ArmedStrayWrite>,
     wandered: Vec<StrayWrite>,
     files: Vec<SimFile>,
     handles: Vec<Handle>,
     in_flight: Vec<InFlight>,
-    /// Ended but not yet handed out: what could not be carried out at all.
+    /// Completions of operations that could not be executed, waiting for the next poll.
     ended: Vec<Completion>,
     now_ns: u64,
     completions: u64,
@@ -104,7 +104,7 @@ pub struct BitFlip {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Power {
     On,
-    /// Goes off instead of the completion after this many.
+    /// The power fails after this many completions, instead of the next one.
     OffAfter(u64),
     Off,
 }
@@ -114,7 +114,7 @@ struct SimFile {
     name: String,
     live: Image,
     durable: Image,
-    /// Carried out on `live`, not on `durable`; in the order of their ends.
+    /// Changes that are applied to `live` but not to `durable`, in completion order.
     volatile: Vec<Change>,
 }
 
@@ -203,7 +203,8 @@ impl SimDisk {
         }
     }
 
-    /// What the next process finds instead of this disk: its files, and what is wrong with it.
+    /// Returns the disk that the next process opens, with `files` and this disk's persistent
+    /// faults.
     fn after(&self, seed: u64, files: Vec<SimFile>) -> Self {
         let mut disk = Self::on(seed, self.options, self.trace.clone(), files);
         if self.faults_until_ns.is_some() {
@@ -214,14 +215,13 @@ impl SimDisk {
         disk
     }
 
-    /// Lets the power fail instead of the completion after the next `completions`:
-    /// whatever is in flight at that moment ends with an error, and so does all
-    /// that follows.
+    /// Schedules a power failure after `completions` more completions. The operations then in
+    /// flight fail, and so do all later ones.
     pub fn power_off_after(&mut self, completions: u64) {
         self.power = Power::OffAfter(self.completions + completions);
     }
 
-    /// Takes back what [`Self::power_off_after`] arranged, if it has not come yet.
+    /// Cancels [`Self::power_off_after`], unless the power has already failed.
     pub fn power_stays_on(&mut self) {
         if !self.is_off() {
             self.power = Power::On;
@@ -256,21 +256,20 @@ impl SimDisk {
         }
     }
 
-    /// Time goes on, for whoever keeps it for several disks: what is due by then ends
-    /// at the next poll.
+    /// Advances the disk to a clock that several disks share. Operations that are due by then
+    /// complete at the next poll.
     pub fn advance_to(&mut self, now_ns: u64) {
         self.now_ns = self.now_ns.max(now_ns);
         self.trace.at(self.now_ns);
     }
 
-    /// What it did so far.
+    /// Returns the disk's event counters.
     #[must_use]
     pub fn counts(&self) -> DiskCounters {
         self.counts
     }
 
-    /// What its user did that no disk gives an answer to: two writes of the same
-    /// page in flight at once.
+    /// Describes a use of the disk with an undefined result: two concurrent writes to one page.
     #[must_use]
     pub fn misuse(&self) -> Option<&str> {
         self.misuse.as_deref()
@@ -294,7 +293,7 @@ impl SimDisk {
         self.named(name).is_some_and(|file| self.files[file].live.page(number).is_some())
     }
 
-    /// What that page holds, if anything.
+    /// Returns the content of page `number` of the file, if it has any.
     #[must_use]
     pub fn content(&self, name: &str, number: u64) -> Option<Vec<u8>> {
         Some(self.files[self.named(name)?].live.page(number)?.to_vec())
@@ -316,7 +315,7 @@ impl SimDisk {
         Some(BitFlip { file, number, before, flipped })
     }
 
-    /// Takes a flip back, unless the page was written since.
+    /// Undoes a bit flip, unless the page has been written since.
     pub fn take_back(&mut self, flip: &BitFlip) {
         let SimFile { live, durable, .. } = &mut self.files[flip.file];
         if live.page(flip.number) == flip.flipped {
@@ -377,7 +376,7 @@ impl SimDisk {
                 Kind::Allocate(Change::new(first, pages))
             }
             Op::Discard { .. } => {
-                // Space that is given back may hold anything.
+                // Discarded pages may read as anything.
                 let pages = (0..count)
                     .map(|_| match self.rng.within(0..4) {
                         0..2 => PageChange::Punch,

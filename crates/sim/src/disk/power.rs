@@ -1,15 +1,15 @@
-//! What is left of a disk after its power failed, or after its user was killed.
+//! The state of a disk after a power cut, or after its process was killed.
 
 use super::{DiskCounters, Kind, SimDisk, SimFile, change::Change};
 use crate::rng::SimRng;
 
-/// How a power cut treats what is not durable. Each cut draws one: a disk that
-/// loses or keeps everything hides what one that mixes shows, and the reverse.
+/// How a power cut treats volatile changes. Each cut draws a mode, because each mode exposes bugs
+/// that the others hide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PowerCutMode {
-    /// Nothing undurable survives.
+    /// No volatile change survives.
     LosesAll,
-    /// All of it survives.
+    /// Every volatile change survives.
     KeepsAll,
     /// Each change survives whole or not at all.
     Atomic,
@@ -38,8 +38,8 @@ impl PowerCutMode {
 }
 
 impl SimDisk {
-    /// What a power cut leaves, as a fresh disk: whatever is not durable, ended
-    /// or in flight, is kept, lost or torn, as `seed` draws it.
+    /// Returns the disk as it is after a power cut. Each volatile change, completed or in flight,
+    /// is kept, lost or torn according to `seed`.
     #[must_use]
     pub fn power_cut(&self, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "cut");
@@ -47,7 +47,7 @@ impl SimDisk {
         self.power_cut_in(mood, seed)
     }
 
-    /// As [`Self::power_cut`], in the mood given.
+    /// Like [`Self::power_cut`], with the given mode.
     #[must_use]
     pub fn power_cut_in(&self, mood: PowerCutMode, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "tear");
@@ -76,9 +76,8 @@ impl SimDisk {
         disk
     }
 
-    /// What the next process finds after this one was killed under power, as a
-    /// fresh disk: all that ended is there, durable or not; what was in flight
-    /// may be there in part; none of it becomes durable by that.
+    /// Returns the disk as it is after its process was killed without a power cut. All completed
+    /// changes and some of those in flight are visible, but none of them becomes durable.
     #[must_use]
     pub fn killed(&self, seed: u64) -> Self {
         let mut rng = SimRng::of(seed, "kill");
@@ -86,7 +85,7 @@ impl SimDisk {
         let mut files = self.files.clone();
         for (index, file) in files.iter_mut().enumerate() {
             for change in self.changes_in_flight(index) {
-                // The kernel goes on without the process: whole, or not begun.
+                // The kernel outlives the process, so a change either completes or never starts.
                 if rng.percent(60) || change.seen {
                     let mut change = change.clone();
                     change.apply_all(&mut file.live);
@@ -143,7 +142,8 @@ fn survive(
             counts.torn += 1;
             let at = rng.within(0..sectors.max(1));
             let tear = match rng.within(0..5) {
-                // A file system gives a file space and length together, from its end on.
+                // A file system extends a file's allocation and length together, so only a prefix
+                // can survive.
                 _ if change.is_allocation() => Tear::Before(at),
                 0 => Tear::Before(at),
                 1 => Tear::From(at),

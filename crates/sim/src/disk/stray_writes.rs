@@ -1,10 +1,10 @@
-//! Writes that a disk acknowledges and does not carry out where it was told to: *lost*
-//! ones never reach it, *misdirected* ones end up elsewhere, over something else.
+//! Stray writes, which a disk acknowledges but does not store at their address. A *lost* write
+//! never reaches the disk, and a *misdirected* write overwrites other data.
 //!
-//! No protocol survives the loss of a durable write that nothing later speaks of: a log
-//! whose last frame was lost ends before it, and looks like one to which that frame was
-//! never written. So the disk remembers what it did, and whoever runs it calls
-//! [`SimDisk::make_good`] on what nothing can find out before anybody has to.
+//! No protocol can detect a lost write that no later write refers to. For example, a log whose last
+//! frame was lost looks as if that frame had never been written. The disk therefore records its
+//! stray writes, and the scenario calls [`SimDisk::make_good`] on the undetectable ones before they
+//! matter.
 
 use super::{
     SimDisk,
@@ -12,15 +12,15 @@ use super::{
     image::{Image, PageData},
 };
 
-/// Places tried for one to misdirect a write to that holds something.
+/// The number of attempts to find existing data for a misdirected write to overwrite.
 const ATTEMPTS_MAX: u32 = 16;
 
-/// What becomes of a write that goes astray.
+/// The way in which a stray write fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrayWriteKind {
     /// The write is reported as complete but never reaches the disk.
     Lost,
-    /// It is carried out somewhere else in the same file.
+    /// The write lands elsewhere in the same file.
     Misdirected,
 }
 
@@ -29,7 +29,7 @@ pub enum StrayWriteKind {
 pub(super) struct ArmedStrayWrite {
     file: usize,
     way: StrayWriteKind,
-    /// Writes of the file that end before it.
+    /// The number of writes to the file that complete normally first.
     skip: u64,
 }
 
@@ -46,20 +46,20 @@ struct PageDiff {
 pub struct StrayWrite {
     file: usize,
     way: StrayWriteKind,
-    /// Where it should have been: what is there still, and what should be.
+    /// The intended pages, with their old content and the content that they should have.
     meant: PageDiff,
-    /// Where it is: what was there, and what is now.
+    /// The pages that a misdirected write overwrote.
     hit: Option<PageDiff>,
 }
 
 impl StrayWrite {
-    /// What became of it.
+    /// Returns whether the write was lost or misdirected.
     #[must_use]
     pub fn way(&self) -> StrayWriteKind {
         self.way
     }
 
-    /// Where it should have been, in pages of its file.
+    /// Returns the pages that the write was addressed to.
     #[must_use]
     pub fn pages(&self) -> std::ops::Range<u64> {
         self.meant.first..self.meant.first + self.meant.after.len() as u64
@@ -67,32 +67,32 @@ impl StrayWrite {
 }
 
 impl SimDisk {
-    /// The write of the file called `name` that ends after `skip` others of it goes astray.
-    /// False, and nothing happens, if there is no such file.
+    /// Makes a write to the file `name` go astray, after `skip` others have completed. Returns
+    /// `false` if the file does not exist.
     pub fn arm_stray_write(&mut self, name: &str, way: StrayWriteKind, skip: u64) -> bool {
         let Some(file) = self.named(name) else { return false };
         self.aim = Some(ArmedStrayWrite { file, way, skip });
         true
     }
 
-    /// Nothing that has not gone astray yet will.
+    /// Disarms a pending stray write.
     pub fn aim_at_nothing(&mut self) {
         self.aim = None;
     }
 
-    /// What went astray in the file called `name`, and was not made good.
+    /// Returns the uncorrected stray writes of the file `name`.
     pub fn stray_writes(&self, name: &str) -> impl Iterator<Item = &StrayWrite> {
         let file = self.named(name);
         self.wandered.iter().filter(move |wandered| Some(wandered.file) == file)
     }
 
-    /// Whether anything went astray, or will.
+    /// Returns whether a stray write has happened or is armed.
     #[must_use]
     pub fn has_stray_writes(&self) -> bool {
         self.aim.is_some() || !self.wandered.is_empty()
     }
 
-    /// Whether some page is still without what went astray.
+    /// Returns whether any page still lacks the data of a stray write.
     #[must_use]
     pub fn lacks_stray_data(&self) -> bool {
         self.wandered.iter().any(|StrayWrite { file, meant, .. }| {
@@ -102,13 +102,13 @@ impl SimDisk {
         })
     }
 
-    /// What went astray so far stays as it is.
+    /// Forgets past stray writes, which makes their effects permanent.
     pub fn forget_stray_writes(&mut self) {
         self.wandered.clear();
     }
 
-    /// Carries out, late, what went astray in the file called `name`, and puts back what it
-    /// hit; pages that were written since stay as they are.
+    /// Applies the stray writes of the file `name` at their intended addresses, and restores the
+    /// pages that they overwrote. Pages that have been written since are left alone.
     pub fn make_good(&mut self, name: &str) {
         let Some(file) = self.named(name) else { return };
         let (these, others) = std::mem::take(&mut self.wandered)
@@ -130,7 +130,7 @@ impl SimDisk {
         }
     }
 
-    /// Whether a write that ends now goes astray; it is taken care of then.
+    /// Loses or misdirects a completing write if it is the armed one, and returns whether it did.
     pub(super) fn divert_write(&mut self, file: usize, change: &Change, durable: bool) -> bool {
         let Some(aim) = self.aim.as_mut().filter(|aim| aim.file == file) else { return false };
         if let Some(skip) = aim.skip.checked_sub(1) {
@@ -142,7 +142,7 @@ impl SimDisk {
             StrayWriteKind::Lost => None,
             StrayWriteKind::Misdirected => match self.elsewhere(file, change) {
                 Some(to) => Some(to),
-                // Too little there to hit.
+                // No data was found to overwrite.
                 None => return false,
             },
         };
@@ -177,7 +177,7 @@ impl SimDisk {
         true
     }
 
-    /// A place in the file for a change that was meant for another.
+    /// Picks the first page at which a misdirected change lands.
     fn elsewhere(&mut self, file: usize, change: &Change) -> Option<u64> {
         let live = &self.files[file].live;
         let len = change.pages.len() as u64;
@@ -200,7 +200,7 @@ fn content_of(page: &PageChange) -> PageData {
     }
 }
 
-/// Puts `new` where `old` still is.
+/// Writes `new` to the pages that still hold `old`.
 fn replace(image: &mut Image, first: u64, old: &[PageData], new: &[PageData]) {
     for (number, (old, new)) in (first..).zip(old.iter().zip(new)) {
         if image.page(number) == *old {

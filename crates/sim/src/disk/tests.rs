@@ -1,4 +1,4 @@
-//! What the simulated disk promises, and what it must not.
+//! Tests of the simulated disk's guarantees and faults.
 
 use super::*;
 use holdfast_io::{Buf, BufPool, Disk, DiskErrorKind, IoQueue, OpResult, OpenMode};
@@ -226,14 +226,14 @@ fn a_misdirected_write_hits_something_else_and_that_is_put_back() {
         assert_eq!(disk.counts().astray, 1);
         disk.make_good("a");
         assert_eq!(places(&mut disk), [1, 2, 3, 99, 5, 6, 7, 8]);
-        // Only one.
+        // Only one write is misdirected.
         disk.run(write(file, 0, page(&pool, 50, 1), true)).unwrap();
         assert_eq!(places(&mut disk)[0], 50);
     }
 }
 
 #[test]
-fn a_spell_ends_by_itself_and_outlives_a_process() {
+fn timed_faults_expire_and_outlive_a_process() {
     let pool = BufPool::new(1 << 20);
     let mut disk = disk(4);
     let file = disk.open("a", OpenMode::CreateNew).unwrap();
@@ -275,7 +275,7 @@ fn some_schedule(seed: u64) -> u64 {
 }
 
 #[test]
-fn one_seed_is_one_schedule() {
+fn the_seed_determines_the_schedule() {
     for seed in 0..20 {
         assert_eq!(some_schedule(seed), some_schedule(seed));
         assert_ne!(some_schedule(seed), some_schedule(seed + 1));

@@ -1,21 +1,20 @@
-//! What clients did and saw, and whether one order of it exists.
+//! The history of client operations, and its linearizability check.
 //!
-//! A history holds, for every block (or sector, where clients write those), the writes and reads of it with the moments
-//! at which each began and ended. Moments are numbers that no two of them share.
-//! A write whose end nobody knows (the connection was lost, the engine stopped) has
-//! none: it may have taken effect at any time after its beginning, or never; but
-//! once somebody has seen it, it stays. When the engine that it was sequenced by has been
-//! replaced by another that serves, it is *decided*: it has taken effect before that, or
-//! never will. So it does not flicker: absent once after that moment, absent for ever.
+//! A history holds the writes and reads of every block (or sector, if clients write sectors), with
+//! unique logical start and end times. A write that was never answered, because the connection was
+//! lost or the engine stopped, has no end time. It may take effect at any time after its start, or
+//! never, but it cannot be undone once it has been read. Such a write is *decided* when a successor
+//! of the engine that sequenced it starts serving: it has taken effect by then, or never will. If
+//! it is absent after that time, it must stay absent.
 //!
-//! [`History::check`] decides whether each block's history is linearizable. Every
-//! write stores a value of its own, so who reads from whom is known, and the
-//! question, hard in general, takes no longer than sorting (Gibbons and Korach,
-//! "Testing shared memories", SIAM J. Comput. 26, 1997, theorem 4.9).
+//! [`History::check`] decides whether each block's history is linearizable. That problem is hard in
+//! general, but every write here stores a unique value. The write that each read saw is therefore
+//! known, and the check costs no more than sorting (Gibbons and Korach, "Testing shared memories",
+//! SIAM J. Comput. 26, 1997, theorem 4.9).
 //!
-//! But discards all store the same, zeroes. `zeroes` finds out whose zeroes a read saw. Where
-//! that may be of several the read is held against each of them alone: an order that does not
-//! exist may be missed then, and none is missed that does.
+//! Discards are the exception, because they all store zeroes. The `zeroes` module determines which
+//! discard a read saw. If there are several candidates, the read is checked against each one
+//! separately. The check may then miss a violation, but it never reports a false one.
 
 mod zeroes;
 mod zones;
@@ -34,16 +33,16 @@ pub type LogicalTime = u64;
 /// A write or read of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockOp {
-    /// The client that asked.
+    /// The client that issued the operation.
     pub client: u64,
-    /// When it did.
+    /// When the request was issued.
     pub begun: LogicalTime,
-    /// When it had its answer; `None`: it never had one.
+    /// When the reply arrived, or `None` if it never did.
     pub ended: Option<LogicalTime>,
 }
 
 impl BlockOp {
-    /// When it was over, as far as anybody can tell.
+    /// Returns the end time, which is infinite for an unanswered operation.
     fn end(&self) -> LogicalTime {
         self.ended.unwrap_or(LogicalTime::MAX)
     }
@@ -62,18 +61,18 @@ impl fmt::Display for BlockOp {
 #[derive(Clone, Copy, Debug)]
 struct Write {
     step: BlockOp,
-    /// It has taken effect before, or never will.
+    /// The write took effect before this time, or never will.
     decided: Option<LogicalTime>,
-    /// Before this one, at that.
+    /// A write that this one must precede, if this one takes effect.
     behind: Option<WriteId>,
-    /// It stores zeroes, as others do.
+    /// The write stores zeroes, so its value is not unique.
     zeroes: bool,
-    /// Data was declared lost since it was asked for: an answer that comes now promises nothing.
+    /// Data was declared lost after the write was issued, so a later reply guarantees nothing.
     given_up: bool,
 }
 
 impl Write {
-    /// When it was over, as far as anybody can tell.
+    /// Returns the latest time at which the write can have taken effect.
     fn end(&self) -> LogicalTime {
         self.step.end().min(self.decided.unwrap_or(LogicalTime::MAX))
     }
@@ -95,7 +94,7 @@ struct BlockHistory {
     reads: Vec<(WriteId, BlockOp)>,
 }
 
-/// What is read and written as a whole.
+/// A block or sector that is read and written atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     /// The block.
@@ -127,12 +126,12 @@ pub struct History {
     since: LogicalTime,
 }
 
-/// Why no order of one block's history exists.
+/// A violation of linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotLinearizable {
     /// The location whose history is not linearizable.
     pub location: Location,
-    /// Who saw what.
+    /// A description of the conflicting operations.
     pub what: String,
 }
 
@@ -140,7 +139,7 @@ impl History {
     /// A write of `id` at `at` begins; it is not answered yet.
     ///
     /// # Panics
-    /// If that was written under this number before.
+    /// If the location already has a write with this id.
     pub fn write_begins(
         &mut self,
         at: impl Into<Location>,
@@ -151,10 +150,11 @@ impl History {
         self.begins(at.into(), id, BlockOp { client, begun, ended: None }, false);
     }
 
-    /// A discard of `at` begins, or what writes zeroes: `id` names it, and not its content.
+    /// Records the start of a discard or a write of zeroes. `id` names the operation, not its
+    /// content.
     ///
     /// # Panics
-    /// If that was written under this number before.
+    /// If the location already has a write with this id.
     pub fn zeroing_begins(
         &mut self,
         at: impl Into<Location>,
@@ -173,21 +173,21 @@ impl History {
 
     /// The write was acknowledged.
     pub fn write_ended(&mut self, at: impl Into<Location>, id: WriteId, ended: LogicalTime) {
-        let write = self.locations.get_mut(&at.into()).and_then(|place| place.writes.get_mut(&id));
+        let write = self.locations.get_mut(&at.into()).and_then(|entry| entry.writes.get_mut(&id));
         if let Some(write) = write.filter(|write| !write.given_up) {
             write.step.ended = Some(ended);
         }
     }
 
-    /// Those of the writes without an end that `gone` names have taken effect by now, or never
-    /// will: what sequenced them cannot commit any more. How many that are.
+    /// Decides the unanswered writes that `gone` selects, and returns their number. Their engine
+    /// can no longer commit, so they have taken effect before `by` or never will.
     pub fn decide(&mut self, by: LogicalTime, gone: impl Fn(WriteId) -> bool) -> u64 {
         self.settle(by, None, gone)
     }
 
-    /// Those of the writes without an end that `gone` names have taken effect before the write
-    /// `behind` has, which ended now, or never will: who asked for them was gone when it was
-    /// asked for. How many that are.
+    /// Decides the unanswered writes that `gone` selects, and returns their number. Their sender
+    /// was gone when the write `behind` was issued, which ended at `by`. They have therefore taken
+    /// effect before that write, or never will.
     pub fn decide_behind(
         &mut self,
         by: LogicalTime,
@@ -214,12 +214,12 @@ impl History {
         decided
     }
 
-    /// Data was declared lost: each write that was over has taken effect before this moment or never
-    /// has, whatever its client was told, and who saw it says nothing any more.
+    /// Records that data was declared lost. Each finished write, even an acknowledged one, has
+    /// taken effect before `by` or never will. Earlier reads are forgotten.
     pub fn give_up(&mut self, by: LogicalTime) {
-        for place in self.locations.values_mut() {
-            place.reads.clear();
-            for write in place.writes.values_mut() {
+        for entry in self.locations.values_mut() {
+            entry.reads.clear();
+            for write in entry.writes.values_mut() {
                 if write.end() < by {
                     (write.step.ended, write.decided, write.behind) = (None, Some(by), None);
                 }
@@ -228,8 +228,8 @@ impl History {
         }
     }
 
-    /// Replaces the content, as a revert or a clone does. This uses the moments `at` to `at + 2`, and
-    /// `zeroing` must be an unused id. It forgets the reads so far, so check them first.
+    /// Replaces the content, as a revert or a clone does. This uses the moments `at` to `at + 2`,
+    /// and `zeroing` must be an unused id. It forgets the reads so far, so check them first.
     pub fn replace(
         &mut self,
         at: LogicalTime,
@@ -249,10 +249,10 @@ impl History {
         }
     }
 
-    /// A write that was never handed over, or refused without effect.
+    /// Removes a write that was never submitted, or was refused without effect.
     pub fn write_undone(&mut self, at: impl Into<Location>, id: WriteId) {
-        if let Some(place) = self.locations.get_mut(&at.into()) {
-            place.writes.remove(&id);
+        if let Some(entry) = self.locations.get_mut(&at.into()) {
+            entry.writes.remove(&id);
         }
     }
 
@@ -263,13 +263,13 @@ impl History {
         }
     }
 
-    /// Steps of all blocks.
+    /// Returns the number of operations at all locations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.locations.values().map(|block| block.writes.len() + block.reads.len()).sum()
     }
 
-    /// Whether nothing was done.
+    /// Returns whether the history has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -278,10 +278,10 @@ impl History {
     /// Whether every block's history is linearizable.
     ///
     /// # Errors
-    /// Two steps of one block that no order can hold.
+    /// Two operations on one block cannot be ordered.
     pub fn check(&self) -> Result<(), NotLinearizable> {
-        for (place, history) in &self.locations {
-            history.check().map_err(|what| NotLinearizable { location: *place, what })?;
+        for (location, history) in &self.locations {
+            history.check().map_err(|what| NotLinearizable { location: *location, what })?;
         }
         Ok(())
     }
@@ -289,7 +289,7 @@ impl History {
 
 impl BlockHistory {
     fn check(&self) -> Result<(), String> {
-        // The block was written with zeroes before everything.
+        // An implicit write of zeroes precedes all operations.
         let step = BlockOp { client: 0, begun: 0, ended: Some(0) };
         let blank = Write { step, decided: None, behind: None, zeroes: true, given_up: false };
         let mut clusters: BTreeMap<WriteId, Cluster> = BTreeMap::new();
@@ -306,7 +306,7 @@ impl BlockHistory {
         let blank = |(id, _): &&(WriteId, BlockOp)| *id == WriteId::ZEROES;
         let reads: Vec<BlockOp> = self.reads.iter().filter(blank).map(|(_, read)| *read).collect();
         zeroes::assign(&mut clusters, &reads)?;
-        // What nobody has seen may never have happened.
+        // A write that was neither acknowledged nor read may never have taken effect.
         clusters.retain(|_, cluster| cluster.took_effect());
         for cluster in clusters.values() {
             if let Some(next) = cluster.behind().and_then(|id| clusters.get(&id)) {

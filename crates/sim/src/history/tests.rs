@@ -36,7 +36,7 @@ fn holds(steps: &[(char, u64, u64, Option<u64>)]) -> bool {
 }
 
 #[test]
-fn a_read_sees_the_last_write_before_it_or_one_beside_it() {
+fn a_read_sees_the_latest_write_or_a_concurrent_one() {
     assert!(holds(&[('r', 0, 1, Some(2)), ('w', 1, 3, Some(4)), ('r', 1, 5, Some(6))]));
     assert!(!holds(&[('w', 1, 1, Some(2)), ('r', 0, 3, Some(4))]), "stale");
     assert!(holds(&[('w', 1, 1, Some(4)), ('r', 0, 2, Some(3))]), "before it took effect");
@@ -54,7 +54,7 @@ fn values_do_not_come_back() {
 }
 
 #[test]
-fn a_write_without_an_end_may_happen_or_not_but_only_once() {
+fn an_unanswered_write_takes_effect_at_most_once() {
     let lost = ('w', 2, 3, None);
     assert!(holds(&[('w', 1, 1, Some(2)), lost, ('r', 1, 50, Some(51))]), "never");
     assert!(holds(&[('w', 1, 1, Some(2)), lost, ('r', 1, 50, Some(51)), ('r', 2, 60, Some(61))]));
@@ -148,7 +148,7 @@ fn exists(steps: &[(char, u64, u64, Option<u64>)]) -> bool {
     go(steps, 0, 0)
 }
 
-/// Steps drawn at random; so many in a hundred of what is written are zeroes.
+/// Draws random operations. `zeroes` is the percentage of writes that store zeroes.
 fn draw(rng: &mut SimRng, zeroes: u32) -> Vec<(char, u64, u64, Option<u64>)> {
     let (writes, reads) = (rng.within(1..4), rng.within(1..5));
     let count = writes + reads;
@@ -190,7 +190,7 @@ fn the_zone_test_agrees_with_trying_every_order() {
 }
 
 #[test]
-fn with_discards_no_order_is_missed_and_nearly_every_disorder_found() {
+fn discards_cause_no_false_positives_and_few_false_negatives() {
     let mut rng = SimRng::new(8);
     let (mut good, mut bad, mut missed) = (0, 0, 0);
     for _ in 0..20_000 {
@@ -210,7 +210,7 @@ fn with_discards_no_order_is_missed_and_nearly_every_disorder_found() {
 }
 
 #[test]
-fn what_is_given_up_may_be_there_or_not_and_does_not_flicker() {
+fn writes_declared_lost_are_consistently_present_or_absent() {
     let lost = || {
         let mut lost = history(&[
             ('w', 1, 1, Some(2)),
@@ -219,7 +219,7 @@ fn what_is_given_up_may_be_there_or_not_and_does_not_flicker() {
             ('w', 3, 7, None),
         ]);
         lost.give_up(8);
-        // Its answer was on its way.
+        // The reply to write 3 was already in transit.
         lost.write_ended(BLOCK, WriteId(3), 9);
         lost
     };

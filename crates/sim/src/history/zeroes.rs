@@ -1,17 +1,17 @@
-//! Whose zeroes a read saw: those of the block's beginning, or of a discard.
+//! Attributes each read of zeroes to a discard or to the block's initial state.
 //!
-//! A read may have seen a discard that began before the read was over, unless another write was
-//! begun when the discard was over, and had taken effect when the read began. Where one is left,
-//! it is that one. Where several are, the read belongs to none of them.
+//! A discard is a candidate if it began before the read ended, unless another write began after the
+//! discard ended and took effect before the read began. A read with one candidate is attributed to
+//! it. A read with several stays unattributed.
 
 use super::{BlockOp, LogicalTime, zones::Cluster};
 use crate::model::WriteId;
 use std::collections::BTreeMap;
 
-/// Adds those of `reads`, which saw zeroes, of which it is known, to what they have read from.
+/// Adds each of `reads`, which all saw zeroes, to the cluster of its source if that is unambiguous.
 ///
 /// # Errors
-/// A read that can have seen nobody's.
+/// A read has no possible source.
 pub(super) fn assign(
     clusters: &mut BTreeMap<WriteId, Cluster>,
     reads: &[BlockOp],
@@ -19,7 +19,7 @@ pub(super) fn assign(
     if reads.is_empty() {
         return Ok(());
     }
-    // Values that took effect: when they began and had surely taken effect.
+    // These are the non-zero writes that are known to have taken effect.
     let values: Vec<&Cluster> =
         clusters.values().filter(|cluster| !cluster.is_zeroes() && cluster.took_effect()).collect();
     for read in reads {
@@ -27,7 +27,7 @@ pub(super) fn assign(
             return Err(format!("{read} read zeroes within {}", value.told()));
         }
     }
-    // When each one's zeroes were surely gone.
+    // This is the time by which a discard's zeroes had certainly been overwritten.
     let gone = |cluster: &Cluster| {
         let behind = values.iter().filter(|value| value.span().0 > cluster.span().1);
         behind.map(|value| value.first_end()).min().unwrap_or(LogicalTime::MAX)

@@ -4,13 +4,13 @@
 use super::{BlockOp, LogicalTime, Write};
 use crate::model::WriteId;
 
-/// A write and those who read it.
+/// A write and the reads that saw it.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
     id: WriteId,
     write: Write,
     reads: u64,
-    /// What is over first, and what begins last.
+    /// The operation that ends first, with its end time.
     first_end: (LogicalTime, BlockOp),
     last_begin: BlockOp,
 }
@@ -45,12 +45,12 @@ impl Cluster {
         self.write.step.ended.is_some() || self.reads > 0
     }
 
-    /// It stores zeroes, as others do.
+    /// Returns whether the write stores zeroes.
     pub(super) fn is_zeroes(&self) -> bool {
         self.write.zeroes
     }
 
-    /// The write that it has taken effect before, if it has.
+    /// Returns the write that this one must precede, if any.
     pub(super) fn behind(&self) -> Option<WriteId> {
         self.write.behind
     }
@@ -60,12 +60,12 @@ impl Cluster {
         (self.write.step.begun, self.write.end())
     }
 
-    /// When it had surely taken effect.
+    /// Returns the time by which the write had certainly taken effect.
     pub(super) fn first_end(&self) -> LogicalTime {
         self.first_end.0
     }
 
-    /// Whether its value must have been the block's for all of that time.
+    /// Returns whether the block must have held this value throughout `step`.
     pub(super) fn holds(&self, step: BlockOp) -> bool {
         self.first_end.0 < step.begun && step.end() < self.last_begin.begun
     }
@@ -79,8 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Its value must have been the block's from some step's end until another
-    /// step's beginning.
+    /// Returns whether one operation ends before another begins. The block must have held this
+    /// value in between.
     fn is_forward(&self) -> bool {
         self.first_end.0 < self.last_begin.begun
     }
@@ -101,8 +101,8 @@ impl Cluster {
     }
 }
 
-/// No two values can have been the block's at once, and no value can have come
-/// and gone while another must have stayed.
+/// Checks that no two forward zones overlap, and that no backward zone lies within a forward zone.
+/// Either would require the block to hold two values at once.
 ///
 /// # Errors
 /// Two clusters of which one excludes the other.

@@ -1,28 +1,28 @@
-//! I10: every queue, buffer, retry and window has a named limit; a full one
-//! pushes back on its own client only, and gets empty again.
+//! I10: every queue, buffer, retry and window has a named limit. A full one applies backpressure
+//! only to its own client, and eventually drains.
 
 use super::{Invariant::I10Bounded, Violation, ensure};
 
-/// Operations that one replica has in flight on its disk at most. Reads are
-/// bounded by their callers; the rest is a few log writes, one apply round and
-/// one checkpoint.
+/// The maximum number of disk operations that a replica has in flight. Reads are bounded by their
+/// callers. The rest are a few log writes, one apply pass and one checkpoint.
 pub const DISK_OPERATIONS_MAX: usize = 4096;
 
-/// The disk's queue.
+/// Checks the disk's queue depth.
 pub fn check_in_flight(operations: usize) -> Result<(), Violation> {
     ensure(I10Bounded, operations <= DISK_OPERATIONS_MAX, || {
         format!("{operations} disk operations are in flight")
     })
 }
 
-/// Payload that is logged and not applied, against the limit that was set.
+/// Checks the payload that is logged but not yet applied against its limit.
 pub fn check_unapplied(bytes: u64, limit: u64) -> Result<(), Violation> {
     ensure(I10Bounded, bytes <= limit, || {
         format!("{bytes} bytes are logged and not applied; the limit is {limit}")
     })
 }
 
-/// A replica gives its disk up only if that has failed, not for want of room or order.
+/// Checks that a disk is marked as failed only after a real fault, not for lack of space or because
+/// of reordering.
 pub fn check_given_up(
     node: usize,
     failed: bool,
@@ -31,14 +31,14 @@ pub fn check_given_up(
     ensure(I10Bounded, failed, || format!("node {node} gives up a disk that works: {error}"))
 }
 
-/// What a replica answers can be the answer to something.
+/// Returns the violation for a replica's reply that the engine cannot accept.
 #[must_use]
 pub fn misunderstood(node: usize, why: &str) -> Violation {
     let what = format!("the engine on node {node} cannot take a member's answer: {why}");
     Violation { invariant: I10Bounded, what }
 }
 
-/// Something that must end did not.
+/// Returns the violation for an operation that makes no progress.
 #[must_use]
 pub fn stalled(what: &str) -> Violation {
     Violation { invariant: I10Bounded, what: format!("nothing moves: {what}") }

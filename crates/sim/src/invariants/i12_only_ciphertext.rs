@@ -1,10 +1,10 @@
-//! I12: of an encrypted volume only ciphertext reaches a replica, and no nonce is used twice.
+//! I12: replicas of an encrypted volume receive only ciphertext, and no nonce is reused.
 
 use super::{Invariant::I12OnlyCiphertext, Violation, ensure};
 use crate::model::{BLOCK_SECTORS, SECTOR_BYTES, WriteId};
 use holdfast_io::Buf;
 
-/// No sector of what goes to a disk or a replica is one that a client wrote.
+/// Checks that data for a disk or a replica contains no sector of a client's plaintext.
 pub fn check_hidden<'a>(
     place: &str,
     data: impl IntoIterator<Item = &'a Buf>,
@@ -20,7 +20,7 @@ pub fn check_hidden<'a>(
     Ok(())
 }
 
-/// What [`crate::model::EncryptionModel::sent`] found.
+/// Converts an error of [`crate::model::EncryptionModel::sent`] into a violation.
 pub fn check_sent<T>(sent: Result<T, String>) -> Result<T, Violation> {
     sent.map_err(|what| Violation { invariant: I12OnlyCiphertext, what })
 }

@@ -1,13 +1,14 @@
 //! I13: the last intact copy of committed data is never deleted.
 //!
-//! A node that is down may never return, and nobody can tell. So only copies on running nodes count.
+//! A node that is down may never return, and nobody can tell. So only copies on running nodes
+//! count.
 
 use super::{Invariant::I13LastCopyIsKept, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_types::{ReplicaId, VolumeId};
 
-/// An intact replica whose log ends at `end` is about to be deleted. `others` are the ends of the logs of
-/// the volume's other intact replicas.
+/// An intact replica whose log ends at `end` is about to be deleted. `others` are the ends of the
+/// logs of the volume's other intact replicas.
 pub fn check_deleted(
     (volume, replica): (VolumeId, ReplicaId),
     reference_log: &ReferenceLog,

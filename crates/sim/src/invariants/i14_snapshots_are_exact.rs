@@ -74,8 +74,8 @@ pub fn check_changes(
     ensure(I14SnapshotsAreExact, missed.is_none(), || format!("{what}: {runs:?} lacks {missed:?}"))
 }
 
-/// Checks an engine's answer to a create. `committed` was the commit LSN at the request, and `pause`
-/// names the engine's last record when it confirmed the pause.
+/// Checks an engine's answer to a create. `committed` was the commit LSN at the request, and
+/// `pause` names the engine's last record when it confirmed the pause.
 pub fn check_created(
     log: &ReferenceLog,
     id: SnapshotId,

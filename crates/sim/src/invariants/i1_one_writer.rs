@@ -1,13 +1,13 @@
-//! I1: no two engines commit under the same epoch, and none commits after a
-//! quorum has promised a higher one. Seen from outside: once a higher epoch has
-//! committed, whatever a lower one still finds committed was committed before.
+//! I1: no two engines commit in the same epoch, and none commits after a quorum has promised a
+//! higher one. The observable consequence is that once a higher epoch has committed, a lower one
+//! can report only records that were already committed.
 
 use super::{Invariant::I1OneWriter, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_types::{Epoch, VolumeId};
 
-/// An engine finds its log committed up to `end`; `ruling` is the highest epoch that
-/// has committed anything.
+/// Checks an engine's commit up to `end`. `ruling` is the highest epoch that has committed a
+/// record.
 pub fn check_commit(
     volume: VolumeId,
     reference_log: &ReferenceLog,
@@ -25,7 +25,7 @@ pub fn check_commit(
     })
 }
 
-/// Epochs are given out once: the engine of one is on one node.
+/// Checks that an epoch is granted to only one node.
 pub fn check_granted(
     volume: VolumeId,
     epoch: Epoch,

@@ -6,7 +6,7 @@ use crate::model::{RecordId, ReferenceLog};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, EpochSpan, Lsn, VolumeId};
 
-/// A record is sent that is not what it was, or not behind what it was.
+/// Reports a record that was resent with different content or a different predecessor.
 pub fn check_sent(volume: VolumeId, sent: Result<(), String>) -> Result<(), Violation> {
     sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{volume}: {what}") })
 }
@@ -17,7 +17,7 @@ pub fn epoch_at(spans: &[EpochSpan], lsn: Lsn) -> Epoch {
     spans.iter().rev().find(|span| span.first <= lsn).map_or(Epoch::ZERO, |span| span.epoch)
 }
 
-/// A replica's log is the one that ends where it ends.
+/// Checks a replica's epoch history against the one that its last record implies.
 pub fn check_log(
     node: usize,
     reference_log: &ReferenceLog,
@@ -29,7 +29,7 @@ pub fn check_log(
         format!("{}: its log ends with {end:?}, which nobody ever sent", told())
     })?;
     let expected = reference_log.spans(end);
-    // Only the newest spans are kept for ever.
+    // A replica retains only the newest spans.
     let kept = &expected[expected.len() - report.epochs.len().min(expected.len())..];
     ensure(
         I2LogMatching,

@@ -25,7 +25,7 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
         )
     })?;
     let expected = volume.epochs_up_to(last);
-    // Only the newest spans are kept for ever.
+    // A replica retains only the newest spans.
     let kept = &expected[expected.len() - promise.epochs.len().min(expected.len())..];
     ensure(
         I3CommitIsForever,
@@ -34,7 +34,7 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
     )
 }
 
-/// An engine finds its log committed up to `end`: it holds all that was committed before.
+/// Checks that a commit up to `end` is consistent with all earlier commits.
 pub fn check_commit(
     volume: VolumeId,
     reference_log: &ReferenceLog,

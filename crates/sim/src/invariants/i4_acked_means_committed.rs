@@ -5,8 +5,8 @@ use super::{Invariant::I4AckedMeansCommitted, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, WriteId};
 use holdfast_types::{Epoch, VolumeId};
 
-/// A write is about to be acknowledged by the engine of `epoch`; `holders` of the `members` in force have said that
-/// they hold its records durably.
+/// A write is about to be acknowledged by the engine of `epoch`; `holders` of the `members` in
+/// force have said that they hold its records durably.
 pub fn check_acked<R: std::fmt::Debug>(
     volume: VolumeId,
     reference_log: &ReferenceLog,
@@ -28,7 +28,7 @@ pub fn check_acked<R: std::fmt::Debug>(
     })
 }
 
-/// What a disk would hold after a loss of power now, of a write that was acknowledged.
+/// Checks that a disk's durable log, which ends at `found`, contains an acknowledged record.
 pub fn check_on_disk(
     volume: VolumeId,
     node: usize,

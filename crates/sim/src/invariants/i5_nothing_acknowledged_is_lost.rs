@@ -13,14 +13,14 @@ pub fn check_opens(error: &dyn std::fmt::Display) -> Violation {
     }
 }
 
-/// A disk is formatted and empty, or not at all: the first if its format was said to
-/// be done.
+/// Checks that a disk is either unformatted, or formatted and empty. It must be formatted if the
+/// format reported success.
 pub fn check_formatted(holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
     ensure(I5NothingAcknowledgedIsLost, holds, what)
 }
 
-/// Every volume whose creation was answered is there, as it was created, and
-/// none whose deletion was.
+/// Checks that every volume whose creation was acknowledged exists as it was created, and that no
+/// volume whose deletion was acknowledged does.
 pub fn check_volumes(model: &Model, found: &[VolumeReport]) -> Result<(), Violation> {
     for volume in model.volumes.values() {
         let report = found.iter().find(|report| report.volume == volume.id);
@@ -59,14 +59,14 @@ pub fn check_trusted(damaged: bool, suspect: bool, end: &str) -> Result<(), Viol
     })
 }
 
-/// A replica that a node had said to be there is there, unless its disk was damaged.
+/// Reports the loss of a replica whose creation was confirmed, unless its disk was damaged.
 pub fn check_replica(damaged: bool, node: usize) -> Result<(), Violation> {
     ensure(I5NothingAcknowledgedIsLost, damaged, || {
         format!("a replica that was created on node {node} is gone")
     })
 }
 
-/// A read that fails on a disk that nothing damaged was of data lost by the store.
+/// Checks that a read fails only on a faulty disk. Otherwise the store has lost the data.
 pub fn check_read_error(
     volume: &VolumeModel,
     faulty: bool,

@@ -1,8 +1,8 @@
-//! I6: reads are linearizable and never of an uncommitted value. With one
-//! replica: of the version at the LSN asked for, or of one applied since.
+//! I6: reads are linearizable and never return an uncommitted value. A single replica returns the
+//! version at the requested LSN, or one that it has applied since.
 //!
-//! A block that is neither is judged by what it is: an older version was lost
-//! (I5), anything but a version of this block is corruption (I9).
+//! Other results are classified by their content. An older version means a lost write (I5), and
+//! data that is no version of this block means corruption (I9).
 
 use super::{
     Invariant::{I5NothingAcknowledgedIsLost, I6ReadsAreLinearizable, I9NoSilentCorruption},
@@ -53,7 +53,7 @@ pub fn check_block(
     })
 }
 
-/// What clients saw of a volume, whatever became of its engines, has an order.
+/// Checks that the clients' history of a volume is linearizable across all its engines.
 pub fn check_history(volume: VolumeId, history: &History) -> Result<(), Violation> {
     history.check().map_err(|disorder| Violation {
         invariant: I6ReadsAreLinearizable,

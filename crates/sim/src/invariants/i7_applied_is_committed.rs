@@ -1,5 +1,5 @@
-//! I7: applied is a part of what is committed, and replaying the log over any
-//! crash state gives the same store.
+//! I7: only committed records are applied, and replaying the log over any crash state gives the
+//! same store.
 
 use super::i2_log_matching::epoch_at;
 use super::{Invariant::I7AppliedIsCommitted, Violation, ensure};
@@ -14,7 +14,7 @@ pub fn check_applied(volume: &VolumeModel, applied: Lsn) -> Result<(), Violation
     })
 }
 
-/// What the offline check found in a store that was replayed and drained.
+/// Checks that fsck found no faults in a store that was replayed and drained.
 pub fn check_store<F: std::fmt::Display>(faults: &[F]) -> Result<(), Violation> {
     ensure(I7AppliedIsCommitted, faults.is_empty(), || {
         let faults: Vec<_> = faults.iter().map(ToString::to_string).collect();
@@ -33,8 +33,8 @@ pub fn check_drained(
     })
 }
 
-/// No two changes of one page may be under way at once: their order, and with it
-/// the store after a crash, would be chance.
+/// Checks that no two changes of one page were in flight at once. Their order, and thus the store's
+/// state after a crash, would be undefined.
 pub fn check_order(misuse: Option<&str>) -> Result<(), Violation> {
     ensure(I7AppliedIsCommitted, misuse.is_none(), || misuse.unwrap_or_default().to_owned())
 }
@@ -61,7 +61,7 @@ pub fn check_report(
     })
 }
 
-/// What a replica holds at the last LSN is what was committed, presence included.
+/// Checks that a replica's content at the last LSN equals the committed state, including holes.
 pub fn check_digest(
     what: &str,
     expected: &[SlotDigest],
@@ -74,7 +74,7 @@ pub fn check_digest(
     })
 }
 
-/// A replica that is level cannot say what it holds.
+/// Returns the violation for an in-sync replica that cannot report its digests.
 #[must_use]
 pub fn not_comparable(what: &str, error: &dyn std::fmt::Display) -> Violation {
     Violation { invariant: I7AppliedIsCommitted, what: format!("{what} cannot be read: {error}") }

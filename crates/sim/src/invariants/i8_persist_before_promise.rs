@@ -1,5 +1,5 @@
-//! I8: a promise, an acknowledgement or a membership answer leaves after it is on
-//! disk. Seen from outside: nothing that was answered is ever taken back.
+//! I8: a promise, an acknowledgement or a membership reply is sent only after its state is durable.
+//! The observable consequence is that a replica never contradicts an earlier reply.
 
 use super::{Invariant::I8PersistBeforePromise, Violation, ensure};
 use crate::model::VolumeModel;
@@ -36,14 +36,14 @@ pub fn check_ack(volume: &VolumeModel, ack: &Ack) -> Result<(), Violation> {
     })
 }
 
-/// A replica's promise outlives whatever happens to its process.
+/// Checks that a replica's promised epoch survives crashes.
 pub fn check_kept(node: usize, answered: Epoch, promised: Epoch) -> Result<(), Violation> {
     ensure(I8PersistBeforePromise, promised >= answered, || {
         format!("node {node}: epoch {promised} is promised, {answered} was answered")
     })
 }
 
-/// And so does what it said of its log.
+/// Checks that a replica's log still reaches the LSN that it has reported.
 pub fn check_log_kept(node: usize, answered: Lsn, last: Lsn) -> Result<(), Violation> {
     ensure(I8PersistBeforePromise, last >= answered, || {
         format!("node {node}: its log ends at LSN {last}, {answered} was answered")

@@ -9,7 +9,7 @@ use crate::model::VolumeModel;
 use holdfast_replica::SlotDigest;
 use holdfast_types::{BlockNo, Lsn};
 
-/// What a replica says that it holds, under damaged data: the truth, if it says anything.
+/// Checks that any digests which a replica reports from a damaged disk are correct.
 pub fn check_digest(
     what: &str,
     expected: &[SlotDigest],
@@ -22,7 +22,7 @@ pub fn check_digest(
     })
 }
 
-/// An engine takes a copy of an encrypted block for forged only if it is.
+/// Checks that an encrypted block which an engine reports as forged really was forged.
 pub fn check_accused(block: BlockNo, is_forged: bool) -> Result<(), Violation> {
     ensure(I9NoSilentCorruption, is_forged, || {
         format!("a copy of block {block} is taken for forged, and nobody has touched it")
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_damaged_replica_says_must_be_the_truth() {
+    fn digests_of_a_damaged_replica_must_be_correct() {
         let truth = [slot(1, 7), slot(2, 8)];
         assert_eq!(check_digest("a replica", &truth, &truth), Ok(()));
         for wrong in [&[slot(1, 7), slot(2, 9)][..], &truth[..1], &[slot(1, 7), slot(3, 8)]] {

@@ -1,17 +1,17 @@
-//! Once nothing goes wrong any more, every volume is served, every set is whole, and
-//! every client is answered, within a bound.
+//! Liveness: within a bounded time after faults end, every volume is served, every replica set is
+//! healthy, and every request is answered.
 
 use super::{Invariant::Liveness, Violation};
 
-/// What is still missing when the time is up.
+/// Returns the violation for a condition that is not met by its deadline.
 #[must_use]
 pub fn overdue(what: &str) -> Violation {
     Violation { invariant: Liveness, what: format!("nothing goes wrong any more, and yet: {what}") }
 }
 
-/// A request failed although nothing has happened that it may fail of.
+/// Returns the violation for a request that failed without a fault to explain it.
 #[must_use]
-pub fn refused(what: &str, calm: bool) -> Violation {
-    let when = if calm { "when nothing goes wrong any more" } else { "with no reason" };
+pub fn refused(what: &str, quiescent: bool) -> Violation {
+    let when = if quiescent { "when nothing goes wrong any more" } else { "with no reason" };
     Violation { invariant: Liveness, what: format!("{when}, {what}") }
 }

@@ -21,7 +21,7 @@ pub mod liveness;
 
 use std::fmt;
 
-/// An invariant, by its number in the design, and what the design promises beside them.
+/// The numbered invariants of the design, and liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
     /// One engine commits at a time.
@@ -34,17 +34,17 @@ pub enum Invariant {
     I4AckedMeansCommitted,
     /// Nothing acknowledged is lost by power loss.
     I5NothingAcknowledgedIsLost,
-    /// Reads are of the version asked for, never of an uncommitted one.
+    /// Reads return the requested version, and never an uncommitted one.
     I6ReadsAreLinearizable,
-    /// Applied is committed, and a replay gives the same store.
+    /// Only committed records are applied, and replay is idempotent.
     I7AppliedIsCommitted,
-    /// What was answered was on disk before.
+    /// State is persisted before it is promised.
     I8PersistBeforePromise,
     /// Damaged data is answered with an error, never served.
     I9NoSilentCorruption,
-    /// Every queue has its limit, and what is full gets empty again.
+    /// Every queue is bounded, and a full queue eventually drains.
     I10Bounded,
-    /// A replica that moves counts until others do in its place.
+    /// A replica that is being moved votes until its replacements do.
     I11MovesKeepCopies,
     /// Replicas of an encrypted volume get ciphertext only, each block under a nonce of its own.
     I12OnlyCiphertext,
@@ -60,7 +60,7 @@ pub enum Invariant {
     I17BackupsAreComplete,
     /// A restored volume and a promoted standby equal the state that they were made from.
     I18CopiesAreExact,
-    /// Once nothing goes wrong any more, every volume is served and whole.
+    /// After faults end, every volume is served and becomes healthy.
     Liveness,
 }
 
@@ -95,7 +95,7 @@ impl fmt::Display for Invariant {
 pub struct Violation {
     /// The invariant that was violated.
     pub invariant: Invariant,
-    /// What was seen.
+    /// A description of the observed behaviour.
     pub what: String,
 }
 

@@ -1,9 +1,9 @@
-//! What blocks hold: every write has a number of its own, and a block's content
-//! says which write it is of, and which block.
+//! Self-describing block content. Every write has a unique number, and its data names both the
+//! write and the block.
 
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
-/// What a client writes at least: each sector says whose it is.
+/// The smallest unit that a client writes. Each sector names its write.
 pub const SECTOR_BYTES: usize = 512;
 /// Sectors in a block.
 pub const BLOCK_SECTORS: usize = BLOCK_BYTES / SECTOR_BYTES;
@@ -21,8 +21,7 @@ impl WriteId {
         if self == Self::ZEROES {
             return 0;
         }
-        // Each sector begins with the write and the block, so that what is found
-        // in a wrong place can be named.
+        // Each sector begins with its write and block numbers, so misplaced data can be identified.
         match index % SECTOR_WORDS {
             0 => self.0,
             1 => block.get(),
@@ -65,7 +64,7 @@ impl WriteId {
             && words.all(|(index, word)| word == self.word(block, index).to_le_bytes())
     }
 
-    /// The write that `bytes` seem to be of, and the block that they name.
+    /// Returns the write and block numbers at the start of `bytes`, without verifying the rest.
     #[must_use]
     pub fn named_in(bytes: &[u8]) -> (Self, BlockNo) {
         let word = |at: usize| {

@@ -14,14 +14,13 @@ pub struct EncryptionModel {
     key: VolumeKey,
     cipher: Cipher,
     salts: SimRng,
-    /// By version.
     auth_by_version: BTreeMap<[u8; VERSION_BYTES], BlockAuth>,
-    /// By the checksum of the ciphertext.
+    /// The encrypted blocks, by the checksum of their ciphertext.
     blocks: BTreeMap<u32, (BlockNo, BlockAuth)>,
 }
 
 impl EncryptionModel {
-    /// Of a volume that nothing was written to.
+    /// Returns the model of an empty volume with a random key.
     #[must_use]
     pub fn new(volume: VolumeId, mut rng: SimRng) -> Self {
         let key = VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(volume);
@@ -41,12 +40,12 @@ impl EncryptionModel {
         }
     }
 
-    /// What the next engine is given.
+    /// Returns the key and a fresh salt for a new engine.
     pub fn for_engine(&mut self) -> (Encryption, Salt) {
         (Encryption::Key(self.key.clone()), Salt(std::array::from_fn(|_| self.salts.bits() as u8)))
     }
 
-    /// An engine sends a record: its plain text.
+    /// Registers a record that an engine sends, and returns its plaintext.
     ///
     /// # Errors
     /// A block does not decrypt, or has the nonce of another.
@@ -55,16 +54,21 @@ impl EncryptionModel {
         let mut plain = data.to_vec();
         for (nth, data) in plain.chunks_exact_mut(BLOCK_BYTES).enumerate() {
             let block = BlockNo::new(range.start.get() + nth as u64);
-            let stamp =
-                crcs.auth().get(nth).filter(|stamp| self.cipher.decrypt(block, stamp, data));
-            let stamp =
-                stamp.ok_or_else(|| format!("block {block} is sent and does not decrypt"))?;
-            if self.auth_by_version.entry(std::array::from_fn(|i| stamp.0[i])).or_insert(*stamp)
-                != stamp
+            let block_auth = crcs
+                .auth()
+                .get(nth)
+                .filter(|block_auth| self.cipher.decrypt(block, block_auth, data));
+            let block_auth =
+                block_auth.ok_or_else(|| format!("block {block} is sent and does not decrypt"))?;
+            if self
+                .auth_by_version
+                .entry(std::array::from_fn(|i| block_auth.0[i]))
+                .or_insert(*block_auth)
+                != block_auth
             {
                 return Err(format!("block {block} is sent under a nonce that was used before"));
             }
-            self.blocks.insert(crcs[nth], (block, *stamp));
+            self.blocks.insert(crcs[nth], (block, *block_auth));
         }
         Ok(plain)
     }
@@ -72,6 +76,6 @@ impl EncryptionModel {
     /// The block whose ciphertext has this checksum, and its digest.
     #[must_use]
     pub fn named_by(&self, crc: u32) -> Option<(BlockNo, u32)> {
-        self.blocks.get(&crc).map(|(block, stamp)| (*block, stamp.digest(crc)))
+        self.blocks.get(&crc).map(|(block, block_auth)| (*block, block_auth.digest(crc)))
     }
 }

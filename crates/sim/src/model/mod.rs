@@ -1,5 +1,5 @@
-//! What the simulated engine and its clients know: for each volume the log as it
-//! was sent, what of it was answered, and every version of every block.
+//! Reference models of each volume: the records that were sent, those that were acknowledged, and
+//! every version of every block.
 
 mod content;
 mod encryption;

@@ -1,9 +1,8 @@
-//! Every record that any engine of a volume ever made, whoever holds it, and
-//! which of them are committed: the one true history that logs are held against.
+//! The reference against which replica logs are checked: every record that any engine of a volume
+//! has created, and which of them are committed.
 //!
-//! An engine makes records under its own epoch only, one behind the other, the
-//! first of them behind a record of an earlier epoch. So a record, named by its
-//! LSN and epoch, determines all before it.
+//! An engine creates consecutive records in its own epoch, and the first follows a record of an
+//! earlier epoch. A record's LSN and epoch therefore determine all its predecessors.
 
 use super::{
     Image, ModelSnapshot, SnapshotChange, WriteId, content::SECTOR_BYTES, image::SectorWrites,
@@ -36,8 +35,9 @@ impl RecordEffect {
     fn of(record: &Record) -> Self {
         match &record.op {
             RecordOp::Write { range, data, crcs } => {
-                let mut stamps = crcs.auth().iter();
-                let digest = |crc| stamps.next().map_or(crc, |stamp| stamp.digest(crc));
+                let mut block_auths = crcs.auth().iter();
+                let digest =
+                    |crc| block_auths.next().map_or(crc, |block_auth| block_auth.digest(crc));
                 Self::Write(
                     range.start,
                     data.chunks(BLOCK_BYTES).map(block_crc).map(digest).collect(),
@@ -51,10 +51,10 @@ impl RecordEffect {
     }
 }
 
-/// A record by name; all before it is meant too.
+/// Identifies a record, and thereby the log that ends with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordId {
-    /// Its number; zero: before the first.
+    /// The record's LSN, or zero for an empty log.
     pub lsn: Lsn,
     /// Its epoch.
     pub epoch: Epoch,
@@ -132,12 +132,13 @@ pub struct ReferenceLog {
     first: Image,
     /// The writes in the blocks of each record.
     writes_in: BTreeMap<(Epoch, Lsn), Vec<SectorWrites>>,
-    /// The last record of each write, by the engine that made it: a relay sends what has no answer to the next one, too.
+    /// The last record of each write in each epoch. A write can appear in several epochs, because a
+    /// relay resends unanswered writes to the next engine.
     records_of: BTreeMap<(WriteId, Epoch), Lsn>,
 }
 
 impl ReferenceLog {
-    /// A volume that was just created, of so many blocks.
+    /// Returns the log of a new volume of `blocks` blocks.
     #[must_use]
     pub fn new(blocks: u64) -> Self {
         Self::starting_with(Image::default().resized(blocks))
@@ -165,10 +166,10 @@ impl ReferenceLog {
         }
     }
 
-    /// An engine sends records.
+    /// Registers the records that an engine sends.
     ///
     /// # Errors
-    /// One of them is not what it was before, or not behind what it was.
+    /// A record's content or predecessor conflicts with what was sent before.
     pub fn sent(&mut self, append: &Append) -> Result<(), String> {
         let mut behind = RecordId { lsn: append.prev_lsn, epoch: append.prev_epoch };
         for record in &append.records {
@@ -184,19 +185,19 @@ impl ReferenceLog {
             return Err(format!("record {lsn} of epoch {epoch} is sent behind {behind:?}"));
         }
         let made = RecordEffect::of(record);
-        let reign = self.epochs.entry(epoch).or_insert_with(|| EpochRecords {
+        let epoch_records = self.epochs.entry(epoch).or_insert_with(|| EpochRecords {
             first: lsn,
             behind: behind.epoch,
             records: Vec::new(),
         });
-        if (lsn == reign.first && reign.behind != behind.epoch)
-            || (lsn > reign.first && behind.epoch != epoch)
+        if (lsn == epoch_records.first && epoch_records.behind != behind.epoch)
+            || (lsn > epoch_records.first && behind.epoch != epoch)
         {
             return Err(format!("record {lsn} of epoch {epoch} has come behind {behind:?}"));
         }
-        let next = reign.first.get() + reign.records.len() as u64;
+        let next = epoch_records.first.get() + epoch_records.records.len() as u64;
         if lsn.get() == next {
-            reign.records.push(made);
+            epoch_records.records.push(made);
             if let RecordOp::Write { data, crcs, .. } = &record.op
                 && crcs.auth().is_empty()
             {
@@ -206,14 +207,15 @@ impl ReferenceLog {
             }
             return Ok(());
         }
-        match reign.get(lsn) {
+        match epoch_records.get(lsn) {
             Some(before) if *before == made => Ok(()),
             before => Err(format!("record {lsn} of epoch {epoch} is {made:?}, was {before:?}")),
         }
     }
 
-    /// Which writes a record's block is of. A block of several is a part written into what
-    /// was there, so the others were recorded before. Whoever has the key says it of encrypted ones.
+    /// Records which writes a block of the record `at` contains. A block with several writes comes
+    /// from a read-modify-write, so all but one of them are already recorded. For an encrypted
+    /// volume, the caller passes the decrypted block.
     pub fn note_writes(&mut self, block: &[u8], at: RecordId) {
         let first = WriteId::named_in(block).0;
         let sectors = std::array::from_fn(|nth| WriteId::named_in(&block[nth * SECTOR_BYTES..]).0);
@@ -235,7 +237,10 @@ impl ReferenceLog {
     #[must_use]
     pub fn knows(&self, point: RecordId) -> bool {
         point == RecordId::default()
-            || self.epochs.get(&point.epoch).is_some_and(|reign| reign.get(point.lsn).is_some())
+            || self
+                .epochs
+                .get(&point.epoch)
+                .is_some_and(|epoch_records| epoch_records.get(point.lsn).is_some())
     }
 
     /// The epoch of record `lsn` in the log that ends at `end`.
@@ -249,11 +254,11 @@ impl ReferenceLog {
             if lsn == Lsn::ZERO {
                 return Some(Epoch::ZERO);
             }
-            let reign = self.epochs.get(&epoch)?;
-            if lsn >= reign.first {
+            let epoch_records = self.epochs.get(&epoch)?;
+            if lsn >= epoch_records.first {
                 return Some(epoch);
             }
-            epoch = reign.behind;
+            epoch = epoch_records.behind;
         }
     }
 
@@ -268,27 +273,27 @@ impl ReferenceLog {
     pub fn spans(&self, end: RecordId) -> Vec<EpochSpan> {
         let mut spans = Vec::new();
         let mut epoch = end.epoch;
-        while let Some(reign) = self.epochs.get(&epoch) {
-            spans.push(EpochSpan { epoch, first: reign.first });
-            epoch = reign.behind;
+        while let Some(epoch_records) = self.epochs.get(&epoch) {
+            spans.push(EpochSpan { epoch, first: epoch_records.first });
+            epoch = epoch_records.behind;
         }
         spans.reverse();
         spans
     }
 
-    /// The last record of an engine's, if it has made any.
+    /// Returns the last record of `epoch`, if it has any.
     #[must_use]
     pub fn last_of(&self, epoch: Epoch) -> Option<RecordId> {
-        self.epochs.get(&epoch).map(|reign| RecordId { lsn: reign.last(), epoch })
+        self.epochs.get(&epoch).map(|epoch_records| RecordId { lsn: epoch_records.last(), epoch })
     }
 
-    /// The first record of an engine's, if it has made any.
+    /// Returns the first LSN of `epoch`, if it has any records.
     #[must_use]
     pub fn first_of(&self, epoch: Epoch) -> Option<Lsn> {
-        self.epochs.get(&epoch).map(|reign| reign.first)
+        self.epochs.get(&epoch).map(|epoch_records| epoch_records.first)
     }
 
-    /// All that is known to be committed.
+    /// Returns the last record that is known to be committed.
     #[must_use]
     pub fn committed(&self) -> RecordId {
         self.committed
@@ -303,7 +308,7 @@ impl ReferenceLog {
             let lsn = Lsn::new(lsn);
             let Some(epoch) = self.epoch_at(end, lsn) else { break };
             let head = &mut self.state.head;
-            match self.epochs.get(&epoch).and_then(|reign| reign.get(lsn)) {
+            match self.epochs.get(&epoch).and_then(|epoch_records| epoch_records.get(lsn)) {
                 Some(RecordEffect::Write(start, crcs)) => {
                     let writes = self.writes_in.get(&(epoch, lsn)).into_iter().flatten();
                     let blocks = start.get() as usize..;
@@ -351,7 +356,8 @@ impl ReferenceLog {
         RecordId { lsn, epoch: self.epoch_at(end, lsn).unwrap_or_default() }
     }
 
-    /// Data was declared lost: of what was committed no more stays than the log that ends at `end` has.
+    /// Declares data lost, keeping only the committed records that the log ending at `end`
+    /// contains.
     pub fn give_up_beyond(&mut self, end: RecordId) {
         let stays = self.committed_in(end);
         self.committed = RecordId::default();
@@ -359,7 +365,7 @@ impl ReferenceLog {
         self.commit(stays);
     }
 
-    /// Checksums of what every block holds, as of all that is committed; `None`: nothing.
+    /// Returns the checksum of each block in the committed state, or `None` for a hole.
     #[must_use]
     pub fn blocks(&self) -> &[Option<u32>] {
         &self.state.head.blocks

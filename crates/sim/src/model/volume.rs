@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 /// Whether a volume must be there after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existence {
-    /// Its creation was not answered yet: it may or may not be there.
+    /// The creation is not acknowledged yet, so the replica may or may not exist.
     Creating,
     /// The replica must exist.
     Here,
-    /// Its deletion was not answered yet: it may or may not be there, but if it
-    /// is, with all that it held.
+    /// The deletion is not acknowledged yet, so the replica must be either complete or absent.
     Deleting,
 }
 
@@ -38,7 +37,7 @@ pub struct LogEntry {
     pub sent: SentOp,
 }
 
-/// Versions of a block above which old ones are dropped when a new one comes.
+/// A write prunes a block's old versions once it has this many.
 const VERSIONS_KEPT: usize = 8;
 
 /// The reference model of one volume, from the point of view of its engine.
@@ -50,7 +49,7 @@ pub struct VolumeModel {
     pub replica: ReplicaId,
     /// Its history.
     pub history: HistoryId,
-    /// Whether it must be there.
+    /// Whether the volume must exist after a crash.
     pub existence: Existence,
     /// Highest epoch ever granted.
     pub granted: Epoch,
@@ -58,11 +57,11 @@ pub struct VolumeModel {
     pub promised: Epoch,
     /// Last record sent.
     pub sent: Lsn,
-    /// All up to here was acknowledged, and is thereby committed.
+    /// The last LSN that was acknowledged, and is therefore committed.
     pub acked: Lsn,
-    /// The replica was told that all up to here is committed.
+    /// The last commit LSN that was sent to the replica.
     pub told: Lsn,
-    /// The replica said that it holds all up to here: by an ack or in a promise.
+    /// The last LSN that the replica has reported in an acknowledgement or a promise.
     pub answered: Lsn,
     log: BTreeMap<Lsn, LogEntry>,
     versions: Vec<Vec<(Lsn, WriteId)>>,
@@ -155,7 +154,7 @@ impl VolumeModel {
         }
     }
 
-    /// The records above `last` are gone for good.
+    /// Removes the records above `last`.
     pub fn truncate(&mut self, last: Lsn) {
         assert!(self.acked <= last, "an acknowledged record is never truncated");
         for (_, entry) in self.log.split_off(&last.next()) {

@@ -1,11 +1,10 @@
-//! Deliberate faults in the code under test, and the invariant that must catch each of
-//! them: what shows that a green simulation means something.
+//! Deliberate bugs in the code under test, each with the invariant that must catch it. They show
+//! that the simulator can detect real bugs.
 //!
-//! A mutant is switched on in one thread at a time and changes one decision. Its [`MutantCase`]
-//! names one scenario and one invariant. Seeds are run from zero on until that invariant
-//! is violated; the same seeds are green without the mutant. A broken system often shows
-//! in several ways; seeds in which another invariant, or an assertion of the code under
-//! test, spoke first do not count and are listed.
+//! A mutant is enabled per thread and changes one decision. Its [`MutantCase`] names one scenario
+//! and one invariant. Seeds run from zero until that invariant is violated, and the same seeds pass
+//! without the mutant. A bug often has several symptoms. Seeds in which another invariant or an
+//! assertion fails first are listed, but do not count as a catch.
 
 mod table;
 
@@ -35,7 +34,7 @@ pub struct MutantCase {
     pub breaks: Invariant,
 }
 
-/// Seeds of a scenario within which each of its mutants must be caught: minutes' worth at
+/// Returns the number of seeds within which a scenario must catch each mutant. They take minutes at
 /// most.
 #[must_use]
 pub const fn seeds_max(scenario: Scenario) -> u64 {
@@ -48,21 +47,21 @@ pub const fn seeds_max(scenario: Scenario) -> u64 {
     }
 }
 
-/// How one seed ended with a mutant on, if not well.
+/// How a seed failed with a mutant enabled.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detection {
     /// This invariant was violated.
     As(Invariant),
-    /// The code under test stopped by itself.
+    /// The code under test panicked.
     Panic,
 }
 
-/// How a hunt ended.
+/// The result of searching for a seed that catches a mutant.
 #[derive(Clone, Debug, Default)]
 pub struct MutantOutcome {
     /// The seed in which the invariant was violated, and how; `None`: the mutant survived.
     pub caught: Option<(u64, String)>,
-    /// Seeds before that one in which something else spoke first.
+    /// The number of earlier seeds that failed in each other way.
     pub others: BTreeMap<Detection, u64>,
 }
 
@@ -103,8 +102,8 @@ impl MutantCase {
     }
 }
 
-/// Runs every hunt on so many threads; the outcomes are in the order of [`HUNTS`]. A mutant's seed
-/// in `hints` is tried before all others.
+/// Runs every mutant on `threads` threads, and returns the outcomes in the order of [`HUNTS`]. A
+/// mutant's seed in `hints` is tried first.
 #[must_use]
 pub fn run_all(threads: usize, hints: &[(Mutant, u64)]) -> Vec<MutantOutcome> {
     let next = AtomicUsize::new(0);
@@ -127,7 +126,7 @@ pub fn run_all(threads: usize, hints: &[(Mutant, u64)]) -> Vec<MutantOutcome> {
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
 }
 
-/// What the hunts came to, a line each.
+/// Formats the outcomes, one line per mutant.
 #[must_use]
 pub fn report(outcomes: &[MutantOutcome]) -> String {
     let mut out = String::from("mutant | invariant | scenario | seeds needed\n");
@@ -145,7 +144,7 @@ pub fn report(outcomes: &[MutantOutcome]) -> String {
     out
 }
 
-/// The table of the documentation.
+/// Returns the table for `docs/mutants.md`.
 #[must_use]
 pub fn table() -> String {
     let mut out = String::from(

@@ -1,9 +1,9 @@
-//! A client's half of NBD, without I/O: for simulated clients and for fuzzers.
+//! The client side of NBD without I/O, for simulated clients and fuzzers.
 //!
-//! [`ClientHandshake`] is the handshake, the one of the shipping client; then [`request`] writes requests and [`Replies`] takes
-//! replies apart. It looks closely: whatever a server may not send is an error here, in
-//! words ("Replies", "Structured reply chunk message" of the specification that
-//! [`holdfast_frontend::nbd`] names).
+//! [`ClientHandshake`] is the production client's handshake. After it, [`request`] encodes requests
+//! and [`Replies`] parses replies. The parser is strict, and returns a descriptive error for
+//! anything that a server may not send ("Replies" and "Structured reply chunk message" in the
+//! specification that [`holdfast_frontend::nbd`] names).
 
 mod replies;
 
@@ -26,15 +26,15 @@ pub struct Header {
     pub flags: u16,
     /// The request type (`NBD_CMD_*`).
     pub command: u16,
-    /// The client's name for it.
+    /// The client's identifier for the request.
     pub cookie: u64,
-    /// First byte of the export.
+    /// The byte offset within the export.
     pub offset: u64,
     /// The length in bytes.
     pub len: u64,
 }
 
-/// Appends a request's header to `out`; a payload, if there is one, is the caller's.
+/// Appends a request header to `out`. The caller appends any payload.
 pub fn request(mode: Mode, header: Header, out: &mut Vec<u8>) {
     let magic = match mode {
         Mode::Simple | Mode::Structured => REQUEST_MAGIC,
@@ -51,7 +51,7 @@ pub fn request(mode: Mode, header: Header, out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes at the front, if they are there.
+/// Returns the `N` bytes at offset `at`, which must be in range.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);

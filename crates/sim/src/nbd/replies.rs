@@ -1,4 +1,4 @@
-//! A server's replies, put together.
+//! Parsing and reassembly of NBD replies.
 
 use super::{u16_at, u32_at, u64_at};
 use holdfast_frontend::nbd::{
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 const SIMPLE_BYTES: usize = 16;
 const STRUCTURED_BYTES: usize = 20;
 const EXTENDED_BYTES: usize = 32;
-/// Data that a chunk may hold beside a read's own: extents, an error's text.
+/// The limit on a chunk's payload other than read data, such as extents or an error message.
 const OTHER_BYTES_MAX: u64 = 1 << 20;
 
 /// What a request's reply may hold.
@@ -20,7 +20,7 @@ const OTHER_BYTES_MAX: u64 = 1 << 20;
 pub enum ExpectedReply {
     /// A reply without payload.
     Done,
-    /// So many bytes from that offset; in one piece if `unfragmented`.
+    /// The data of a read.
     Data {
         /// First byte.
         offset: u64,
@@ -29,11 +29,11 @@ pub enum ExpectedReply {
         /// At most one chunk of content.
         unfragmented: bool,
     },
-    /// Extents of at most so many bytes.
+    /// The extents of a block status request.
     Extents {
-        /// Bytes that were asked about.
+        /// The length of the queried range in bytes.
         len: u64,
-        /// Only one was wanted.
+        /// The client requested only one extent.
         one: bool,
     },
 }
@@ -65,14 +65,14 @@ pub enum NbdReply {
 struct PartialReply {
     offset: u64,
     expected: ExpectedReply,
-    /// Made when the first of it comes.
+    /// The read buffer, which is allocated when the first data arrives.
     data: Vec<u8>,
-    /// What of the data has come: start and end within it.
+    /// The ranges of `data` that have arrived, as start and end offsets.
     filled: BTreeMap<usize, usize>,
     extents: Option<Vec<(u64, u64)>>,
 }
 
-/// Takes the bytes of a server's transmission apart.
+/// A parser for the bytes that a server sends in the transmission phase.
 #[derive(Debug)]
 pub struct Replies {
     mode: Mode,
@@ -81,16 +81,17 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// For the mode agreed on, and what was received behind the handshake.
+    /// Creates a parser for the negotiated mode. `leftover` holds bytes received after the
+    /// handshake.
     #[must_use]
     pub fn new(mode: Mode, leftover: Vec<u8>) -> Self {
         Self { mode, input: leftover, under: BTreeMap::new() }
     }
 
-    /// A request was sent, whose replies repeat `cookie` and, where they can, `offset`.
+    /// Registers a request. Its replies must repeat `cookie`, and extended replies also `offset`.
     ///
     /// # Panics
-    /// If one of this name is under way.
+    /// If a request with this cookie is in flight.
     pub fn expect(&mut self, cookie: u64, offset: u64, expected: ExpectedReply) {
         let (data, filled) = (Vec::new(), BTreeMap::new());
         let partial = PartialReply { offset, expected, data, filled, extents: None };
@@ -104,7 +105,7 @@ impl Replies {
         self.under.len()
     }
 
-    /// Whether nothing is left of what was received.
+    /// Returns whether all received bytes have been parsed.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.input.is_empty()
@@ -115,10 +116,10 @@ impl Replies {
         self.input.extend_from_slice(bytes);
     }
 
-    /// The next whole reply, by its cookie.
+    /// Returns the next complete reply and its cookie.
     ///
     /// # Errors
-    /// What the server should not have sent.
+    /// The server has violated the protocol.
     pub fn take(&mut self) -> Result<Option<(u64, NbdReply)>, String> {
         let mut used = 0;
         let mut whole = None;
@@ -179,7 +180,7 @@ struct Chunk {
     flags: u16,
     kind: u16,
     cookie: u64,
-    /// Extended replies repeat it.
+    /// The request's offset, which only extended replies carry.
     offset: Option<u64>,
 }
 
@@ -232,7 +233,7 @@ fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Take
 }
 
 impl PartialReply {
-    /// Takes what a chunk brings; an error's number, if it is one.
+    /// Adds a chunk to the reply. For an error chunk, returns the error number.
     fn take(&mut self, mode: Mode, kind: u16, body: &[u8]) -> Result<Option<u32>, String> {
         let odd =
             format!("a chunk of type {kind} with {} bytes for {:?}", body.len(), self.expected);
@@ -250,7 +251,7 @@ impl PartialReply {
                 self.data[range].copy_from_slice(&body[8..]);
             }
             (chunk::OFFSET_HOLE, ExpectedReply::Data { .. }) if body.len() == 12 => {
-                // Zeroes it is already.
+                // The buffer is already zeroed.
                 self.fill(u64_at(body, 0), u32_at(body, 8) as usize)?;
             }
             (chunk::BLOCK_STATUS, ExpectedReply::Extents { len, one })
@@ -281,7 +282,7 @@ impl PartialReply {
         Ok(None)
     }
 
-    /// Notes that bytes of the data have come; which, within it.
+    /// Marks `len` bytes at export offset `at` as received, and returns their range in the buffer.
     fn fill(&mut self, at: u64, len: usize) -> Result<std::ops::Range<usize>, String> {
         let ExpectedReply::Data { offset, unfragmented, .. } = self.expected else {
             unreachable!("only data has places")
@@ -300,7 +301,7 @@ impl PartialReply {
         Ok(start..end)
     }
 
-    /// The reply is whole.
+    /// Finishes the reply, and checks that it is complete.
     fn end(self) -> Result<NbdReply, String> {
         match self.expected {
             ExpectedReply::Done => Ok(NbdReply::Done),

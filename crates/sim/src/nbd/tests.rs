@@ -1,4 +1,4 @@
-//! The client's half against the shipping server's, and against servers that do not exist.
+//! Tests of the NBD client against the production server and against malformed replies.
 
 use super::*;
 use holdfast_block::PeerProbe;
@@ -44,7 +44,7 @@ impl PeerProbe for LocalPeer {
     }
 }
 
-/// Answers at once; the second half of it is a hole.
+/// An in-memory device that replies immediately. Its second half is a hole.
 struct Memory(RefCell<Vec<u8>>, BufPool);
 
 impl Memory {
@@ -128,7 +128,7 @@ fn greet(mode: Mode, name: &str, step: usize) -> Result<(AgreedExport, Negotiate
 }
 
 #[test]
-fn handshakes_in_pieces_agree() {
+fn fragmented_handshakes_agree() {
     for mode in MODES {
         for step in [1, 7, 1000] {
             let (agreed, negotiated) = greet(mode, "one", step).unwrap();
@@ -172,7 +172,7 @@ fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, 
 }
 
 #[test]
-fn conversations_in_pieces_are_all_the_same() {
+fn fragmentation_does_not_change_the_replies() {
     for mode in MODES {
         let (agreed, negotiated) = greet(mode, "one", 4096).unwrap();
         let (mut sent, mut expected) = (Vec::new(), Vec::new());
@@ -229,7 +229,7 @@ fn conversations_in_pieces_are_all_the_same() {
     }
 }
 
-/// A structured chunk, as no server should send it.
+/// Encodes a structured reply chunk without validating it.
 fn chunk(flags: u16, kind: u16, cookie: u64, body: &[u8]) -> Vec<u8> {
     let mut bytes = 0x668e_33ef_u32.to_be_bytes().to_vec();
     bytes.extend(flags.to_be_bytes());

@@ -1,4 +1,4 @@
-//! What the network is like: delays, and who reaches whom.
+//! Network conditions: delays and partitions.
 
 use crate::rng::SimRng;
 use std::ops::Range;
@@ -6,11 +6,11 @@ use std::ops::Range;
 /// How long messages of one direction take.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delay {
-    /// Most of them, in nanoseconds.
+    /// The delay of most messages.
     pub usual_ns: Range<u64>,
-    /// Some of them.
+    /// The delay of late messages.
     pub late_ns: Range<u64>,
-    /// How many are late, in a hundred.
+    /// The percentage of messages that are late.
     pub late_percent: u32,
 }
 
@@ -51,7 +51,7 @@ impl NetworkConditions {
         from == to || !self.cut[self.index(from, to)]
     }
 
-    /// Whether they pass both ways.
+    /// Returns whether messages pass in both directions.
     #[must_use]
     pub fn connects(&self, a: usize, b: usize) -> bool {
         self.passes(a, b) && self.passes(b, a)
@@ -63,7 +63,7 @@ impl NetworkConditions {
         !self.cut.contains(&true)
     }
 
-    /// Cuts or mends one direction.
+    /// Cuts or restores one direction.
     pub fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
         let index = self.index(from, to);
         self.cut[index] = cut;
@@ -79,7 +79,7 @@ impl NetworkConditions {
         &self.delays[self.index(from, to)]
     }
 
-    /// Everything passes, quickly.
+    /// Removes all partitions and extra delays.
     pub fn clear(&mut self) {
         self.cut.fill(false);
         self.delays.fill(Delay::QUICK);

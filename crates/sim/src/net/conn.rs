@@ -3,11 +3,11 @@
 use super::{Arrival, EndId};
 use std::collections::VecDeque;
 
-/// What is under way towards one end.
+/// The messages in transit to one end.
 pub(super) struct Direction<M> {
     queue: VecDeque<(u64, Arrival<M>)>,
     held_until_ns: u64,
-    /// The end that receives is there.
+    /// The receiving end is open.
     open: bool,
 }
 
@@ -49,7 +49,6 @@ impl<M> Direction<M> {
     }
 }
 
-/// A connection.
 pub(super) struct Conn<M> {
     dialler: usize,
     dialled: usize,
@@ -72,17 +71,17 @@ impl<M> Conn<M> {
         self.direction(dialler).open
     }
 
-    /// What is under way towards that end.
+    /// Returns the messages in transit to the dialling end, or to the other one.
     pub(super) fn direction(&self, dialler: bool) -> &Direction<M> {
         if dialler { &self.to_dialler } else { &self.to_dialled }
     }
 
-    /// The same, to change it.
+    /// Returns the messages in transit to `end`.
     pub(super) fn towards(&mut self, end: EndId) -> &mut Direction<M> {
         if end.dialled { &mut self.to_dialler } else { &mut self.to_dialled }
     }
 
-    /// Neither end is there.
+    /// Returns whether both ends are closed.
     pub(super) fn is_over(&self) -> bool {
         !self.to_dialler.open && !self.to_dialled.open
     }

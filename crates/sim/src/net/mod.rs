@@ -1,18 +1,15 @@
 //! A simulated network: connections between nodes whose messages arrive in
 //! order, late, or not at all.
 //!
-//! A connection is two directions. Each keeps what was sent in order, with a
-//! delay of its own for each message. A direction from one node to another can
-//! be cut (a partition, one way or both): its messages wait, as TCP would send
-//! them again, and whether the connection outlives that, the caller decides with
-//! [`Network::reset`]. One direction of one connection can be held back alone,
-//! while newer connections overtake it. An end that is closed throws away what
-//! still arrives; the other end learns of the close behind all that was sent
-//! before it, as of a FIN. Nothing is ever lost from the middle, doubled or reordered
-//! within a direction: that is what a stream promises.
+//! Each direction of a connection delivers messages in order, each with its own delay. During a
+//! partition, which may be one-way, messages wait as if TCP were retransmitting them. The caller
+//! decides with [`Network::reset`] whether the connection survives. A single direction of one
+//! connection can also be stalled, so that newer connections overtake it. A closed end discards
+//! what still arrives, and its peer sees the close after all earlier messages, like a FIN. As in
+//! any stream, messages are never skipped, duplicated or reordered.
 //!
-//! The network has no clock and no queue of events of its own: [`Network::due`]
-//! says when the next thing arrives where, [`Network::arrive`] takes it.
+//! The network has no clock or event queue. [`Network::due`] returns the time and destination of
+//! the next arrival, and [`Network::arrive`] delivers it.
 
 mod conditions;
 mod conn;
@@ -52,7 +49,7 @@ impl EndId {
 pub enum Arrival<M> {
     /// A message.
     Message(M),
-    /// The other end is closed; the last that arrives.
+    /// The other end has closed. Nothing arrives after this.
     Closed,
 }
 
@@ -76,13 +73,13 @@ impl<M> Network<M> {
         }
     }
 
-    /// What the network is like now.
+    /// Returns the current delays and partitions.
     #[must_use]
     pub fn conditions(&self) -> &NetworkConditions {
         &self.conditions
     }
 
-    /// Changes what it is like: affects what is under way too.
+    /// Gives access to the conditions. A partition also affects messages in transit.
     pub fn conditions_mut(&mut self) -> &mut NetworkConditions {
         &mut self.conditions
     }
@@ -101,8 +98,8 @@ impl<M> Network<M> {
         self.put(now_ns, end, Arrival::Message(message));
     }
 
-    /// Closes `end`: nothing arrives at it any more; the other end learns of it
-    /// behind what was sent before.
+    /// Closes `end`, which receives nothing more. The peer sees the close after all earlier
+    /// messages.
     pub fn close(&mut self, now_ns: u64, end: EndId) {
         self.put(now_ns, end, Arrival::Closed);
         if let Some(conn) = self.conns.get_mut(&end.conn) {
@@ -113,8 +110,8 @@ impl<M> Network<M> {
         }
     }
 
-    /// Breaks a connection: what is under way is gone, and each open end learns of
-    /// it at its own time, after at most `within_ns`.
+    /// Resets a connection and drops its messages in transit. Each open end notices independently
+    /// within `within_ns`.
     pub fn reset(&mut self, now_ns: u64, conn: ConnId, within_ns: u64) {
         let Some(broken) = self.conns.get_mut(&conn) else { return };
         for dialled in [true, false] {
@@ -123,8 +120,8 @@ impl<M> Network<M> {
         }
     }
 
-    /// `end` is gone without a word, with its machine or process: the other end learns
-    /// of it after at most `within_ns`, and what was sent before may be lost with it.
+    /// Closes `end` silently, as when its machine or process dies. The peer notices within
+    /// `within_ns`, and messages in transit may be lost.
     pub fn break_from(&mut self, now_ns: u64, end: EndId, within_ns: u64) {
         let Some(conn) = self.conns.get_mut(&end.conn) else { return };
         conn.towards(end).close();
@@ -174,7 +171,7 @@ impl<M> Network<M> {
         self.conns.get(&conn).map(|conn| (conn.node(true), conn.node(false)))
     }
 
-    /// When the next thing arrives, as things are now; and where.
+    /// Returns the time and destination of the next arrival under the current conditions.
     #[must_use]
     pub fn due(&self) -> Option<(u64, EndId)> {
         let mut first: Option<(u64, EndId)> = None;
@@ -195,8 +192,8 @@ impl<M> Network<M> {
         first
     }
 
-    /// Takes what [`Self::due`] names: where it arrives, and what. `None` if
-    /// nobody is there to take it.
+    /// Removes the arrival that [`Self::due`] announced, and returns it with the receiving node.
+    /// Returns `None` if the end is closed.
     pub fn arrive(&mut self, end: EndId) -> Option<(usize, Arrival<M>)> {
         let conn = self.conns.get_mut(&end.conn)?;
         let node = conn.node(end.dialled);

@@ -34,7 +34,7 @@ fn messages_arrive_in_order_and_the_close_behind_them() {
 }
 
 #[test]
-fn a_cut_direction_keeps_its_messages_until_it_is_mended() {
+fn a_partition_delays_messages_until_it_heals() {
     let mut net = Network::new(1, 2);
     let conn = net.dial(0, 0, 1, 0);
     let end = EndId { conn, dialled: true };

@@ -20,22 +20,22 @@ use holdfast_io::{BufPool, Disk, OpenMode};
 use holdfast_types::BlockNo;
 use holdfast_wal::{RecoveryStart, Ring, RingConfig, StreamId};
 
-/// Bytes of a segment: small ones come round often, in large ones what a
-/// checkpoint carries forward reaches far.
+/// The segment sizes. Small segments are recycled often, and large ones let a checkpoint carry more
+/// entries forward.
 const SEGMENT_BYTES: [u32; 3] = [512 << 10, 1 << 20, 2 << 20];
-/// Segments in the ring: the fewest.
+/// The number of segments in the ring, which is the minimum.
 const SEGMENTS: u32 = 4;
 /// Bytes of the largest ring and its indexes.
 const RING_BYTES_MAX: u64 = 9 << 20;
 /// Blocks that external data is written to, in the file beside the log.
 const EXTERNAL_BLOCKS: u64 = 256;
-/// Room for ring, external data and the superblock.
+/// The space for the ring, the external data and the superblock.
 const CAPACITY_BYTES: u64 = RING_BYTES_MAX + (2 << 20);
 
 /// An entry as it was appended.
 #[derive(Clone, Copy, Debug)]
 struct LoggedEntry {
-    /// Number of the append, also the write that its payload is made of.
+    /// The sequence number of the append, which is also the write id of its payload.
     serial: u64,
     /// Blocks of payload, or of external data.
     blocks: u64,
@@ -43,20 +43,20 @@ struct LoggedEntry {
     external: Option<u64>,
 }
 
-/// What outlives a crash.
+/// The expected state of the log, which survives crashes.
 #[derive(Clone, Debug)]
 struct LogModel {
-    /// The superblock, and the one whose write is in flight.
+    /// The recovery start in the durable superblock. `next_start` is that of a write in flight.
     start: RecoveryStart,
     next_start: Option<(RecoveryStart, usize)>,
     /// Entries from `start` on, in the order of their appends.
     entries: Vec<LoggedEntry>,
-    /// Of these, how many are known to be durable.
+    /// The number of `entries` that are known to be durable.
     durable: usize,
     last_serial: u64,
 }
 
-/// A log on a disk, between crashes or crashed.
+/// A log's disk and reference model.
 pub struct LogWorld {
     disk: SimDisk,
     model: LogModel,
@@ -66,14 +66,14 @@ pub struct LogWorld {
     stream: StreamId,
     config: RingConfig,
     indexed: bool,
-    /// What happened.
+    /// The run's event counters.
     pub counters: Counts,
-    /// Greatest recorded mark that the log admitted to, if it ran.
+    /// The durable mark that the log last reported as recorded.
     recorded_mark: u64,
 }
 
 impl LogWorld {
-    /// An empty log, created.
+    /// Creates an empty log on a new disk.
     pub fn new(seed: u64, trace: Trace) -> Result<Self, Violation> {
         let mut rng = SimRng::of(seed, "log");
         let device = rng.percent(30);
@@ -116,9 +116,9 @@ impl LogWorld {
     }
 }
 
-/// Where the ring begins, on a device also: behind the superblock.
+/// The offset of the ring. On a raw device it follows the superblock.
 const WAL_BASE: u64 = 8192;
-/// Where external data begins, on a device behind the ring.
+/// The offset of external data. On a raw device it follows the ring.
 const EXTERNAL_BASE: u64 = WAL_BASE + RING_BYTES_MAX;
 
 /// The content of block `index` of the payload of append `serial`.

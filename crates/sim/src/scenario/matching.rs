@@ -1,11 +1,10 @@
-//! Replicas under engines that are wrong about their logs.
+//! Tests a replica's own log matching check, with engines that skip theirs.
 //!
-//! An engine compares a member's log with its own, has it dropped from where they part,
-//! and only then sends records; a replica that holds another record than the one
-//! they come behind refuses them nevertheless. In a cluster that second check never has
-//! to help, as long as the first is right. Here the first is left out: the engine of each
-//! epoch begins behind some record that somebody made, has each replica's log cut to
-//! that length, whatever it holds there, and sends.
+//! A real engine compares a member's log with its own, and truncates it where they diverge before
+//! sending records. The replica also rejects any append whose predecessor it does not hold, but a
+//! correct engine never triggers that check. Here the engine of each epoch starts after a random
+//! existing record, truncates each replica's log to that length without comparing it, and sends its
+//! records.
 
 use crate::{
     counters::Counts,
@@ -35,7 +34,6 @@ const EPOCHS: std::ops::Range<u64> = 8..30;
 const RECORDS_MAX: u64 = 5;
 /// Size of the volume.
 const BLOCKS: u64 = 64;
-/// What buffers come from.
 const POOL_BYTES: usize = 8 << 20;
 const MIB: u64 = 1 << 20;
 
@@ -46,7 +44,7 @@ const NODE: NodeId = NodeId::from_u128(3);
 struct World {
     replicas: Vec<(SimDisk, DiskStore)>,
     reference_log: ReferenceLog,
-    /// Where any engine's log has ended.
+    /// The last record of each engine's log.
     ends: Vec<RecordId>,
     pool: BufPool,
     rng: SimRng,
@@ -56,14 +54,14 @@ struct World {
     counters: Counts,
 }
 
-/// What a seed's run is made of: one engine after the other.
+/// Returns the plan of a seed. Each step is one epoch.
 #[must_use]
 pub fn plan(seed: u64, trim: &Trim) -> Plan {
     let epochs = SimRng::of(seed, "epochs").within(EPOCHS);
     Plan { steps: trim.steps_of(epochs, "an epoch"), ..Plan::default() }
 }
 
-/// Runs one seed, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut world = World {
         replicas: Vec::new(),
@@ -136,7 +134,7 @@ impl World {
         Tag(self.tags)
     }
 
-    /// The engine of `epoch` begins behind some record, and sends to everybody.
+    /// Starts `epoch` after a random record, and sends its records to all replicas.
     fn run_epoch(&mut self, epoch: Epoch) -> Result<(), Violation> {
         self.counters.epochs += 1;
         let end = self.ends[self.rng.within(0..self.ends.len() as u64) as usize];

@@ -1,8 +1,7 @@
-//! What the simulator runs: the log by itself ([`log`]), a whole replica behind the
-//! smallest engine that can drive one ([`replica`]), replicas under engines that are
-//! wrong about their logs ([`matching`]), engines one after the other ([`epochs`]), replicas that
-//! are tampered with ([`forgery`]), whole clusters ([`cluster`]), and backups to an object store
-//! ([`backup`]).
+//! The simulator's scenarios: the log alone ([`log`]), a replica with a minimal engine
+//! ([`replica`]), appends that do not match a replica's log ([`matching`]), successive engines
+//! ([`epochs`]), tampered replicas ([`forgery`]), whole clusters ([`cluster`]), and backups to an
+//! object store ([`backup`]).
 
 pub mod backup;
 pub mod cluster;

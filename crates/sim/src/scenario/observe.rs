@@ -14,23 +14,23 @@ const DISK_STORE: u8 = 0x48;
 /// The second byte of the disk store's tokens for reads.
 const READ: u8 = 1;
 
-/// Whether a log that ends like this ends in a frame that was written in part.
+/// Returns whether this description of a log's end indicates a torn frame.
 pub(in crate::scenario) fn is_torn(end: &str) -> bool {
     let torn = [Finding::BadChecksum, Finding::TornPayload, Finding::ExternalMissing];
     torn.iter().any(|finding| end.contains(&finding.to_string()))
 }
 
-/// Whether the operation is the log's.
+/// Returns whether the WAL issued the operation.
 pub(in crate::scenario) fn is_of_log(token: Token) -> bool {
     token.0 >> 56 == u64::from(WAL)
 }
 
-/// Whether it fetches data for a client.
+/// Returns whether the operation reads data for a client.
 pub(in crate::scenario) fn is_client_read(token: Token) -> bool {
     token.0 >> 48 == u64::from(u16::from_be_bytes([DISK_STORE, READ]))
 }
 
-/// What was seen of one process's operations.
+/// Tracks the disk operations of one process.
 #[derive(Debug, Default)]
 pub(in crate::scenario) struct Observer {
     segment: u64,
@@ -51,7 +51,7 @@ impl Observer {
     ) {
         let owner = (token.0 >> 56) as u8;
         match op {
-            // A segment's index, beside the ring, can wait.
+            // Segment indexes are written lazily, outside the ring, and do not count as log writes.
             Op::Write { durable: false, .. } if owner == WAL => {}
             Op::Write { offset, .. } if owner == WAL => {
                 counts.wal_writes += 1;

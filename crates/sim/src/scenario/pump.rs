@@ -1,4 +1,4 @@
-//! Drives one disk store on one disk by itself, outside of any other time.
+//! Drives a single disk store and its disk, independently of the scenario's clock.
 
 use crate::{
     disk::SimDisk,
@@ -7,10 +7,11 @@ use crate::{
 use holdfast_io::{Disk, IoQueue};
 use holdfast_replica::{DiskStore, Event};
 
-/// Operations of a disk until one question to a disk store is answered.
+/// The limit on disk operations before the disk store is considered stalled.
 const PUMPS_MAX: u32 = 200_000;
 
-/// Lets disk store and disk go on until `reached`, which may take the disk store's events.
+/// Runs the disk store and disk until `reached` returns true. It may consume the disk store's
+/// events.
 pub(super) fn pump(
     disk_store: &mut DiskStore,
     disk: &mut SimDisk,

@@ -1,9 +1,9 @@
-//! A whole replica on one disk: the shipping disk store, behind the smallest engine
-//! that can drive one. A volume's set has one member, so what the disk store
-//! acknowledges is committed; the engine tells it so soon, late or much later.
+//! The production disk store on one disk, driven by a minimal engine. Each volume has one replica,
+//! so an acknowledged record is committed. The engine reports the commit LSN after widely varying
+//! delays.
 //!
-//! Everything is small (segments, ring, limits, volumes), so that rounds,
-//! checkpoints, recycling and full disks come all the time.
+//! Segments, ring, limits and volumes are all small, so that apply passes, checkpoints, recycling
+//! and full disks are frequent.
 
 mod client;
 mod crash;
@@ -31,7 +31,7 @@ use holdfast_replica::{DiskStoreOptions, FormatOptions};
 use node::Node;
 
 const MIB: u64 = 1 << 20;
-/// What a world's buffers come from: more than everything that can be in flight.
+/// The size of the buffer pool, which exceeds all data that can be in flight.
 const POOL_BYTES: usize = 32 << 20;
 
 /// Why a stretch of simulated time ended early.
@@ -41,7 +41,7 @@ pub(crate) enum StopReason {
     Violation(Violation),
     /// The power failed.
     PowerLost,
-    /// The disk latched as failed; the process gives it up.
+    /// The disk was marked as failed, so the process stops using it.
     DiskFailed,
     /// The disk was damaged on purpose, and does not open.
     Unreadable,
@@ -64,7 +64,7 @@ struct ReplicaParams {
 impl ReplicaParams {
     fn draw(rng: &mut SimRng) -> Self {
         let segments = rng.within(4..7) as u32;
-        // A log that gets another shape has two rings for a while, if there is room for them.
+        // A log that is being resized needs space for two rings.
         let two_rings = rng.percent(50);
         let ring = MIB * u64::from(segments);
         let data = MIB * rng.within(10..24);
@@ -90,7 +90,7 @@ impl ReplicaParams {
     }
 }
 
-/// One disk, the node on it while it runs, and what the world knows about both.
+/// One disk, its node if that is running, and their reference model.
 pub struct World {
     shape: ReplicaParams,
     disk: SimDisk,
@@ -100,16 +100,17 @@ pub struct World {
     pool: BufPool,
     node: Option<Node>,
     now_ms: u64,
-    /// Turns of work in a life at most.
+    /// The maximum turns of work between two crashes.
     turns_max: u64,
-    /// A fault that excuses errors (never wrong data) is on the disk.
+    /// The disk has injected damage, which permits errors but never wrong data.
     damaged: bool,
-    /// What happened.
+    /// The run's event counters.
     pub counters: Counts,
 }
 
 impl World {
-    /// A formatted disk, perhaps one whose format was cut short at first.
+    /// Creates a world with a formatted disk. Power cuts may have interrupted earlier attempts to
+    /// format it.
     pub fn new(seed: u64, trace: Trace) -> Result<Self, Violation> {
         let mut rng = SimRng::of(seed, "replica");
         let shape = ReplicaParams::draw(&mut rng);

@@ -1,9 +1,9 @@
-//! What small disks keep of their free space.
+//! Settings for the free space that the small simulated disks keep allocated.
 
 use crate::rng::SimRng;
 use holdfast_replica::SpareSpace;
 
-/// Little, and not for long, so that space goes and comes back all the time.
+/// Draws a small reserve and short delays, so that space is frequently discarded and reallocated.
 pub(super) fn draw(rng: &mut SimRng) -> SpareSpace {
     SpareSpace {
         step_slots: 1 << rng.within(3..7),

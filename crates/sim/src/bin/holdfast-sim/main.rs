@@ -1,5 +1,5 @@
-//! Runs simulations from the command line: many seeds, one again with a trace, or a
-//! failing one made smaller.
+//! The simulator's command line. It runs many seeds, replays one with a trace, or shrinks a failing
+//! one.
 
 mod options;
 mod shrinking;
@@ -15,7 +15,7 @@ use options::{Options, Subcommand};
 use std::{cell::Cell, process::ExitCode, time::Instant};
 
 thread_local! {
-    /// What this thread runs.
+    /// The scenario and seed that this thread is running.
     static RUNNING: Cell<Option<(Scenario, u64)>> = const { Cell::new(None) };
 }
 
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A panic ends the process; this says which seed it was, and where.
+/// Installs a panic hook that prints the seed and the panic's location, and exits the process.
 fn name_the_seed_on_panic(shrink: bool) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -88,7 +88,7 @@ fn replay(options: &Options, seed: u64) -> ExitCode {
     code
 }
 
-/// One line a seed: what two processes must agree on.
+/// Prints the trace hash of each seed, so that two processes can be compared for determinism.
 fn hashes(options: &Options) -> ExitCode {
     for scenario in &options.scenarios {
         for seed in options.start..options.start + options.seeds {
@@ -104,7 +104,7 @@ fn hashes(options: &Options) -> ExitCode {
 
 fn run(options: &Options) -> ExitCode {
     let mut total = Counts::default();
-    let mut calm = Vec::new();
+    let mut uncovered = Vec::new();
     for scenario in &options.scenarios {
         let begun = Instant::now();
         let seeds = options.start..options.start + options.seeds;
@@ -127,7 +127,8 @@ fn run(options: &Options) -> ExitCode {
         }
         match coverage_minima::missing(*scenario, &counts, options.seeds) {
             Some(missing) => {
-                calm.extend(missing.into_iter().map(|missing| format!("{scenario}: {missing}")));
+                uncovered
+                    .extend(missing.into_iter().map(|missing| format!("{scenario}: {missing}")));
             }
             None => println!(
                 "{scenario}: fewer than {} seeds: how much happened is not judged",
@@ -135,8 +136,8 @@ fn run(options: &Options) -> ExitCode {
             ),
         }
     }
-    if !calm.is_empty() {
-        println!("FAILED: too little happened:\n{}", calm.join("\n"));
+    if !uncovered.is_empty() {
+        println!("FAILED: too little happened:\n{}", uncovered.join("\n"));
         return ExitCode::FAILURE;
     }
     println!(

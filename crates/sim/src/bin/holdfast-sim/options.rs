@@ -18,12 +18,11 @@ The first seed that fails ends the run, unless --keep-going is given, and is mad
 smaller at once, unless --no-shrink is. Exit code 1,
 and the seed, when an invariant does not hold or too little happened.";
 
-/// Seeds of each scenario when none are asked for.
+/// The default number of seeds per scenario.
 const SEEDS: u64 = 100;
-/// The same for hashes alone.
+/// The default number of seeds with `--hashes`.
 const SEEDS_HASHED: u64 = 10;
 
-/// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Subcommand {
     Run,
@@ -32,7 +31,6 @@ pub(super) enum Subcommand {
     Hashes,
 }
 
-/// What was asked for.
 pub(super) struct Options {
     pub(super) what: Subcommand,
     pub(super) seeds: u64,
@@ -57,7 +55,7 @@ fn numbers(text: &str) -> Result<Vec<usize>, String> {
     }
 }
 
-/// Reads the arguments behind the program's name.
+/// Parses the arguments that follow the program name.
 pub(super) fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut options = Options {
         what: Subcommand::Run,

@@ -1,5 +1,5 @@
-//! Makes a failing seed smaller. Every attempt is a process of its own: a failed
-//! assertion ends the process that it fails in.
+//! Shrinks a failing seed. Each attempt runs in a child process, because a failed assertion ends
+//! the process.
 
 use super::replay_line;
 use holdfast_sim::{
@@ -9,10 +9,10 @@ use holdfast_sim::{
 };
 use std::process::Command;
 
-/// Lines of the trace's end that are shown.
+/// The number of lines that are printed from the end of the trace.
 const TAIL_LINES: usize = 60;
 
-/// Shrinks `seed`, and prints what is left of it.
+/// Shrinks the plan of `seed`, and prints the remaining steps.
 pub(super) fn shrink(scenario: Scenario, seed: u64) {
     let plan = scenario.plan(seed, &Trim::default());
     println!("shrinking {scenario} seed {seed}: {} steps ...", plan.steps.len());
@@ -34,7 +34,7 @@ pub(super) fn shrink(scenario: Scenario, seed: u64) {
     println!("replay: {} --trace", replay_line(scenario, seed, trim));
 }
 
-/// How a part of the plan fails, if it does.
+/// Runs the trimmed plan, and returns its failure, if any.
 fn attempt(scenario: Scenario, seed: u64, trim: &Trim) -> Option<FailureSignature> {
     let output = output(scenario, seed, trim, 0)?;
     let failed = output.lines().find_map(|line| line.strip_prefix("FAILED: "))?;
@@ -42,7 +42,7 @@ fn attempt(scenario: Scenario, seed: u64, trim: &Trim) -> Option<FailureSignatur
     Some(FailureSignature { kind: kind.to_owned(), what: what.to_owned() })
 }
 
-/// What a process says that runs it.
+/// Replays the trimmed plan in a child process, and returns its standard output.
 fn output(scenario: Scenario, seed: u64, trim: &Trim, tail: usize) -> Option<String> {
     let program = std::env::current_exe().ok()?;
     let mut arguments = format!("{scenario} --replay {seed}{trim}");

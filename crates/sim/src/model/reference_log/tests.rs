@@ -54,7 +54,8 @@ fn a_part_of_a_block_that_is_sent_again_has_a_record_with_each_engine() {
     new.fill(BlockNo::new(0), &mut part);
     block[..SECTOR_BYTES].copy_from_slice(&part[..SECTOR_BYTES]);
     let mut reference_log = ReferenceLog::new(10);
-    // The first engine's is never committed, and it goes on without knowing of the second.
+    // The first engine's record is never committed, and that engine continues unaware of the
+    // second.
     for at in [point(5, 2), point(6, 3), point(6, 2)] {
         reference_log.note_writes(&block, at);
     }
@@ -65,13 +66,13 @@ fn a_part_of_a_block_that_is_sent_again_has_a_record_with_each_engine() {
 }
 
 #[test]
-fn what_is_given_up_is_what_one_log_does_not_share() {
+fn declared_loss_drops_the_commits_that_the_survivor_lacks() {
     let mut reference_log = ReferenceLog::new(10);
     reference_log.sent(&append(1, (0, 0), &[(1, 1), (2, 1), (3, 1)])).unwrap();
     reference_log.sent(&append(2, (2, 1), &[(3, 2), (4, 2)])).unwrap();
     reference_log.commit(point(4, 2));
     assert_eq!(reference_log.blocks().len(), 204);
-    // It has a record 3, but another one.
+    // The surviving log has a record 3, but from another epoch.
     reference_log.give_up_beyond(point(3, 1));
     assert_eq!(reference_log.committed(), point(2, 1));
     assert_eq!(reference_log.blocks().len(), 102);

@@ -1,4 +1,5 @@
-//! Checks I16, I17 and I18 by reading the bucket as it is at one instant with the production readers.
+//! Checks I16, I17 and I18 by reading the bucket as it is at one instant with the production
+//! readers.
 
 use super::{
     bucket::View,
@@ -142,7 +143,7 @@ pub(super) fn spans(sim: &Sim) -> Vec<RangeInclusive<u64>> {
     sim.check(Audit::new(sim)).map(|audit| audit.timeline.spans()).unwrap_or_default()
 }
 
-/// Checks every backup, and so many times of each span.
+/// Checks every backup, and `times` random points in each restorable span.
 pub(super) fn check_repository(sim: &Sim, times: usize) -> Checked {
     let audit = Audit::new(sim)?;
     audit.backups().iter().try_for_each(|backup| audit.check_backup(backup))?;

@@ -56,7 +56,7 @@ impl View {
         Arc::new(Self { objects: Mutex::new(objects), read: Mutex::default(), reads_left })
     }
 
-    /// Lets only so many further reads succeed.
+    /// Lets only `reads` further reads succeed.
     pub fn limit_reads(&self, reads: u64) {
         *lock(&self.reads_left) = reads;
     }

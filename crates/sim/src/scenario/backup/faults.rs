@@ -68,7 +68,8 @@ const STEPS: [(Step, usize); 21] = [
     (Step::Standby, 4),
 ];
 
-/// The steps and their times, in order. Each seed leaves some kinds out, so that others get further.
+/// The steps and their times, in order. Each seed leaves some kinds out, so that others get
+/// further.
 pub(super) fn draw(seed: u64) -> Vec<(u64, Step)> {
     let mut rng = SimRng::of(seed, "backup plan");
     let mut kinds = vec![Step::Collect];

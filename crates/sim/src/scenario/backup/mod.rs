@@ -43,7 +43,7 @@ fn steps(seed: u64, trim: &Trim) -> Vec<(usize, (u64, Step))> {
     faults::draw(seed).into_iter().enumerate().filter(is_kept).collect()
 }
 
-/// What a seed's run is made of.
+/// Returns the plan of a seed, trimmed by `trim`.
 #[must_use]
 pub fn plan(seed: u64, trim: &Trim) -> Plan {
     let describe = |(number, (time_ms, step))| (number, format!("{step:?} at {time_ms} ms"));

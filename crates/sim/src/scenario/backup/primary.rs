@@ -115,7 +115,8 @@ impl World {
     }
 }
 
-/// Stops an engine with nothing in flight, and starts its successor while its shipper still uploads.
+/// Stops an engine with nothing in flight, and starts its successor while its shipper still
+/// uploads.
 pub(super) fn move_cleanly(sim: &Sim, process: Process) {
     let has_shipper = sim.with(|world| {
         world.commit(sim, process);
@@ -142,7 +143,8 @@ pub(super) fn depose(sim: &Sim, process: Process) {
     });
 }
 
-/// Starts the client and the shipper. With `is_new`, the engine has just logged the start of its epoch.
+/// Starts the client and the shipper. With `is_new`, the engine has just logged the start of its
+/// epoch.
 pub(super) fn start(engine: &Engine, is_new: bool) {
     let Engine { ref sim, volume, process, .. } = *engine;
     sim.with(|world| {
@@ -194,7 +196,8 @@ async fn client(engine: Engine) {
     }
 }
 
-/// Runs shippers as a node does: one after the other, until the engine stops or a standby takes over.
+/// Runs shippers as a node does: one after the other, until the engine stops or a standby takes
+/// over.
 async fn protect(engine: Engine) {
     let Engine { ref sim, volume, epoch, process } = engine;
     let volume_link = Link { engine: engine.clone(), repository: sim.repository(process) };

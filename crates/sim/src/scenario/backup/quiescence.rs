@@ -15,7 +15,8 @@ use holdfast_backup::{Collection, Error, collect};
 
 type Checked<T = ()> = Result<T, Violation>;
 
-/// How long each condition may take. It is shorter than the shipper's interval for reading the root.
+/// How long each condition may take. It is shorter than the shipper's interval for reading the
+/// root.
 const WAIT_S: u64 = 150;
 /// Requests that were sent before the faults ended have arrived after this time.
 const IN_TRANSIT_MS: u64 = 40_000;

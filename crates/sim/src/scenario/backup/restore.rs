@@ -1,4 +1,5 @@
-//! A volume that the production hydrator restores, while clients follow the rules of the node's gate.
+//! A volume that the production hydrator restores, while clients follow the rules of the node's
+//! gate.
 
 use super::{
     audit,

@@ -85,8 +85,8 @@ impl Engine {
         })
     }
 
-    /// Applies `effect` after a delay, even if the future is dropped meanwhile. A request that fails
-    /// may have taken effect.
+    /// Applies `effect` after a delay, even if the future is dropped meanwhile. A request that
+    /// fails may have taken effect.
     pub(super) fn request<T: Send + 'static>(
         &self,
         effect: impl FnOnce(&mut Volume) -> T + Send + 'static,

@@ -80,7 +80,7 @@ pub(super) struct World {
     /// The objects that each verified backup consists of, by its id and completion time.
     pub(super) verified: BTreeMap<(u64, u64), BTreeSet<String>>,
     pub(super) ambush: Option<Ambush>,
-    /// The times until which requests of a process are held up, all fail, and writes find no room.
+    /// The time until which the requests of each process are stalled.
     pub(super) stalled: BTreeMap<Process, u64>,
     pub(super) outage_until_ms: u64,
     pub(super) full_until_ms: u64,

@@ -1,5 +1,6 @@
-//! The end of a cluster that is scrubbed: when clients have left, blocks rot on its disks, and each volume
-//! gets *one* scrub. Nothing else can find them, and the last look at the replicas excuses none.
+//! The final phase of the scrub scenario. After the clients have left, blocks are corrupted on disk
+//! and each volume gets *one* scrub. Nothing else can find the corruption, and the final check of
+//! the replicas tolerates none.
 
 use super::{
     VolumeFacts, World,
@@ -14,11 +15,11 @@ use holdfast_engine::scrub::HOLD_MS;
 use holdfast_types::{BLOCK_BYTES, block_crc};
 use std::{collections::BTreeSet, ops::Range};
 
-/// A scrub ends within this time when nothing goes wrong.
+/// The time limit for a scrub in the absence of faults.
 const SCRUB_NS: u64 = 120 * SECOND;
-/// Until holds are over that nobody released, and all is applied.
+/// The time limit for unreleased holds to expire and for all records to be applied.
 const APPLIED_NS: u64 = HOLD_MS * MS + 15 * SECOND;
-/// Stretches of each replica that rot, and their blocks: some cover whole slots.
+/// The number of corrupted ranges per replica, and their lengths. Some cover whole slots.
 const STRETCHES: Range<u64> = 0..4;
 const STRETCH_BLOCKS: Range<u64> = 1..40;
 /// For how long one node does not answer the scrub.
@@ -28,7 +29,8 @@ impl World {
     /// Corrupts blocks after the clients have left, and gives each volume one scrub to repair them.
     pub(super) fn rot_and_scrub(&mut self) -> Result<(), Violation> {
         self.scrub_once(Vec::new())?;
-        // Other damage has used up what a quorum can do without. A device has its log among the data.
+        // Earlier damage may have used up the redundancy. On a raw device, the log lies among the
+        // data.
         let volumes = 0..self.volumes.len();
         if self.shape.disk.device
             || self.machines.iter().any(Machine::is_hurt)
@@ -44,7 +46,7 @@ impl World {
         self.apply_all()
     }
 
-    /// Ends the scrubs of all other volumes, and waits for one of each of these.
+    /// Stops scrubbing all other volumes, and waits for one scrub of each of `volumes`.
     fn scrub_once(&mut self, volumes: Vec<usize>) -> Result<(), Violation> {
         self.scrubs.wanted = Some(volumes);
         let over = self.run_until(self.now_ns() + SCRUB_NS, |world| world.scrubs.are_over())?;

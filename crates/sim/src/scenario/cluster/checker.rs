@@ -1,4 +1,4 @@
-//! Everything that happens in a cluster, held against the invariants while it happens.
+//! Checks the events of a cluster against the invariants as they happen.
 
 use super::{
     VolumeFacts, World,
@@ -25,36 +25,36 @@ use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, VolumeId};
 use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
 
-/// One in so many acknowledgements is held against the disks themselves.
+/// One in this many acknowledgements is checked against the durable disk images.
 const COMPARE_EVERY: u64 = 211;
 
-/// What a replica has said, and must never take back.
+/// The guarantees that a replica has given in its replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaPromises {
     /// The highest epoch that it has promised.
     pub(super) promised: Epoch,
-    /// It holds the log up to here on stable storage.
+    /// The last record that the replica has reported as durable.
     pub(super) durable: RecordId,
-    /// An engine of this epoch has asked it to drop what is above; it may have by now.
+    /// The epoch and LSN of a requested truncation, which may already have happened.
     truncate: Option<(Epoch, Lsn)>,
 }
 
 impl ReplicaPromises {
-    /// What its log must reach after a crash.
+    /// Returns the LSN that the log must reach after a crash.
     pub(super) fn floor(&self) -> Lsn {
         let truncated = self.truncate.map_or(Lsn::new(u64::MAX), |(_, last)| last);
         self.durable.lsn.min(truncated)
     }
 }
 
-/// What is watched of an engine.
+/// The checker's state for one engine.
 #[derive(Debug, Default)]
 pub(super) struct WatchedEngine {
     /// Where its members are.
     members: BTreeMap<MemberId, ReplicaLocation>,
-    /// The commit LSN that was looked at last.
+    /// The commit LSN that was checked last.
     commit: Lsn,
-    /// The writes under way, as their data says.
+    /// The writes in flight, identified by their data.
     writes: BTreeMap<(SessionId, u64), WriteId>,
 }
 
@@ -67,7 +67,8 @@ impl World {
         &mut self.machines[node].drives[at]
     }
 
-    /// The volume, if it has a replica on this disk: another disk may hold what is left of an earlier one.
+    /// Returns the volume's index if it has a replica on this disk. Other disks may hold remnants
+    /// of earlier replicas.
     fn volume_on(&self, id: VolumeId, site: ReplicaLocation) -> Option<usize> {
         let index = self.volume_of(id)?;
         self.volumes[index].replicas.contains_key(&site).then_some(index)
@@ -77,7 +78,7 @@ impl World {
         disk_store.volumes().into_iter().find(|report| report.volume == volume)
     }
 
-    /// A node is given an epoch.
+    /// Checks the grant of an epoch to a node.
     pub(super) fn watch_grant(
         &mut self,
         node: usize,
@@ -88,13 +89,13 @@ impl World {
         i1_one_writer::check_granted(granted.id, granted.epoch, before, node)
     }
 
-    /// An engine begins.
+    /// Starts tracking a new engine.
     pub(super) fn watch_beginning(&mut self, node: usize, post: &EngineHost) {
         let Some(index) = self.volume_of(post.volume) else { return };
         self.volumes[index].engines.insert((node, post.epoch), WatchedEngine::default());
     }
 
-    /// An engine may have new members.
+    /// Records the locations of an engine's members, including new ones.
     pub(super) fn watch_members(
         &mut self,
         node: usize,
@@ -113,14 +114,14 @@ impl World {
         }
     }
 
-    /// An engine is gone.
+    /// Stops tracking an engine.
     pub(super) fn watch_end(&mut self, node: usize, volume: VolumeId, epoch: Epoch) {
         if let Some(index) = self.volume_of(volume) {
             self.volumes[index].engines.remove(&(node, epoch));
         }
     }
 
-    /// What an engine hears of its clients.
+    /// Tracks the client writes that an engine receives.
     pub(super) fn watch_requests(&mut self, node: usize, engine: &EngineCore, event: &ToEngine) {
         let Some(index) = self.volume_of(engine.volume()) else { return };
         let key = (node, engine.epoch());
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// Everything that an engine wants, before it is carried out.
+    /// Checks an engine's commands before they are executed.
     pub(super) fn watch_commands(
         &mut self,
         node: usize,
@@ -156,7 +157,7 @@ impl World {
                 EngineCommand::Append { append, .. } => {
                     let count = append.records.len() as u64;
                     self.counters.records += count;
-                    // Committed before this member gets it: it was away or is slow.
+                    // A slow or reconnected member receives records that are already committed.
                     let late = append.prev_lsn.get() + count <= known.get();
                     self.counters.sent_from_window += u64::from(count > 0 && late);
                     self.watch_encrypted(index, &append.records)?;
@@ -223,9 +224,9 @@ impl World {
         Ok(())
     }
 
-    /// An engine serves: what earlier ones had not committed by now they never will.
+    /// Decides the writes of earlier engines, which can no longer commit once this one serves.
     fn watch_serving(&mut self, index: usize, epoch: Epoch) {
-        // What a relay has no answer to, it sends to the next engine, unless its client is identified.
+        // A relay resends unanswered writes to the next engine, unless its client is identified.
         if self.shape.relays && !self.shape.identified {
             return;
         }
@@ -259,7 +260,7 @@ impl World {
         Ok(())
     }
 
-    /// A member is told to drop its tail: it may have from now on.
+    /// Records that a member was told to truncate its log, which it may do at any time from now on.
     fn watch_truncate(
         &mut self,
         index: usize,
@@ -275,7 +276,7 @@ impl World {
         self.counters.truncations += 1;
     }
 
-    /// A request is about to be answered with success.
+    /// Checks a write that is about to be acknowledged.
     fn watch_reply(&mut self, index: usize, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let volume = &self.volumes[index];
         let Some(truth) = self.metadata.catalogue().volume(volume.id) else { return Ok(()) };
@@ -304,7 +305,8 @@ impl World {
         Ok(())
     }
 
-    /// What a disk would hold if the power failed now and nothing undurable survived.
+    /// Checks that a disk would still hold `record` after a power cut that loses all volatile
+    /// writes.
     fn compare_disk(
         &mut self,
         index: usize,
@@ -333,7 +335,7 @@ impl World {
         )
     }
 
-    /// What a disk store says, before anybody else hears it.
+    /// Checks a disk store's event before it is delivered.
     pub(super) fn watch_event(
         &mut self,
         node: usize,
@@ -361,7 +363,7 @@ impl World {
                 let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
                     return Ok(());
                 };
-                // The log of a suspect replica counts for nobody.
+                // No engine relies on the log of a suspect replica.
                 let kept = promise.suspect || promise.last_lsn >= held.floor();
                 ensure(I8PersistBeforePromise, kept, || {
                     let (last, floor) = (promise.last_lsn, held.floor());
@@ -382,7 +384,8 @@ impl World {
                     if filled && report.applied_lsn > held.durable.lsn {
                         held.durable = end_of(&report, report.applied_lsn);
                     }
-                    // The event does not say whose it is: others may wait for theirs.
+                    // The event does not name its volume, and other truncations may still be
+                    // pending.
                     let is_cut = held.truncate.is_some_and(|(_, to)| last.lsn <= to);
                     if !filled && is_cut && last.lsn <= held.durable.lsn {
                         held.durable = last;
@@ -406,9 +409,9 @@ impl World {
         Ok(())
     }
 
-    /// A replica with a damaged log may have started over, and then the others of its disk have
-    /// dropped what is not known to be committed. Once none of a disk is suspect any more, its log
-    /// is a new one, and what it says counts again.
+    /// Accounts for the reset of a replica with a damaged log, after which the other replicas on
+    /// its disk have dropped the records not known to be committed. Once no replica on the disk is
+    /// suspect, the log is new and is checked in full again.
     fn watch_rejoin(&mut self, node: usize, at: usize, disk_store: &DiskStore) {
         let reports = disk_store.volumes();
         for report in &reports {
@@ -423,7 +426,7 @@ impl World {
         }
     }
 
-    /// What leaves a node for an engine: nothing that is not on its disk.
+    /// Checks that a reply to an engine reports only durable records.
     pub(super) fn watch_answer(
         &mut self,
         replica: ReplicaId,
@@ -446,7 +449,7 @@ impl World {
         })
     }
 
-    /// What a disk store reports about itself, a few times a second.
+    /// Checks a disk store's volume reports. This runs a few times per second.
     pub(super) fn watch_reports(
         &mut self,
         node: usize,
@@ -467,7 +470,7 @@ impl World {
         Ok(())
     }
 
-    /// What a process finds on its disk: all that earlier ones have said.
+    /// Checks that a reopened disk store honours the replies of all earlier processes.
     pub(super) fn watch_opened(
         &mut self,
         node: usize,
@@ -476,7 +479,7 @@ impl World {
     ) -> Result<(), Violation> {
         let damaged = self.drive(node, at).damaged;
         if damaged {
-            // What it said may be what was damaged.
+            // The damage may have destroyed state that the replica had reported.
             for report in disk_store.volumes() {
                 let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
                 self.volumes[index].held.insert(

@@ -1,8 +1,8 @@
-//! Clients: each reads and writes a few blocks of one volume over a connection to some
-//! node, and notes when it asked, when it was answered, and what it saw; `answer` judges that. When a
-//! connection is lost it does not know what became of its writes. Once the node knows of
-//! the loss, and a change that the client asked for first on a newer connection is acknowledged,
-//! those are decided: late ones must not take effect behind it.
+//! Simulated clients. Each reads and writes a few blocks of one volume through some node, and
+//! records the times and results of its requests, which `replies` checks. When a connection is
+//! lost, the outcome of its writes is unknown. They are decided once the node knows of the loss and
+//! the client's first write on a newer connection is acknowledged: they must not take effect after
+//! that write.
 
 mod identify;
 mod replies;
@@ -25,35 +25,34 @@ use holdfast_frontend::nbd::Mode;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, SLOT_BLOCKS};
 use std::collections::BTreeMap;
 
-/// Requests of one client under way at a time.
+/// The maximum number of requests that a client has in flight.
 const DEPTH_MAX: usize = 4;
-/// Of those, other than reads.
+/// The maximum number of requests in flight that are not reads.
 const WRITES_MAX: usize = 2;
-/// Before a client that found nobody looks elsewhere.
+/// The delay before a client reconnects.
 const RETRY_NS: std::ops::Range<u64> = 10 * MS..150 * MS;
-/// A client gives a node this long to take it in.
+/// The range of the clients' timeouts.
 const MAX_WAIT_NS: std::ops::Range<u64> = 400 * MS..4000 * MS;
-/// Blocks that everybody reads and writes: the first few, across the first slots' border.
+/// The blocks that all clients contend for. They span the first slot boundary.
 const HOT_BLOCKS: std::ops::Range<u64> = 12..20;
 /// Whole slots, written at once now and then.
 const BULK_SLOTS: std::ops::Range<u64> = 2..6;
 /// Blocks from here on are written and discarded in larger pieces, and read less.
 pub(super) const LOOSE_BLOCKS_FROM: u64 = 112;
-/// So many of those at a time.
+/// The maximum length of a request in that area.
 const LOOSE_BLOCKS_MAX: u64 = 24;
-/// Of a hundred discards, and questions what is stored, so many are for those.
+/// The percentage of discards and block status requests that go to that area.
 const LOOSE_PERCENT: u32 = 60;
-/// Of a hundred requests for blocks of several sectors, so many are for whole ones anyway.
+/// The percentage of requests that cover whole blocks, on volumes with smaller logical blocks.
 const WHOLE_PERCENT: u32 = 40;
 
-/// What clients speak.
+/// The NBD reply modes that clients negotiate.
 const MODES: [Mode; 3] = [Mode::Simple, Mode::Structured, Mode::Extended];
-/// What is sent goes out in one piece, or cut at random, so many times in a hundred.
+/// The percentage of sends that are split at a random offset.
 const CUT_PERCENT: u32 = 20;
-/// A client that leaves says so, so many times in a hundred.
+/// The percentage of departing clients that send a disconnect request.
 const FAREWELL_PERCENT: u32 = 30;
 
-/// Where a client's connection stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
     None,
@@ -62,57 +61,55 @@ enum ConnectionState {
     Open(NetConn),
 }
 
-/// A request under way.
 #[derive(Clone, Copy, Debug)]
 struct InFlightRequest {
     ask: ClientOp,
     begun: u64,
     since_ns: u64,
-    /// Asked while nothing went wrong any more.
+    /// The request was sent after the faults had ended.
     sent_in_quiescence: bool,
 }
 
 impl InFlightRequest {
-    /// The write that it is, or the discard.
+    /// Returns the id of a request that modifies the volume.
     fn write(&self) -> Option<WriteId> {
         self.ask.change().map(|(id, ..)| id)
     }
 }
 
-/// A client.
 pub(super) struct Client {
     volume: usize,
-    /// Blocks of that, as its node has said.
+    /// The volume's size in blocks, from the handshake.
     blocks: u64,
-    /// Bytes of its logical blocks, as its node has said.
+    /// The logical block size in bytes, from the handshake.
     unit: u64,
-    /// Its place in the network.
+    /// The client's address in the simulated network.
     network_index: usize,
-    /// The node that it asks.
+    /// The node that the client connects to.
     node: usize,
     way: ConnectionState,
     talk: Option<NbdClientState>,
-    /// In which it speaks.
+    /// The NBD reply mode that the client negotiates.
     mode: Mode,
-    /// Whether it asks for changes.
+    /// Whether the client modifies the volume.
     writes: bool,
-    /// It has asked for a change on this connection.
+    /// The client has sent a modifying request on this connection.
     changed: bool,
-    /// Since nothing goes wrong any more, it has read; it has changed something.
+    /// Whether a read, and a write, has succeeded since the faults ended.
     has_read: bool,
     has_changed: bool,
     /// Writes without answer, by the connection that was lost.
     lost: Vec<(NetConn, Vec<WriteId>)>,
-    /// When this request succeeds, those writes are decided.
+    /// The tag of a request, and the unanswered writes that its success decides.
     decides: Option<(u64, Vec<WriteId>)>,
     under: BTreeMap<u64, InFlightRequest>,
     last_tag: u64,
-    /// Counts its plans: a plan that was replaced is void.
+    /// The number of the client's latest scheduled turn. Earlier ones are ignored.
     plan: u64,
     rng: SimRng,
-    /// How long it waits for an answer before it goes elsewhere.
+    /// How long the client waits for a reply before it abandons the connection.
     max_wait_ns: u64,
-    /// Reads among a hundred requests.
+    /// The percentage of requests that are reads.
     reads: u32,
     way_since_ns: u64,
     stopped: bool,
@@ -130,7 +127,7 @@ impl Client {
 }
 
 impl World {
-    /// Clients of every volume.
+    /// Creates the clients, and distributes them over the volumes.
     pub(super) fn make_clients(&mut self, seed: u64) {
         for index in 0..self.shape.clients {
             let mut rng = SimRng::nth(seed, "client", index);
@@ -218,8 +215,8 @@ impl World {
         }
     }
 
-    /// Whether a client keeps to its node: where nodes relay, what one has passed on for a client that went to
-    /// another may come late.
+    /// Returns whether a client must stay on its node. If an unidentified writer moved, the writes
+    /// that its old node had relayed could arrive late.
     fn stays(&self, index: usize) -> bool {
         let client = &self.clients[index];
         let machine = &self.machines[client.node];
@@ -239,7 +236,7 @@ impl World {
             && let Some(talk) = client.talk.as_ref().filter(|talk| talk.is_open())
         {
             let said = talk.disconnect();
-            // All that was asked for before this is carried out, however late.
+            // Requests that precede a disconnect request are executed, however late.
             let under = std::mem::take(&mut client.under);
             self.counters.unknown_outcomes +=
                 under.values().filter_map(InFlightRequest::write).count() as u64;
@@ -249,7 +246,7 @@ impl World {
         self.client_lost(index);
     }
 
-    /// Half of a volume's clients go to another node now, the others stay where they are for long.
+    /// Moves half of a volume's clients to `node`. The others stay, and get the longest timeout.
     pub(super) fn part_clients(&mut self, volume: usize, node: usize) {
         let of_volume = |client: &Client| client.volume == volume;
         let clients: Vec<usize> =
@@ -277,7 +274,7 @@ impl World {
         client.lost.clear();
     }
 
-    /// The connection is gone; what was written is unknown for ever.
+    /// Handles a lost connection. The client never learns the outcome of its unanswered writes.
     fn client_lost(&mut self, index: usize) {
         let stays = self.stays(index);
         let nodes = self.machines.len() as u64;
@@ -323,8 +320,8 @@ impl World {
         }
     }
 
-    /// A range of the others, up to where the volume ends as its node has said; where it has
-    /// grown, what came with that as often as not.
+    /// Draws a range between `LOOSE_BLOCKS_FROM` and the end of the volume. If the volume has
+    /// grown, half of the draws use only the added blocks.
     fn draw_loose(&mut self, index: usize) -> BlockRange {
         let drawn = self.shape.blocks;
         let Client { rng, blocks, .. } = &mut self.clients[index];
@@ -334,7 +331,7 @@ impl World {
         BlockRange::new(BlockNo::new(start), count)
     }
 
-    /// A part of the volume of either kind.
+    /// Draws a byte range from either area of the volume.
     fn draw_any(&mut self, index: usize) -> ByteRange {
         let range = match self.clients[index].rng.percent(LOOSE_PERCENT) {
             true => self.draw_loose(index),
@@ -343,7 +340,7 @@ impl World {
         self.draw_part(index, range)
     }
 
-    /// Where logical blocks are smaller than blocks, some of the range's, more often than not.
+    /// Usually narrows `range` to partial blocks, if the logical block size allows that.
     fn draw_part(&mut self, index: usize, range: BlockRange) -> ByteRange {
         let (Client { rng, unit, .. }, span) = (&mut self.clients[index], ByteRange::from(range));
         if *unit == BLOCK_BYTES as u64 || rng.percent(WHOLE_PERCENT) {
@@ -356,7 +353,7 @@ impl World {
         ByteRange { offset: span.offset + skipped, len }
     }
 
-    /// What it asks for next; only to read if it is `stuck`.
+    /// Draws the client's next request. A `stuck` client does not modify the volume.
     fn draw_ask(&mut self, index: usize, stuck: bool) -> ClientOp {
         let Client { rng, reads, .. } = &mut self.clients[index];
         let (kind, is_read) = (rng.within(0..100), rng.percent(*reads));
@@ -383,12 +380,12 @@ impl World {
     fn client_asks(&mut self, index: usize, conn: NetConn) {
         let Client { volume, unit, under, .. } = &self.clients[index];
         let (volume, unit) = (*volume, *unit);
-        // Writes that are not answered keep nobody from reading.
+        // Unanswered writes must not stop the client from reading.
         let writes = under.values().filter(|under| !matches!(under.ask, ClientOp::Read(_))).count();
         let stuck = writes >= WRITES_MAX || !self.clients[index].writes;
         let ask = self.draw_ask(index, stuck);
         let (begun, since_ns) = (self.next_moment(), self.now_ns());
-        let calm = !self.storming;
+        let quiescent = !self.in_fault_phase;
         let (history, client) = (&mut self.volumes[volume].clients, index as u64);
         if let Some((id, span, zeroes)) = ask.change() {
             for place in span.locations(unit) {
@@ -401,11 +398,11 @@ impl World {
         let client = &mut self.clients[index];
         client.last_tag += 1;
         let tag = client.last_tag;
-        let under = InFlightRequest { ask, begun, since_ns, sent_in_quiescence: calm };
+        let under = InFlightRequest { ask, begun, since_ns, sent_in_quiescence: quiescent };
         if let (false, Some(_)) = (client.changed, under.write()) {
             client.changed = true;
-            // Connections of which the node knows by now that they are closed; what a node has passed on for
-            // them may still arrive at the engine's.
+            // This write decides those of connections that the node knows to be closed. With
+            // relays, such writes may still reach the engine, unless the client is identified.
             let (relays, identified) = (self.shape.relays, self.shape.identified);
             let known = |(conn, _): &&(NetConn, _)| {
                 identified || !relays && self.net.nodes_of(*conn).is_none()
@@ -422,7 +419,7 @@ impl World {
         self.say(index, conn, said);
     }
 
-    /// Sends bytes, in pieces or not.
+    /// Sends bytes, sometimes split into several packets.
     fn say(&mut self, index: usize, conn: NetConn, mut said: Vec<u8>) {
         let rng = &mut self.clients[index].rng;
         let mut pieces = Vec::new();
@@ -436,7 +433,7 @@ impl World {
         }
     }
 
-    /// Something arrives at a client.
+    /// Handles a packet or a close that arrives at a client.
     pub(super) fn client_receives(
         &mut self,
         place: usize,
@@ -497,7 +494,8 @@ impl World {
         self.plan(index, 1..MS);
     }
 
-    /// No client begins anything any more; true once all have their answers.
+    /// Stops all clients from issuing requests, and returns whether all requests have been
+    /// answered.
     pub(super) fn stop_clients(&mut self) -> bool {
         let mut quiet = true;
         for client in &mut self.clients {

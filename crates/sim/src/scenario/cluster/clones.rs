@@ -1,6 +1,6 @@
-//! Clones of snapshots. A writable clone becomes an ordinary volume with a client, so it meets every
-//! fault and is moved like any other. A read-only clone is compared with its origin and deleted, and
-//! so is a writable one whose replicas were not all created in time.
+//! Clones of snapshots. A writable clone becomes an ordinary volume with a client, so it meets
+//! every fault and is moved like any other. A read-only clone is compared with its origin and
+//! deleted, and so is a writable one whose replicas were not all created in time.
 
 use super::{
     SimEvent, VolumeFacts, World,
@@ -55,7 +55,7 @@ impl World {
             replicas.map(|at| (at, ReplicaId::from_u128(id(5)))).collect();
         let (id, history) = (VolumeId::from_u128(id(3)), HistoryId::from_u128(id(4)));
         let clones = self.volumes.len() - self.shape.volumes;
-        // The second clone is made from the first one, as a rule.
+        // The second clone is usually made from the first one.
         let is_wanted = clones == 0 || volume.origin.is_some() || rng.percent(10);
         let read_only = clones >= self.shape.snapshots?.clones || !is_wanted;
         if self.operator.clone.is_some() || read_only && rng.percent(60) {
@@ -128,7 +128,7 @@ impl World {
 
     fn put_into_service(&mut self, clone: &PendingClone, rng: &mut SimRng) -> Option<()> {
         let (volume, index) = (clone.id, self.volumes.len());
-        if clone.read_only || clone.created < self.shape.replicas || !self.storming {
+        if clone.read_only || clone.created < self.shape.replicas || !self.in_fault_phase {
             return None;
         }
         let member = |(site, replica): (&ReplicaLocation, &ReplicaId)| {

@@ -1,7 +1,7 @@
-//! Messages between nodes through the shipping frames: put into bytes, and back, as on a
-//! real connection. Some clusters do this with every message; the others pass them on
-//! as values, which is quicker. Now and then a bit flips on the way: that must be found,
-//! and ends the connection. Where volumes are encrypted, these bytes and those of clients also go through TLS.
+//! Encodes and decodes messages between nodes with the production framing, as on a real connection.
+//! Some seeds do this for every message, and the others pass messages as values, which is faster.
+//! Occasionally a bit flips in transit, which must be detected and ends the connection. If volumes
+//! are encrypted, these bytes and the clients' bytes also pass through TLS.
 
 use super::{packet::Packet, tls::TlsSessions};
 use crate::{
@@ -13,10 +13,10 @@ use crate::{
 use holdfast_io::BufPool;
 use holdfast_wire::{Decoder, Frame, FrameError, KindSet, SendQueue};
 
-/// Bytes that arrive together at most: frames come in pieces.
+/// The most bytes that arrive at once, so that frames are fragmented.
 const PIECE_BYTES: usize = 3000;
-/// Messages of a million of which a bit flips on the way, past the checksums of the
-/// network: some for each cluster.
+/// The messages per million with a bit flip that the network's checksums miss. This gives a few per
+/// run.
 const FLIPS: u32 = 300;
 
 /// An encoder, and a decoder for each kind of connection.
@@ -49,7 +49,8 @@ impl Codec {
         }
     }
 
-    /// What arrives of `packet`; `None`: what does is damaged, and was found to be.
+    /// Encodes and decodes `packet`. Returns `None` if it was corrupted and the receiver detected
+    /// that.
     pub(super) fn pass(
         &mut self,
         from: EndId,
@@ -92,7 +93,7 @@ impl Codec {
             counts.messages_sealed += 1;
         } else if let Some(bit) = flip {
             self.sent[bit / 8] ^= 1 << (bit % 8);
-            // Whoever finds that closes the connection.
+            // A receiver that detects the corruption closes the connection.
             return match decode(&mut Decoder::new(self.pool.clone(), kinds), &self.sent) {
                 Ok(Some(taken)) => Err(passed(&taken)),
                 Ok(None) | Err(_) => Ok(None),
@@ -105,7 +106,7 @@ impl Codec {
     }
 }
 
-/// Takes a frame in pieces; `None`: it wants more than there is.
+/// Decodes a frame in fragments. Returns `None` if the decoder needs more bytes than were sent.
 fn decode(decoder: &mut Decoder, mut sent: &[u8]) -> Result<Option<Frame>, FrameError> {
     loop {
         match decoder.frame()? {
@@ -141,13 +142,13 @@ fn packet_of(frame: Frame) -> Packet {
     }
 }
 
-/// What one node sends, another must be able to take.
+/// Returns the violation for an intact frame that cannot be decoded.
 fn lost(frame: &Frame, error: &dyn std::fmt::Display) -> Violation {
     let what = format!("a {:?} does not arrive as it was sent: {error}", frame.kind());
     Violation { invariant: I9NoSilentCorruption, what }
 }
 
-/// Damage on the way must be noticed.
+/// Returns the violation for a corrupted frame that was accepted.
 fn passed(frame: &Frame) -> Violation {
     let what = format!("a {:?} of which a bit has flipped on the way is taken", frame.kind());
     Violation { invariant: I9NoSilentCorruption, what }

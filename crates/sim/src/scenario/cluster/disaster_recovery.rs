@@ -1,5 +1,5 @@
-//! Last resorts: another node has the disks of one that is gone for good; a volume goes on from one replica,
-//! because data is declared lost; the metadata group goes on from an old catalogue.
+//! Disaster recovery: a node takes over the disks of a lost node, a volume is recovered from one
+//! replica with data loss, or the metadata group is restored from an old catalogue.
 
 use super::{
     World,
@@ -22,27 +22,26 @@ use std::{
     rc::Rc,
 };
 
-/// How long nodes are away whose disks are taken over, or whose data is given up.
+/// The downtime of nodes whose disks are taken over, or whose data is declared lost.
 const GONE_NS: Range<u64> = 200 * MS..4000 * MS;
-/// Every node begins anew when the metadata group does.
+/// The downtime of each node when it restarts to join a recovered metadata group.
 const JOIN_NS: Range<u64> = MS..800 * MS;
 /// A replica label is on disk after this time, if its node has not ended before.
 const REPLICA_LABEL_NS: u64 = 3 * SECOND;
 /// Copies of the catalogue that are kept.
 const BACKUPS_MAX: usize = 40;
 
-/// What is left of metadata groups.
+/// Catalogue backups, and the state that outlives a metadata group.
 #[derive(Default)]
 pub(super) struct Backups {
     catalogues: VecDeque<Rc<Catalogue>>,
-    /// The group that there is.
+    /// The incarnation of the current metadata group.
     incarnation: Incarnation,
-    /// Replicas that were to be deleted, whatever an old catalogue says.
+    /// Replicas whose deletion has begun, although an old catalogue may still list them.
     deleted: BTreeSet<ReplicaId>,
 }
 
 impl Backups {
-    /// The group that there is.
     pub(super) fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
@@ -58,7 +57,7 @@ impl Backups {
 }
 
 impl World {
-    /// The catalogue's entry of a node.
+    /// Registers a node in the catalogue, and returns whether the command was accepted.
     pub(super) fn put_node(&mut self, node: usize, id: NodeId) -> bool {
         let at = |what: &str| format!("node{node}.{what}:1");
         self.command(&Command::PutNode(NodeSpec {
@@ -71,7 +70,7 @@ impl World {
         }))
     }
 
-    /// A disk's entry.
+    /// Returns the catalogue record for a disk of node `id`.
     pub(super) fn disk_entry(&self, node: usize, at: usize, id: NodeId) -> DiskSpec {
         DiskSpec {
             id: self.machines[node].drives[at].id,
@@ -107,7 +106,7 @@ impl World {
         self.counters.disks_taken_over += self.shape.disks as u64;
     }
 
-    /// All nodes with other replicas of a volume are gone, and it goes on from one that is left.
+    /// Recovers a volume from one replica, after taking down the nodes of all its other replicas.
     pub(super) fn declare_loss(&mut self, rng: &mut SimRng) {
         let index = self.any_volume(rng);
         let id = self.volumes[index].id;
@@ -132,7 +131,7 @@ impl World {
             return;
         }
         let (home, kept) = left[rng.within(0..left.len() as u64) as usize];
-        // Whoever has another copy, or an engine that could go on with some.
+        // Take down every node that has another replica, or an engine that could use one.
         for node in 0..self.machines.len() {
             let process = self.machines[node].process.as_ref();
             let has_engine =
@@ -156,7 +155,8 @@ impl World {
         self.follow_sets();
     }
 
-    /// Tells the model that a replica has begun a new history, which ends the old one at its last record.
+    /// Tells the model that a replica has begun a new history, which ends the old one at its last
+    /// record.
     pub(super) fn give_up_beyond(&mut self, held: &VolumeReport) {
         let Some(index) = self.volume_of(held.volume) else { return };
         let moment = self.next_moment();
@@ -169,14 +169,13 @@ impl World {
         facts.clients.give_up(moment);
     }
 
-    /// A copy of the catalogue is kept now and then.
+    /// Backs up the current catalogue.
     pub(super) fn back_up(&mut self) {
         self.backups.catalogues.push_front(Rc::clone(self.metadata.catalogue()));
         self.backups.catalogues.truncate(BACKUPS_MAX);
     }
 
-    /// The metadata group is lost, and goes on from a copy of its catalogue, on one node. The others join it,
-    /// and begin anew.
+    /// Restores a lost metadata group from a catalogue backup. All nodes restart and join it.
     pub(super) fn bring_back(&mut self, rng: &mut SimRng) {
         let kept = self.backups.catalogues.len() as u64;
         if self.metadata.is_away() || kept == 0 {
@@ -188,7 +187,7 @@ impl World {
             return;
         }
         let before = self.backups.incarnation;
-        // Above every epoch: these count up from there.
+        // The incarnation must exceed every epoch, because new epochs count up from it.
         let incarnation = Incarnation((self.now_ns() / 1000).max(before.0 + 1) + 1);
         let catalogue = old.restored(before, incarnation);
         self.backups.incarnation = incarnation;
@@ -201,7 +200,7 @@ impl World {
         self.metadata.replace(catalogue);
         for node in 0..self.machines.len() {
             self.take_down(node, ProcessEnd::Kill, JOIN_NS, rng);
-            // Every node that joins says who it is; this one had another id when the copy was made.
+            // A joining node registers itself. It may have had another id when the backup was made.
             let id = self.machines[node].id;
             if self.metadata.catalogue().node(id).is_none() {
                 self.put_node(node, id);
@@ -217,11 +216,12 @@ impl World {
         self.follow_sets();
     }
 
-    /// Whether enough replicas of the old set have the present one on disk.
+    /// Returns whether enough replicas of the old set have a durable label with the current set.
     fn is_remembered(&self, old: &Catalogue, now: &Volume) -> bool {
         let Some(before) = old.volume(now.id) else { return false };
         let decided = |catalogue: &Catalogue, generation| {
-            let incarnation = catalogue.unconfirmed_volume(now.id).map(|doubt| doubt.incarnation);
+            let incarnation =
+                catalogue.unconfirmed_volume(now.id).map(|unconfirmed| unconfirmed.incarnation);
             (incarnation.unwrap_or(self.backups.incarnation), generation)
         };
         let truth = decided(self.metadata.catalogue(), now.set.generation);
@@ -240,14 +240,14 @@ impl World {
         before.set.members.iter().filter(remembers).count() >= of - of / 2
     }
 
-    /// Whether what a node says is of the metadata group that there is.
+    /// Returns whether a node belongs to the current incarnation of the metadata group.
     pub(super) fn is_of_this_group(&self, node: usize) -> bool {
         let process = self.machines[node].process.as_ref();
         process.is_none_or(|process| process.incarnation == self.backups.incarnation)
     }
 
-    /// A replica here remembers what the catalogue says of its volume; or reminds one that may be old.
-    /// Whether it is.
+    /// Writes the labels of the volume's local replicas, or reports them to a restored catalogue.
+    /// Returns whether the volume is unconfirmed.
     pub(super) fn remember(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
         for held in process.replicas(volume.id).collect::<Vec<_>>() {
             self.remember_in(node, process, volume, held);
@@ -285,7 +285,8 @@ impl World {
         self.propose_once(node, process, Command::ReportReplicas { disk, replicas: vec![said] });
     }
 
-    /// What the simulation knows of replicas follows the catalogue, after a step that no repair controller took.
+    /// Updates the model's replicas from the catalogue, after a change that no repair controller
+    /// made.
     pub(super) fn follow_sets(&mut self) {
         let catalogue = Rc::clone(self.metadata.catalogue());
         for index in 0..self.volumes.len() {
@@ -304,5 +305,5 @@ impl World {
     }
 }
 
-/// How each process knows what its replicas remember: of which group and generation, and since when.
+/// The incarnation and generation in each replica's label, and the time at which it was written.
 pub(super) type ReplicaLabels = BTreeMap<ReplicaId, ((Incarnation, Generation), u64)>;

@@ -1,13 +1,11 @@
-//! What goes wrong with disks: they become slow, full, or fail for a while; bits flip in what
-//! they hold; and writes that they acknowledge are lost, or land elsewhere.
+//! Disk faults: slow, full and failing disks, bit flips, and lost or misdirected writes.
 //!
-//! Slow, full and failing disks cost no data, so they strike wherever they like. *Damage* is
-//! more than one replica can undo, so it strikes within a budget: no more disks of a
-//! run than a quorum can do without ([`World::may_damage`]). What even so no protocol survives
-//! is kept out by construction: a durable write that was lost, and of which nothing later on
-//! the disk says that it was there, looks as if it had never been acknowledged. Such a write is
-//! made good before anybody can miss it ([`World::settle_stray_writes`]), and so is a bit of its data
-//! ([`World::settle_flip`]); all other damage stays.
+//! Slow, full and failing disks lose no data, so these faults can hit any disk. A replica cannot
+//! repair *damage* by itself, so a run damages only as many nodes as a quorum can spare
+//! ([`World::may_damage`]). Damage that no protocol can survive is excluded: a lost durable write
+//! that no later write refers to looks as if it had never been acknowledged. Such a write is
+//! applied before it can be missed ([`World::settle_stray_writes`]), and a bit flip in its data is
+//! undone (`World::settle_flips`). All other damage stays.
 
 use super::{
     SimEvent, World,
@@ -26,28 +24,28 @@ use std::ops::Range;
 /// How long a disk is slow, and how much slower it is.
 const SLOW_NS: Range<u64> = 300 * MS..6000 * MS;
 const SLOWNESS: Range<u64> = 20..150;
-/// How long somebody else has taken all space.
+/// How long a disk stays full.
 const FULL_NS: Range<u64> = SECOND..10 * SECOND;
-/// When others had taken space, they give it back so many times in a hundred.
+/// The percentage of full-disk faults that instead return space which other users have taken.
 const SPACE_RETURNED_PERCENT: u32 = 40;
-/// How long a disk fails operations, and how many in a million.
+/// How long a disk fails operations, and its failures per million.
 const FAILS_NS: Range<u64> = 5 * MS..500 * MS;
 const FAILURES: Range<u64> = 20_000..1_000_000;
-/// An operator restarts a node whose disk has failed after so long.
+/// The delay before an operator restarts a node whose disk has failed.
 const NOTICED_NS: Range<u64> = 100 * MS..3000 * MS;
-/// A disk that failed when a node started is tried again after so long.
+/// The delay before a node retries a disk that failed during startup.
 pub(super) const OPEN_AGAIN_NS: u64 = 200 * MS;
-/// How long a node is down that is restarted.
+/// The downtime of a restart.
 const RESTART_NS: Range<u64> = 20 * MS..500 * MS;
-/// Pages looked at for one that holds something.
+/// The number of attempts to find a page that holds data.
 const ATTEMPTS_MAX: u32 = 40;
 /// Bits in a page.
 const PAGE_BITS: u64 = 8 * 4096;
-/// Writes that go right before one goes astray.
+/// The number of writes that succeed before one is lost or misdirected.
 const RIGHT_BEFORE: Range<u64> = 0..24;
 
 impl World {
-    /// One of a node's disks.
+    /// Draws the index of one of a node's disks.
     pub(super) fn any_drive(&self, rng: &mut SimRng) -> usize {
         rng.within(0..self.shape.disks as u64) as usize
     }
@@ -65,7 +63,7 @@ impl World {
         self.any_disk(node, rng).set_faults_until(faults, until_ns);
     }
 
-    /// Others take all space that is left, or, where they had, give it back.
+    /// Fills a disk for a while, or sometimes returns the space that other users have taken.
     pub(super) fn fill_disk(&mut self, node: usize, rng: &mut SimRng) {
         let now_ns = self.now_ns();
         let disk = self.any_disk(node, rng);
@@ -79,7 +77,8 @@ impl World {
         self.counters.full_disks += 1;
     }
 
-    /// Some or all operations fail. Who sees that gives the disk up, until a new process.
+    /// Makes some or all operations fail. A process that sees a failure stops using the disk until
+    /// it restarts.
     pub(super) fn break_disk(&mut self, node: usize, rng: &mut SimRng) {
         let rate = rng.within(FAILURES) as u32;
         let faults = match rng.within(0..4) {
@@ -95,7 +94,7 @@ impl World {
         self.counters.broken_disks += 1;
     }
 
-    /// The process on `node` gives a disk up; an operator will notice.
+    /// Schedules the operator's restart of a node that has marked a disk as failed.
     pub(super) fn disk_failed(&mut self, node: usize) {
         self.counters.disks_failed += 1;
         let machine = &mut self.machines[node];
@@ -112,13 +111,13 @@ impl World {
         }
     }
 
-    /// Whether the process on `node` has given a disk up.
+    /// Returns whether the process on `node` has marked a disk as failed.
     pub(super) fn has_failed(&self, node: usize) -> bool {
         self.machines[node].process.as_ref().is_some_and(|process| process.has_failed())
     }
 
-    /// Whether disks of `node` may be damaged: quorums do without them and all that are
-    /// damaged already.
+    /// Returns whether a quorum would remain if `node` were damaged in addition to those that
+    /// already are.
     pub(super) fn may_damage(&self, node: usize) -> bool {
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != node);
         let hurt = others.filter(|(_, machine)| machine.is_hurt()).count();
@@ -160,15 +159,15 @@ impl World {
         };
         let way = if rng.percent(50) { StrayWriteKind::Lost } else { StrayWriteKind::Misdirected };
         if drive.disk.arm_stray_write(name, way, rng.within(RIGHT_BEFORE)) {
-            // Where pages are checked by whoever names them, somebody will see; the log
-            // has to be settled first.
+            // Pages outside the log are verified by checksums stored elsewhere, so their damage
+            // will be detected. Stray writes in the log are classified when the process ends.
             drive.harmed |= name != "wal";
             self.trace.note(&[86, node as u64], || format!("{node}: {way:?} write in {name}"));
         }
     }
 
-    /// A process is gone, and the next will read what is there. Damage that it must notice
-    /// stays; what it cannot notice although something was lost is made good.
+    /// Classifies the stray writes of a process that has ended. Those that the next process will
+    /// detect stay. Those that would silently lose acknowledged state are corrected.
     pub(super) fn settle_stray_writes(&mut self, node: usize, seed: u64) {
         debug_assert_eq!(self.machines[node].state, MachineState::Down);
         for at in 0..self.shape.disks {
@@ -185,17 +184,17 @@ impl World {
                     drive.disk.make_good(name);
                 }
             } else {
-                // The index of a log's segment can have the frame's header. Its payload is missed
-                // when it is applied, and the disk given up then.
+                // A segment's index may hold the header of the lost frame. The missing payload is
+                // then detected when it is applied, and the disk is marked as failed.
                 drive.harmed |= drive.disk.lacks_stray_data();
                 drive.disk.forget_stray_writes();
             }
         }
     }
 
-    /// A process is about to read what is there. A bit that flipped in the data of a log's last
-    /// records, where no mark says that they were durable, makes them look as if they had
-    /// never been acknowledged: it flips back.
+    /// Undoes undetectable bit flips before a process starts. A flip in the data of the last
+    /// records, which no durable mark covers, makes them look as if they had never been
+    /// acknowledged.
     pub(super) fn settle_flips(&mut self, node: usize) {
         for at in 0..self.shape.disks {
             if self.machines[node].drives[at].flip.is_none() {
@@ -211,7 +210,7 @@ impl World {
         }
     }
 
-    /// What a process would find on a disk, if it could trust that.
+    /// Opens a copy of a disk. Returns `None` if that fails or the log is suspect.
     fn try_to_open(&self, node: usize, at: usize, seed: u64) -> Option<DiskStore> {
         let mut trial = self.machines[node].drives[at].disk.killed(seed);
         trial.set_faults(Faults::NONE);
@@ -219,7 +218,7 @@ impl World {
         opened.ok().filter(|(_, report)| !report.suspect).map(|(disk_store, _)| disk_store)
     }
 
-    /// Something that was answered for is not there.
+    /// Returns whether the disk store lacks a record, promise or replica that it has confirmed.
     fn forgets(&self, node: usize, disk_store: &DiskStore) -> bool {
         let site = self.site_of(self.machines[node].id, disk_store.disk_id());
         disk_store.volumes().iter().any(|report| {
@@ -231,7 +230,7 @@ impl World {
         }) || self.lacks_replica(node, disk_store)
     }
 
-    /// A replica that was said to be there is not.
+    /// Returns whether the disk store lacks a replica that the catalogue lists as ready.
     pub(super) fn lacks_replica(&self, node: usize, disk_store: &DiskStore) -> bool {
         let id = self.machines[node].id;
         self.metadata.catalogue().volumes().any(|volume| {

@@ -1,4 +1,4 @@
-//! The disks of a machine, and what was done to each.
+//! The disks of a machine, and the damage injected into each.
 
 use super::{
     World,
@@ -14,13 +14,13 @@ pub(super) type ReplicaLocation = (usize, usize);
 pub(super) struct Drive {
     pub(super) id: DiskId,
     pub(super) disk: SimDisk,
-    /// Operations that it had failed when the process started.
+    /// The disk's error count when the process started.
     pub(super) io_errors: u64,
-    /// Something in its log was damaged on purpose.
+    /// Damage was injected into the log.
     pub(super) damaged: bool,
-    /// Something in its store was: what it answers is right, or an error.
+    /// Damage was injected into the store. Reads must return correct data or an error.
     pub(super) harmed: bool,
-    /// The bit that flipped in it.
+    /// The last injected bit flip.
     pub(super) flip: Option<BitFlip>,
 }
 
@@ -29,25 +29,25 @@ impl Drive {
         Self { id, disk, io_errors: 0, damaged: false, harmed: false, flip: None }
     }
 
-    /// It has lost something, or may find out that it has.
+    /// Returns whether the disk has injected damage, detected or not.
     pub(super) fn is_hurt(&self) -> bool {
         self.damaged || self.harmed || self.disk.has_stray_writes()
     }
 }
 
 impl Machine {
-    /// One of its disks has lost something, or may find out that it has.
+    /// Returns whether any of the machine's disks has injected damage.
     pub(super) fn is_hurt(&self) -> bool {
         self.drives.iter().any(Drive::is_hurt)
     }
 
-    /// It does not start because of what was done to a disk.
+    /// Returns whether the machine is down with a damaged disk, which can keep it from starting.
     pub(super) fn is_ruined(&self) -> bool {
         let harm = |drive: &Drive| drive.damaged || drive.harmed;
         self.state == MachineState::Down && self.drives.iter().any(harm)
     }
 
-    /// An operation of one of its disks has found no room.
+    /// Returns whether an operation on any of the machine's disks has failed with ENOSPC.
     pub(super) fn lacked_space(&self) -> bool {
         self.drives.iter().any(|drive| drive.disk.counts().no_space > 0)
     }
@@ -64,9 +64,10 @@ impl World {
         Some((node, self.machines[node].drives.iter().position(|drive| drive.id == disk)?))
     }
 
-    /// What a replica at `site` stores was damaged: it answers what is right, or an
-    /// error, and nothing heals it yet, so nothing is asked of it. Nor of one whose node has a log
-    /// that cannot be read at all, or that has lost that it was created.
+    /// Returns whether the replica at `site` is exempt from the liveness checks. A replica with a
+    /// damaged store is exempt because nothing has to repair it, although it must return correct
+    /// data or an error. So is one whose node cannot read its log, or has lost the record of the
+    /// replica's creation.
     pub(super) fn is_excused(&self, site: ReplicaLocation) -> bool {
         self.drive_at(site).harmed || self.machines[site.0].is_ruined()
     }

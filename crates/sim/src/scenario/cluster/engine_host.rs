@@ -1,5 +1,4 @@
-//! What a node keeps for an engine beside what its shard has: the streams to members, and what
-//! the catalogue wanted of it.
+//! A node's state for an engine outside the shard: its member streams and its desired state.
 
 use super::{World, machine::Process};
 use crate::net::{ConnId as NetConn, EndId};
@@ -11,18 +10,18 @@ use holdfast_meta::Volume;
 use holdfast_reconcile::AttachMode;
 use holdfast_types::{Epoch, ReplicaId, VolumeId};
 
-/// How a member on another node is reached.
+/// The connection state of a stream to a remote member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberStreamState {
-    /// Not now; tried again at this time.
+    /// Disconnected, with the time of the next attempt.
     Not(u64),
     /// A connection is being made.
     Dialled(NetConn),
-    /// By this connection; the engine was told.
+    /// Connected, and the engine has been notified.
     Open(NetConn),
 }
 
-/// The way to a member on another node.
+/// The stream to a remote member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemberStream {
     pub(super) member: MemberId,
@@ -66,7 +65,7 @@ impl Process {
 }
 
 impl World {
-    /// A member is no part of a volume any more.
+    /// Closes the stream to a member that was dropped from its volume.
     pub(super) fn hang_up_on(
         &mut self,
         process: &mut Process,
@@ -82,8 +81,8 @@ impl World {
         }
     }
 
-    /// Lets go of engines that have stopped: their connections end, without answers to what they
-    /// wait for unless they were asked to stop. Returns whether there were any.
+    /// Removes stopped engines, and returns whether there were any. Their connections close, and
+    /// pending requests stay unanswered unless the engine was asked to stop.
     pub(super) fn retire_stopped(&mut self, node: usize, process: &mut Process) -> bool {
         let stopped = std::mem::take(&mut process.stopped);
         for (attached_volume, reason) in &stopped {

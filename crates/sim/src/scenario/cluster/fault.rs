@@ -1,10 +1,10 @@
-//! What can go wrong, and how often what does. A new kind of blow is a variant here, a
-//! line in [`MIXED`], and an arm where it strikes.
+//! The kinds of faults and their weights. A new kind needs a variant here, an entry in [`MIXED`],
+//! and a match arm in `World::strike`.
 
 use super::params::MS;
 use crate::rng::SimRng;
 
-/// Something that goes wrong, or that an operator does.
+/// A fault or an operator's action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// A process takes no turns for a while.
@@ -19,7 +19,7 @@ pub(super) enum Fault {
     Partition,
     /// One direction between two nodes is cut.
     OneWay,
-    /// One direction of one connection stands still.
+    /// One direction of one connection stalls.
     Hold,
     /// A connection breaks.
     Reset,
@@ -33,7 +33,7 @@ pub(super) enum Fault {
     Away,
     /// A volume grows.
     Resize,
-    /// A log is damaged: a bit of a frame that was durable.
+    /// A bit flips in a durable frame of a log.
     Damage,
     /// A machine loses power while it writes its next checkpoint.
     CutCheckpoint,
@@ -41,36 +41,37 @@ pub(super) enum Fault {
     CutLogWrite,
     /// A machine loses power, and again while it recovers from that.
     CutRecovery,
-    /// A process takes no turns for longer than any lease, and than its members wait.
+    /// A process pauses for longer than any lease or member timeout.
     LongPause,
-    /// A disk takes many times as long.
+    /// A disk's latency increases many times over.
     SlowDisk,
-    /// A disk has no room for anything new.
+    /// A disk runs out of free space.
     FullDisk,
     /// A disk fails operations; the node is restarted later.
     BrokenDisk,
     /// A bit flips in what a disk stores.
     FlipData,
-    /// A disk loses a write, or carries it out elsewhere.
+    /// A disk loses or misdirects a write.
     Astray,
-    /// Another node has the disks of one that is gone for good.
+    /// A new node takes over the disks of a permanently lost node.
     TakeOver,
-    /// A volume goes on from one replica, as data is declared lost.
+    /// A volume is recovered from one replica, accepting data loss.
     DeclareLoss,
-    /// The metadata group goes on from an old catalogue.
+    /// The metadata group is restored from an old catalogue.
     BringBack,
-    /// An engine is to go to another node, and its clients stay.
+    /// An engine moves to another node while its clients stay connected.
     MoveEngine,
-    /// A node begins to relay a volume, or ends it.
+    /// A node starts or stops relaying a volume.
     Relay,
     /// The operator does something with snapshots or clones.
     Snapshot,
 }
 
-/// What people do when too much is lost. Not among what is drawn again and again: a few times at most in a run.
+/// Disaster recovery actions. They are drawn separately from other faults, at most a few times per
+/// run.
 pub(super) const RESORTS: [Fault; 3] = [Fault::TakeOver, Fault::DeclareLoss, Fault::BringBack];
 
-/// Parts of a whole for each kind of blow: everything, now and then.
+/// The default relative weight of each fault.
 const MIXED: &[(Fault, u64)] = &[
     (Fault::Pause, 8),
     (Fault::Kill, 10),
@@ -96,10 +97,10 @@ const MIXED: &[(Fault, u64)] = &[
     (Fault::FlipData, 2),
     (Fault::Astray, 3),
 ];
-/// Engines move all the time, and the old ones live on.
+/// Weights for frequent engine moves, in which the old engine keeps running.
 const HAND_OVERS: &[(Fault, u64)] =
     &[(Fault::HandOver, 60), (Fault::Attach, 20), (Fault::Slow, 20)];
-/// Power and processes.
+/// Power cuts and kills with their relative weights.
 const POWER: &[(Fault, u64)] = &[
     (Fault::Cut, 40),
     (Fault::CutAll, 25),
@@ -127,20 +128,20 @@ const DISKS: &[(Fault, u64)] = &[
     (Fault::Cut, 20),
 ];
 
-/// How often what goes wrong.
+/// The rate and the weights of the faults in a run.
 #[derive(Clone, Debug)]
 pub(super) struct FaultMix {
-    /// Time between two blows at most, in nanoseconds.
+    /// The maximum time between two faults.
     pub(super) every_ns: u64,
     parts: Vec<(Fault, u64)>,
 }
 
 impl FaultMix {
-    /// As [`MIXED`], but for the blows in `more`.
+    /// Returns the weights of [`MIXED`], overridden by those in `more`.
     fn of(every_ns: u64, more: &[(Fault, u64)]) -> Self {
-        let part = |(blow, part): &(Fault, u64)| {
-            let more = more.iter().find(|(other, _)| other == blow);
-            (*blow, more.map_or(*part, |(_, part)| *part))
+        let part = |(fault, part): &(Fault, u64)| {
+            let more = more.iter().find(|(other, _)| other == fault);
+            (*fault, more.map_or(*part, |(_, part)| *part))
         };
         Self { every_ns, parts: MIXED.iter().map(part).collect() }
     }
@@ -155,18 +156,18 @@ impl FaultMix {
         }
     }
 
-    /// What [`Self::pick`] is given a number below of.
+    /// Returns the sum of the weights, which is the exclusive upper bound for [`Self::pick`].
     pub(super) fn total(&self) -> u64 {
         self.parts.iter().map(|(_, part)| part).sum()
     }
 
-    /// The blow that part number `part` of the whole belongs to.
+    /// Returns the fault whose cumulative weight range contains `part`.
     pub(super) fn pick(&self, part: u64) -> Fault {
         let mut left = part;
-        for (blow, part) in &self.parts {
+        for (fault, part) in &self.parts {
             match left.checked_sub(*part) {
                 Some(rest) => left = rest,
-                None => return *blow,
+                None => return *fault,
             }
         }
         unreachable!("{part} is a part of {}", self.total())

@@ -1,10 +1,10 @@
-//! A node's NBD server: the shipping handshake and transmission of each client's
-//! connection, with the simulated network for a socket and an engine's attached volume for a device.
+//! A node's NBD server. It runs the production handshake and transmission code for each client,
+//! with the simulated network as the socket and an attached volume as the device.
 //!
-//! What arrived lies in a connection's `unread` until it is its turn, as in a socket's
-//! receive buffer; the end of the stream is known before all in front of it is read, as it is
-//! to `poll(2)`. Connections are looked at in another order every turn, and now and then one
-//! is left out, so that a newer connection's writes overtake what an older one has sent.
+//! Received bytes wait in a connection's `unread`, as in a socket's receive buffer. As with
+//! `poll(2)`, a hangup is visible before the preceding bytes have been read. Connections are polled
+//! in a different order in each turn, and one is sometimes skipped, so that writes on a newer
+//! connection can overtake those on an older one.
 
 use super::{World, machine::Process, packet::Packet, params::SECOND, relay::is_offered};
 use crate::net::{ConnId as NetConn, EndId};
@@ -26,18 +26,18 @@ use std::{
     time::Instant,
 };
 
-/// A client that asks for a volume which is attached here and not served yet waits so long.
+/// How long a client may wait for a volume that is attached here but not yet served.
 const ADMISSION_NS: u64 = 10 * SECOND;
 /// Options that a client may send: the simulated ones send three.
 const OPTIONS_MAX: u32 = 16;
-/// One in so many connections is not looked at in a turn.
+/// One in this many connections is skipped in a turn.
 const LEFT_OUT_EVERY: u64 = 8;
-/// Bytes that one look reads at most: a large write takes several.
+/// The most bytes that one poll reads. A large write takes several polls.
 const READ_BYTES_MAX: usize = 96 << 10;
-/// Bytes that one look sends at once.
+/// The most bytes in one send.
 const SEND_BYTES_MAX: usize = 64 << 10;
 
-/// The client's end, as the machine sees it.
+/// The client's hangup state, as the node's kernel sees it.
 #[derive(Debug)]
 pub(super) struct SimPeer(Cell<Hangup>);
 
@@ -56,7 +56,7 @@ pub(super) struct Frontend {
 
 enum Stage {
     Handshake(Negotiation),
-    /// For a volume that is not served yet.
+    /// The client waits for its volume to be served.
     Waiting(Box<WaitingClient>),
     Serving(Box<Transmission>),
 }
@@ -66,20 +66,19 @@ struct WaitingClient {
     negotiated: Negotiated,
     volume: VolumeId,
     since_ns: u64,
-    /// That it may begin, which it is told when the volume is served.
+    /// The final handshake reply, which is sent once the volume is served.
     welcome: Vec<u8>,
 }
 
-/// What came of looking at a connection.
 enum PollOutcome {
     Nothing,
     Moved,
-    /// It is to be closed.
+    /// The connection must be closed.
     Over,
 }
 
 impl Frontend {
-    /// A connection that was just taken.
+    /// Returns the state of a newly accepted connection.
     pub(super) fn new() -> Self {
         Self {
             far: Rc::new(SimPeer(Cell::new(Hangup::No))),
@@ -88,7 +87,7 @@ impl Frontend {
         }
     }
 
-    /// The connection of a node that relays.
+    /// Returns the state of a relay's connection, which skips the NBD handshake.
     pub(super) fn of_node(
         negotiated: &Negotiated,
         device: Rc<dyn BlockDevice>,
@@ -104,13 +103,13 @@ impl Frontend {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// The machine knows that the client closed its end; the process does when it looks.
+    /// Records that the client has closed its end. The process notices at its next poll.
     pub(super) fn hang_up(&self, conn: NetConn) {
-        // Some close their side only, and would still read.
+        // Half of the clients only shut down their sending side, and could still read.
         self.far.0.set(if conn.0.is_multiple_of(2) { Hangup::Half } else { Hangup::Full });
     }
 
-    /// Whether something arrived that was not looked at.
+    /// Returns whether received bytes or a hangup are waiting to be handled.
     fn waits(&self) -> bool {
         let leaves = match &self.stage {
             Stage::Serving(transmission) => transmission.leaving().is_some(),
@@ -127,7 +126,7 @@ impl Frontend {
     }
 }
 
-/// The volumes that are attached to a node, as it knows the catalogue.
+/// The volumes that a node serves, according to its view of the catalogue.
 struct SimExports<'a> {
     view: &'a Catalogue,
     me: NodeId,
@@ -150,7 +149,7 @@ impl Exports for SimExports<'_> {
     }
 }
 
-/// What clients are told of a volume.
+/// Returns the geometry that is advertised to clients.
 pub(super) fn geometry(size_bytes: u64, logical_block_bytes: u32) -> Geometry {
     Geometry {
         size_bytes,
@@ -162,7 +161,7 @@ pub(super) fn geometry(size_bytes: u64, logical_block_bytes: u32) -> Geometry {
 }
 
 impl World {
-    /// Looks at the connections of this node's clients; whether anything happened.
+    /// Polls this node's client connections, and returns whether any made progress.
     pub(super) fn serve_clients(&mut self, node: usize, process: &mut Process) -> bool {
         let mut conns: Vec<NetConn> = process.frontends.keys().copied().collect();
         if conns.is_empty() {
@@ -253,7 +252,7 @@ impl World {
         }
     }
 
-    /// Goes on with a handshake.
+    /// Advances a connection's handshake.
     fn negotiate(
         &mut self,
         node: usize,
@@ -296,7 +295,7 @@ impl World {
         }
     }
 
-    /// Turns away those who have waited too long, or for what is attached elsewhere now.
+    /// Disconnects waiting clients that have timed out, or whose volume is no longer served here.
     pub(super) fn expire_waiting(&mut self, node: usize, process: &mut Process) {
         let (now_ns, me) = (self.now_ns(), self.machines[node].id);
         let here = |id| {
@@ -319,7 +318,7 @@ impl World {
     }
 }
 
-/// One round of a transmission, as over a socket; whether anything moved.
+/// Runs one iteration of a connection's transmission loop, and returns whether it made progress.
 fn converse(
     transmission: &mut Transmission,
     unread: &mut Vec<u8>,
@@ -376,7 +375,7 @@ fn converse(
 }
 
 impl Process {
-    /// The device for a client that was told of `told`, once the volume is served.
+    /// Returns the volume's request queue, once it serves at least the size advertised in `told`.
     pub(super) fn request_queue(
         &self,
         volume: VolumeId,

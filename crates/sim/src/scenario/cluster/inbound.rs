@@ -1,5 +1,5 @@
-//! The connections that a node takes: greetings, streams of engines elsewhere, leases,
-//! catch-up; clients' are in `frontend`.
+//! Connections that a node accepts from peers: handshakes, engine streams, leases and catch-up.
+//! Client connections are in `frontend`.
 
 use super::{
     World,
@@ -13,7 +13,7 @@ use holdfast_replica::ConnId;
 use holdfast_wire::peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome};
 
 impl World {
-    /// Something came on a connection that this node took.
+    /// Handles a packet on an inbound connection.
     pub(super) fn take_inward(
         &mut self,
         node: usize,
@@ -33,7 +33,7 @@ impl World {
                         frontend.received(&bytes);
                     }
                 }
-                // It was closed by this end meanwhile.
+                // This node has already closed the connection.
                 _ => {}
             }
             return;
@@ -54,10 +54,10 @@ impl World {
         }
     }
 
-    /// A connection that this node took is gone.
+    /// Handles the close of an inbound connection.
     pub(super) fn inward_gone(process: &mut Process, conn: NetConn) {
         if let Some(frontend) = process.frontends.get(&conn) {
-            // It may have hung up before it was taken.
+            // The client may have hung up before the connection was accepted.
             frontend.hang_up(conn);
         }
         match process.inward.remove(&conn) {

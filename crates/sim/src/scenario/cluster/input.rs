@@ -1,5 +1,5 @@
-//! What waits for a process at the beginning of its turn: messages, answers of
-//! the metadata group, news of the catalogue.
+//! The input that a process handles at the start of its turn: messages, replies from the metadata
+//! group, and catalogue updates.
 
 use super::{
     World,
@@ -15,7 +15,7 @@ use crate::{
 use holdfast_engine::shard::ServerInput as ToShard;
 use holdfast_wire::peer::{LeaseGrant, Welcome};
 
-/// Before a connection that was lost or refused is made again.
+/// The delay before a lost or refused connection is retried.
 const REDIAL_NS: std::ops::Range<u64> = 20 * MS..400 * MS;
 
 impl World {
@@ -46,7 +46,7 @@ impl World {
         Ok(())
     }
 
-    /// Something came on a connection that this node made.
+    /// Handles a packet on an outbound connection.
     fn take_outward(
         &mut self,
         node: usize,
@@ -96,7 +96,7 @@ impl World {
         Ok(())
     }
 
-    /// A connection that this node made is welcome.
+    /// Handles the peer's acceptance of an outbound connection.
     fn outward_up(
         &mut self,
         node: usize,
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// A connection that this node made is gone.
+    /// Handles the close of an outbound connection.
     pub(super) fn outward_gone(
         &mut self,
         node: usize,

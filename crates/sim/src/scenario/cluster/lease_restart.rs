@@ -1,5 +1,5 @@
-//! A hand-over past a restart: whoever owes the old engine its lease restarts, and must
-//! owe it nevertheless.
+//! A handover during which the nodes that granted the old engine's lease restart. They must still
+//! honour that lease afterwards.
 
 use super::{
     SimEvent, World,
@@ -10,13 +10,13 @@ use super::{
 use crate::rng::SimRng;
 use std::ops::Range;
 
-/// How much longer than a lease the new engine's node is cut off from the old one before.
+/// The time beyond one lease for which the old and new engines' nodes are partitioned beforehand.
 const OVERDUE_NS: Range<u64> = 50 * MS..300 * MS;
 /// How long the others are down: much shorter than a lease.
 const DOWN_NS: Range<u64> = MS..8 * MS;
 
 impl World {
-    /// First, what the new engine's own node owes the old one is over.
+    /// First phase: partitions the two nodes until the lease that the new one granted has expired.
     pub(super) fn hand_over_past_restart(
         &mut self,
         (volume, old, new): (usize, usize, usize),
@@ -29,9 +29,10 @@ impl World {
         self.sched.after(in_ns, SimEvent::Forget(then));
     }
 
-    /// Then all others restart, and the old engine's node hears nobody any more.
+    /// Second phase: restarts all other nodes, isolates the old engine's node, and moves the
+    /// volume.
     pub(super) fn forget(&mut self, desert: IsolationMode) {
-        if !self.storming {
+        if !self.in_fault_phase {
             return;
         }
         let IsolationMode { volume, old, new, for_ns, seed, .. } = desert;

@@ -30,16 +30,16 @@ use holdfast_replica::{DiskStore, RecoveryReport, SharedGranter, inspect::read_l
 use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
-/// Other ends learn of a dead process within this time, of a dead machine within that.
+/// The time within which peers notice a killed process, and a machine without power.
 const KILL_TOLD_NS: u64 = 2 * MS;
 const CUT_TOLD_NS: u64 = 3000 * MS;
 /// Bits of a frame's fixed header, each of which is checked.
 const HEADER_BITS: u64 = 8 * 64;
 
-/// How long a node is down that lost power while it started.
+/// The downtime of a node that lost power during startup.
 const DOWN_AGAIN_NS: std::ops::Range<u64> = 20 * MS..1000 * MS;
 
-/// Volumes with logical blocks of a sector, among a hundred.
+/// The percentage of volumes whose logical block size is one sector.
 const SECTORS_PERCENT: u32 = 40;
 
 /// How a process ends.
@@ -50,14 +50,14 @@ pub(super) enum ProcessEnd {
 }
 
 impl World {
-    /// A cluster that has just been put together: empty disks, a catalogue that names them.
+    /// Creates a cluster with empty disks and a catalogue that lists them.
     pub(super) fn new(
         seed: u64,
-        room: DiskCapacity,
+        disk_capacity: DiskCapacity,
         trim: &Trim,
         trace: Trace,
     ) -> Result<Self, Violation> {
-        let shape = ClusterParams::of(seed, room, trim);
+        let shape = ClusterParams::of(seed, disk_capacity, trim);
         let plan = plan::draw(seed, &shape, trim);
         let (mut machines, mut ids) = (Vec::new(), SimRng::of(seed, "disk ids"));
         for node in 0..shape.nodes {
@@ -88,14 +88,14 @@ impl World {
                 cut_opening: None,
             });
         }
-        let places = shape.nodes + shape.clients;
+        let endpoints = shape.nodes + shape.clients;
         let pool = BufPool::new(super::POOL_BYTES);
         let sealed = (shape.coded && shape.encrypted.is_some())
             .then(super::tls::TlsSessions::new)
             .transpose()?;
         let mut world = Self {
             sched: Schedule::default(),
-            net: Network::new(seed, places),
+            net: Network::new(seed, endpoints),
             machines,
             metadata: SimMetadata::default(),
             questions: 0,
@@ -107,14 +107,14 @@ impl World {
             codec: shape
                 .coded
                 .then(|| super::codec::Codec::new(&pool, SimRng::of(seed, "coded"), sealed)),
-            garbled: None,
+            pending_violation: None,
             pool,
             repair: super::repair::RepairState::default(),
             scrubs: super::scrub::Scrubs::new(seed),
             operator: super::snapshots::SnapshotOperator::new(seed),
             backups: super::disaster_recovery::Backups::default(),
             trace,
-            storming: true,
+            in_fault_phase: true,
             space_returned_ns: None,
             outage_counter: 0,
             outages: BTreeMap::new(),
@@ -148,7 +148,7 @@ impl World {
         accepted
     }
 
-    /// The catalogue's first entries.
+    /// Initialises the catalogue with the nodes, disks and volumes.
     fn found(&mut self, seed: u64) {
         let cluster = ClusterId::from_u128(u128::from(SimRng::of(seed, "id").bits()));
         self.command(&Command::InitCluster { cluster });
@@ -238,7 +238,7 @@ impl World {
         let core =
             Shards::new(&config, opened.into_iter().map(|(store, _)| store).collect(), now_ms);
         let up_ns = machine.drives.iter().map(|drive| drive.disk.now_ns()).max();
-        // What is known here was true once.
+        // The process starts from the current catalogue, and its view may go stale afterwards.
         let view = Rc::clone(self.metadata.catalogue());
         let (version, up_ns) = (self.counters.questions, up_ns.unwrap_or(now_ns));
         let incarnation = self.backups.incarnation();
@@ -248,7 +248,7 @@ impl World {
         Ok(())
     }
 
-    /// Opens every disk of a machine; `None`: it stays down, or starts again later.
+    /// Opens every disk of a machine. Returns `None` if the machine stays down or will retry later.
     fn open_disks(
         &mut self,
         node: usize,
@@ -283,7 +283,7 @@ impl World {
                     self.sched.after(OPEN_AGAIN_NS, SimEvent::Start(node, machine.life));
                     return Ok(None);
                 }
-                // Damage that no log can be read through; the node stays down.
+                // Injected damage keeps the disk from opening, so the node stays down.
                 Err(_) if drive.damaged || drive.harmed => return Ok(None),
                 Err(error) => return Err(i5_nothing_acknowledged_is_lost::check_opens(&error)),
             }
@@ -291,7 +291,7 @@ impl World {
         Ok(Some(opened))
     }
 
-    /// What a process has found on one of its disks.
+    /// Counts and checks the result of a disk's recovery.
     fn look_at_opened(
         &mut self,
         node: usize,
@@ -311,14 +311,15 @@ impl World {
         drive.damaged |= report.suspect;
         if self.lacks_replica(node, disk_store) {
             i5_nothing_acknowledged_is_lost::check_replica(damaged, node)?;
-            // Its creation was in what was damaged. It is never made again under its name.
+            // The damage destroyed the replica's creation record. A replica id is never created
+            // twice.
             self.machines[node].drives[at].harmed = true;
         }
         self.check_reachability_after_crash((node, at))?;
         self.watch_opened(node, at, disk_store)
     }
 
-    /// A process ends, with its machine or without.
+    /// Ends a process by a kill or a power cut.
     pub(super) fn end(&mut self, node: usize, end: ProcessEnd, rng: &mut SimRng) {
         let now_ns = self.now_ns();
         let seed = rng.bits();
@@ -338,7 +339,7 @@ impl World {
         });
         let machine = &mut self.machines[node];
         for (drive, nth) in machine.drives.iter_mut().zip(0..) {
-            // What has ended by now has ended.
+            // Bring the disk's clock up to the time of the crash.
             drive.disk.advance_to(now_ns);
             drive.disk = match end {
                 ProcessEnd::Cut => drive.disk.power_cut(seed ^ nth),
@@ -363,7 +364,7 @@ impl World {
         }
     }
 
-    /// The power failed while a process read what an earlier one had left.
+    /// Handles a power cut during recovery.
     fn cut_while_opening(&mut self, node: usize, seed: u64) {
         let now_ns = self.now_ns();
         let rng = &mut SimRng::new(seed);
@@ -407,8 +408,8 @@ impl World {
         }
     }
 
-    /// Flips a bit of a frame that was durable once, in the log of a machine that is down;
-    /// `first`: of the first one, so that nothing of the log can be read.
+    /// Flips a bit in a durable log frame of a machine that is down. With `first`, it picks the
+    /// first frame, which makes the whole log unreadable.
     pub(super) fn damage_log(&mut self, node: usize, first: bool, rng: &mut SimRng) {
         if self.shape.disk.device || self.machines[node].state != MachineState::Down {
             return;
@@ -432,31 +433,31 @@ impl World {
         }
     }
 
-    /// Something has arrived at a node.
+    /// Delivers the next arrival at `end` to its node or client.
     pub(super) fn deliver(&mut self, end: crate::net::EndId) -> Result<(), Violation> {
-        let Some((place, arrival)) = self.net.arrive(end) else { return Ok(()) };
-        if place >= self.machines.len() {
-            return self.client_receives(place, end, arrival);
+        let Some((network_index, arrival)) = self.net.arrive(end) else { return Ok(()) };
+        if network_index >= self.machines.len() {
+            return self.client_receives(network_index, end, arrival);
         }
-        match self.machines[place].state {
+        match self.machines[network_index].state {
             MachineState::Down => {
-                // Nobody listens.
+                // No process is listening.
                 self.net.close(self.sched.now_ns(), end);
             }
             MachineState::Up | MachineState::Paused => {
-                if let (Arrival::Closed, Some(process)) = (&arrival, &self.machines[place].process)
+                if let (Arrival::Closed, Some(process)) =
+                    (&arrival, &self.machines[network_index].process)
                     && let Some(frontend) = process.frontends.get(&end.conn)
                     && !end.dialled
                 {
                     frontend.hang_up(end.conn);
                 }
-                self.hand(place, Input::Arrived(end, arrival));
+                self.hand(network_index, Input::Arrived(end, arrival));
             }
         }
         Ok(())
     }
 
-    /// The network between nodes and clients, now.
     pub(super) fn network_conditions(&mut self) -> &mut NetworkConditions {
         self.net.conditions_mut()
     }

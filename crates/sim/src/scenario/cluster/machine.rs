@@ -1,4 +1,4 @@
-//! A machine, what outlives its processes, and what a process keeps in memory.
+//! The persistent state of a machine, and the in-memory state of its process.
 
 use super::{
     MetadataRequestId, Packet, disaster_recovery::ReplicaLabels, drive::Drive,
@@ -25,25 +25,22 @@ use std::{
     rc::Rc,
 };
 
-/// A node's machine.
 pub(super) struct Machine {
     pub(super) id: NodeId,
     pub(super) drives: Vec<Drive>,
     pub(super) clock: SimClock,
     pub(super) state: MachineState,
-    /// Counts its processes.
+    /// The number of processes that the machine has started.
     pub(super) life: u64,
     pub(super) process: Option<Box<Process>>,
-    /// What its processes draw: when they take turns, how long their questions travel.
+    /// The source of its processes' scheduling and request delays.
     pub(super) rng: SimRng,
-    /// It loses power when its next process does this; and what that draws.
+    /// The trigger of a pending power cut, and the cut's seed.
     pub(super) aim: Option<(PowerCutTrigger, u64)>,
-    /// It loses power when its next process has done so many operations of its recovery; and
-    /// what that draws.
+    /// A power cut during the next recovery: the number of completions before it, and its seed.
     pub(super) cut_opening: Option<(u64, u64)>,
 }
 
-/// What a machine does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MachineState {
     Up,
@@ -52,7 +49,7 @@ pub(super) enum MachineState {
     Down,
 }
 
-/// A moment that a power cut is aimed at.
+/// The activity during which a targeted power cut happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PowerCutTrigger {
     /// Its next checkpoint is being written.
@@ -61,7 +58,7 @@ pub(super) enum PowerCutTrigger {
     LogWrite,
 }
 
-/// What waits for a process's next turn.
+/// An event that is queued for a process's next turn.
 #[derive(Debug)]
 pub(super) enum Input {
     Arrived(EndId, Arrival<Packet>),
@@ -69,7 +66,7 @@ pub(super) enum Input {
     View(u64, Rc<Catalogue>),
 }
 
-/// What a connection that this node made is for.
+/// The purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPurpose {
     /// The stream of a member of the engine in this attached volume.
@@ -78,7 +75,7 @@ pub(super) enum ConnectionPurpose {
     Pair(usize),
     /// A catch-up from a source replica.
     Pull(PullId),
-    /// What clients here ask of a volume whose engine is there.
+    /// Client requests that are relayed to this volume's engine.
     Relay(VolumeId),
 }
 
@@ -90,7 +87,7 @@ pub(super) struct OutboundConn {
     pub(super) since_ns: u64,
 }
 
-/// A connection that this node took.
+/// The purpose of a connection that this node accepted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum InboundConn {
     Pair(NodeId),
@@ -98,11 +95,11 @@ pub(super) enum InboundConn {
     Source,
 }
 
-/// What this node holds of its peers.
+/// The state of the connection over which this node renews its lease from one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PeerLeaseState {
     pub(super) conn: Option<crate::net::ConnId>,
-    /// Who it was when that was made.
+    /// The peer's node id at the time of connecting.
     pub(super) id: NodeId,
     pub(super) open: bool,
     pub(super) renew_at_ns: u64,
@@ -110,20 +107,20 @@ pub(super) struct PeerLeaseState {
     pub(super) heard_ns: u64,
 }
 
-/// A running process: the shipping shards, and what their runtime would keep around them.
+/// A running process: the production shard cores, and the state that their runtime would hold.
 pub(super) struct Process {
     pub(super) core: Shards,
     /// What the node keeps for each engine.
     pub(super) posts: BTreeMap<AttachedVolumeNo, EngineHost>,
-    /// Engines that have stopped, and are to be let go of when clients have their last answers.
+    /// Stopped engines, which are removed once their last replies have been sent.
     pub(super) stopped: Vec<(AttachedVolumeNo, StopReason)>,
     pub(super) outward: BTreeMap<crate::net::ConnId, OutboundConn>,
     pub(super) inward: BTreeMap<crate::net::ConnId, InboundConn>,
-    /// Connections of clients, and what those of one volume know of each other.
+    /// Client connections. `connections` holds the state that those of one volume share.
     pub(super) frontends: BTreeMap<crate::net::ConnId, Frontend>,
     pub(super) connections: BTreeMap<VolumeId, Connections>,
     pub(super) routes: RelayState,
-    /// Something was left for the next turn.
+    /// Work remains, so another turn is needed.
     pub(super) look_again: bool,
     pub(super) pairs: BTreeMap<usize, PeerLeaseState>,
     pub(super) pending: BTreeMap<MetadataRequestId, RequestPurpose>,
@@ -131,16 +128,16 @@ pub(super) struct Process {
     pub(super) view_version: u64,
     /// Replicas that are being created.
     pub(super) creating: BTreeMap<Tag, (VolumeId, ReplicaId)>,
-    /// No epoch is asked for before, for each volume: an engine that stopped is
-    /// started again after a while.
+    /// The earliest time at which each volume may request an epoch. This is the backoff for engine
+    /// restarts.
     pub(super) rest_until_ns: BTreeMap<VolumeId, u64>,
     pub(super) inbox: VecDeque<Input>,
     pub(super) done: Vec<Completion>,
     pub(super) tick_at_ns: u64,
-    /// Counts its turns, and when the next one is.
+    /// The number of the latest scheduled turn.
     pub(super) turn: u64,
     pub(super) turn_at_ns: Option<u64>,
-    /// What was seen of its operations, for each disk.
+    /// An observer of the operations on each disk.
     pub(super) observers: Vec<Observer>,
     /// The metadata group that it is part of.
     pub(super) incarnation: Incarnation,
@@ -201,7 +198,7 @@ impl Process {
         self.replicas(volume).find(|(_, held)| held.replica == replica)
     }
 
-    /// Whether it has given a disk up.
+    /// Returns whether the process has marked a disk as failed.
     pub(super) fn has_failed(&self) -> bool {
         self.core.disk_stores().any(|(_, disk_store)| disk_store.failure().is_some())
     }

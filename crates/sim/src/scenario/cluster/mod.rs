@@ -1,23 +1,27 @@
-//! Whole clusters: the shipping engine cores, replica disk stores with their logs and
-//! stores, servers and leases of every node, and the shipping catalogue, on
-//! simulated disks, clocks and a simulated network, under everything that
-//! operators and bad luck do to them.
+//! Whole clusters under faults and operator actions. The production engines, disk stores, replica
+//! servers, leases and catalogue run on simulated disks and clocks and a simulated network.
 //!
-//! One queue of events moves all of it. A node's *process* has one or two shipping
-//! [`ShardCore`](holdfast_engine::shard::ShardCore)s (`shards`) take their turns, as the runtime's driver does. While it is
-//! paused it takes no turns, and what arrives waits. When it is killed all of it is
-//! gone but the disks; when its power is cut, a part of the disks too.
+//! One event queue drives everything. A node's *process* runs the turns of one or two production
+//! [`ShardCore`](holdfast_engine::shard::ShardCore)s (`shards`), as the runtime's driver does. A
+//! paused process takes no turns, and its input waits. A kill destroys everything but the disks,
+//! and a power cut can also lose their volatile writes.
 //!
-//! The files, in the order of a request's way: `client` asks and notes what it saw,
-//! `talk` puts that into NBD's bytes;
-//! `turn` and `input` are a process's turn; `frontend` serves NBD to clients; `hands` carry out
-//! what the shard wants, `post` is what a node keeps for each engine;
-//! `outward` and `inward` are the connections that a node makes and takes, `relay` what it passes on; `reconcile` does
-//! what the catalogue says. `blow` is what can go wrong, `plan` what will in this run;
-//! `care` builds replicas anew, `places` gives it reasons to move them; `resort` has what people decide when too much is lost; `storm`, `weather` and `harm` (disks) are how it does, `operate` carries that out,
-//! `scrub` reads and compares replicas, `rot` gives it something to find; `coded` puts messages into
-//! bytes and back, `sealed` takes those through TLS; `watch` holds everything against the invariants, `calm` is the end.
-//! `snapshots` and `clones` are what an operator does with those, and `snapshot_checks` verifies it.
+//! The main modules are:
+//!
+//! - `client` issues requests and records their results, and `nbd_client` encodes them.
+//! - `turn` and `input` run a process's turn, and `frontend` serves NBD.
+//! - `shard_io` performs a shard's I/O, and `engine_host` holds a node's state for each engine.
+//! - `outbound` and `inbound` manage connections, and `relay` forwards client requests.
+//! - `codec` encodes and decodes messages, and `tls` encrypts them.
+//! - `reconcile` brings a node to the state in the catalogue.
+//! - `fault` lists the kinds of faults, and `plan` draws those of a run.
+//! - `node_faults`, `network_faults` and `disk_faults` inject them.
+//! - `lifecycle` starts, pauses and ends processes.
+//! - `repair` rebuilds replicas, and `placement` gives it reasons to move them.
+//! - `disaster_recovery` holds an operator's responses to permanent losses.
+//! - `scrub` compares replicas, and `bit_rot` corrupts them.
+//! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
+//! - `checker` checks the invariants during a run, and `quiescence` checks its end.
 
 mod bit_rot;
 mod checker;
@@ -83,41 +87,41 @@ use params::ClusterParams;
 use plan::PlannedFault;
 use std::{collections::BTreeMap, time::Instant};
 
-/// What every process's buffers come from: more than all that can be under way.
+/// The size of the buffer pool that all processes share. It exceeds all data that can be in flight.
 const POOL_BYTES: usize = 64 << 20;
 
-/// What happens at some moment, besides what arrives and what disks end.
+/// A scheduled event, other than a network arrival or a disk completion.
 #[derive(Clone, Debug)]
 enum SimEvent {
     /// A process takes a turn, unless another one was arranged since.
     Turn(usize, u64),
-    /// A paused process goes on.
+    /// A paused process resumes.
     Resume(usize, u64),
     /// A node that is down starts.
     Start(usize, u64),
-    /// A question reaches the metadata group.
+    /// A request reaches the metadata group.
     Ask(MetadataRequest),
-    /// Its answer reaches the process that asked.
+    /// The metadata group's reply reaches the requesting process.
     Answer(usize, u64, MetadataRequestId, crate::metadata::CommandResult),
-    /// A node learns of the catalogue.
+    /// A catalogue update reaches a node.
     View(usize),
-    /// A client does something.
+    /// A client takes a turn.
     Client(usize, u64),
-    /// Something goes wrong.
+    /// A planned fault is injected.
     Fault(PlannedFault),
-    /// What a blow has waited for has come.
+    /// A targeted power cut happens.
     Aimed { node: usize, life: u64, seed: u64 },
-    /// A node whose engine hears late is heard by nobody any more.
+    /// The isolation of an old engine's node enters its next phase.
     Desert(IsolationMode),
-    /// Those who owe an old engine its lease restart.
+    /// The nodes that granted an old engine's lease restart.
     Forget(IsolationMode),
-    /// All lose power, one of them a part of its log; this one had lagged.
+    /// All nodes lose power while node `lagging` is behind, and another node's log is damaged.
     Damage { lagging: usize, seed: u64 },
     /// A direction or a node's whole network works again.
     EndOutage(u64),
     /// The metadata group has its quorum again.
     Return,
-    /// Repair controllers look at the cluster.
+    /// The repair controllers run a pass.
     Look,
     /// The scrubs of a volume take a step.
     Scrub(usize),
@@ -129,7 +133,7 @@ enum SimEvent {
     Restart { node: usize, life: u64, seed: u64 },
 }
 
-/// A question on its way to the metadata group.
+/// A request in transit to the metadata group.
 #[derive(Clone, Debug)]
 struct MetadataRequest {
     node: usize,
@@ -142,7 +146,7 @@ struct MetadataRequest {
 struct VolumeFacts {
     id: VolumeId,
     reference_log: ReferenceLog,
-    /// If it is encrypted.
+    /// The encryption model, if the volume is encrypted.
     secrets: Option<EncryptionModel>,
     /// The node that was given each epoch.
     granted: BTreeMap<holdfast_types::Epoch, usize>,
@@ -153,12 +157,12 @@ struct VolumeFacts {
     acked: u64,
     /// Highest size that an operator asked for, in blocks.
     blocks: u64,
-    /// What each replica has said.
+    /// The guarantees that each replica has given.
     held: BTreeMap<drive::ReplicaLocation, ReplicaPromises>,
     replicas: BTreeMap<drive::ReplicaLocation, ReplicaId>,
-    /// What is watched of each engine, by node and epoch.
+    /// The checker's state for each engine, by node and epoch.
     engines: BTreeMap<(usize, holdfast_types::Epoch), WatchedEngine>,
-    /// Where it was attached last.
+    /// The node to which the volume was last attached.
     home: usize,
     /// The snapshot that it was cloned from.
     origin: Option<holdfast_types::SnapshotId>,
@@ -202,44 +206,45 @@ pub struct World {
     questions: u64,
     volumes: Vec<VolumeFacts>,
     clients: Vec<Client>,
-    /// Names moments of the clients' histories.
+    /// The logical clock of the client histories.
     moment: u64,
     last_write: u64,
     base: Instant,
     pool: BufPool,
-    /// Messages pass as bytes.
+    /// The codec, if this run serialises its messages.
     codec: Option<codec::Codec>,
-    /// What did not pass.
-    garbled: Option<Violation>,
+    /// A violation that could not be returned where it was found. It ends the run after the current
+    /// step.
+    pending_violation: Option<Violation>,
     repair: repair::RepairState,
     scrubs: scrub::Scrubs,
     operator: snapshots::SnapshotOperator,
     backups: disaster_recovery::Backups,
     trace: Trace,
-    storming: bool,
+    in_fault_phase: bool,
     /// When others gave back the space that they had taken, after the faults.
     space_returned_ns: Option<u64>,
     outage_counter: u64,
     outages: BTreeMap<u64, Outage>,
-    /// Turns in all: bounds a run that never ends.
+    /// The total number of turns, which is limited to detect a livelock.
     turns: u64,
-    /// What happened.
+    /// The run's event counters.
     pub counters: Counts,
 }
 
-/// How much of their disks clusters have.
+/// How much disk space is available to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskCapacity {
-    /// All of them, but for a few seeds.
+    /// The whole disks, except in a few seeds.
     Drawn,
-    /// Less than their volumes take.
+    /// Less than the volumes need.
     Little,
 }
 
-/// What a seed's run is made of: blows.
+/// Returns the plan of a seed. Each step is a fault.
 #[must_use]
-pub fn plan(seed: u64, room: DiskCapacity, trim: &Trim) -> Plan {
-    let shape = ClusterParams::of(seed, room, trim);
+pub fn plan(seed: u64, disk_capacity: DiskCapacity, trim: &Trim) -> Plan {
+    let shape = ClusterParams::of(seed, disk_capacity, trim);
     let text = |planned: &PlannedFault| {
         (planned.number, format!("{:?} at {} ms", planned.fault, planned.at_ns / params::MS))
     };
@@ -251,17 +256,17 @@ pub fn plan(seed: u64, room: DiskCapacity, trim: &Trim) -> Plan {
     }
 }
 
-/// Runs one seed, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(
     seed: u64,
-    room: DiskCapacity,
+    disk_capacity: DiskCapacity,
     trim: &Trim,
     trace: Trace,
 ) -> (Counts, Result<(), Violation>) {
-    run(World::new(seed, room, trim, trace), World::live)
+    run(World::new(seed, disk_capacity, trim, trace), World::live)
 }
 
-/// The same while scrubs go on, and with blocks that rot in the end.
+/// Runs one seed with continuous scrubs, and injects bit rot at the end.
 pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     run(World::new(seed, DiskCapacity::Drawn, trim, trace), |world| {
         world.scrubs.enabled = true;

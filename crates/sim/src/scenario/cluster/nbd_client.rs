@@ -1,4 +1,4 @@
-//! A client's end of a connection: what it asks for in NBD's bytes, and what it hears.
+//! The client end of an NBD connection, which encodes requests and parses replies.
 
 use super::packet::{ByteRange, ClientOp};
 use crate::{
@@ -10,38 +10,37 @@ use holdfast_frontend::nbd::{
     proto::{command, command_flag, state},
 };
 
-/// One request in so many asks for what every write is anyway: stable when it is answered.
+/// One in this many requests sets FUA, although every write is durable when acknowledged anyway.
 const FUA_EVERY: u64 = 3;
 
-/// Where the conversation stands.
+/// The protocol phase of a connection.
 pub(super) enum NbdClientState {
     Greeting(Mode, ClientHandshake),
     Open { mode: Mode, allocation: bool, replies: Replies },
 }
 
-/// What a request is answered.
+/// The result of a successful request.
 #[derive(Debug)]
 pub(super) enum ClientReply {
     Done,
-    /// What was read.
     Data(Vec<u8>),
     /// Lengths of runs, and whether each is a hole.
     Runs(Vec<(u64, bool)>),
 }
 
-/// What a client hears.
+/// An event parsed from the server's bytes.
 #[derive(Debug)]
 pub(super) enum ClientEvent {
-    /// It may ask; the volume has so many bytes, in logical blocks of so many.
+    /// The handshake succeeded. The fields are the volume's size and logical block size in bytes.
     Welcome(u64, u32),
-    /// The volume is not here.
+    /// The node does not serve the volume.
     Refused,
-    /// The answer to its request of that number, or an error.
+    /// A request's tag, and its reply or error number.
     Answer(u64, Result<ClientReply, u32>),
 }
 
 impl NbdClientState {
-    /// Begins a conversation about the volume called `name`, and with what.
+    /// Starts a handshake for the volume `name`. Returns the state and the bytes to send.
     pub(super) fn begin(name: &str, mode: Mode) -> (Self, Vec<u8>) {
         let mut said = Vec::new();
         let greeting = ClientHandshake::new(name, mode, &mut said);
@@ -53,7 +52,7 @@ impl NbdClientState {
         matches!(self, Self::Open { .. })
     }
 
-    /// What the node sent.
+    /// Parses bytes from the node, and returns the events that they complete.
     pub(super) fn hear(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, String> {
         let mut heard = Vec::new();
         match self {
@@ -91,7 +90,7 @@ impl NbdClientState {
         Ok(heard)
     }
 
-    /// The bytes of a request.
+    /// Encodes a request, and registers its expected reply.
     ///
     /// # Panics
     /// If the handshake is not over.
@@ -145,7 +144,7 @@ impl NbdClientState {
         bytes
     }
 
-    /// The bytes that end a conversation in order.
+    /// Encodes the request for a clean disconnect.
     pub(super) fn disconnect(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Self::Open { mode, .. } = self {
@@ -157,7 +156,8 @@ impl NbdClientState {
     }
 }
 
-/// What is a hole reads as zeroes, and data need not.
+/// Converts extents to lengths and hole flags. The hole and zero flags must be both set or both
+/// clear.
 fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, String> {
     let run = |(len, flags): &(u64, u64)| match (*flags, u64::from(state::HOLE | state::ZERO)) {
         (0, _) => Ok((*len, false)),
@@ -167,12 +167,12 @@ fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, String> {
     extents.iter().map(run).collect()
 }
 
-/// What a write stores.
+/// Appends the payload of write `id` to `out`.
 fn payload(span: ByteRange, id: WriteId, out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + span.len as usize, 0);
     let sectors = span.locations(SECTOR_BYTES as u64);
-    for (place, into) in sectors.zip(out[start..].chunks_mut(SECTOR_BYTES)) {
-        id.fill_sector(place.block, usize::from(place.sector.unwrap_or_default()), into);
+    for (location, into) in sectors.zip(out[start..].chunks_mut(SECTOR_BYTES)) {
+        id.fill_sector(location.block, usize::from(location.sector.unwrap_or_default()), into);
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong with the network between nodes, and how it is mended.
+//! Injection and removal of network faults between nodes.
 
 use super::{SimEvent, World, params::MS};
 use crate::{
@@ -11,12 +11,12 @@ use std::ops::Range;
 const CUT_OFF_NS: Range<u64> = 200 * MS..7000 * MS;
 /// How long a connection is held back.
 const HOLD_NS: Range<u64> = 100 * MS..5000 * MS;
-/// What a slow direction takes.
+/// The delay of messages on a slow link.
 pub(super) const SLOW_NS: Range<u64> = 100 * MS..450 * MS;
 /// Both ends learn within this time that a connection broke.
 const RESET_TOLD_NS: u64 = 10 * MS;
 
-/// Directions that will work again.
+/// The directions that are cut or slow until an outage ends.
 #[derive(Clone, Debug)]
 pub(super) struct Outage {
     directions: Vec<(usize, usize)>,
@@ -35,17 +35,17 @@ impl World {
             self.network_conditions().set_cut(from, to, true);
         }
         self.outage_counter += 1;
-        let mend = self.outage_counter;
-        self.trace.note(&[81, mend, for_ns], || {
-            format!("{directions:?} cut off for {} ms, outage {mend}", for_ns / MS)
+        let outage_id = self.outage_counter;
+        self.trace.note(&[81, outage_id, for_ns], || {
+            format!("{directions:?} cut off for {} ms, outage {outage_id}", for_ns / MS)
         });
-        self.outages.insert(mend, Outage { directions, seed: rng.bits() });
-        self.sched.after(for_ns, SimEvent::EndOutage(mend));
+        self.outages.insert(outage_id, Outage { directions, seed: rng.bits() });
+        self.sched.after(for_ns, SimEvent::EndOutage(outage_id));
     }
 
-    /// What was cut works again; half of the connections that were under it do not.
-    pub(super) fn end_outage(&mut self, mend: u64) {
-        let Some(Outage { directions, seed }) = self.outages.remove(&mend) else { return };
+    /// Restores the directions of an outage, and resets about half of the affected connections.
+    pub(super) fn end_outage(&mut self, outage_id: u64) {
+        let Some(Outage { directions, seed }) = self.outages.remove(&outage_id) else { return };
         let rng = &mut SimRng::new(seed);
         let now_ns = self.now_ns();
         for (from, to) in directions {
@@ -63,14 +63,14 @@ impl World {
                 }
             }
         }
-        self.trace.note(&[82, mend], || format!("outage {mend} is mended"));
+        self.trace.note(&[82, outage_id], || format!("outage {outage_id} is mended"));
     }
 
     /// Everything that is cut works again.
     pub(super) fn end_all_outages(&mut self) {
-        let mends: Vec<u64> = self.outages.keys().copied().collect();
-        for mend in mends {
-            self.end_outage(mend);
+        let outage_ids: Vec<u64> = self.outages.keys().copied().collect();
+        for outage_id in outage_ids {
+            self.end_outage(outage_id);
         }
         self.network_conditions().clear();
     }
@@ -83,13 +83,13 @@ impl World {
         self.cut_off(directions, for_ns, rng);
     }
 
-    /// The same for a while that it draws.
+    /// Isolates a node for a random time.
     pub(super) fn partition(&mut self, node: usize, rng: &mut SimRng) {
         let for_ns = rng.within(CUT_OFF_NS);
         self.isolate(node, for_ns, rng);
     }
 
-    /// What a node says does not reach one other.
+    /// Cuts the direction from `node` to a random peer.
     pub(super) fn cut_one_way(&mut self, node: usize, rng: &mut SimRng) {
         let peer = self.any_node(rng);
         let for_ns = rng.within(CUT_OFF_NS);
@@ -97,7 +97,7 @@ impl World {
         self.cut_off(vec![(node, peer)], for_ns, rng);
     }
 
-    /// What a node says reaches one other late.
+    /// Slows the direction from `node` to a random peer.
     pub(super) fn slow_one(&mut self, node: usize, rng: &mut SimRng) {
         let peer = self.any_node(rng);
         let for_ns = rng.within(CUT_OFF_NS);
@@ -112,15 +112,15 @@ impl World {
         let delay = Delay { usual_ns: SLOW_NS, late_ns: SLOW_NS, late_percent: 0 };
         self.network_conditions().set_delay(from, to, delay);
         self.outage_counter += 1;
-        let mend = self.outage_counter;
-        self.trace.note(&[86, mend, for_ns], || {
-            format!("{from} to {to} slow for {} ms, outage {mend}", for_ns / MS)
+        let outage_id = self.outage_counter;
+        self.trace.note(&[86, outage_id, for_ns], || {
+            format!("{from} to {to} slow for {} ms, outage {outage_id}", for_ns / MS)
         });
-        self.outages.insert(mend, Outage { directions: vec![(from, to)], seed: rng.bits() });
-        self.sched.after(for_ns, SimEvent::EndOutage(mend));
+        self.outages.insert(outage_id, Outage { directions: vec![(from, to)], seed: rng.bits() });
+        self.sched.after(for_ns, SimEvent::EndOutage(outage_id));
     }
 
-    /// One direction of one connection stands still for a while.
+    /// Stalls one direction of a random connection for a while.
     pub(super) fn hold_one(&mut self, rng: &mut SimRng) {
         let conns = self.net.conns();
         if conns.is_empty() {
@@ -134,7 +134,7 @@ impl World {
         self.net.hold(end, until_ns);
     }
 
-    /// One connection breaks.
+    /// Resets a random connection.
     pub(super) fn reset_one(&mut self, rng: &mut SimRng) {
         let conns = self.net.conns();
         if conns.is_empty() {

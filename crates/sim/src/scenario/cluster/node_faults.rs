@@ -1,5 +1,4 @@
-//! What goes wrong with nodes, and what operators do meanwhile. Everything that a blow
-//! draws comes from its own stream of chance.
+//! Node faults and concurrent operator actions. Each fault draws from its own random stream.
 
 use super::{
     SimEvent, World,
@@ -16,24 +15,24 @@ use std::ops::Range;
 
 /// How long a process is paused.
 const PAUSE_NS: Range<u64> = 50 * MS..4000 * MS;
-/// Longer than every lease, and than members are waited for.
+/// A pause that is longer than every lease and member timeout.
 const LONG_PAUSE_NS: Range<u64> = 4500 * MS..10_000 * MS;
 /// How long a node stays down.
 const DOWN_NS: Range<u64> = 20 * MS..6000 * MS;
 /// Operations of a recovery after which the power fails.
 const RECOVERY_COMPLETIONS: Range<u64> = 0..60;
-/// How long the metadata group is away.
+/// How long the metadata group has no quorum.
 const AWAY_NS: Range<u64> = 200 * MS..4000 * MS;
-/// What a volume grows by at most, in blocks, and to.
+/// The limits in blocks on one resize, and on a volume's size.
 const GROWTH_BLOCKS: u64 = 48;
 const BLOCKS_MAX: u64 = 480;
-/// Of a hundred changes of who relays a volume, so many let one more do so.
+/// The percentage of relay changes that add a relay.
 const RELAYS_PERCENT: u32 = 80;
 /// The percentage of faults at which a shard stalls, in clusters with several shards on a node.
 const STALLS_PERCENT: u32 = 25;
 
 impl World {
-    /// Everything that was planned will come.
+    /// Schedules all planned faults.
     pub(super) fn brew(&mut self, plan: Vec<PlannedFault>) {
         for planned in plan {
             self.sched.at(planned.at_ns, SimEvent::Fault(planned));
@@ -48,21 +47,21 @@ impl World {
         rng.within(0..self.volumes.len() as u64) as usize
     }
 
-    /// Something goes wrong.
+    /// Injects a planned fault, unless the fault phase has ended.
     pub(super) fn strike(&mut self, planned: PlannedFault) {
-        if !self.storming {
+        if !self.in_fault_phase {
             return;
         }
-        let PlannedFault { number, fault: blow, seed, .. } = planned;
+        let PlannedFault { number, fault, seed, .. } = planned;
         let rng = &mut SimRng::new(seed);
-        self.trace.note(&[80, number as u64, blow as u64], || format!("BLOW {number}: {blow:?}"));
+        self.trace.note(&[80, number as u64, fault as u64], || format!("BLOW {number}: {fault:?}"));
         let node = self.any_node(rng);
         // A stall accompanies other faults, so that fences and moves meet a shard that lags.
         let mut stalls = SimRng::of(seed, "stall");
         if stalls.percent(STALLS_PERCENT) {
             self.stall_shard(self.any_node(&mut stalls), &mut stalls);
         }
-        match blow {
+        match fault {
             Fault::Pause => {
                 let for_ns = rng.within(PAUSE_NS);
                 self.pause(node, for_ns);
@@ -132,7 +131,7 @@ impl World {
         }
     }
 
-    /// What was aimed at has come: the blow falls within this time.
+    /// Schedules a targeted power cut within `within_ns`, now that its trigger has occurred.
     pub(super) fn aimed(&mut self, node: usize, seed: u64, within_ns: Range<u64>) {
         let machine = &mut self.machines[node];
         machine.aim = None;
@@ -140,9 +139,9 @@ impl World {
         self.sched.after(in_ns, SimEvent::Aimed { node, life: machine.life, seed });
     }
 
-    /// What was aimed strikes: now and then all lose power with the one that was aimed at.
+    /// Executes a targeted power cut. Sometimes all other nodes lose power too.
     pub(super) fn strike_aimed(&mut self, node: usize, life: u64, seed: u64) {
-        if !self.storming || self.machines[node].life != life {
+        if !self.in_fault_phase || self.machines[node].life != life {
             return;
         }
         let rng = &mut SimRng::new(seed);
@@ -205,8 +204,8 @@ impl World {
         }
     }
 
-    /// Attaches a volume elsewhere while its engine lives on, out of reach of some or
-    /// all of the others: the moment at which stale reads and split brains come about.
+    /// Attaches a volume elsewhere while its old engine keeps running, unreachable for some or all
+    /// nodes. This is when stale reads and split brain would occur.
     fn hand_over(&mut self, rng: &mut SimRng) {
         let volume = self.any_volume(rng);
         let old = self.volumes[volume].home;
@@ -218,7 +217,7 @@ impl World {
         self.counters.hand_overs += 1;
         let for_ns = rng.within(SECOND..7 * SECOND);
         match rng.within(0..8) {
-            // It hears late, of grants too, and after a while nothing.
+            // The old node receives messages late, including lease grants, and is then isolated.
             0 | 1 => {
                 for peer in (0..nodes).filter(|peer| *peer != old) {
                     self.slow_down(peer, old, for_ns + 2 * SECOND, rng);
@@ -231,22 +230,22 @@ impl World {
             }
             2 => self.isolate(old, for_ns, rng),
             3 => self.pause(old, for_ns / 2),
-            // It reaches everybody but the new engine's node; its streams are stuck.
+            // The old node reaches every node but the new one, and its streams stall.
             4 => {
                 self.cut_off(vec![(old, new), (new, old)], for_ns, rng);
                 self.hold_streams(old, for_ns, rng);
             }
             5 | 6 => return self.hand_over_past_restart((volume, old, new), for_ns, rng),
-            // Nothing is wrong.
+            // No fault accompanies the handover.
             _ => {}
         }
         self.attach_to(volume, new, rng);
     }
 
-    /// A node is heard by no other from now on; when it has heard the last that is on its
-    /// way, it hears nothing more, and its volume goes elsewhere.
+    /// Isolates the old engine's node in two phases. First its outgoing directions are cut. Once
+    /// the delayed messages have reached it, its incoming directions are cut and the volume moves.
     pub(super) fn desert(&mut self, desert: IsolationMode) {
-        if !self.storming {
+        if !self.in_fault_phase {
             return;
         }
         let IsolationMode { volume, old, new, for_ns, hears, seed } = desert;
@@ -264,7 +263,7 @@ impl World {
         }
     }
 
-    /// What members say to the engines on `node` is held back, leases are not.
+    /// Stalls the streams from members to the engines on `node`, but not the lease traffic.
     fn hold_streams(&mut self, node: usize, for_ns: u64, rng: &mut SimRng) {
         let until_ns = self.now_ns() + for_ns;
         let Some(process) = &self.machines[node].process else { return };
@@ -282,8 +281,8 @@ impl World {
         }
     }
 
-    /// One replica lags a little; then all lose power, and of the other two, which hold what
-    /// was acknowledged meanwhile, one comes back late and the other with a damaged log.
+    /// Lets one replica lag briefly before all nodes lose power. Of the two replicas that hold the
+    /// writes acknowledged meanwhile, one returns late and the other with a damaged log.
     fn damage(&mut self, rng: &mut SimRng) {
         let damaged = self.machines.iter().any(Machine::is_hurt);
         let all_up = self.machines.iter().all(|machine| machine.state == MachineState::Up);
@@ -291,8 +290,8 @@ impl World {
             return;
         }
         let lagging = rng.within(0..self.shape.replicas as u64) as usize;
-        // What it lacks must be so fresh that the others' logs do not say yet that it is
-        // committed: they refuse to drop what they know to be.
+        // The missed records must be so recent that the other logs do not yet mark them as
+        // committed. A replica refuses to truncate records that it knows to be committed.
         let for_ns = match rng.percent(75) {
             true => rng.within(3 * MS..40 * MS),
             false => rng.within(100 * MS..400 * MS),
@@ -301,9 +300,9 @@ impl World {
         self.sched.after(for_ns, SimEvent::Damage { lagging, seed: rng.bits() });
     }
 
-    /// The rest of it.
+    /// The second phase of `damage`, which cuts the power and damages the log.
     pub(super) fn damage_now(&mut self, lagging: usize, seed: u64) {
-        if !self.storming {
+        if !self.in_fault_phase {
             return;
         }
         let rng = &mut SimRng::new(seed);
@@ -316,8 +315,8 @@ impl World {
             };
             self.take_down(node, ProcessEnd::Cut, down_ns, rng);
         }
-        // Its log then ends before the lagging one's, as a rule: whoever counts it takes the
-        // lagging one for the best.
+        // Damage to the first frame usually makes this log shorter than the lagging one. An engine
+        // that trusted it would choose the lagging log as the best.
         let first = rng.percent(75);
         self.damage_log(damaged, first, rng);
         for volume in 0..self.volumes.len() {
@@ -326,7 +325,7 @@ impl World {
     }
 }
 
-/// How a node whose engine hears late is heard by nobody any more.
+/// The parameters of a handover in which the old engine's node is isolated in phases.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IsolationMode {
     pub(super) volume: usize,

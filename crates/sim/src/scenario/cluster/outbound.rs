@@ -18,7 +18,7 @@ use holdfast_wire::{
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION},
 };
 
-/// A connection that is not welcomed within this time is given up.
+/// The timeout for a peer to accept a connection.
 const GREETING_NS: u64 = 2000 * MS;
 
 impl World {
@@ -37,7 +37,7 @@ impl World {
         if self.shape.encrypted.is_some()
             && let Err(violation) = check_hidden("the wire", packet.payload())
         {
-            self.garbled.get_or_insert(violation);
+            self.pending_violation.get_or_insert(violation);
         }
         let packet = match &mut self.codec {
             Some(codec) => match codec.pass(end, packet, &mut self.counters) {
@@ -47,7 +47,7 @@ impl World {
                     return self.net.reset(now_ns, end.conn, 10 * MS);
                 }
                 Err(violation) => {
-                    self.garbled.get_or_insert(violation);
+                    self.pending_violation.get_or_insert(violation);
                     return;
                 }
             },
@@ -96,7 +96,7 @@ impl World {
         self.machines.iter().position(|machine| machine.id == id)
     }
 
-    /// Keeps a connection to every peer, and renews what they owe this node.
+    /// Keeps a connection to every peer, and renews the leases that they grant this node.
     pub(super) fn renew_leases(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
         let now_ms = self.machines[node].clock.ms(now_ns);
@@ -178,7 +178,7 @@ impl World {
         process.posts = posts;
     }
 
-    /// The server wants a connection to a source.
+    /// Connects to a catch-up source on behalf of the replica server.
     pub(super) fn dial_source(
         &mut self,
         node: usize,

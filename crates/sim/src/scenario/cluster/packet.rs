@@ -25,7 +25,7 @@ pub(super) enum Packet {
     Answer(CatchUpResponse),
     /// A client connects.
     Knock,
-    /// A part of what it says, or is told.
+    /// A fragment of an NBD byte stream, in either direction.
     Bytes(Vec<u8>),
 }
 
@@ -43,7 +43,7 @@ impl From<BlockRange> for ByteRange {
 }
 
 impl ByteRange {
-    /// The blocks that lie in it; or the sectors, if `unit` is a sector's bytes.
+    /// Returns the whole blocks in the range, or the sectors if `unit` is the sector size.
     pub(super) fn locations(self, unit: u64) -> impl Iterator<Item = Location> {
         let first = self.offset.div_ceil(unit);
         let place = move |nth: u64| {
@@ -69,17 +69,17 @@ pub(super) enum ClientOp {
     Read(ByteRange),
     /// Stores the content of this write.
     Write(ByteRange, WriteId),
-    /// A number of its own tells a discard from others.
+    /// Discards a range. The id distinguishes it from other discards.
     Discard(ByteRange, WriteId),
-    /// Writes zeroes; whether they keep their space.
+    /// Writes zeroes. The flag says whether they stay allocated.
     Zeroes(ByteRange, WriteId, bool),
     Flush,
     Status(ByteRange),
 }
 
 impl ClientOp {
-    /// What it changes: its number, where, and whether to zeroes. A discard does so with whole
-    /// blocks only.
+    /// Returns the id and range of a modifying request, and whether it stores zeroes. A discard
+    /// affects only whole blocks.
     pub(super) fn change(self) -> Option<(WriteId, ByteRange, bool)> {
         match self {
             Self::Write(span, id) => Some((id, span, false)),
@@ -114,7 +114,7 @@ impl Packet {
         }
     }
 
-    /// A word for the trace.
+    /// Returns a summary of the packet for the trace's hash.
     pub(super) fn word(&self) -> u64 {
         match self {
             Self::Hello(_) => 1,
@@ -174,7 +174,7 @@ impl Packet {
         }
     }
 
-    /// What it says, for people; payload left out.
+    /// Describes the packet for the trace, without its payload.
     pub(super) fn text(&self) -> String {
         match self {
             Self::ToReplica(ToReplica::Append(append)) => format!(
@@ -202,7 +202,7 @@ impl Packet {
     }
 }
 
-/// A number that tells most messages apart: of their first words, which name request and offset.
+/// Hashes the first 64 bytes, which hold the cookie and offset and so distinguish most messages.
 fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().take(64).fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

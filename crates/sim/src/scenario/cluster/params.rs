@@ -1,4 +1,4 @@
-//! Sizes and tempers of one cluster, drawn from its seed.
+//! The sizes and fault mix of a cluster, drawn from its seed.
 
 use super::{DiskCapacity, fault::FaultMix};
 use crate::{disk::DiskOptions, plan::Trim, rng::SimRng, scenario::spare};
@@ -6,23 +6,22 @@ use holdfast_replica::{DiskStoreOptions, FormatOptions};
 use holdfast_types::{Qos, SLOT_BYTES};
 
 const MIB: u64 = 1 << 20;
-/// Slots for what a tight disk stores at first: not many more than the least that a disk is
-/// laid out with, and fewer than its volumes have, which are larger then. With the space that
-/// is given back there is room for all of them.
+/// The initial data slots of a nearly full disk. This is just above the minimum for a format, and
+/// too few for the volumes, which are larger in such runs. They all fit once the space is returned.
 const TIGHT_SLOTS: std::ops::Range<u64> = 129..136;
 const TIGHT_VOLUMES: u64 = 2;
 const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
-/// Clusters with several volumes whose nodes have two disks, among a hundred.
+/// The percentage of clusters with several volumes whose nodes have two disks.
 const TWO_DISKS_PERCENT: u32 = 60;
 /// The percentage of those in which each disk has a shard of its own.
 const SHARDS_PERCENT: u32 = 70;
-/// Clusters in which nodes relay volumes, among a hundred.
+/// The percentage of clusters in which nodes relay volumes.
 const RELAYS_PERCENT: u32 = 25;
 /// In this percentage of the runs, volumes have limits and different weights.
 const LIMITED_PERCENT: u32 = 15;
-/// The percentage of those in which clients identify their connections.
+/// The percentage of clusters with relays in which clients identify their connections.
 const IDENTIFIED_PERCENT: u32 = 50;
-/// Of so many seeds, one has encrypted volumes.
+/// One in this many seeds has encrypted volumes.
 const ENCRYPTED_EVERY: u64 = 4;
 /// The size of a disk's data area, without and with snapshots. At quiescence it holds everything.
 const DATA_BYTES: u64 = 16 * MIB;
@@ -32,7 +31,6 @@ pub(super) const MS: u64 = 1_000_000;
 /// A second in simulated time.
 pub(super) const SECOND: u64 = 1000 * MS;
 
-/// What the seed drew.
 #[derive(Clone, Debug)]
 pub(super) struct ClusterParams {
     /// Nodes, each of which votes in the metadata group.
@@ -46,20 +44,20 @@ pub(super) struct ClusterParams {
     pub(super) lease_ms: u64,
     pub(super) shrink_after_ms: u64,
     pub(super) clients: usize,
-    /// What a client waits between two requests at most, in nanoseconds.
+    /// A client's maximum think time between two requests.
     pub(super) think_ns: u64,
-    /// The time in which things go wrong, in nanoseconds; and as it was drawn, before
-    /// it was made shorter.
+    /// The length of the fault phase after trimming. The next field is its length before trimming.
     pub(super) fault_phase_ns: u64,
     pub(super) drawn_fault_phase_ns: u64,
-    /// Messages pass as bytes, not as values.
+    /// Messages are serialised instead of being passed as values.
     pub(super) coded: bool,
-    /// Before anything else goes wrong, a log is damaged.
+    /// The first fault of the run damages a log.
     pub(super) damage_first: bool,
-    pub(super) temper: FaultMix,
-    /// Others have taken the disks but for so many slots, and give them back later.
+    pub(super) fault_mix: FaultMix,
+    /// The slots that are available on each disk until other users return their space.
     pub(super) tight_slots: Option<u64>,
-    /// Replicas that were away for so long are built anew, where there are nodes or disks to spare.
+    /// How long a replica may be unavailable before it is replaced. It is set only if there are
+    /// spare nodes or disks.
     pub(super) replace_after_ms: Option<u64>,
     /// Disks of each node.
     pub(super) disks: usize,
@@ -67,9 +65,10 @@ pub(super) struct ClusterParams {
     pub(super) shards: usize,
     /// Nodes relay volumes, and engines move while clients stay connected.
     pub(super) relays: bool,
-    /// Clients identify their connections, as a device does. All of them write, and they move between
-    /// nodes. In the other clusters with relays, each volume has one writer, which stays on its node:
-    /// a relay resends the writes of anonymous clients, so those can take effect twice or late.
+    /// Clients identify their connections, as a device does. All of them write, and they move
+    /// between nodes. In the other clusters with relays, each volume has one writer, which stays on
+    /// its node: a relay resends the writes of anonymous clients, so those can take effect twice or
+    /// late.
     pub(super) identified: bool,
     /// All volumes are encrypted, with keys and salts from this seed.
     pub(super) encrypted: Option<u64>,
@@ -109,16 +108,17 @@ impl SnapshotParams {
 }
 
 impl ClusterParams {
-    /// What `seed` draws, made smaller.
-    pub(super) fn of(seed: u64, room: DiskCapacity, trim: &Trim) -> Self {
+    /// Draws the parameters of `seed`, and applies `trim`.
+    pub(super) fn of(seed: u64, disk_capacity: DiskCapacity, trim: &Trim) -> Self {
         let mut shape =
-            Self::draw(&mut SimRng::of(seed, "cluster"), room, SnapshotParams::of(seed));
-        // Volumes are small: so that catch-ups take more than one answer, and several sources.
+            Self::draw(&mut SimRng::of(seed, "cluster"), disk_capacity, SnapshotParams::of(seed));
+        // Volumes are small, so responses must be too, for catch-ups to span several responses and
+        // sources.
         let slots = 1 << SimRng::of(seed, "answers").within(0..7);
         shape.disk_store.slots_bytes_max = slots * SLOT_BYTES;
-        // Fewer clients write then, which would fill no disks.
-        shape.relays =
-            room == DiskCapacity::Drawn && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
+        // With relays, too few clients write to fill a disk.
+        shape.relays = disk_capacity == DiskCapacity::Drawn
+            && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
         shape.identified =
             shape.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
         shape.encrypted = (seed % ENCRYPTED_EVERY == 1).then_some(seed);
@@ -133,7 +133,11 @@ impl ClusterParams {
         shape.trimmed(trim)
     }
 
-    fn draw(rng: &mut SimRng, room: DiskCapacity, snapshots: Option<SnapshotParams>) -> Self {
+    fn draw(
+        rng: &mut SimRng,
+        disk_capacity: DiskCapacity,
+        snapshots: Option<SnapshotParams>,
+    ) -> Self {
         let nodes = match rng.within(0..10) {
             0..7 => 3,
             7..9 => 4,
@@ -142,7 +146,7 @@ impl ClusterParams {
         let segments = rng.within(4..6) as u32;
         let ring = MIB * u64::from(segments);
         let data = if snapshots.is_some() { SNAPSHOT_DATA_BYTES } else { DATA_BYTES };
-        let tight_percent = match room {
+        let tight_percent = match disk_capacity {
             DiskCapacity::Drawn => 12,
             DiskCapacity::Little => 100,
         };
@@ -166,7 +170,7 @@ impl ClusterParams {
             drawn_fault_phase_ns: drawn_storm_ns,
             coded: rng.percent(30),
             damage_first: rng.percent(20),
-            temper: FaultMix::draw(rng),
+            fault_mix: FaultMix::draw(rng),
             tight_slots,
             disk: DiskOptions {
                 device: rng.percent(20),
@@ -193,7 +197,8 @@ impl ClusterParams {
             qos: Default::default(),
             snapshots,
         };
-        // A volume for each, or both on one; what is tight is so for both volumes together.
+        // The volumes may share a disk or have one each. Nearly full disks are sized for both
+        // volumes together, so such nodes have only one.
         if shape.volumes > 1 && shape.tight_slots.is_none() && rng.percent(TWO_DISKS_PERCENT) {
             shape.disks = 2;
         }
@@ -203,10 +208,10 @@ impl ClusterParams {
         shape
     }
 
-    /// What others have of each disk at first.
+    /// Returns the space that other users initially occupy on each disk.
     pub(super) fn taken_bytes(&self) -> u64 {
         let ring = u64::from(self.format.segments) * u64::from(self.format.segment_bytes);
-        // With the indexes of its segments.
+        // Add the segment indexes.
         let ring = ring + ring / 32;
         let left = |slots| ring + (slots + 1) * holdfast_types::SLOT_BYTES as u64;
         let tight = self.tight_slots.filter(|_| !self.disk.device);

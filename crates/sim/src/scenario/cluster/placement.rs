@@ -1,5 +1,5 @@
-//! Reasons to move replicas: operators who tag disks, ask for tags and zones, or for evenness, and disks that
-//! others fill.
+//! Reasons to move replicas: changes to disk tags, placement rules and balancing, and disks that
+//! other users fill.
 
 use super::{World, machine::Machine};
 use crate::rng::SimRng;
@@ -10,18 +10,18 @@ use holdfast_meta::{
 use holdfast_types::DiskId;
 use std::collections::BTreeMap;
 
-/// How often something of this kind happens, among a hundred looks.
+/// The percentage of repair passes that are preceded by such a change.
 const CHANGE_PERCENT: u32 = 15;
-/// A part of a disk, in bytes: what others take, and what a replica takes, is told in these.
+/// One percent of a disk's reported capacity.
 const PERCENT_BYTES: u64 = 1 << 20;
-/// What each replica takes of its disk.
+/// The percentage of its disk that each replica occupies.
 const REPLICA_PERCENT: u64 = 10;
-/// What others take of disks at most: with two replicas such a disk is full.
+/// The percentage of a disk that other users occupy. At the maximum, two replicas fill the disk.
 const OTHERS_PERCENT: std::ops::Range<u64> = 0..80;
-/// And when nothing happens any more.
+/// The percentage that other users occupy by default, and after the faults.
 const OTHERS_QUIESCENT_PERCENT: u64 = 30;
 
-/// Zones that nodes are in, in turn: with five nodes two are in one.
+/// The number of zones. Nodes are assigned round-robin, so two of five nodes share a zone.
 const ZONES: usize = 4;
 
 /// The zone that a node is in.
@@ -29,17 +29,17 @@ pub(super) fn zone(node: usize) -> String {
     format!("zone{}", node % ZONES)
 }
 
-/// What others take of disks, where that is not as at the end.
+/// The disks on which other users' usage differs from the default.
 #[derive(Default)]
 pub(super) struct PlacementState {
     others_percent: BTreeMap<DiskId, u64>,
 }
 
 impl World {
-    /// What operators and others do to the places of replicas. When nothing goes wrong any more, rules that
-    /// cannot be kept are taken back.
+    /// Sometimes makes a random change that affects placement. After the faults, it removes
+    /// unsatisfiable rules instead.
     pub(super) fn change_placement(&mut self, rng: &mut SimRng) {
-        if !self.storming {
+        if !self.in_fault_phase {
             self.repair.placement.others_percent.clear();
             return self.allow_what_is();
         }
@@ -76,7 +76,7 @@ impl World {
         self.command(&command);
     }
 
-    /// Takes back what cannot be.
+    /// Removes placement rules that cannot be satisfied.
     fn allow_what_is(&mut self) {
         let is_hurt = self.machines.iter().any(Machine::is_hurt);
         let catalogue = std::rc::Rc::clone(self.metadata.catalogue());
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Whether a volume's replicas are elsewhere than its rules say.
+    /// Returns whether a volume's replicas violate its placement rules.
     pub(super) fn is_misplaced(&self, index: usize) -> bool {
         let catalogue = self.metadata.catalogue();
         let Some(volume) = catalogue.volume(self.volumes[index].id) else { return false };
@@ -98,19 +98,19 @@ impl World {
             && !placement::satisfies_rules(catalogue, volume)
     }
 
-    /// What repair controllers are told of how full disks are.
-    pub(super) fn tell_spaces(&self, sight: &mut ObservedState) {
+    /// Adds disk utilisation to the state that the repair controllers observe.
+    pub(super) fn tell_spaces(&self, observed: &mut ObservedState) {
         let catalogue = self.metadata.catalogue();
-        for disk in sight.disks.keys().copied().collect::<Vec<_>>() {
+        for disk in observed.disks.keys().copied().collect::<Vec<_>>() {
             let others = self.repair.placement.others_percent.get(&disk).copied();
             let copies = catalogue.volumes().flat_map(|volume| volume.set.all());
             let mut used = others.unwrap_or(OTHERS_QUIESCENT_PERCENT);
             for copy in copies.filter(|copy| copy.disk == disk) {
-                sight.held_bytes.insert(copy.replica, REPLICA_PERCENT * PERCENT_BYTES);
+                observed.held_bytes.insert(copy.replica, REPLICA_PERCENT * PERCENT_BYTES);
                 used = (used + REPLICA_PERCENT).min(100);
             }
             let (used_bytes, free_bytes) = (used * PERCENT_BYTES, (100 - used) * PERCENT_BYTES);
-            sight.spaces.insert(disk, DiskUtilization { used_bytes, free_bytes });
+            observed.spaces.insert(disk, DiskUtilization { used_bytes, free_bytes });
         }
     }
 }

@@ -19,21 +19,21 @@ use holdfast_meta::{Command, CommandOutcome, Rejected};
 use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeSet, rc::Rc};
 
-/// From a question to its arrival, and back, when the group is quick and when it is not.
+/// The one-way delay of a request or reply, when the group is fast and when it is slow.
 const QUICK_NS: std::ops::Range<u64> = MS..10 * MS;
 const SLOW_NS: std::ops::Range<u64> = 50 * MS..900 * MS;
-/// How many questions are slow, in a hundred.
+/// The percentage of messages that are slow.
 const SLOW_PERCENT: u32 = 10;
-/// A question without an answer is asked again after this time.
+/// The retry interval for unanswered requests.
 const ASK_AGAIN_NS: u64 = 300 * MS;
-/// News that does not reach a node is sent again after so long.
+/// The retry interval for catalogue updates that cannot reach a node.
 const LATE_NEWS_NS: u64 = 100 * MS;
 
-/// What a question is for.
+/// A pending request to the metadata group.
 #[derive(Clone, Debug)]
 pub(super) struct RequestPurpose {
     pub(super) command: Command,
-    /// Ask again then.
+    /// The time of the next retry.
     pub(super) again_ns: u64,
     /// The engine whose set is to change.
     pub(super) attached_volume: Option<AttachedVolumeNo>,
@@ -48,7 +48,7 @@ impl RequestPurpose {
         }
     }
 
-    /// The engine that it is void without.
+    /// Returns the volume and epoch on which a replica set change depends.
     pub(super) fn epoch(&self) -> Option<(VolumeId, Epoch)> {
         match &self.command {
             Command::ChangeSet { volume, epoch, .. } => Some((*volume, *epoch)),
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// Asks the metadata group, again and again until the answer is known.
+    /// Sends a request to the metadata group, and retries it until it is answered.
     pub(super) fn ask(
         &mut self,
         node: usize,
@@ -120,7 +120,7 @@ impl World {
         self.machines[node].state != MachineState::Down && reached > self.machines.len() / 2
     }
 
-    /// A question arrives.
+    /// Handles a request that arrives at the metadata group.
     pub(super) fn question_arrives(&mut self, question: MetadataRequest) {
         let MetadataRequest { node, life, id, command } = question;
         if !self.reaches_metadata(node) || !self.is_of_this_group(node) {
@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    /// News of the catalogue is on its way to every node.
+    /// Schedules a catalogue update for every node.
     pub(super) fn spread(&mut self) {
         for node in 0..self.machines.len() {
             let in_ns = self.question_ns(node);
@@ -167,10 +167,10 @@ impl World {
         }
     }
 
-    /// News arrives, or is late because the node cannot be reached.
+    /// Delivers a catalogue update, or postpones it if the node is unreachable.
     pub(super) fn view_arrives(&mut self, node: usize) {
         if self.machines[node].state == MachineState::Down {
-            // Its next process will know.
+            // The next process starts with the current catalogue.
             return;
         }
         if !self.reaches_metadata(node) || self.metadata.is_away() || !self.is_of_this_group(node) {
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// The metadata group's answer is known.
+    /// Handles the metadata group's reply to a request.
     pub(super) fn answered(
         &mut self,
         node: usize,
@@ -222,8 +222,8 @@ impl World {
                 debug_assert_eq!(post.volume, *volume, "a question ends with its engine");
                 let answer = set_in_force(post, *generation, answer);
                 let (shard, attached_volume) = attached_volume.split();
-                return self.with_core(node, process, shard, |core, hands| {
-                    core.set_answered(attached_volume, &answer, hands);
+                return self.with_core(node, process, shard, |core, shard_io| {
+                    core.set_answered(attached_volume, &answer, shard_io);
                 });
             }
             _ => {}
@@ -231,7 +231,7 @@ impl World {
         Ok(())
     }
 
-    /// An engine wants another set.
+    /// Checks an engine's replica set change, and proposes it.
     pub(super) fn propose_set(
         &mut self,
         node: usize,
@@ -255,14 +255,14 @@ impl World {
             // A swap within a node keeps the size of the set, even of one that is too small.
             let wanted = wanted.min(post.voters.len());
             let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
-            self.garbled = self.garbled.take().or(kept.err());
+            self.pending_violation = self.pending_violation.take().or(kept.err());
         }
         let specs =
             (0..MEMBERS_MAX).filter_map(|id| process.core.member(attached_volume, MemberId(id)));
         let voters = specs.filter(|spec| members.contains(&spec.replica));
         let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
         let apart = i11_moves_keep_copies::check_apart(volume, members.len(), nodes.len());
-        self.garbled = self.garbled.take().or(apart.err());
+        self.pending_violation = self.pending_violation.take().or(apart.err());
         let is_swap =
             members.len() == post.voters.len() && post.voters.iter().any(|old| goes(*old));
         self.counters.set_swapped += u64::from(is_swap);
@@ -271,7 +271,7 @@ impl World {
     }
 }
 
-/// What the group's answer to a proposal means.
+/// Translates the result of a replica set proposal for the engine.
 fn set_in_force(post: &mut EngineHost, asked: Generation, answer: CommandResult) -> SetAnswer {
     let generation = match answer {
         Ok(CommandOutcome::Volume(volume)) => {
@@ -279,8 +279,8 @@ fn set_in_force(post: &mut EngineHost, asked: Generation, answer: CommandResult)
             volume.set.generation
         }
         Err(Rejected::EpochMoved { held, .. }) => return SetAnswer::Fenced { epoch: held },
-        // Only a node that has its replica start over moves it beside the engine, and repair controllers;
-        // they leave the members as they are.
+        // Apart from the engine, only a node that resets its replica and the repair controllers
+        // advance the generation. Neither changes the voters.
         Err(Rejected::GenerationMoved { held, .. }) => held,
         _ => asked,
     };

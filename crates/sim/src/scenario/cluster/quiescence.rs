@@ -1,4 +1,4 @@
-//! A cluster's whole life: the storm, and what must be true when it is over.
+//! The main loop of a cluster run: the fault phase, and the checks that follow it.
 
 use super::{
     SimEvent, World,
@@ -24,14 +24,14 @@ use holdfast_types::{Generation, SlotNo};
 use holdfast_wire::{Append, Fence, StreamSession};
 use std::collections::BTreeSet;
 
-/// When nothing goes wrong any more, every volume is served and every set is whole within
-/// this time: leases, a few attempts to reach each member, a set change for each.
+/// After the faults end, every volume must be served and healthy within this time. It allows for
+/// lease expiry, and for a few connection attempts and one set change per member.
 const QUIESCENCE_NS: u64 = 40 * SECOND;
-/// Everything is answered and told within this time when no client asks any more.
+/// After the clients stop, all requests must be answered and all replicas in sync within this time.
 const QUIET_NS: u64 = 15 * SECOND;
-/// Clients go on for so long after that.
+/// How long clients continue once the cluster is healthy.
 const AFTERWARDS_NS: u64 = 500 * MS;
-/// Turns of a run that ends.
+/// A run with more turns than this is considered livelocked.
 const TURNS_MAX: u64 = 20_000_000;
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
         // What was logged last becomes durable everywhere.
         let end_ns = self.now_ns() + AFTERWARDS_NS;
         self.run_until(end_ns, |_| false)?;
-        // A set that nobody could help may have found a way since: then that is to end.
+        // A set that seemed unrecoverable may have started to recover since, and must then finish.
         let end_ns = self.now_ns() + QUIESCENCE_NS;
         let settled = |world: &mut Self| {
             let mut volumes = 0..world.volumes.len();
@@ -70,7 +70,7 @@ impl World {
         self.check_clients()
     }
 
-    /// What happened, with what only the disks have counted.
+    /// Returns the run's counters, including those of the disks.
     pub(super) fn totals(&mut self) -> Counts {
         for drive in self.machines.iter().flat_map(|machine| &machine.drives) {
             let disk = drive.disk.counts();
@@ -82,7 +82,7 @@ impl World {
         self.counters
     }
 
-    /// Lets things happen until `reached`, or until `end_ns`; whether it was reached.
+    /// Runs until `reached` holds or the time is `end_ns`, and returns whether `reached` held.
     pub(super) fn run_until(
         &mut self,
         end_ns: u64,
@@ -91,10 +91,10 @@ impl World {
         let mut looked_ns = self.now_ns();
         while self.now_ns() < end_ns {
             self.step()?;
-            if let Some(violation) = self.garbled.take() {
+            if let Some(violation) = self.pending_violation.take() {
                 return Err(violation);
             }
-            // Looking costs; a few times a second will do.
+            // The condition is expensive, so it is evaluated only at intervals.
             if self.now_ns() > looked_ns + 20 * MS {
                 looked_ns = self.now_ns();
                 if reached(self) {
@@ -108,7 +108,7 @@ impl World {
         Ok(false)
     }
 
-    /// The next thing that happens.
+    /// Processes the next network arrival or scheduled event.
     fn step(&mut self) -> Result<(), Violation> {
         let due_ns = self.sched.due_ns();
         if let Some((at_ns, end)) = self.net.due()
@@ -143,17 +143,17 @@ impl World {
             SimEvent::Scrub(index) => self.scrub(index)?,
             SimEvent::Snapshot(follow_up) => self.follow_up(follow_up),
             SimEvent::Look => self.run_repair_controllers(),
-            SimEvent::EndOutage(mend) => self.end_outage(mend),
+            SimEvent::EndOutage(outage_id) => self.end_outage(outage_id),
             SimEvent::Return => self.metadata_returns(),
             SimEvent::Restart { node, life, seed } => self.restart(node, life, seed),
         }
         Ok(())
     }
 
-    /// Nothing goes wrong from here on.
+    /// Ends the fault phase, clears all faults and restarts the nodes that are down.
     fn clear_up(&mut self) -> Result<(), Violation> {
         self.trace.note(&[90], || "CALM".to_owned());
-        self.storming = false;
+        self.in_fault_phase = false;
         self.metadata.set_away(false);
         self.end_all_outages();
         for node in 0..self.machines.len() {
@@ -176,7 +176,7 @@ impl World {
         }
         let up = self.machines.iter().position(|machine| machine.state == MachineState::Up);
         for index in 0..self.volumes.len() {
-            // An operator who had detached it attaches it again, and where a node is.
+            // Reattach the volume, on a node that is up.
             let home = self.volumes[index].home;
             if let (MachineState::Down, Some(up)) = (self.machines[home].state, up) {
                 self.volumes[index].home = up;
@@ -185,7 +185,7 @@ impl World {
             let volume = self.volumes[index].id;
             let relays: Vec<_> = self.metadata.catalogue().relays(volume).collect();
             self.command(&Command::Attach { volume, node, read_only: false });
-            // That ended them, and clients are to be served through them, too.
+            // Attaching removed the relays, but clients must be served through them too.
             for node in relays {
                 self.command(&Command::Relay { volume, node, relays: true });
             }
@@ -241,11 +241,13 @@ impl World {
             && self.clients_are_served()
     }
 
-    /// What is left of a volume's set cannot be made whole again without a person who says what
-    /// is lost: all that count are on such nodes or have a damaged log, so that others cannot
-    /// get from them what is missing; or those that count with a sound log are no commit quorum,
-    /// and `min_replicas` forbids to take out one that is away; or what is left of a smaller
-    /// set cannot become as large as `min_replicas` wants it for writes.
+    /// Returns whether a volume cannot become healthy unless an operator declares data lost. That
+    /// is the case if:
+    ///
+    /// - every voter is on a damaged node or has a damaged log, so no catch-up source exists;
+    /// - the voters with intact logs are no quorum, and `min_replicas` forbids removing an absent
+    ///   one; or
+    /// - a shrunken set cannot grow to the `min_replicas` that writes need.
     pub(super) fn is_beyond_help(&self, index: usize) -> bool {
         let Some(truth) = self.metadata.catalogue().volume(self.volumes[index].id) else {
             return false;
@@ -269,7 +271,7 @@ impl World {
         sites.iter().all(hurt) || !(commits(all) || shrinks) || short
     }
 
-    /// What a volume lacks.
+    /// Describes why a volume is not healthy, or returns `None` if it is.
     fn lacks(&self, index: usize) -> Option<String> {
         let volume = &self.volumes[index];
         let truth = self.metadata.catalogue().volume(volume.id)?;
@@ -295,7 +297,7 @@ impl World {
         heals.then(|| format!("the set of {} has {members} members", volume.id))
     }
 
-    /// Every replica holds all that is committed, and knows it.
+    /// Returns whether every replica holds all committed records and knows the commit LSN.
     fn is_level(&mut self) -> bool {
         (0..self.volumes.len()).all(|index| self.lags(index).is_none())
     }
@@ -343,8 +345,8 @@ impl World {
         }
     }
 
-    /// All replicas are identical at one LSN: as they are, applied and checkpointed, and
-    /// after a crash.
+    /// Checks that all replicas are identical at one LSN: in their current state, after a crash,
+    /// and after an apply pass and checkpoint.
     pub(super) fn check_replicas(&mut self) -> Result<(), Violation> {
         for node in 0..self.machines.len() {
             let Some(process) = self.machines[node].process.take() else { continue };
@@ -372,7 +374,8 @@ impl World {
         if self.machines[node].drives[at].harmed {
             return Ok(());
         }
-        // Nobody has found out what the log lacks, and nobody will.
+        // Stray writes in the log that are still undetected can no longer be repaired by the
+        // cluster.
         disk.make_good("wal");
         let mut crashed = disk.power_cut(node as u64);
         let options = self.shape.disk_store.clone();
@@ -394,7 +397,7 @@ impl World {
         };
         pump(disk_store, disk, "a drained disk store", at_rest)?;
         self.check_digests((node, at), "drained", disk_store, disk)?;
-        // Space may be on its way back meanwhile.
+        // Discards of free space may have started meanwhile.
         pump(disk_store, disk, "a drained disk store", at_rest)?;
         self.counters.checked += 1;
         if self.shape.snapshots.is_some() {
@@ -407,8 +410,8 @@ impl World {
         }
     }
 
-    /// A replica that has just been opened does not know what is committed. An engine tells
-    /// it, behind its last record.
+    /// Acts as an engine that tells each reopened replica the commit LSN, with an append after its
+    /// last record.
     fn introduce(&self, disk_store: &mut DiskStore, disk: &mut SimDisk) -> Result<(), Violation> {
         for report in disk_store.volumes() {
             let Some(index) = self.volume_of(report.volume) else { continue };

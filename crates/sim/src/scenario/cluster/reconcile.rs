@@ -23,11 +23,11 @@ use holdfast_replica::{DiskStoreError, NewVolume, Tag};
 use holdfast_types::{BLOCK_BYTES, NodeId};
 use std::{rc::Rc, time::Duration};
 
-/// An engine that stopped is started again after so long.
+/// The delay before a stopped engine is restarted.
 const REST_NS: u64 = 200 * MS;
-/// The same for one that finds a contradiction, which only a person resolves.
+/// The restart delay after a contradiction, which only an operator can resolve.
 const REST_LONG_NS: u64 = 3000 * MS;
-/// How long an engine that is asked to stop finishes what it has begun.
+/// How long a stopping engine may take to finish its requests.
 const DRAIN: Duration = Duration::from_secs(2);
 
 impl World {
@@ -64,8 +64,9 @@ impl World {
         let now = self.time_at(node);
         let disk = volume.set.all().find(|member| member.node == me).map(|member| member.disk);
         let shard = process.core.choose(disk, &mut self.machines[node].rng);
-        let attached = self
-            .with_core(node, process, shard, |core, hands| core.attach(attach, salt, now, hands))?;
+        let attached = self.with_core(node, process, shard, |core, shard_io| {
+            core.attach(attach, salt, now, shard_io)
+        })?;
         let attached_volume = match attached {
             Ok(attached_volume) => attached_volume.of_shard(shard),
             Err(error) => {
@@ -105,7 +106,7 @@ impl World {
         Some(MemberStream { member, replica: spec.replica, node, link: MemberStreamState::Not(0) })
     }
 
-    /// Tells an engine of replicas that are new, and of those that are none any more.
+    /// Tells an engine which replicas were added or dropped.
     fn follow_replicas(
         &mut self,
         node: usize,
@@ -122,14 +123,14 @@ impl World {
         self.watch_members(node, process, attached_volume);
     }
 
-    /// Does what the catalogue, as it is known here, asks for.
+    /// Brings a node to the state in its view of the catalogue.
     pub(super) fn reconcile(&mut self, node: usize, process: &mut Process) {
         let view = Rc::clone(&process.view);
         let me = self.machines[node].id;
         self.follow_routes(node, process);
         self.delete_retired(node, process, me);
         for volume in view.volumes() {
-            // What the catalogue says of a volume in doubt may be of the past.
+            // The record of an unconfirmed volume may be outdated.
             if self.remember(node, process, volume) {
                 continue;
             }
@@ -169,7 +170,7 @@ impl World {
             return;
         }
         let command = Command::GrantEpoch { volume: volume.id, node: me, expected: volume.epoch };
-        // Refused when what is known here is old: not again before news may have come.
+        // A stale view gets the request rejected, so allow time for an update before retrying.
         process.rest_until_ns.insert(volume.id, self.now_ns() + REST_NS);
         self.ask(node, process, command, None);
     }

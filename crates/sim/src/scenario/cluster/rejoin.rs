@@ -1,5 +1,5 @@
-//! What a node does with a replica whose log was damaged: it tells it how high its lost
-//! promises can have been, and has it start over once the catalogue has it out of the set.
+//! Recovery of a replica with a damaged log. Its node gives it an upper bound for its lost
+//! promises, and resets it once the catalogue no longer lists it as a voter.
 
 use super::{World, machine::Process, proposals::RequestPurpose};
 use crate::metadata::CommandResult;
@@ -7,8 +7,8 @@ use holdfast_meta::{Command, CommandOutcome, Rejected, Volume};
 use holdfast_reconcile::may_reset;
 use holdfast_types::{DiskId, Epoch, Generation, ReplicaId, VolumeId};
 
-/// Of no set. A change of it is refused, and the refusal says which epoch is in force: a
-/// read of the catalogue that cannot be old.
+/// A generation that no set has. A change that expects it is rejected with the current epoch, which
+/// serves as a linearizable read.
 const NO_GENERATION: Generation = Generation::new(u64::MAX);
 
 impl World {
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// The metadata group's answer to such a question.
+    /// Handles the reply to a request made for a damaged replica.
     pub(super) fn rejoin_answered(
         &mut self,
         node: usize,
@@ -59,7 +59,7 @@ impl World {
                 self.trace.note(&[64, node as u64, epoch.get()], || {
                     format!("{node}: replica of {id} starts over above {}", report.applied_lsn)
                 });
-                // If the disk has failed, the next process begins anew.
+                // If the disk has failed, the next process retries.
                 let _ = process.core.of_disk(disk).reset_replica(disk, id, replica, epoch);
             }
             _ => {}
@@ -77,7 +77,7 @@ impl World {
         self.trace.note(&[65, node as u64, epoch.get()], || {
             format!("{node}: replica {replica} of {id} is told of epoch {epoch}")
         });
-        // As above.
+        // If the disk has failed, the next process retries.
         let _ = process.core.of_disk(disk).set_floor(disk, id, replica, epoch);
     }
 }

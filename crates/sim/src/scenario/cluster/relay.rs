@@ -1,8 +1,8 @@
-//! Nodes that relay a volume: they serve it to their clients and pass on what these ask, as clients of the
-//! engine's node. And engines that go to another node while clients stay.
+//! Relays, which forward their clients' requests to the engine's node, and engine moves during
+//! which clients stay connected.
 //!
-//! What a node's tasks do around the shipping [`Relay`] and connections is done here in
-//! the process's turns. Only in clusters that relay at all ([`Shape::relays`](super::shape::Shape)).
+//! The process's turns do the work of the node's tasks around the production [`Relay`] and
+//! connections. This applies only to clusters with `ClusterParams::relays`.
 
 use super::{
     World,
@@ -28,22 +28,22 @@ use std::{
     task::{Context, Waker},
 };
 
-/// Before a relay that was refused, or lost its connection, asks again.
+/// The delay before a refused or disconnected relay reconnects.
 const REDIAL_NS: std::ops::Range<u64> = 5 * MS..200 * MS;
-/// Longest wait for the answers that are under way when an engine is to go.
+/// The longest that a moving engine waits for its requests in flight.
 const PAUSE_NS: u64 = 1000 * MS;
-/// Longest wait for the catalogue to name the other node then.
+/// The longest that it then waits for the catalogue to name the new node.
 const AGREE_NS: u64 = 2000 * MS;
-/// Before an engine that could not go tries it again.
+/// The delay before a failed move is retried.
 const AGAIN_NS: u64 = 500 * MS;
 /// Bytes that are sent at once.
 const SEND_BYTES_MAX: usize = 64 << 10;
 
-/// What a process has of this.
+/// The relays and pending engine moves of a process.
 #[derive(Default)]
 pub(super) struct RelayState {
     passing: BTreeMap<VolumeId, RelayedVolume>,
-    /// What clients were given last.
+    /// The device that each volume's clients currently use.
     offered: BTreeMap<VolumeId, Rc<dyn BlockDevice>>,
     /// Nodes that relay to an engine here, each with one connection.
     nodes: BTreeMap<(VolumeId, NodeId), Connections>,
@@ -58,7 +58,7 @@ struct RelayedVolume {
     dial_at_ns: u64,
 }
 
-/// An engine that is to go elsewhere, or could not.
+/// An engine move that is in progress or waiting for a retry.
 struct PendingHandOver {
     to: NodeId,
     epoch: Epoch,
@@ -68,16 +68,16 @@ struct PendingHandOver {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HandOverStep {
-    /// Its clients wait, and what they have asked is being answered.
+    /// The clients are paused, and their requests in flight are completing.
     Pausing,
-    /// The metadata group is asked.
+    /// The handover has been proposed to the metadata group.
     Asking,
-    /// It goes on for now.
+    /// The move failed, and the engine serves until the next attempt.
     Resting,
 }
 
 impl Process {
-    /// Who answers the clients of a volume here.
+    /// Returns the device for a volume's local clients: the engine's request queue or a relay.
     pub(super) fn device(&self, volume: VolumeId, told: &Geometry) -> Option<Rc<dyn BlockDevice>> {
         if let Some(request_queue) = self.request_queue(volume, told) {
             return Some(request_queue);
@@ -105,7 +105,7 @@ pub(super) fn is_offered(view: &Catalogue, volume: &Volume, node: NodeId) -> boo
 }
 
 impl World {
-    /// Relays what the catalogue says, and nothing else.
+    /// Starts and stops relays and engine moves to match the catalogue.
     pub(super) fn follow_routes(&mut self, node: usize, process: &mut Process) {
         if !self.shape.relays {
             return;
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// The volume was attached elsewhere, or detached: nobody stays connected.
+    /// Disconnects all clients and relays of a volume that was detached or attached elsewhere.
     fn shut_out(&mut self, process: &mut Process, volume: VolumeId) {
         self.hang_up_relay(process, volume);
         process.routes.passing.remove(&volume);
@@ -162,7 +162,7 @@ impl World {
         process.look_again = true;
     }
 
-    /// The relay is to be connected anew.
+    /// Closes a relay's connection, so that it reconnects.
     fn hang_up_relay(&mut self, process: &mut Process, volume: VolumeId) {
         let Some(passing) = process.routes.passing.get_mut(&volume) else { return };
         passing.dial_at_ns = 0;
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// An engine here that shall go has its clients wait.
+    /// Pauses the clients of a local engine that the catalogue wants to move.
     fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, volume: &Volume) {
         let serves = process
             .core
@@ -195,7 +195,7 @@ impl World {
         process.look_again = true;
     }
 
-    /// What engines that are to go wait for.
+    /// Advances the pending engine moves.
     fn lead_away(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
         for volume in process.routes.leaving.keys().copied().collect::<Vec<_>>() {
@@ -222,13 +222,13 @@ impl World {
         }
     }
 
-    /// The engine goes on here, for now.
+    /// Abandons a move until the next attempt.
     fn stay(&mut self, process: &mut Process, volume: VolumeId) {
         let now_ns = self.now_ns();
         if let Some(leaving) = process.routes.leaving.get_mut(&volume) {
             (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + AGAIN_NS);
         }
-        // Its clients go on with it.
+        // Offering the device again resumes the clients.
         process.routes.offered.remove(&volume);
         process.routes.nodes.retain(|(of, _), _| *of != volume);
         process.look_again = true;
@@ -243,14 +243,15 @@ impl World {
         }
     }
 
-    /// The metadata group's answer to an engine that would go.
+    /// Handles the metadata group's reply to a handover.
     pub(super) fn handed_over(&mut self, process: &mut Process, volume: VolumeId, accepted: bool) {
         if !accepted && process.is_leaving(volume) {
             self.stay(process, volume);
         }
     }
 
-    /// Gives clients the device that answers now, and carries what relays say; whether anything moved.
+    /// Switches clients to the current device, and sends the relays' output. Returns whether
+    /// anything made progress.
     pub(super) fn pass_on(&mut self, node: usize, process: &mut Process) -> bool {
         if !self.shape.relays {
             return false;
@@ -261,7 +262,7 @@ impl World {
         let volumes: Vec<VolumeId> = process.routes.passing.keys().copied().collect();
         for volume in volumes {
             let Some(passing) = process.routes.passing.get(&volume) else { continue };
-            // Its clients have the engine itself by now.
+            // The relay is unused once its clients have switched to the local engine.
             if passing.engine == me
                 && passing.relay.core().borrow().is_idle()
                 && Rc::strong_count(&passing.relay) == 1
@@ -328,14 +329,14 @@ impl World {
         }
     }
 
-    /// The engine's node takes a relay's requests.
+    /// Tells a relay that the engine's node has accepted its connection.
     pub(super) fn relay_up(process: &mut Process, volume: VolumeId) {
         if let Some(passing) = process.routes.passing.get(&volume) {
             passing.relay.core().borrow_mut().connected();
         }
     }
 
-    /// It does not, or not any more.
+    /// Tells a relay that its connection was refused or lost, and schedules a retry.
     pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, volume: VolumeId) {
         let at_ns = self.now_ns() + self.machines[node].rng.within(REDIAL_NS);
         if let Some(passing) = process.routes.passing.get_mut(&volume) {
@@ -344,7 +345,7 @@ impl World {
         }
     }
 
-    /// The engine's node answers a relay.
+    /// Passes bytes from the engine's node to a relay.
     pub(super) fn relay_hears(
         process: &mut Process,
         volume: VolumeId,
@@ -360,7 +361,7 @@ impl World {
         Ok(())
     }
 
-    /// A node wants to relay a volume whose engine is here.
+    /// Accepts or refuses a relay's connection to a local engine.
     pub(super) fn admit_relay(
         &mut self,
         node: usize,
@@ -389,7 +390,7 @@ impl World {
             leftover: Vec::new(),
         };
         let connections = Connections::new();
-        // What is left of its last connection is not carried out behind what comes on this one.
+        // Requests on the relay's previous connection must not execute after those on this one.
         if let Some(older) = process.routes.nodes.insert((volume, from), connections.clone()) {
             older.close();
         }
@@ -401,7 +402,7 @@ impl World {
     }
 }
 
-/// Whether a future has ended by now.
+/// Polls a future once, and returns whether it has completed.
 fn is_ready(future: impl Future<Output = ()>) -> bool {
     pin!(future).poll(&mut Context::from_waker(Waker::noop())).is_ready()
 }

@@ -1,5 +1,5 @@
-//! The metadata group's repair controller, which builds replicas anew that are gone. Two of them are at work, and
-//! each may decide on what was true some time ago.
+//! Runs the repair controller, which replaces lost replicas. Two instances run concurrently, and
+//! each may act on a stale observation.
 
 use super::{
     SimEvent, World,
@@ -20,33 +20,33 @@ use std::{
     rc::Rc,
 };
 
-/// Between two looks.
+/// The interval between two passes.
 const LOOK_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
-/// Looks that may be decided on.
+/// The number of recent observations that a controller may act on.
 const NEWS_MAX: usize = 4;
-/// How often a node is to be emptied, or not any more, among a hundred looks.
+/// The percentage of passes in which a node drain starts or is cancelled.
 const DRAIN_PERCENT: u32 = 8;
 /// The same for a disk; more often, since few clusters have several disks per node.
 const DISK_DRAIN_PERCENT: u32 = 30;
-/// What each disk has left, as far as the repair controller is told.
+/// The free space that is reported to the repair controller for each disk.
 const FREE_BYTES: u64 = 1 << 40;
 
-/// What repair controllers know.
+/// The observations of the repair controllers.
 #[derive(Default)]
 pub(super) struct RepairState {
     news: VecDeque<(Rc<Catalogue>, ObservedState)>,
-    /// Since when a replica has not been seen.
+    /// The time since which each replica has been missing.
     missing_ns: BTreeMap<ReplicaId, u64>,
-    /// The same of a node.
+    /// The time since which each node has been unresponsive.
     silent_ns: BTreeMap<NodeId, u64>,
     looks: u64,
-    /// Looks in a row that led to no command.
+    /// The number of consecutive passes without a command.
     quiet: u32,
     pub(super) placement: PlacementState,
 }
 
 impl World {
-    /// The next look is due after a while.
+    /// Schedules the next pass.
     pub(super) fn look_later(&mut self) {
         self.repair.looks += 1;
         let in_ns =
@@ -55,18 +55,18 @@ impl World {
         self.sched.after(in_ns, SimEvent::Look);
     }
 
-    /// What they know is of another metadata group.
+    /// Discards the observations, which belong to a previous metadata group.
     pub(super) fn forget_news(&mut self) {
         self.repair.news.clear();
     }
 
-    /// Both repair controllers look and act.
+    /// Runs one pass of both repair controllers.
     pub(super) fn run_repair_controllers(&mut self) {
         self.look_later();
         let Some(replace_after_ms) = self.shape.replace_after_ms else { return };
-        let sight = self.observed_state();
+        let observed = self.observed_state();
         self.back_up();
-        self.repair.news.push_front((Rc::clone(self.metadata.catalogue()), sight));
+        self.repair.news.push_front((Rc::clone(self.metadata.catalogue()), observed));
         self.repair.news.truncate(NEWS_MAX);
         if self.metadata.is_away() {
             return;
@@ -86,9 +86,9 @@ impl World {
         self.repair.quiet += 1;
         for _ in 0..2 {
             let at = rng.within(0..self.repair.news.len() as u64) as usize;
-            let (catalogue, sight) = self.repair.news[at].clone();
+            let (catalogue, observed) = self.repair.news[at].clone();
             let id = || ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
-            for command in plan(&catalogue, &sight, rules, id) {
+            for command in plan(&catalogue, &observed, rules, id) {
                 self.repair.quiet = 0;
                 if self.command(&command) {
                     self.note_repair_command(&command);
@@ -97,41 +97,50 @@ impl World {
         }
     }
 
-    /// Nothing is left to do for repair controllers, also by what they knew some time ago.
+    /// Returns whether the repair controllers are idle, even on their oldest observations.
     pub(super) fn is_at_rest(&self) -> bool {
         let is_hurt = self.machines.iter().any(|machine| machine.is_hurt());
         self.shape.replace_after_ms.is_none() || is_hurt || self.repair.quiet > 2 * NEWS_MAX as u32
     }
 
-    /// An operator has a node emptied now and then, and takes that back.
+    /// Occasionally starts or cancels a node drain.
     fn drain_one(&mut self, rng: &mut SimRng) {
         let nodes = self.machines.len();
         let drained = (0..nodes).find(|node| {
             self.metadata.catalogue().scheduling_state(self.machines[*node].id)
                 == SchedulingState::Draining
         });
-        let (node, duty) = match drained {
-            Some(node) if !self.storming || rng.percent(DRAIN_PERCENT) => {
+        let (node, scheduling_state) = match drained {
+            Some(node) if !self.in_fault_phase || rng.percent(DRAIN_PERCENT) => {
                 (node, SchedulingState::Full)
             }
-            None if self.storming && nodes > self.shape.replicas && rng.percent(DRAIN_PERCENT) => {
+            None if self.in_fault_phase
+                && nodes > self.shape.replicas
+                && rng.percent(DRAIN_PERCENT) =>
+            {
                 self.counters.drains += 1;
                 (rng.within(0..nodes as u64) as usize, SchedulingState::Draining)
             }
             _ => return,
         };
-        self.command(&Command::SetSchedulingState { node: self.machines[node].id, state: duty });
+        self.command(&Command::SetSchedulingState {
+            node: self.machines[node].id,
+            state: scheduling_state,
+        });
     }
 
-    /// An operator drains a disk of a node that has several now and then, and cancels that.
+    /// Occasionally starts or cancels a disk drain on a node with several disks.
     fn drain_disk(&mut self) {
         let rng =
             &mut SimRng::nth(self.shape.drawn_fault_phase_ns, "drain", self.repair.looks as usize);
         let catalogue = self.metadata.catalogue();
         let drained = catalogue.disks().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
         let (disk, draining) = match drained {
-            Some(disk) if !self.storming || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
-            None if self.storming && self.shape.disks > 1 && rng.percent(DISK_DRAIN_PERCENT) => {
+            Some(disk) if !self.in_fault_phase || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
+            None if self.in_fault_phase
+                && self.shape.disks > 1
+                && rng.percent(DISK_DRAIN_PERCENT) =>
+            {
                 let (node, at) = (self.any_node(rng), rng.within(0..self.shape.disks as u64));
                 (self.drive_at((node, at as usize)).id, true)
             }
@@ -141,14 +150,14 @@ impl World {
     }
 
     fn observed_state(&mut self) -> ObservedState {
-        let mut sight = ObservedState { disk_moves: true, ..ObservedState::default() };
+        let mut observed = ObservedState { disk_moves: true, ..ObservedState::default() };
         let now_ns = self.now_ns();
         let mut held = BTreeSet::new();
         for machine in self.machines.iter().filter(|machine| machine.state == MachineState::Up) {
             let Some(process) = &machine.process else { continue };
             let works =
                 process.core.disk_stores().filter(|(_, disk_store)| disk_store.failure().is_none());
-            sight.disks.extend(works.map(|(_, disk_store)| (disk_store.disk_id(), FREE_BYTES)));
+            observed.disks.extend(works.map(|(_, disk_store)| (disk_store.disk_id(), FREE_BYTES)));
             let replicas =
                 process.core.disk_stores().flat_map(|(_, disk_store)| disk_store.volumes());
             held.extend(replicas.map(|report| report.replica));
@@ -166,30 +175,30 @@ impl World {
                         let replicas = replicas.map(|spec| spec.replica).collect();
                         (engine.state() == StateName::Serving).then_some(replicas)
                     });
-                sight.served.extend(level.map(|level| (post.volume, level)));
+                observed.served.extend(level.map(|level| (post.volume, level)));
             }
         }
         let mut still = BTreeMap::new();
         for copy in self.metadata.catalogue().volumes().flat_map(|volume| volume.set.all()) {
-            let works = sight.disks.contains_key(&copy.disk);
+            let works = observed.disks.contains_key(&copy.disk);
             if works && (!copy.ready || held.contains(&copy.replica)) {
                 continue;
             }
             let since = self.repair.missing_ns.get(&copy.replica).copied().unwrap_or(now_ns);
             still.insert(copy.replica, since);
             let missing_ms = (now_ns - since) / MS;
-            sight.missing_ms.insert(copy.replica, missing_ms);
+            observed.missing_ms.insert(copy.replica, missing_ms);
             let failed = self.node_of(copy.node).is_some_and(|node| self.has_failed(node));
             if failed || works && missing_ms >= self.shape.replace_after_ms.unwrap_or(u64::MAX) {
-                sight.lost.insert(copy.replica);
+                observed.lost.insert(copy.replica);
             }
         }
         self.repair.missing_ns = still;
         if self.shape.relays {
-            sight.silent_ms = self.silent_ms();
+            observed.silent_ms = self.silent_ms();
         }
-        self.tell_spaces(&mut sight);
-        sight
+        self.tell_spaces(&mut observed);
+        observed
     }
 
     /// For how long nodes have been down or paused.
@@ -205,7 +214,7 @@ impl World {
         self.repair.silent_ns.iter().map(for_ms).collect()
     }
 
-    /// What the simulation knows of a volume follows its replicas.
+    /// Updates the model and the counters after a repair command.
     fn note_repair_command(&mut self, command: &Command) {
         match command {
             Command::AddReplica { volume, member, .. }

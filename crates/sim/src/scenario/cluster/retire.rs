@@ -79,7 +79,7 @@ impl World {
                 end,
                 &others,
             );
-            self.garbled = self.garbled.take().or(kept.err());
+            self.pending_violation = self.pending_violation.take().or(kept.err());
         }
         self.backups.note_deleted(copy.replica);
         let now_ms = self.time_at(node).boot_ms;
@@ -92,7 +92,8 @@ impl World {
         };
     }
 
-    /// The replicas of a volume on the working disks of `node` and of the running peers that `include` selects.
+    /// The replicas of a volume on the working disks of `node` and of the running peers that
+    /// `include` selects.
     fn replicas_on(
         &self,
         (node, process): (usize, &Process),

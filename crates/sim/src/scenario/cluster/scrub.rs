@@ -1,5 +1,6 @@
-//! Scrubs, one after the other for each volume, on the node where it is attached. The shipping [`Scrub`] and
-//! [`Walk`] decide; this carries their questions to the shards, one at a time, as far as the network lets it.
+//! Runs consecutive scrubs of each volume on the node where it is attached. The production
+//! [`Scrub`] and [`Walk`] make the decisions. This module delivers their requests to the shards,
+//! one at a time and subject to partitions.
 
 mod snapshot_repair;
 
@@ -24,13 +25,13 @@ use holdfast_wire::Refusal;
 use snapshot_repair::BlockRepair;
 use std::{collections::BTreeMap, ops::Range};
 
-/// From one step or question to the next.
+/// The delay between two steps or requests.
 const STEP_NS: Range<u64> = MS / 10..3 * MS;
-/// Between two scrubs, and before one goes on that has missed a replica.
+/// The delay between two scrubs, and before a scrub retries an unreachable replica.
 const REST_NS: u64 = SECOND;
 /// Longest wait for a digest.
 const READ_MAX_NS: u64 = 5 * SECOND;
-/// Volumes are small: so that they have several parts.
+/// The slots per part, few enough that the small volumes have several parts.
 const PART_SLOTS: Range<u64> = 2..24;
 const BYTES_PER_S: u64 = 4 << 20;
 
@@ -39,9 +40,9 @@ pub(super) struct Scrubs {
     pub(super) rng: SimRng,
     /// Whether the scenario scrubs its volumes.
     pub(super) enabled: bool,
-    /// By volume.
+    /// The running scrubs, by volume index.
     runs: BTreeMap<usize, ScrubRun>,
-    /// The volumes that get one more; none: all, again and again.
+    /// The volumes that get one more scrub. With `None`, all volumes are scrubbed continuously.
     pub(super) wanted: Option<Vec<usize>>,
     /// A node whose control plane answers nothing, and until when.
     pub(super) deaf: Option<(usize, u64)>,
@@ -67,7 +68,7 @@ struct ActiveWalk {
 /// A digest that a shard is working on.
 struct PendingDigest {
     member: usize,
-    /// The node, its life, and what it calls the question.
+    /// The call whose result is awaited.
     from: CallId,
     until_ns: u64,
 }
@@ -83,7 +84,7 @@ impl Scrubs {
         }
     }
 
-    /// None runs, and none is to come.
+    /// Returns whether no scrub is running or still wanted.
     pub(super) fn are_over(&self) -> bool {
         self.runs.is_empty() && self.wanted.as_ref().is_some_and(Vec::is_empty)
     }
@@ -98,7 +99,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns how long to wait.
+    /// Advances a volume's scrub, and returns the delay until its next step.
     fn scrub_step(&mut self, index: usize) -> Result<u64, Violation> {
         let run = self.scrubs.runs.remove(&index);
         let run = run.filter(|run| self.machines[run.node].life == run.life);
@@ -139,7 +140,8 @@ impl World {
         Ok(pause_ns.unwrap_or(REST_NS))
     }
 
-    /// Does what the scrub wants; how long to wait, unless it is done.
+    /// Executes the scrub's next step. Returns the delay until the following one, or `None` when
+    /// done.
     fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: &Volume) -> Option<u64> {
         let (node, step) = (run.node, run.scrub.step());
         self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
@@ -180,7 +182,7 @@ impl World {
         }
     }
 
-    /// Does what the walk wants; how long to wait.
+    /// Executes the walk's next step, and returns the delay until the following one.
     fn walk_on(&mut self, run: &mut ScrubRun, volume: &Volume) -> Result<u64, Violation> {
         let Some(walking) = &mut run.walking else { return Ok(0) };
         let (node, now_ns, now_ms) = (run.node, self.now_ns(), self.time_at(run.node).boot_ms);
@@ -224,7 +226,7 @@ impl World {
         Ok(0)
     }
 
-    /// Whatever goes on meanwhile, what replicas can read at one LSN is the same.
+    /// Checks that all readable copies are identical at one LSN, regardless of concurrent activity.
     fn check_walk(&mut self, volume: VolumeId, walked: &WalkResult) -> Result<(), Violation> {
         let WalkResult { at, found, .. } = walked;
         self.counters.blocks_scrubbed += found.blocks;
@@ -282,7 +284,7 @@ impl World {
         Ok(())
     }
 
-    /// A shard has read what a scrub asked for.
+    /// Passes a shard's digest to the scrub that requested it.
     pub(super) fn digested(
         &mut self,
         node: usize,

@@ -1,5 +1,6 @@
-//! What the simulator does for a shard: disks at once, everything else when the turn is over,
-//! as the runtime's streams send what gathered; and it holds what it sees against the invariants.
+//! Performs a shard's I/O, and checks it against the invariants. Disk operations are submitted
+//! immediately. Everything else is deferred to the end of the turn, as the runtime's streams batch
+//! their output.
 
 use super::{
     CallId, World,
@@ -32,16 +33,16 @@ use holdfast_wire::{
 };
 use std::collections::BTreeMap;
 
-/// A checkpoint takes about so long, from its first write to the superblock.
+/// The approximate duration of a checkpoint, from its first write to the superblock.
 const CHECKPOINT_NS: std::ops::Range<u64> = 1..1500 * MS / 1000;
 /// Most writes of the log take longer than this.
 const LOG_WRITE_NS: std::ops::Range<u64> = 1..100 * MS / 1000;
 
-/// What a shard wants done when its turn is over.
+/// An action that is executed after the shard's turn.
 enum DeferredIo {
     SendToMember(AttachedVolumeNo, MemberId, ToReplica),
     Cut(AttachedVolumeNo, MemberId, String),
-    /// On a connection that this node took.
+    /// Sends a packet on an inbound connection.
     Send(ConnId, Packet),
     Close(ConnId, String),
     Connect(PullId, VolumeId, CatchUpSource),
@@ -67,7 +68,7 @@ pub(super) struct SimShardIo<'a> {
 }
 
 impl World {
-    /// Has one of a process's shards do something, and carries out what it wants.
+    /// Calls `what` on one of a process's shards, and then executes the deferred I/O.
     pub(super) fn with_core<T>(
         &mut self,
         node: usize,
@@ -77,10 +78,10 @@ impl World {
     ) -> Result<T, Violation> {
         let Process { core, observers, inward, .. } = process;
         let (wishes, violation) = (Vec::new(), None);
-        let mut hands =
+        let mut shard_io =
             SimShardIo { world: self, node, shard, observers, inward, wishes, violation };
-        let done = what(&mut core.cores[shard], &mut hands);
-        let SimShardIo { wishes, violation, .. } = hands;
+        let done = what(&mut core.cores[shard], &mut shard_io);
+        let SimShardIo { wishes, violation, .. } = shard_io;
         if let Some(violation) = violation {
             return Err(violation);
         }
@@ -98,7 +99,8 @@ impl World {
     fn fulfil(&mut self, node: usize, process: &mut Process, wish: DeferredIo) {
         match wish {
             DeferredIo::SendToMember(attached_volume, member, message) => {
-                // Without a connection the engine hears of it.
+                // Without a connection the message is dropped. The engine learns of the disconnect
+                // separately.
                 if let Some(conn) = process.conn_to(attached_volume, member) {
                     let is_read = matches!(message, ToReplica::Read { .. });
                     self.counters.remote_reads += u64::from(is_read);
@@ -166,8 +168,8 @@ impl World {
 
 impl SimShardIo<'_> {
     /// The index in the machine of one of the shard's disks.
-    fn drive(&self, place: DiskIndex) -> usize {
-        place.0 * self.world.shape.shards + self.shard
+    fn drive(&self, disk_index: DiskIndex) -> usize {
+        disk_index.0 * self.world.shape.shards + self.shard
     }
 
     fn check(&mut self, result: Result<(), Violation>) {
@@ -178,9 +180,14 @@ impl SimShardIo<'_> {
 }
 
 impl ShardObserver for SimShardIo<'_> {
-    fn on_disk_store_event(&mut self, place: DiskIndex, disk_store: &DiskStore, event: &Event) {
+    fn on_disk_store_event(
+        &mut self,
+        disk_index: DiskIndex,
+        disk_store: &DiskStore,
+        event: &Event,
+    ) {
         self.world.note_disk_store_event(self.node, event);
-        let seen = self.world.watch_event(self.node, self.drive(place), disk_store, event);
+        let seen = self.world.watch_event(self.node, self.drive(disk_index), disk_store, event);
         self.check(seen);
     }
 
@@ -199,8 +206,8 @@ impl ShardObserver for SimShardIo<'_> {
 }
 
 impl ShardIo for SimShardIo<'_> {
-    fn submit(&mut self, place: DiskIndex, queue: &mut IoQueue) {
-        let at = self.drive(place);
+    fn submit(&mut self, disk_index: DiskIndex, queue: &mut IoQueue) {
+        let at = self.drive(disk_index);
         let World { machines, counters: counts, shape, .. } = &mut *self.world;
         let machine = &mut machines[self.node];
         let (disk, observer) = (&mut machine.drives[at].disk, &mut self.observers[at]);
@@ -232,8 +239,8 @@ impl ShardIo for SimShardIo<'_> {
         }
     }
 
-    fn free_space(&mut self, place: DiskIndex) -> Option<u64> {
-        let at = self.drive(place);
+    fn free_space(&mut self, disk_index: DiskIndex) -> Option<u64> {
+        let at = self.drive(disk_index);
         self.world.machines[self.node].drives[at].disk.free_space()
     }
 
@@ -348,7 +355,7 @@ impl ShardIo for SimShardIo<'_> {
         self.wishes.push(DeferredIo::SnapshotDone(tag.of_shard(self.shard), result));
     }
 
-    /// Seen as the disk store said it.
+    /// The failure was already handled as a disk store event.
     fn disk_failed(&mut self, _place: DiskIndex, _error: &DiskError) {}
 
     fn read_failed(&mut self, _place: DiskIndex, _volume: VolumeId, _error: &ReadError) {}

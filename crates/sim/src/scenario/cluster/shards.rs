@@ -1,8 +1,8 @@
 //! The shards of a simulated process. Like the runtime's handle, [`Shards`] routes each call to the
 //! shard that owns its disk or engine.
 //!
-//! Each shard numbers its own engines, calls and pulls. The rest of the simulator sees these numbers
-//! with the shard's index in their top bit, so a process has at most two shards.
+//! Each shard numbers its own engines, calls and pulls. The rest of the simulator sees these
+//! numbers with the shard's index in their top bit, so a process has at most two shards.
 
 use super::{World, machine::Process, params::MS};
 use crate::{invariants::Violation, rng::SimRng};
@@ -62,7 +62,7 @@ macro_rules! of_engine {
     )*};
 }
 
-/// The shards of a process. Its disks are dealt to them in turn.
+/// The shards of a process. Its disks are assigned to them round-robin.
 pub(super) struct Shards {
     pub(super) cores: Vec<ShardCore>,
     /// The shard of each inbound connection.
@@ -109,7 +109,7 @@ impl Shards {
         let count = self.cores.len();
         self.cores.into_iter().enumerate().flat_map(move |(shard, core)| {
             let stores = core.into_disk_stores().into_iter();
-            stores.map(move |(place, store)| (place.0 * count + shard, store))
+            stores.map(move |(disk_index, store)| (disk_index.0 * count + shard, store))
         })
     }
 
@@ -257,7 +257,7 @@ impl World {
         update: Option<Arc<LeaseUpdate>>,
     ) {
         let rng = &mut self.machines[node].rng;
-        let arrives = |_: &_| !(self.storming && rng.percent(UPDATES_LOST_PERCENT));
+        let arrives = |_: &_| !(self.in_fault_phase && rng.percent(UPDATES_LOST_PERCENT));
         process.core.updates.extend(update.filter(arrives));
     }
 

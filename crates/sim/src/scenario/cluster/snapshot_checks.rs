@@ -146,7 +146,8 @@ impl World {
         Some(())
     }
 
-    /// Checks a replica's answer. It may refuse, because the list of its snapshots is checked anyway.
+    /// Checks a replica's answer. It may refuse, because the list of its snapshots is checked
+    /// anyway.
     pub(super) fn check_comparison(
         &mut self,
         site: ReplicaLocation,

@@ -1,7 +1,7 @@
 //! An operator who creates, deletes and reverts to snapshots while faults go on.
 //!
-//! It keeps only the rules that the control plane must keep: an id belongs to one epoch, a quorum has
-//! room before a create or a revert, and a revert names a snapshot that exists. It also reverts
+//! It keeps only the rules that the control plane must keep: an id belongs to one epoch, a quorum
+//! has room before a create or a revert, and a revert names a snapshot that exists. It also reverts
 //! under connected clients, calls engines that have been replaced, and repeats old requests.
 
 use super::{
@@ -254,7 +254,7 @@ impl World {
         let rng = &mut SimRng::new(self.operator.rng.bits());
         match follow_up {
             FollowUp::EndClone(clone) => self.end_clone(clone, rng),
-            _ if !self.storming => {}
+            _ if !self.in_fault_phase => {}
             FollowUp::Operate(volume) => self.operate_snapshots(volume, rng),
             FollowUp::Call(call) => _ = self.call_engine(call),
             FollowUp::ReadExport(clone, site) => _ = self.read_export(clone, site),
@@ -277,7 +277,7 @@ impl World {
                 let log = &volume.reference_log;
                 let checked =
                     i14_snapshots_are_exact::check_created(log, *id, point, call.committed, pause);
-                self.garbled = self.garbled.take().or(checked.err());
+                self.pending_violation = self.pending_violation.take().or(checked.err());
                 return;
             }
             (SnapshotAction::Pause { id, .. }, Ok(_)) => {
@@ -308,7 +308,7 @@ impl World {
             }
             (Some(Awaited::Comparison(site, what, comparison)), event) => {
                 let checked = self.check_comparison(site, &what, &comparison, event);
-                self.garbled = self.garbled.take().or(checked.err());
+                self.pending_violation = self.pending_violation.take().or(checked.err());
             }
             (_, event) => unreachable!("the operator did not ask for {event:?}"),
         }
@@ -337,7 +337,7 @@ impl World {
         let mut replicas = process.replicas(volume.id);
         self.counters.pulls_past_revert +=
             u64::from(replicas.any(|(_, held)| missed.contains(&held.last_lsn.get())));
-        if self.storming && self.operator.rng.percent(DISTURBED_PERCENT) {
+        if self.in_fault_phase && self.operator.rng.percent(DISTURBED_PERCENT) {
             let until_ns = self.now_ns() + self.operator.rng.within(DISTURBED_NS);
             self.net.hold(EndId { conn, dialled: true }, until_ns);
             self.follow_up_later(FollowUp::Operate(index));

@@ -1,6 +1,8 @@
-//! Connections with TLS: the shipping handshake, with certificates on both sides, and the shipping records.
+//! Connections with TLS: the shipping handshake, with certificates on both sides, and the shipping
+//! records.
 //!
-//! Their keys are random, and nothing else depends on them: records have the same lengths under any key.
+//! Their keys are random, and nothing else depends on them: records have the same lengths under any
+//! key.
 
 use crate::{
     invariants::{Invariant::I9NoSilentCorruption, Violation},
@@ -18,7 +20,8 @@ use std::{
 
 /// When the certificates are made, in seconds since 1970.
 const MADE_S: u64 = 1_800_000_000;
-/// Lengths of a writer's buffers and of a reader's, and how many of the latter one read has. None ends where records do.
+/// The sizes of write and read buffers, and the number of buffers per read. They deliberately do
+/// not align with record boundaries.
 const WRITTEN_PIECE_BYTES: usize = 4099;
 const READ_PIECE_BYTES: usize = 3001;
 const READ_PIECES: usize = 7;
@@ -42,8 +45,8 @@ impl TlsSessions {
         Ok(Self { handshake, ends: BTreeMap::new() })
     }
 
-    /// Carries `bytes` to the other end, and says whether they have arrived. They must, unless a bit of
-    /// their records flips: the one that `flip` names, counted from the end if it is odd.
+    /// Sends `bytes` through TLS, and returns whether they arrived. They must arrive unless `flip`
+    /// names a bit to flip in their records. An odd bit number counts from the end.
     pub(super) fn carry(
         &mut self,
         from: EndId,
@@ -78,7 +81,7 @@ impl TlsSessions {
     }
 }
 
-/// What the reader gets of `len` bytes before it fails or has to wait.
+/// Reads up to `len` bytes, until the reader fails or would block.
 fn read(reader: &mut MemoryEndpoint, mut wire: VecDeque<u8>, len: usize) -> Vec<u8> {
     let (mut bytes, mut arrived) = (vec![0; len], 0);
     loop {

@@ -1,5 +1,5 @@
-//! What disk stores say, what engines are told and what they want, as words for the trace's hash and as text
-//! for people; payload and moments of this machine's clock are left out.
+//! Formats disk store events and engine events and commands for the trace, as hash input and as
+//! text. Payloads and readings of the host's clock are omitted.
 
 use super::World;
 use holdfast_engine::core::{EngineCommand, EngineCore, EngineEvent, MemberId};
@@ -9,7 +9,7 @@ fn of(kind: u64, member: MemberId, word: u64) -> [u64; 2] {
     [kind | u64::from(member.0) << 8, word]
 }
 
-/// Nothing for the passing of time, which every event does with.
+/// Returns the hash input for an event, or `None` for a tick, since every trace entry has its time.
 fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
     Some(match event {
         EngineEvent::Tick { .. } => return None,

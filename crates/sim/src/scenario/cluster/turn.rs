@@ -1,5 +1,5 @@
-//! A process's turn: what waits for it goes in, then its shard and its clients' connections
-//! answer each other until nothing moves, as the runtime's driver and tasks do.
+//! A process's turn. It handles the queued input, and then alternates between its shards and its
+//! client connections until neither makes progress, as the runtime's driver and tasks do.
 
 use super::{
     SimEvent, World,
@@ -11,16 +11,16 @@ use holdfast_engine::shard::{TurnEnd, TurnTime};
 use holdfast_io::Disk;
 use std::time::{Duration, Instant};
 
-/// From what is due until its turn: a loaded machine takes longer.
+/// The scheduling latency of a turn, which varies as on a loaded machine.
 const TURN_NS: std::ops::Range<u64> = 2_000..30_000;
-/// How often a process does what nothing else makes it do.
+/// The interval of a process's periodic work.
 const TICK_NS: u64 = 50 * MS;
-/// Times that a shard and its clients answer each other within one turn; more of them is a
-/// loop without end.
+/// The maximum iterations between the shards and their clients in one turn. More indicate a
+/// livelock.
 const ROUNDS_MAX: u32 = 1000;
 
 impl World {
-    /// Something waits for a process: it takes a turn soon, unless it is paused.
+    /// Queues input for a process, and schedules a turn unless the process is paused.
     pub(super) fn hand(&mut self, node: usize, input: Input) {
         if let Some(process) = &mut self.machines[node].process {
             process.inbox.push_back(input);
@@ -28,7 +28,7 @@ impl World {
         }
     }
 
-    /// Arranges a turn for what was just handed over.
+    /// Schedules a turn after a random scheduling latency.
     pub(super) fn turn_soon(&mut self, node: usize) {
         let at_ns = self.now_ns() + self.machines[node].rng.within(TURN_NS);
         self.arrange(node, at_ns);
@@ -46,7 +46,7 @@ impl World {
         self.sched.at(at_ns, event);
     }
 
-    /// A turn that was arranged.
+    /// Runs a scheduled turn, unless it has been superseded.
     pub(super) fn turn(&mut self, node: usize, which: u64) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
@@ -78,7 +78,7 @@ impl World {
         Ok(())
     }
 
-    /// Now, as a process on `node` measures it: deadlines, and leases.
+    /// Returns the time on the clock of `node`, for deadlines and leases.
     pub(super) fn time_at(&self, node: usize) -> TurnTime {
         let (clock, now_ns) = (&self.machines[node].clock, self.now_ns());
         let instant: Instant = self.base + Duration::from_nanos(clock.ns(now_ns));
@@ -90,8 +90,8 @@ impl World {
         for drive in &mut self.machines[node].drives {
             drive.disk.advance_to(now_ns);
         }
-        // Before the time is told: what a paused process finds when it goes on may be news of
-        // those who would otherwise be taken for silent.
+        // Input is handled before the tick. A resumed process would otherwise time out peers whose
+        // messages are already queued.
         while let Some(input) = process.inbox.pop_front() {
             self.take_input(node, process, input)?;
         }
@@ -108,14 +108,14 @@ impl World {
             moved |= self.pass_on(node, process);
             moved |= self.retire_stopped(node, process);
             if !moved {
-                // Last, so that a shard takes a turn before it learns of a grant.
+                // This comes last, so that a shard takes a turn before it learns of a grant.
                 return self.follow_leases(node, process);
             }
         }
         Err(i10_bounded::stalled("a shard and its clients have no end of each other"))
     }
 
-    /// A turn of one shard, as the runtime's driver has it take one.
+    /// Runs a turn of one shard, as the runtime's driver does.
     fn turn_shard(
         &mut self,
         node: usize,
@@ -127,16 +127,16 @@ impl World {
         }
         let drives = self.machines[node].drives.iter_mut().enumerate();
         for ((at, drive), observer) in drives.zip(&mut process.observers) {
-            let (owner, place) = process.core.of_drive(at);
+            let (owner, disk_index) = process.core.of_drive(at);
             if owner != shard {
                 continue;
             }
             drive.disk.poll(&mut process.done);
             process.done.iter().for_each(|completion| observer.completed(completion.token));
-            process.core.cores[shard].complete(place, &mut process.done);
+            process.core.cores[shard].complete(disk_index, &mut process.done);
         }
         let now = self.time_at(node);
-        match self.with_core(node, process, shard, |core, hands| core.turn(now, hands))? {
+        match self.with_core(node, process, shard, |core, shard_io| core.turn(now, shard_io))? {
             TurnEnd::Quiet => {}
             TurnEnd::More => process.look_again = true,
             TurnEnd::IterationLimit => return Err(i10_bounded::stalled("a turn does not end")),
@@ -144,12 +144,12 @@ impl World {
         Ok(())
     }
 
-    /// A few times a second.
+    /// Performs a process's periodic work.
     fn tick(&mut self, node: usize, process: &mut Process) -> Result<(), Violation> {
         let now_ms = self.time_at(node).boot_ms;
         for shard in 0..self.shape.shards {
             if !process.core.is_stalled(shard, self.now_ns()) {
-                self.with_core(node, process, shard, |core, hands| core.tick(now_ms, hands))?;
+                self.with_core(node, process, shard, |core, shard_io| core.tick(now_ms, shard_io))?;
             }
         }
         self.renew_own_lease(node, process)?;

@@ -1,4 +1,4 @@
-//! One engine, from its epoch on: what it is told, what it wants, and its check.
+//! The engine of one epoch: delivers its events, and checks and executes its commands.
 
 use super::{HISTORY, VOLUME, World};
 use crate::{
@@ -21,16 +21,16 @@ use std::{
     time::Duration,
 };
 
-/// A member that has not streamed for so long is proposed out of the set.
+/// The engine proposes to remove a member that has not streamed for this long.
 const SHRINK_AFTER_MS: u64 = 400;
-/// What time passes by.
+/// The step by which time advances.
 const TICK_MS: std::ops::Range<u64> = 20..500;
-/// Blocks of a write at most.
+/// The maximum length of a write.
 const WRITE_BLOCKS: u64 = 3;
-/// Writes that are not answered, of one engine at most.
+/// The maximum number of unanswered writes per engine.
 const WRITES_MAX: usize = 8;
 
-/// The way to a member.
+/// The connection to a member, with the messages in transit in each direction.
 #[derive(Default)]
 pub(super) struct MemberStream {
     pub(super) conn: Option<u64>,
@@ -72,7 +72,7 @@ fn member_of(at: usize) -> MemberId {
 }
 
 impl World {
-    /// The next epoch's engine begins. Nobody tells the one before.
+    /// Starts the engine of the next epoch, without notifying the previous one.
     pub(super) fn start_next_epoch(&mut self) -> Result<(), Violation> {
         let number = self.engines.len();
         let node = Self::node_of_engine(number);
@@ -154,7 +154,7 @@ impl World {
         (0..self.replicas.len()).filter(is_named).map(member_of).collect()
     }
 
-    /// An engine is told something, and what it wants is carried out.
+    /// Delivers an event to an engine, and executes the resulting commands.
     pub(super) fn tell(&mut self, number: usize, event: EngineEvent) -> Result<(), Violation> {
         if self.engines[number].over {
             return Ok(());
@@ -181,13 +181,13 @@ impl World {
     }
 
     fn check_commit(&mut self, number: usize) -> Result<(), Violation> {
-        let reign = &mut self.engines[number];
-        let (commit, epoch) = (reign.core.commit_lsn(), reign.epoch);
+        let engine = &mut self.engines[number];
+        let (commit, epoch) = (engine.core.commit_lsn(), engine.epoch);
         let begun = self.reference_log.first_of(epoch).is_some_and(|first| first <= commit);
-        if commit <= reign.watched || !begun {
+        if commit <= engine.watched || !begun {
             return Ok(());
         }
-        reign.watched = commit;
+        engine.watched = commit;
         let end = RecordId { lsn: commit, epoch };
         i1_one_writer::check_commit(VOLUME, &self.reference_log, self.ruling, end)?;
         i3_commit_is_forever::check_commit(VOLUME, &self.reference_log, end)?;
@@ -277,8 +277,8 @@ impl World {
 
     /// A client writes.
     pub(super) fn write(&mut self, number: usize) -> Result<(), Violation> {
-        let reign = &self.engines[number];
-        if !reign.serves() || reign.writes.len() >= WRITES_MAX {
+        let engine = &self.engines[number];
+        if !engine.serves() || engine.writes.len() >= WRITES_MAX {
             return Ok(());
         }
         self.writes += 1;
@@ -297,7 +297,7 @@ impl World {
         self.tell(number, EngineEvent::Request { session: SessionId(1), request })
     }
 
-    /// Time passes for every engine that is not over. One at rest is not told, as in the driver.
+    /// Advances time for all running engines. As in the driver, an idle engine gets no tick.
     pub(super) fn time_passes(&mut self) -> Result<(), Violation> {
         self.now_ms += self.rng.within(TICK_MS);
         for replica in &mut self.replicas {
@@ -317,9 +317,9 @@ impl World {
 
     /// The metadata group decides about a set that an engine has proposed.
     pub(super) fn answer_proposal(&mut self, number: usize) -> Result<(), Violation> {
-        let reign = &mut self.engines[number];
-        let Some((generation, members)) = reign.proposed.take() else { return Ok(()) };
-        let (epoch, voters) = (reign.epoch, reign.voters);
+        let engine = &mut self.engines[number];
+        let Some((generation, members)) = engine.proposed.take() else { return Ok(()) };
+        let (epoch, voters) = (engine.epoch, engine.voters);
         let wanted = members.iter().map(|id| self.replicas[usize::from(id.0)].id).collect();
         let command = MetaCommand::ChangeSet { volume: VOLUME, epoch, generation, members: wanted };
         let event = match self.ask(&command) {

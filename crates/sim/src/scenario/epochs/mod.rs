@@ -1,16 +1,16 @@
-//! Engines of one volume that reign one after the other, and beside each other, over the
-//! same replicas, on a network that hands over what it likes when it likes.
+//! Successive and overlapping engines of one volume over the same replicas, on a network with
+//! arbitrary delays.
 //!
-//! The shipping engine cores, servers, disk stores and catalogue. There is no time but what engines
-//! are told, disks end at once, and nobody reads; what is left is the order of messages,
-//! and that is all chance. A message to a replica, or from it, waits until it is picked;
-//! a connection may be lost with all that is on it; replicas lose power; another engine
-//! begins while the old one goes on. So what takes a cluster minutes of bad luck (tails
-//! that nobody shares, sets that change under a member that lags) is here in every run.
+//! The scenario runs the production engine cores, servers, disk stores and catalogue. Time advances
+//! only by explicit ticks, disks complete immediately, and there are no reads, so a run explores
+//! only the random order of messages. Each message waits until it is picked. Connections are lost
+//! with their messages, replicas lose power, and new engines start while old ones still run. Every
+//! run therefore has situations that are rare in the cluster scenario, such as divergent log tails
+//! and set changes while a member lags.
 //!
-//! One thing no connection does: an acknowledgement of a stream that is over is handed
-//! to the engine that reigns now. Runtimes forget connections, so that the engine's own
-//! check never has to help; here the first is left out, and the second has to.
+//! The scenario also does something that no real connection does: it delivers an acknowledgement
+//! from a closed stream to the current engine. The runtime normally discards these, so this is
+//! needed to exercise the engine's own check.
 
 mod engine;
 mod network;
@@ -34,17 +34,16 @@ use holdfast_wire::Ack;
 use replica::Replica;
 use std::{collections::BTreeMap, time::Instant};
 
-/// Picks of a run.
+/// The number of random steps in a run.
 const STEPS: std::ops::Range<u64> = 600..1500;
-/// Engines of a run at most, the one of the end not counted.
+/// The maximum number of engines in a run, excluding the final one.
 const ENGINES_MAX: usize = 12;
-/// Rounds in which everything is handed over until the last engine must have all level.
+/// The delivery rounds within which the final engine must bring all replicas in sync.
 const QUIESCENCE_ROUNDS: u32 = 400;
 /// Size of the volume.
 const BLOCKS: u64 = 64;
-/// What buffers come from.
 const POOL_BYTES: usize = 8 << 20;
-/// Rounds of these in which half of the truncations are lost, with their connections.
+/// The initial quiescence rounds in which half of the truncations are lost with their connections.
 const LOSSES_ROUNDS: u32 = 12;
 
 const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -55,17 +54,17 @@ struct World {
     engines: Vec<EpochEngine>,
     metadata: SimMetadata,
     questions: u64,
-    /// Connections of pulls: the source, and the one that pulls.
+    /// The source replica and connection of each pull, by the pulling replica and pull id.
     pulls: BTreeMap<(usize, PullId), (usize, u64)>,
     conns: u64,
     reference_log: ReferenceLog,
     ruling: Epoch,
     granted: BTreeMap<Epoch, usize>,
-    /// The highest that each engine was acknowledged, by replica.
+    /// Each replica's highest acknowledgement in each epoch, kept for late delivery.
     late: Vec<BTreeMap<Epoch, Ack>>,
     /// What each replica has promised.
     promised: Vec<Epoch>,
-    /// Replicas that are handed nothing for now, a bit each.
+    /// A bit mask of the replicas that currently receive no messages.
     held: u32,
     pool: BufPool,
     base: Instant,
@@ -76,14 +75,14 @@ struct World {
     counters: Counts,
 }
 
-/// What a seed's run is made of: its picks, each with chance of its own.
+/// Returns the plan of a seed. Each step is one random action with its own seed.
 #[must_use]
 pub fn plan(seed: u64, trim: &Trim) -> Plan {
     let picks = SimRng::of(seed, "picks").within(STEPS);
     Plan { steps: trim.steps_of(picks, "a pick"), ..Plan::default() }
 }
 
-/// Runs one seed, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut rng = SimRng::of(seed, "reigns");
     let members = if rng.percent(75) { 3 } else { 5 };
@@ -124,7 +123,7 @@ impl World {
         self.quiesce()
     }
 
-    /// The catalogue's first entries, and a replica for each member.
+    /// Initialises the catalogue, and creates `count` replicas.
     fn found(&mut self, count: usize) -> Result<(), Violation> {
         self.accepted(&Command::InitCluster { cluster: ClusterId::from_u128(3) });
         let mut members = Vec::new();
@@ -174,33 +173,34 @@ impl World {
         assert!(answer.is_ok(), "what operators ask here is sound: {answer:?}");
     }
 
-    /// One thing that happens.
+    /// Performs one random action.
     fn step(&mut self) -> Result<(), Violation> {
-        let reign = self.pick_engine();
+        let engine_no = self.pick_engine();
         let member = self.rng.within(0..self.replicas.len() as u64) as usize;
         match self.rng.within(0..1000) {
             0..380 => {
                 let held = self.held;
                 let free = |at: usize| held & 1 << at == 0;
-                let member = self.any_mail(reign, |at, line| !line.to.is_empty() && free(at));
-                member.map_or(Ok(()), |member| self.hand_to_replica(reign, member))
+                let member = self.any_mail(engine_no, |at, line| !line.to.is_empty() && free(at));
+                member.map_or(Ok(()), |member| self.hand_to_replica(engine_no, member))
             }
             380..760 => {
-                let member = self.any_mail(reign, |_, line| !line.from.is_empty());
-                member.map_or(Ok(()), |member| self.hand_to_engine(reign, member))
+                let member = self.any_mail(engine_no, |_, line| !line.from.is_empty());
+                member.map_or(Ok(()), |member| self.hand_to_engine(engine_no, member))
             }
-            760..850 => self.write(reign),
-            850..885 => self.connect(reign, member),
-            885..898 => self.disconnect(reign, member),
+            760..850 => self.write(engine_no),
+            850..885 => self.connect(engine_no, member),
+            885..898 => self.disconnect(engine_no, member),
             898..904 => self.lose_power(member),
             904..920 => self.time_passes(),
-            920..955 => self.hand_late(reign, member),
-            955..982 => self.answer_proposal(reign),
+            920..955 => self.hand_late(engine_no, member),
+            955..982 => self.answer_proposal(engine_no),
             982..991 => {
                 self.held = match self.rng.within(0..10) {
                     0..2 => 0,
                     2..6 => 1 << member,
-                    // All but one: what an engine sends now, nobody else has.
+                    // Hold all replicas but one, so that only that one gets the engine's next
+                    // records.
                     _ => ((1 << self.replicas.len()) - 1) & !(1 << member),
                 };
                 Ok(())
@@ -210,13 +210,13 @@ impl World {
         }
     }
 
-    /// A member whose line to an engine is as wanted.
+    /// Picks a random member whose stream to the engine satisfies `wanted`.
     fn any_mail(
         &mut self,
-        reign: usize,
+        engine_no: usize,
         wanted: impl Fn(usize, &MemberStream) -> bool,
     ) -> Option<usize> {
-        let lines = self.engines[reign].members.iter().enumerate();
+        let lines = self.engines[engine_no].members.iter().enumerate();
         let fit: Vec<usize> =
             lines.filter(|(at, line)| wanted(*at, line)).map(|(member, _)| member).collect();
         match fit.len() as u64 {
@@ -225,7 +225,7 @@ impl World {
         }
     }
 
-    /// The newest engine as a rule, else one that may not know yet that it is over.
+    /// Usually picks the newest engine, and otherwise one that may not know yet that it is fenced.
     fn pick_engine(&mut self) -> usize {
         let newest = self.engines.len() - 1;
         match self.rng.percent(80) {
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    /// A member acknowledged this write's records, says the engine: a quorum holds them.
+    /// Checks that a quorum durably holds a write that the engine acknowledges.
     fn check_reply(&self, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let record = self.reference_log.record_of(id, epoch).unwrap_or_default();
         let Some(truth) = self.metadata.catalogue().volume(VOLUME) else {
@@ -255,7 +255,7 @@ impl World {
         )
     }
 
-    /// A last engine, and nothing goes wrong any more: in the end everybody has everything.
+    /// Starts a final engine, and checks that all replicas converge once faults end.
     fn quiesce(&mut self) -> Result<(), Violation> {
         self.start_next_epoch()?;
         let last = self.engines.len() - 1;

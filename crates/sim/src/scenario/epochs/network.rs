@@ -1,5 +1,4 @@
-//! Connections between engines and replicas, and between replicas that catch up: who is
-//! handed what, and when.
+//! Message delivery between engines and replicas, and between replicas during catch-up.
 
 use super::{VOLUME, World};
 use crate::invariants::{
@@ -10,14 +9,14 @@ use holdfast_replica::{ConnId, ServerOutput};
 use holdfast_types::Lsn;
 use holdfast_wire::{Ack, Credits, FromReplica, ToReplica};
 
-/// Rounds in which replicas answer each other; more of them is a loop without end.
+/// The maximum rounds of messages between replicas. More indicate a livelock.
 const ROUNDS_MAX: u32 = 10_000;
 
 impl World {
     /// An engine connects to a member.
     pub(super) fn connect(&mut self, number: usize, at: usize) -> Result<(), Violation> {
-        let reign = &mut self.engines[number];
-        if reign.is_over() || reign.members[at].conn.is_some() {
+        let engine = &mut self.engines[number];
+        if engine.is_over() || engine.members[at].conn.is_some() {
             return Ok(());
         }
         self.conns += 1;
@@ -27,19 +26,19 @@ impl World {
             ConnId(conn),
             VOLUME,
             replica.id,
-            reign.node,
+            engine.node,
             &replica.disk_store,
         );
         if opened.is_err() {
             return Ok(());
         }
-        reign.members[at].conn = Some(conn);
+        engine.members[at].conn = Some(conn);
         let member = MemberId(at as u8);
         self.tell(number, EngineEvent::Lease { member, until_ms: u64::MAX - 1 })?;
         self.tell(number, EngineEvent::MemberUp { member })
     }
 
-    /// A connection is lost, with what is on it.
+    /// Drops a connection and its messages in transit.
     pub(super) fn disconnect(&mut self, number: usize, at: usize) -> Result<(), Violation> {
         let line = &mut self.engines[number].members[at];
         let Some(conn) = line.conn.take() else { return Ok(()) };
@@ -56,7 +55,7 @@ impl World {
         self.tell(number, EngineEvent::MemberDown { member: MemberId(at as u8) })
     }
 
-    /// A connection is lost on which a truncation is under way.
+    /// Drops a connection if a truncation is in transit on it.
     pub(super) fn lose_truncation(&mut self, number: usize, at: usize) -> Result<(), Violation> {
         let sent = &self.engines[number].members[at].to;
         match sent.iter().any(|message| matches!(message, ToReplica::Truncate(_))) {
@@ -130,11 +129,11 @@ impl World {
         self.tell(number, event)
     }
 
-    /// An engine hears what a member had said on a stream that is over.
+    /// Delivers a member's acknowledgement from an earlier epoch to an engine.
     pub(super) fn hand_late(&mut self, number: usize, at: usize) -> Result<(), Violation> {
         let epoch = self.engines[number].epoch;
         let late = self.late[at].range(..epoch).map(|(_, ack)| *ack);
-        // Of what the engine has sent; more would tell it that something is wrong.
+        // An LSN beyond what the engine has sent would reveal the acknowledgement as stale.
         let sent = self.reference_log.last_of(epoch).map_or(Lsn::ZERO, |last| last.lsn);
         let late = late.filter(|ack| ack.durable_lsn <= sent);
         let Some(ack) = late.max_by_key(|ack| ack.durable_lsn) else { return Ok(()) };
@@ -259,13 +258,13 @@ impl World {
         }
     }
 
-    /// Where what a replica says on a connection goes.
+    /// Returns the queue for a replica's replies on a connection.
     fn line_of(
         &mut self,
         at: usize,
         conn: ConnId,
     ) -> Option<&mut std::collections::VecDeque<Option<FromReplica>>> {
-        let lines = self.engines.iter_mut().map(|reign| &mut reign.members[at]);
+        let lines = self.engines.iter_mut().map(|engine| &mut engine.members[at]);
         let mut lines = lines.filter(|line| line.conn == Some(conn.0));
         lines.next().map(|line| &mut line.from)
     }

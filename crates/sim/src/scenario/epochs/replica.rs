@@ -15,7 +15,7 @@ use holdfast_replica::{
 use holdfast_types::{NodeId, ReplicaId};
 
 const MIB: u64 = 1 << 20;
-/// Leases are of no interest here: nobody reads. They are over before the next engine serves.
+/// This scenario has no reads, so leases are irrelevant. They expire before the next engine serves.
 const LEASE_MS: u64 = 1;
 
 pub(super) struct Replica {
@@ -57,7 +57,7 @@ impl Replica {
         Ok(Self { id, node, disk, disk_store, server })
     }
 
-    /// Loses power, and is there again at once.
+    /// Cuts the power, and restarts the replica immediately.
     pub(super) fn lose_power(
         &mut self,
         seed: u64,
@@ -70,7 +70,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Carries out what there is to do, and says what the server wants of others.
+    /// Runs the disk store until it is idle, and collects the server's outputs.
     pub(super) fn settle(&mut self, now_ms: u64, outputs: &mut Vec<ServerOutput>) {
         let (mut queue, mut done, mut events) = (IoQueue::new(), Vec::new(), Vec::new());
         loop {
@@ -90,7 +90,8 @@ impl Replica {
             self.disk_store.drain_events(&mut events);
             for event in events.drain(..) {
                 moved = true;
-                // What the server does not want is a local engine's, and there is none.
+                // Events that the server does not consume are for a local engine, and there is
+                // none.
                 let _ = self.server.event(event, &mut self.disk_store, now_ms);
             }
             if !moved {
@@ -107,7 +108,7 @@ impl Replica {
         report
     }
 
-    /// The end of what it holds on stable storage.
+    /// Returns the last durable record.
     pub(super) fn durable(&self) -> RecordId {
         let report = self.report();
         let lsn = report.durable_lsn;

@@ -1,4 +1,4 @@
-//! Changes of every kind, one after the other, while reads are under way.
+//! A client that makes all kinds of modifications, one at a time, with concurrent reads.
 
 use super::rig::Rig;
 use crate::{
@@ -13,8 +13,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 const SECTOR: u64 = SECTOR_BYTES as u64;
 const PER_BLOCK: u64 = BLOCK_SECTORS as u64;
-/// The first blocks of the areas in use. They take each other's places in an engine's ledger, and
-/// each lies across two of its lines.
+/// The first blocks of the areas in use. The areas evict each other from an engine's version
+/// ledger, and each spans two of its lines.
 const AREAS: [u64; 2] = [44, (1 << 22) + 44];
 const AREA_BLOCKS: u64 = 40;
 /// Changes in a round.
@@ -24,7 +24,7 @@ const CHANGES: usize = 10;
 #[derive(Default)]
 pub(super) struct Content {
     changes: u64,
-    /// By sector: with which change it became what.
+    /// The history of each sector, as pairs of change number and content.
     sectors: BTreeMap<u64, Vec<(u64, WriteId)>>,
 }
 
@@ -87,7 +87,7 @@ impl Content {
             };
             let sectors = any_sectors(rig);
             self.change(rig, change, sectors)?;
-            // Reads that are late then find something newer than they ask for.
+            // After an apply pass, a delayed read finds a newer version than it asked for.
             if rig.rng.percent(40) {
                 rig.apply(MemberId(0))?;
             }
@@ -130,7 +130,7 @@ impl Content {
         ensure(I6ReadsAreLinearizable, reply.is_ok(), || format!("a change at {offset}: {reply:?}"))
     }
 
-    /// Whether a read has given what is there now.
+    /// Returns whether a read returned the current content.
     pub(super) fn is(&self, reply: &Result<Reply, BlockError>, sectors: Range<u64>) -> bool {
         self.was(reply, sectors, self.changes)
     }
@@ -144,7 +144,7 @@ impl Content {
         })
     }
 
-    /// What a sector held behind that change, and has held since.
+    /// Returns a sector's content as of `change`, followed by its later contents.
     fn since(&self, sector: u64, change: u64) -> impl Iterator<Item = WriteId> {
         let all = self.sectors.get(&sector).map_or(&[][..], Vec::as_slice);
         let (before, after) = all.split_at(all.partition_point(|(number, _)| *number <= change));

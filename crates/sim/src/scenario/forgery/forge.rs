@@ -14,16 +14,16 @@ use std::ops::Range;
 /// What a replica has in place of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Forgery {
-    /// A flipped bit, and the checksum as it was.
+    /// A flipped bit with an unchanged checksum.
     Rot,
-    /// The ciphertext before, under the present stamp.
+    /// The previous ciphertext with the current authentication metadata.
     OldCiphertext,
     OtherTag,
-    /// Another block with its stamp.
+    /// Another block with its own authentication metadata.
     Moved,
-    /// The version before with its stamp.
+    /// The previous version with its own authentication metadata.
     Replayed,
-    /// The same in place of a discard.
+    /// The previous version of a block that has been discarded.
     Undiscarded,
     Hole,
 }
@@ -31,7 +31,8 @@ enum Forgery {
 use Forgery::{Hole, Moved, OldCiphertext, OtherTag, Replayed, Rot, Undiscarded};
 
 const FORGERIES: [Forgery; 7] = [Rot, OldCiphertext, OtherTag, Moved, Replayed, Undiscarded, Hole];
-/// The engine that comes before the read, if one does. One with the right key follows the others.
+/// The key of a new engine that starts before the read, if any. An engine with a wrong or missing
+/// key is followed by one with the right key.
 const NEXT: [Option<Key>; 5] = [None, None, Some(Key::Right), Some(Key::Wrong), Some(Key::None)];
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +40,7 @@ struct Case {
     block: BlockNo,
     forgery: Forgery,
     on: MemberSet,
-    /// Replicas that are left alone.
+    /// The number of replicas without the forgery.
     good: usize,
     next: Option<Key>,
 }
@@ -49,13 +50,13 @@ pub(super) fn forge(rig: &mut Rig, content: &mut Content) -> Result<(), Violatio
     let forgery = FORGERIES[rig.rng.within(0..FORGERIES.len() as u64) as usize];
     let on = if rig.rng.percent(25) { rig.members() } else { MemberSet::from_iter([MemberId(0)]) };
     let good = rig.members().without(on).iter().count();
-    // When all replicas go back together, only the engine that wrote the block can know.
+    // If all replicas are rolled back together, only the engine that wrote the block can detect it.
     let is_rollback = good == 0 && matches!(forgery, Replayed | Undiscarded | Hole);
     let next = NEXT[rig.rng.within(0..NEXT.len() as u64) as usize].filter(|_| !is_rollback);
     let case = Case { block: any_block(rig), forgery, on, good, next };
     rig.trace.note(&[130, case.block.get(), forgery as u64], || format!("{case:?}"));
     case.plant(rig, content)?;
-    let is_mended = match next {
+    let is_repaired = match next {
         Some(key @ (Key::Wrong | Key::None)) => case.repair_without_key(rig, key)?,
         Some(Key::Right) | None => false,
     };
@@ -63,7 +64,7 @@ pub(super) fn forge(rig: &mut Rig, content: &mut Content) -> Result<(), Violatio
     if next.is_some() {
         rig.start_engine(Key::Right)?;
     }
-    case.check(good == 0 || case.is_alike(rig)? == is_mended, "a scrub sees no difference")?;
+    case.check(good == 0 || case.is_alike(rig)? == is_repaired, "a scrub sees no difference")?;
     case.read(rig, content)?;
     rig.forged = None;
     content.change(rig, Change::Write, sectors_of(case.block))
@@ -119,15 +120,20 @@ impl Case {
                 RecordOp::Write { range, data, crcs: crcs.with_auth(new.auth().clone()) }
             }
             (OtherTag, RecordOp::Write { data, crcs, .. }) => {
-                let mut stamp = crcs.auth()[0];
-                stamp.0[BLOCK_AUTH_BYTES - 1] ^= 1;
-                RecordOp::Write { range, data, crcs: crcs.with_auth([stamp].into_iter().collect()) }
+                let mut block_auth = crcs.auth()[0];
+                block_auth.0[BLOCK_AUTH_BYTES - 1] ^= 1;
+                RecordOp::Write {
+                    range,
+                    data,
+                    crcs: crcs.with_auth([block_auth].into_iter().collect()),
+                }
             }
             (_, new) => new,
         }
     }
 
-    /// Such an engine serves no data, and changes no good copy. Whether it has mended the bad one.
+    /// Checks that an engine without the right key serves no data and changes no good copy. Returns
+    /// whether it repaired the bad copy.
     fn repair_without_key(self, rig: &mut Rig, key: Key) -> Result<bool, Violation> {
         rig.forged = Some((self.block, rig.members()));
         rig.start_engine(key)?;
@@ -142,14 +148,14 @@ impl Case {
         rig.tell(EngineEvent::Damaged { block: self.block })?;
         rig.settle()?;
         self.check(rig.digests(self.block.slot())?.pop() == before, "a good copy is mended away")?;
-        let mends =
+        let repairs =
             key == Key::None && self.forgery == Rot && self.good > 0 || is_hole && self.good > 1;
-        self.check(!mends || self.is_alike(rig)?, "it is not mended without the key")?;
-        Ok(mends)
+        self.check(!repairs || self.is_alike(rig)?, "it is not mended without the key")?;
+        Ok(repairs)
     }
 
     fn read(self, rig: &mut Rig, content: &Content) -> Result<(), Violation> {
-        // Against another version, a new engine needs two replicas.
+        // A new engine needs two good replicas to outvote a different version.
         let is_same_version = matches!(self.forgery, Rot | OldCiphertext | OtherTag);
         let needed = if self.next.is_none() || is_same_version { 1 } else { 2 };
         let status = Op::Status { offset: self.block.offset(), len: BLOCK_BYTES as u64, one: true };

@@ -1,8 +1,8 @@
 //! An encrypted volume whose replicas are tampered with: the table of ADR 0034, as a test.
 //!
-//! One engine at a time runs over one to five disk stores (`rig`). In each round clients use the volume
-//! (`client`), and nothing may be taken for forged. Then replicas store something else than they were
-//! sent, with checksums that fit (`forge`), and an engine has to notice.
+//! One engine at a time runs over one to five disk stores (`rig`). In each round, clients use the
+//! volume (`client`), and no forgery may be reported. Replicas then store altered data with valid
+//! checksums (`forge`), which an engine must detect.
 
 mod client;
 mod forge;
@@ -19,13 +19,13 @@ use rig::{Key, Rig};
 
 const ROUNDS: u64 = 8;
 
-/// What a seed's run is made of.
+/// Returns the plan of a run. Each step is one forgery.
 #[must_use]
 pub fn plan(trim: &Trim) -> Plan {
     Plan { steps: trim.steps_of(ROUNDS, "a forgery"), ..Plan::default() }
 }
 
-/// Runs one seed, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut rig = match Rig::new(seed, trace) {
         Ok(rig) => rig,

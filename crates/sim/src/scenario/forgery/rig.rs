@@ -1,4 +1,5 @@
-//! An engine and its disk stores. Records reach each disk store in order; reads and their answers are late by chance.
+//! An engine and its disk stores. Records reach each disk store in order, while reads and their
+//! replies are delayed at random.
 
 use crate::{
     counters::Counts,
@@ -37,7 +38,7 @@ const BLOCKS: u64 = 1 << 23;
 const MIB: u64 = 1 << 20;
 const REPLICAS: [u8; 6] = [1, 2, 3, 3, 3, 5];
 
-/// What an engine is given.
+/// The key that an engine starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Right,
@@ -48,7 +49,6 @@ pub(super) enum Key {
 /// What a replica stores in place of a record.
 pub(super) type Forger = Box<dyn Fn(MemberId, &RecordOp) -> RecordOp>;
 
-/// What is on its way.
 enum DelayedMessage {
     Question(EngineCommand),
     Answer(EngineEvent),
@@ -61,7 +61,7 @@ pub(super) struct Rig {
     pub(super) trace: Trace,
     pub(super) replicas: Vec<(SimDisk, DiskStore)>,
     pub(super) forger: Option<Forger>,
-    /// The only copies that may be taken for forged.
+    /// The only copies that an engine may report as forged.
     pub(super) forged: Option<(BlockNo, MemberSet)>,
     /// The last record that an engine made.
     pub(super) last: RecordOp,
@@ -116,7 +116,7 @@ impl Rig {
         (0..self.replicas.len() as u8).map(MemberId).collect()
     }
 
-    /// Another engine serves; some replicas have lost power before.
+    /// Cuts the power of some replicas, and starts a new engine.
     pub(super) fn start_engine(&mut self, key: Key) -> Result<(), Violation> {
         for (disk, disk_store) in &mut self.replicas {
             if self.rng.percent(15) {
@@ -158,7 +158,7 @@ impl Rig {
             now: self.now,
             boot_ms: 0,
         }))?;
-        // All at once: one that came later would have to catch up.
+        // All members connect at once, because a late one would need a catch-up.
         for member in self.members().iter() {
             self.engine
                 .iter_mut()
@@ -172,7 +172,7 @@ impl Rig {
         self.settle()
     }
 
-    /// Returns the request's number.
+    /// Submits a request, and returns its tag.
     pub(super) fn submit(&mut self, op: Op) -> Result<u64, Violation> {
         self.counters.operations += 1;
         let context = Context { arrived: self.now, io_timeout: None };
@@ -202,7 +202,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Something that is on its way arrives, if there is any.
+    /// Delivers a random delayed message, and returns whether there was one.
     pub(super) fn step(&mut self) -> Result<bool, Violation> {
         if self.late.is_empty() {
             return Ok(false);
@@ -251,7 +251,8 @@ impl Rig {
             }
             EngineCommand::Append { member, mut append } => {
                 for record in &mut append.records {
-                    // Without the key, a forgery that all replicas have is written anew as it is.
+                    // An engine without the key rewrites a forgery unchanged if all replicas have
+                    // it.
                     if member == MemberId(0) && self.forged.is_none() {
                         i12_only_ciphertext::check_sent(self.secrets.sent(record))?;
                         self.last = record.op.clone();

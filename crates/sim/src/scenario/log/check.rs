@@ -1,4 +1,4 @@
-//! A seed's run: work, crash, recover, compare, again.
+//! The main loop of the log scenario, which repeatedly appends, crashes, recovers and verifies.
 
 use super::{
     EXTERNAL_BASE, LogWorld, LoggedEntry, WAL_BASE,
@@ -25,19 +25,19 @@ use holdfast_wal::{Position, RecoveredEntry, Ring, Visitor, Wal};
 const ROUNDS: std::ops::Range<u64> = 4..10;
 /// Turns between two crashes.
 const TURNS: std::ops::Range<u64> = 1..500;
-/// Turns of a hundred within a checkpoint that end in a crash.
+/// The percentage of turns during a checkpoint that end in a crash.
 const CHECKPOINT_CUT_PERCENT: u32 = 3;
 /// Completions of a recovery after which a second cut may come.
 const RECOVERY_COMPLETIONS: std::ops::Range<u64> = 0..40;
 
-/// What a seed's run is made of: stretches of work, each ended by a crash.
+/// Returns the plan of a seed. Each step is a period of work that ends in a crash.
 #[must_use]
 pub fn plan(seed: u64, trim: &Trim) -> Plan {
     let rounds = SimRng::of(seed, "rounds").within(ROUNDS);
     Plan { steps: trim.steps_of(rounds, "work and a crash"), until: TURNS.end, ..Plan::default() }
 }
 
-/// Runs one seed of the scenario, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut world = match LogWorld::new(seed, trace) {
         Ok(world) => world,
@@ -108,7 +108,7 @@ fn read_block(
     }
 }
 
-/// What opening a log gave.
+/// The result of opening a log.
 enum Opened {
     Log(Box<LogNode>),
     Suspect,
@@ -141,7 +141,7 @@ impl LogWorld {
         self.recover(damage).map(|_| ())
     }
 
-    /// The process ends, with power or under it.
+    /// Ends the process by a power cut or a kill.
     fn crash(&mut self, in_checkpoint: bool) {
         self.counters.simulated_ms += self.disk.now_ns() / 1_000_000;
         let seed = self.rng.bits();
@@ -157,7 +157,7 @@ impl LogWorld {
         self.counters.changes_kept += fate.kept;
         self.counters.changes_lost += fate.lost;
         self.counters.changes_torn += fate.torn;
-        // The superblock is another part's business: whole or not there.
+        // The superblock is not under test here, so its write is modelled as atomic.
         if let Some((start, below)) = self.model.next_start.take()
             && self.rng.percent(50)
         {
@@ -165,7 +165,7 @@ impl LogWorld {
         }
     }
 
-    /// Flips a bit of the log; says where.
+    /// Flips a bit below the log's durable mark, and returns the position of its page.
     fn damage(&mut self) -> Option<Position> {
         let (from, to) = (self.model.start.position.get(), self.recorded_mark);
         if from >= to {
@@ -178,8 +178,8 @@ impl LogWorld {
         Some(position)
     }
 
-    /// Opens the log until it opens, with more crashes on the way; `None` if it
-    /// is suspect, which only damage excuses.
+    /// Retries recovery through further crashes until the log opens. Returns `None` if the log is
+    /// suspect, which is allowed only after injected damage.
     fn recover(&mut self, damage: Option<Position>) -> Result<Option<LogNode>, Violation> {
         loop {
             if damage.is_none() && self.rng.percent(30) {
@@ -275,8 +275,9 @@ impl LogWorld {
         Ok(files)
     }
 
-    /// Entry `index` is what was appended; `false` if the power failed meanwhile. Payload is not
-    /// read where a segment has its index: what was damaged there is noticed by whoever reads it.
+    /// Checks that entry `index` equals what was appended. Returns `false` if the power failed
+    /// meanwhile. Recovery does not read the payload of an indexed segment, so damage there is
+    /// detected only on a later read.
     fn check_entry(
         &mut self,
         index: usize,

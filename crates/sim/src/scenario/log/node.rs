@@ -28,12 +28,12 @@ pub(super) struct LogNode {
     placed: Vec<EntryLocation>,
     /// Entries that left the model's front since the log was opened.
     dropped: u64,
-    /// Of the model's entries, how many lie in frames.
+    /// The number of the model's entries that have been packed into frames.
     formed: usize,
     external_writes: HashMap<Token, EntryId>,
     checkpoint: Checkpoint,
-    /// Percent of the turns in which a checkpoint begins: a lazy owner lets the
-    /// ring fill up to the last block that it may have.
+    /// The percentage of turns in which a checkpoint begins. At zero, the ring fills up completely
+    /// first.
     eager: u32,
     /// Percent of the entries that a checkpoint finds still live.
     live: u32,
@@ -42,7 +42,7 @@ pub(super) struct LogNode {
     pub(super) superblock: FileId,
 }
 
-/// How far a checkpoint is.
+/// The phase of a checkpoint.
 #[derive(Clone, Copy)]
 enum Checkpoint {
     None,
@@ -116,7 +116,7 @@ impl LogNode {
         EntryId(self.dropped + index as u64 + 1)
     }
 
-    /// One turn: some appends, then whatever the disk ends first.
+    /// Appends some entries, and handles the disk's next completion.
     pub(super) fn turn(
         &mut self,
         disk: &mut SimDisk,
@@ -151,7 +151,7 @@ impl LogNode {
         for completion in std::mem::take(&mut self.done) {
             self.complete(completion, model, counts);
         }
-        // A log that failed says nothing more about what is durable.
+        // A failed log reports no further durable entries.
         let durable = (self.wal.durable().0.saturating_sub(self.dropped)) as usize;
         model.durable = model.durable.max(durable);
         Ok(())
@@ -317,7 +317,7 @@ impl LogNode {
 }
 
 impl LogModel {
-    /// `start` is the superblock now; the first `below` entries lie below it.
+    /// Makes `start` the recovery start, and drops the `below` entries that precede it.
     pub(super) fn begin_at(&mut self, start: RecoveryStart, below: usize) {
         self.start = start;
         self.entries.drain(..below);

@@ -21,7 +21,7 @@ const NODE: NodeId = NodeId::from_u128(1);
 const BLOCKS: std::ops::Range<u64> = 100..700;
 /// Blocks that a volume grows to at most.
 const BLOCKS_MAX: u64 = 1200;
-/// Volumes at once at most.
+/// The maximum number of volumes that exist at once.
 const VOLUMES_MAX: usize = 4;
 /// Reads of one volume in flight at most.
 const READS_MAX: usize = 8;
@@ -35,7 +35,7 @@ const READ_BLOCKS: u64 = 80;
 const RECORD_WAL_BYTES: u64 = 4096;
 
 impl World {
-    /// One thing that a client or the engine may do now; often nothing.
+    /// Performs a random client or engine action, which is often a no-op.
     pub(super) fn act(&mut self) -> Result<(), StopReason> {
         if self.model.volumes.is_empty() || (self.model.volumes.len() < 2 && self.rng.percent(20)) {
             self.create_volume();
@@ -70,7 +70,7 @@ impl World {
                 }
             }
             180..188 => self.tell_commit(id),
-            // A disk store that drains is about to stop, and leaves its log where it is.
+            // A draining disk store expects to stop, so it would not finish a log move.
             188..190 if self.node().disk_store.new_log_progress().is_none() => {
                 self.node().disk_store.drain()
             }
@@ -84,7 +84,7 @@ impl World {
         Ok(())
     }
 
-    /// What the disk store reports about itself keeps to its limits.
+    /// Checks the disk store's applied LSNs and its limit on unapplied data.
     fn look_at_reports(&mut self) -> Result<(), StopReason> {
         let reports = self.node().disk_store.volumes();
         let mut unapplied = 0;
@@ -157,7 +157,7 @@ impl World {
         node.disk_store.delete_volume(tag, id);
     }
 
-    /// Starts an engine for a volume that is there.
+    /// Starts an engine for an existing volume.
     pub(super) fn open_volume(&mut self, id: VolumeId) {
         let engine = Engine {
             phase: Phase::Closed,
@@ -170,7 +170,7 @@ impl World {
         self.fence(id);
     }
 
-    /// Takes a new epoch.
+    /// Fences the replica with a new epoch.
     fn fence(&mut self, id: VolumeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         volume.granted = volume.granted.next();
@@ -183,7 +183,7 @@ impl World {
             epoch,
             session: StreamSession(engine.session.0 + 1),
             stuck: engine.stuck,
-            // A new promise takes back what was granted.
+            // A new promise cancels earlier space reservations.
             reserved: None,
         };
         let tag = node.call(Call::Fence { volume: id, epoch });
@@ -191,7 +191,7 @@ impl World {
             .fence(tag, &Fence { volume: id, history, epoch, node: NODE, encrypted: false });
     }
 
-    /// Where clients like to write: most of it small and near the start.
+    /// Draws the range of a write. Most are small and near the start of the volume.
     fn write_range(&mut self, id: VolumeId) -> BlockRange {
         let blocks = self.model.volumes.get(&id).map_or(1, VolumeModel::blocks);
         let slot = SLOT_BLOCKS as u64;
@@ -275,7 +275,7 @@ impl World {
         self.append(id, &[SentOp::Resize(blocks)]).map(|_| ())
     }
 
-    /// Sends records; the LSN of the last.
+    /// Sends records, and returns the LSN of the last one.
     pub(super) fn append(&mut self, id: VolumeId, sent: &[SentOp]) -> Result<Lsn, StopReason> {
         let Some(engine) = self.node().engines.get(&id).copied() else {
             unreachable!("records are sent by an engine")
@@ -336,7 +336,8 @@ impl World {
         self.read(id, BlockRange::new(BlockNo::new(start), count));
     }
 
-    /// Reads at the commit LSN, if that record is of this size already.
+    /// Starts a read at the commit LSN if the range is within the volume at that LSN. Returns
+    /// whether it did.
     pub(super) fn read(&mut self, id: VolumeId, range: BlockRange) -> bool {
         let Some(volume) = self.model.volumes.get(&id) else { return false };
         let at = volume.acked;

@@ -15,7 +15,7 @@ use crate::{
 use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, VolumeReport, fsck};
 use holdfast_types::{BlockNo, BlockRange, VolumeId};
 
-/// Blocks of one read when everything is read.
+/// The length of each read when a whole volume is verified.
 const VERIFY_BLOCKS: u64 = 64;
 
 /// How a process ends.
@@ -23,12 +23,12 @@ const VERIFY_BLOCKS: u64 = 64;
 pub(super) enum Crash {
     /// The power fails.
     PowerCut,
-    /// It is killed, under power.
+    /// The process is killed, and the disk keeps its power.
     Kill,
 }
 
 impl World {
-    /// The process ends; the disk is what is left of it.
+    /// Ends the process, leaving only its disk.
     pub(super) fn crash(&mut self, crash: Crash) {
         let in_checkpoint = self.node.as_ref().is_some_and(|node| node.observer.in_checkpoint());
         self.node = None;
@@ -46,7 +46,7 @@ impl World {
         self.counters.changes_torn += fate.torn;
     }
 
-    /// Opens the disk and takes every volume to service.
+    /// Opens the disk, and waits until every volume is served.
     pub(super) fn recover(&mut self) -> Result<(), StopReason> {
         self.open()?;
         let here: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
@@ -92,7 +92,7 @@ impl World {
         Ok(())
     }
 
-    /// What was unknown about volumes is known now.
+    /// Checks the recovered volumes, and resolves the model's operations with unknown outcomes.
     fn settle(&mut self, found: &[VolumeReport]) -> Result<(), StopReason> {
         let here = |id: VolumeId| found.iter().any(|report| report.volume == id);
         let deleted = &mut self.model.deleted;

@@ -1,6 +1,5 @@
-//! Bits that flip at rest: under damaged data a read gives the right bytes or an
-//! error, one superblock of two is enough, and a log that is damaged below its
-//! durable mark is suspect.
+//! Bit flips at rest. A read of damaged data must return the correct bytes or an error. One intact
+//! superblock must suffice, and a log that is damaged below its durable mark must be suspect.
 
 use super::{StopReason, World, crash::Crash};
 use crate::invariants::{i5_nothing_acknowledged_is_lost, i7_applied_is_committed};
@@ -9,14 +8,14 @@ use holdfast_replica::{
     inspect::{inspect, log_file, read_log},
 };
 
-/// Pages looked at for one that holds something.
+/// The number of attempts to find a page that holds data.
 const ATTEMPTS_MAX: u32 = 40;
 /// Bits in a page.
 const PAGE_BITS: u64 = 8 * 4096;
 
 impl World {
-    /// Flips a bit under data or metadata of a drained store, reads everything
-    /// before and after a restart, and takes the damage back.
+    /// Flips a bit in the data or metadata of a drained store, reads everything before and after a
+    /// restart, and undoes the flip.
     pub(super) fn damage_data(&mut self) -> Result<(), StopReason> {
         let pages = self.disk.file_bytes("data") / 4096;
         if self.shape.disk.device || pages == 0 {
@@ -48,13 +47,13 @@ impl World {
         self.verify_all()
     }
 
-    /// Flips a bit in one of the two superblocks, which nothing may notice.
+    /// Flips a bit in one of the two superblocks, which must have no visible effect.
     pub(super) fn damage_superblock(&mut self) -> Result<(), StopReason> {
         if self.shape.disk.device {
             return Ok(());
         }
         let (page, bit) = (self.rng.within(0..2), self.rng.within(0..PAGE_BITS) as usize);
-        // After a format that was cut there is only one, up to the first checkpoint.
+        // After an interrupted format, only one superblock exists until the first checkpoint.
         if !self.disk.has_content("superblock", 1 - page) {
             return Ok(());
         }
@@ -71,9 +70,9 @@ impl World {
 const HEADER_BITS: u64 = 8 * 64;
 
 impl World {
-    /// Flips a bit of a frame that was durable once, below the log's mark, while
-    /// the node is down: the log must be suspect then, or have the frame in its segment's
-    /// index, and be whole again when the bit is.
+    /// Flips a bit in a frame below the durable mark while the node is down. Recovery must report
+    /// the log as suspect, or find the frame in its segment's index. The log must be intact again
+    /// once the flip is undone.
     pub(super) fn damage_log(&mut self) -> Result<(), StopReason> {
         if self.shape.disk.device {
             return Ok(());
@@ -98,7 +97,7 @@ impl World {
             Ok((disk_store, report)) => {
                 report.suspect && disk_store.volumes().iter().all(|volume| volume.suspect)
             }
-            // Damage that no log can be read through is told as an error.
+            // Damage that makes the log unreadable is reported as an error.
             Err(_) => true,
         };
         if let (Ok((disk_store, _)), false) = (&opened, suspect) {
@@ -115,7 +114,7 @@ impl World {
         Ok(())
     }
 
-    /// Whatever a crash has left agrees with itself before anything repairs it.
+    /// Checks that a crashed disk is consistent before recovery has changed it.
     pub(super) fn inspect_crashed(&mut self) -> Result<(), StopReason> {
         let found = match inspect(&mut self.disk, true) {
             Ok(found) => found,

@@ -1,4 +1,4 @@
-//! What the disk store answers, held against what the model knows.
+//! Checks the disk store's events against the model.
 
 use super::{
     StopReason, World,
@@ -18,7 +18,7 @@ use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, VolumeId};
 use holdfast_wire::{Ack, Promise, Refusal, StreamSession, Truncate};
 
 impl World {
-    /// Handles what the disk store has to say; whether that was anything.
+    /// Handles the disk store's events, and returns whether there were any.
     pub(super) fn handle_events(&mut self) -> Result<bool, StopReason> {
         let node = self.node();
         let mut events = std::mem::take(&mut node.events);
@@ -119,7 +119,7 @@ impl World {
             Event::Reserved { tag, granted } => match self.take(tag)? {
                 Call::Reserve { volume, range } => {
                     self.counters.space_refused += u64::from(!granted);
-                    // One who took a new epoch since has not asked.
+                    // An engine that has started a new epoch no longer waits for this reservation.
                     if let Some(engine) = self.node().engines.get_mut(&volume)
                         && engine.reserved == Some((range, false))
                     {
@@ -225,7 +225,7 @@ impl World {
         known.answered = promise.last_lsn;
         let (acked, last) = (known.acked, promise.last_lsn);
         if last > acked && self.rng.percent(40) {
-            // As if a longer log, without these records, had been chosen elsewhere.
+            // Truncate as if recovery had chosen another replica's log, which lacks these records.
             let keep = Lsn::new(self.rng.within(acked.get()..last.get() + 1));
             let Some(known) = self.model.volumes.get_mut(&volume) else { return Ok(()) };
             known.answered = keep;
@@ -240,7 +240,7 @@ impl World {
         self.start_epoch(volume)
     }
 
-    /// All that the replica holds is taken over by an epoch's first record.
+    /// Appends the epoch's first record, which adopts everything that the replica holds.
     fn start_epoch(&mut self, volume: VolumeId) -> Result<(), StopReason> {
         let lsn = self.append(volume, &[SentOp::EpochStart])?;
         if let Some(engine) = self.node().engines.get_mut(&volume) {

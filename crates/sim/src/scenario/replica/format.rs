@@ -1,7 +1,6 @@
-//! Cuts of power while a disk is being formatted. What is left is a disk that is
-//! formatted, and empty, or one that is not and can be formatted again; whatever
-//! was half done, a node that comes up gets a sound disk out of it. Some disks are
-//! then made to be as the first release left them.
+//! Power cuts during a format. Afterwards, the disk must be either formatted and empty, or
+//! unformatted and ready for another attempt. Some disks are then rewritten in the first release's
+//! format.
 
 use super::ReplicaParams;
 use crate::{
@@ -20,16 +19,16 @@ use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, fsck};
 use holdfast_types::block_crc;
 use std::ops::Range;
 
-/// Disks whose format is cut, among a hundred.
+/// The percentage of formats that a power cut interrupts.
 const CUT_PERCENT: u32 = 60;
-/// Formats of one disk that are cut at most.
+/// The maximum number of interrupted formats per disk.
 const CUTS_MAX: u32 = 4;
 /// The last operations of a format write the superblocks: half of the cuts fall there.
 const LAST_COMPLETIONS: u64 = 6;
 
-/// Disks of the first release, among a hundred.
+/// The percentage of disks in the first release's format.
 const FIRST_RELEASE_PERCENT: u32 = 25;
-/// What a superblock of that release has, by `docs/format/store.md`.
+/// The layout of the first release's superblock, from `docs/format/store.md`.
 const SUPERBLOCK: &str = "superblock";
 const VERSION_AT: usize = 8;
 const FIRST_VERSION: u8 = 2;
@@ -37,7 +36,7 @@ const CRC: Range<usize> = 12..16;
 const FLAGS_AT: usize = 40;
 const FLAG_INDEXED: u8 = 4;
 
-/// A disk that a node can open, of this release or of the first.
+/// Returns a formatted disk, in the current format or that of the first release.
 pub(super) fn ready(
     seed: u64,
     shape: &ReplicaParams,
@@ -73,7 +72,7 @@ fn turn_back(disk: &mut SimDisk, pool: &BufPool) -> Option<()> {
     disk.run(write).ok().map(drop)
 }
 
-/// A disk that was formatted, now and then in several attempts.
+/// Formats a disk, sometimes after several interrupted attempts.
 fn formatted(
     seed: u64,
     shape: &ReplicaParams,
@@ -104,7 +103,7 @@ fn formatted(
         counts.changes_lost += fate.lost;
         counts.changes_torn += fate.torn;
         if opens_empty(&mut disk, shape, pool)? {
-            // So it may be said to be, and is not formatted over.
+            // A disk that opens as formatted must refuse another format.
             let again = DiskStore::format(&mut disk, &shape.format);
             check_formatted(matches!(again, Err(DiskStoreError::AlreadyFormatted)), || {
                 format!("a formatted disk is formatted again: {again:?}")
@@ -123,7 +122,7 @@ fn formatted(
     Ok((disk, counts))
 }
 
-/// How many operations a format takes that nothing disturbs.
+/// Returns the number of disk operations in an uninterrupted format.
 fn format_completions(shape: &ReplicaParams) -> Result<u64, Violation> {
     let mut disk = SimDisk::new(0, shape.disk, Trace::default());
     match DiskStore::format(&mut disk, &shape.format) {
@@ -132,8 +131,8 @@ fn format_completions(shape: &ReplicaParams) -> Result<u64, Violation> {
     }
 }
 
-/// Whether the disk opens, and then it must hold nothing and be whole; else it must
-/// say that it is not formatted.
+/// Returns whether the disk opens. If so, it must be empty and consistent. Otherwise it must report
+/// that it is not formatted.
 fn opens_empty(
     disk: &mut SimDisk,
     shape: &ReplicaParams,

@@ -1,4 +1,5 @@
-//! Lives of a node: work until something ends it, recovery, the next life.
+//! The main loop of the replica scenario. A *life* of the node consists of recovery, work and a
+//! crash.
 
 use super::{StopReason, World, crash::Crash, log_move::LogMove};
 use crate::{
@@ -16,24 +17,24 @@ const LIVES: std::ops::Range<u64> = 4..9;
 const TURNS: std::ops::Range<u64> = 1..1200;
 /// Completions after the start of a life at which the power may fail early.
 const EARLY_COMPLETIONS: std::ops::Range<u64> = 0..120;
-/// Turns of work before the cuts of [`enumerate`] begin: some worlds are new, in
-/// others the log has come round.
+/// The turns of work before the power cuts of [`enumerate`] begin. Some logs are still new then,
+/// and others have wrapped around.
 const WARM_UP_TURNS: std::ops::Range<u64> = 0..600;
-/// Of so many turns with cuts, one asks for a round and its checkpoint.
+/// The interval at which an apply pass and a checkpoint are requested during those cuts.
 const TURNS_PER_APPLY_PASS: u64 = 25;
-/// Stretches of work in which some reads wait until they are overtaken, among a hundred.
+/// The percentage of work periods in which some reads are delayed until a write overtakes them.
 const STARVING_PERCENT: u32 = 40;
-/// Attempts to come up, each ended by a planned fault, before giving up.
+/// The maximum number of recovery attempts that planned faults may interrupt.
 const ATTEMPTS_MAX: u32 = 50;
 
-/// What a seed's run is made of: lives of the node.
+/// Returns the plan of a seed. Each step is one life of the node.
 #[must_use]
 pub fn plan(seed: u64, trim: &Trim) -> Plan {
     let lives = SimRng::of(seed, "lives").within(LIVES);
     Plan { steps: trim.steps_of(lives, "a life"), until: TURNS.end, ..Plan::default() }
 }
 
-/// Runs one seed, but for what `trim` leaves out.
+/// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
     let mut world = match World::new(seed, trace) {
         Ok(world) => world,
@@ -80,7 +81,7 @@ impl World {
         self.quietly(Self::verify_all)
     }
 
-    /// A stretch on a disk without faults or planned cuts.
+    /// Runs `stretch` on a disk that has no faults or planned power cuts.
     fn quietly(
         &mut self,
         stretch: impl Fn(&mut Self) -> Result<(), StopReason>,
@@ -92,7 +93,7 @@ impl World {
         }
     }
 
-    /// Recovers, however often that is cut short.
+    /// Retries recovery until it succeeds, and verifies all data.
     fn come_up(&mut self) -> Result<(), Violation> {
         for _ in 0..ATTEMPTS_MAX {
             match self.recover() {
@@ -174,8 +175,7 @@ impl World {
         Ok(())
     }
 
-    /// What is left of this world after a power cut at this very moment; the
-    /// world itself goes on.
+    /// Returns a copy of this world as it would be after a power cut now.
     pub(super) fn fork(&self, seed: u64) -> Self {
         let in_checkpoint = self.node.as_ref().is_some_and(|node| node.observer.in_checkpoint());
         let disk = self.disk.power_cut(seed);
@@ -233,9 +233,8 @@ impl World {
     }
 }
 
-/// Runs a workload of `turns` turns, and after each of them, that is, after
-/// every operation that the disk ends, cuts the power in `tears` ways, once in a
-/// few also during the recovery, and checks what is left each time.
+/// Runs `turns` turns of a workload. After each disk completion, it checks `tears` different
+/// outcomes of a power cut, some with a second cut during recovery.
 pub fn enumerate(
     seed: u64,
     (turns, tears): (u64, u64),

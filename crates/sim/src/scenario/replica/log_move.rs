@@ -1,5 +1,6 @@
-//! Logs that take another size or place, or leave the first release's format, beside clients. The checkpoint that
-//! moves one is one among many, and the cuts that end lives would seldom meet it: it has cuts of its own.
+//! Logs that are resized, relocated or converted from the first release's format under client load.
+//! Random power cuts would rarely hit the one checkpoint that moves the log, so this module targets
+//! it.
 
 use super::{MIB, StopReason, World, format::is_first_release};
 use crate::{
@@ -9,18 +10,19 @@ use crate::{
 use holdfast_replica::{DiskStore, WantedLog};
 use holdfast_types::VolumeId;
 
-/// Starts after which the log is to have another shape, or the one that it has, among a hundred.
+/// The percentage of starts that request a log geometry, which may equal the current one.
 const SHAPED_PERCENT: u32 = 30;
-/// Stretches of work that help a log to move, among a hundred: it waits for seconds, and for all to be committed.
+/// The percentage of work periods that hasten a log move. A move otherwise waits for several
+/// seconds, and for all records to be committed.
 const HELPED_PERCENT: u32 = 70;
-/// What passes in each of their turns.
+/// The time that passes in each turn of such a period.
 const HELPED_TURN_MS: u64 = 20;
-/// Turns that they take longer for it at most.
+/// The maximum turns by which such a period is extended.
 const TURNS_OVER_MAX: u64 = 2000;
 /// Cuts in one stretch of work: a few checkpoints' worth.
 const CUTS_MAX: u32 = 40;
 
-/// What a stretch of work does about a log that is to move.
+/// The state of a log move during one work period.
 pub(super) struct LogMove {
     helped: bool,
     cuts: u32,
@@ -31,14 +33,15 @@ impl LogMove {
         Self { helped: rng.percent(HELPED_PERCENT), cuts: 0 }
     }
 
-    /// Whether a stretch that is `over` its time by so many turns goes on until the log has moved.
+    /// Returns whether a work period that has overrun by `over` turns should keep waiting for the
+    /// move.
     pub(super) fn is_awaited(&self, disk_store: &DiskStore, over: u64) -> bool {
         self.helped && over < TURNS_OVER_MAX && disk_store.new_log_progress().is_some()
     }
 }
 
 impl World {
-    /// Says which log is wanted: sometimes, and at every start of a disk that is not converted yet.
+    /// Requests a random log geometry at some starts, and at every start of an unconverted disk.
     pub(super) fn shape_log(&mut self, disk_store: &mut DiskStore) -> Result<(), StopReason> {
         if !self.rng.percent(SHAPED_PERCENT) && !is_first_release(&self.disk) {
             return Ok(());
@@ -83,7 +86,7 @@ impl World {
         self.node().disk_store.tick(now_ms);
     }
 
-    /// Checks what a cut of power would leave now.
+    /// Checks the state that a power cut would leave now.
     fn cut_log_move(&mut self) -> Result<(), Violation> {
         let seed = self.rng.bits();
         let mut fork = self.fork(seed);

@@ -1,5 +1,4 @@
-//! The process that runs the disk store, and what it keeps in memory: it all goes with
-//! a crash.
+//! The process that runs the disk store, and its in-memory state, which a crash destroys.
 
 use super::{StopReason, World, starved_reads::StarvedReads};
 use crate::invariants::{i7_applied_is_committed, i10_bounded};
@@ -10,11 +9,11 @@ use holdfast_types::{BlockRange, Epoch, Lsn, VolumeId};
 use holdfast_wire::StreamSession;
 use std::collections::BTreeMap;
 
-/// Turns without any progress after which something is stuck. Each lets time
-/// pass, so timers of several seconds have run by then.
+/// The number of idle turns that count as a stall. Each advances the time, so timers of several
+/// seconds have fired by then.
 const STALLED_TURNS: u32 = 400;
-/// Turns after which something is stuck though the disk is busy: what is waited
-/// for takes a few thousand at most.
+/// The number of turns that count as a stall even if the disk is busy. A normal wait takes at most
+/// a few thousand.
 const TURNS_MAX: u32 = 60_000;
 /// Milliseconds that pass in a turn in which the disk has nothing to do.
 const IDLE_MS: u64 = 100;
@@ -31,10 +30,10 @@ pub(super) enum Call {
     Reserve { volume: VolumeId, range: BlockRange },
 }
 
-/// How far the engine is with a volume.
+/// The life cycle phase of a volume's engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing asked yet, or not to be asked: being created or deleted.
+    /// The engine has not started, or the volume is being created or deleted.
     Closed,
     Fencing,
     Truncating,
@@ -64,7 +63,7 @@ pub(super) struct Node {
     pub(super) events: Vec<Event>,
     /// Operations that the disk had failed before this process began.
     pub(super) old_errors: u64,
-    /// While reads are made to wait.
+    /// The delayed reads, while read starvation is enabled.
     starved: Option<StarvedReads>,
     queue: IoQueue,
     observed: IoQueue,
@@ -96,7 +95,7 @@ impl Node {
         tag
     }
 
-    /// Begins or ends making some reads wait.
+    /// Enables or disables read starvation.
     pub(super) fn starve_reads(&mut self, starves: bool) {
         if let Some(before) =
             std::mem::replace(&mut self.starved, starves.then(StarvedReads::default))
@@ -105,7 +104,7 @@ impl Node {
         }
     }
 
-    /// The lowest LSN that a read in flight of `volume` is at.
+    /// Returns the lowest LSN among the volume's reads in flight.
     pub(super) fn oldest_read(&self, volume: VolumeId) -> Lsn {
         let reads = self.calls.values().filter_map(|call| match call {
             Call::Read { volume: v, at, .. } | Call::Status { volume: v, at, .. }
@@ -143,8 +142,8 @@ impl World {
         }
     }
 
-    /// One turn of the node: what it wants goes to the disk, which ends at most
-    /// one operation; then its events. Says whether anything happened.
+    /// Submits the node's disk operations, completes at most one, and handles the resulting events.
+    /// Returns whether anything happened.
     pub(super) fn turn(&mut self) -> Result<bool, StopReason> {
         let Self { node: Some(node), disk, counters: counts, rng, .. } = self else {
             panic!("the node is down")
@@ -185,7 +184,7 @@ impl World {
         Ok(submitted || completed || happened)
     }
 
-    /// Turns until `reached`, without new work.
+    /// Runs turns without new work until `reached` holds.
     pub(super) fn turn_until(
         &mut self,
         what: &str,

@@ -1,5 +1,5 @@
-//! Reads that a disk leaves waiting until what they ask for has been overwritten: a segment of the log is
-//! reused, or a slot written in place. Chance alone hardly ever takes so long.
+//! Delays disk reads until their data has been overwritten, by the reuse of a log segment or an
+//! in-place write to a slot. Random latencies are almost never that long.
 
 use crate::{
     counters::Counts,
@@ -9,22 +9,22 @@ use crate::{
 use holdfast_io::{FileId, IoQueue, Op, Token};
 use std::ops::Range;
 
-/// Reads that wait at a time; the others of a node's eight go on.
+/// The maximum number of delayed reads. The rest of a node's eight reads proceed.
 const STARVED_MAX: usize = 3;
-/// Reads that are made to wait, among a hundred.
+/// The percentage of reads that are delayed.
 const STARVED_PERCENT: u32 = 20;
-/// Turns after which one goes on whose place nobody writes: a ring comes round in fewer.
+/// The turns after which a read is released even without an overwrite. The ring wraps around
+/// sooner.
 const TURNS_MAX: u32 = 600;
 
 struct StarvedRead {
     token: Token,
     read: Op,
     turns: u32,
-    /// The first write to its place since.
+    /// The first later write that overlaps the read.
     behind: Option<Token>,
 }
 
-/// The reads that wait.
 #[derive(Default)]
 pub(super) struct StarvedReads(Vec<StarvedRead>);
 
@@ -45,7 +45,7 @@ fn overwrites(op: &Op, read: &Op) -> bool {
 }
 
 impl StarvedReads {
-    /// Passes an operation on to the disk's `queue`, or keeps it.
+    /// Passes an operation to the disk's `queue`, unless it is a read that gets delayed.
     pub(super) fn submit(&mut self, token: Token, op: Op, rng: &mut SimRng, queue: &mut IoQueue) {
         if is_client_read(token) && self.0.len() < STARVED_MAX && rng.percent(STARVED_PERCENT) {
             return self.0.push(StarvedRead { token, read: op, turns: 0, behind: None });
@@ -56,7 +56,7 @@ impl StarvedReads {
         queue.push(token, op);
     }
 
-    /// An operation has ended: reads go on that it has overtaken, or that have waited for long enough.
+    /// Releases the reads that the completed operation has overwritten, or that have timed out.
     pub(super) fn completed(&mut self, token: Token, queue: &mut IoQueue, counts: &mut Counts) {
         let is_due = |waiting: &mut StarvedRead| {
             waiting.turns += 1;
@@ -72,7 +72,7 @@ impl StarvedReads {
         }
     }
 
-    /// All go on.
+    /// Releases all delayed reads.
     pub(super) fn end(self, queue: &mut IoQueue) {
         for waiting in self.0 {
             queue.push(waiting.token, waiting.read);

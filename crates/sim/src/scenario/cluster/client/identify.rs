@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// The tag of a client's identity. Its other requests count from one.
 pub(super) const TAG: u64 = 0;
-/// The percentage of writes that are delayed and abandoned during the storm.
+/// The percentage of writes that are delayed and abandoned during the fault phase.
 const ABANDONED_PERCENT: u32 = 3;
 /// The delay of such a write, which is usually longer than its client takes to reconnect.
 const DELAY_NS: Range<u64> = 100 * MS..1500 * MS;
@@ -24,7 +24,8 @@ impl World {
     pub(super) fn maybe_abandon(&mut self, index: usize, conn: NetConn) {
         let now_ns = self.now_ns();
         let client = &mut self.clients[index];
-        if !self.shape.identified || !self.storming || !client.rng.percent(ABANDONED_PERCENT) {
+        if !self.shape.identified || !self.in_fault_phase || !client.rng.percent(ABANDONED_PERCENT)
+        {
             return;
         }
         let process = self.machines[client.node].process.as_ref();

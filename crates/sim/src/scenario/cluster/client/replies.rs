@@ -1,4 +1,4 @@
-//! What clients are answered: data, success or an error, and which of them may be.
+//! Records the replies that clients receive, and checks that each error has a cause.
 
 use super::{
     super::{
@@ -18,8 +18,8 @@ use crate::{
 };
 use holdfast_frontend::nbd::proto::Errno;
 
-/// Nodes know within this time that there is room again: a full disk looks for it every
-/// five seconds, and then its engines have to be told.
+/// The time within which nodes notice returned free space. A full disk checks every five seconds,
+/// and must then notify its engines.
 const FREE_SPACE_NOTICED_NS: u64 = 7000 * MS;
 
 impl World {
@@ -51,10 +51,10 @@ impl World {
             (ClientOp::Read(span), Ok(ClientReply::Data(data))) => {
                 self.counters.operations += 1;
                 self.counters.reads += 1;
-                for (place, bytes) in span.locations(unit).zip(data.chunks(unit as usize)) {
-                    let id = read_as(place, bytes)?;
+                for (location, bytes) in span.locations(unit).zip(data.chunks(unit as usize)) {
+                    let id = read_as(location, bytes)?;
                     self.counters.blocks_verified += 1;
-                    self.volumes[volume].clients.read(place, id, step);
+                    self.volumes[volume].clients.read(location, id, step);
                 }
             }
             (ClientOp::Status(span), Ok(ClientReply::Runs(runs))) => {
@@ -63,10 +63,10 @@ impl World {
                 for (len, hole) in runs {
                     let run = ByteRange { offset, len };
                     offset += len;
-                    // What is said to be a hole reads as zeroes.
-                    for place in run.locations(unit).filter(|_| hole) {
+                    // A reported hole counts as a read of zeroes.
+                    for location in run.locations(unit).filter(|_| hole) {
                         self.counters.blocks_verified += 1;
-                        self.volumes[volume].clients.read(place, WriteId::ZEROES, step);
+                        self.volumes[volume].clients.read(location, WriteId::ZEROES, step);
                     }
                 }
             }
@@ -76,8 +76,8 @@ impl World {
                 self.counters.writes_acked += acked;
                 self.volumes[volume].acked += acked;
                 if let Some((id, span, _)) = ask.change() {
-                    for place in span.locations(unit) {
-                        self.volumes[volume].clients.write_ended(place, id, ended);
+                    for location in span.locations(unit) {
+                        self.volumes[volume].clients.write_ended(location, id, ended);
                     }
                 }
             }
@@ -95,13 +95,13 @@ impl World {
         Ok(())
     }
 
-    /// Whether something has happened that a request may fail of with this error.
+    /// Returns whether an injected fault explains this error.
     fn may_fail(&self, volume: usize, under: &InFlightRequest, error: u32) -> bool {
         let nodes = || self.volumes[volume].replicas.keys().map(|(node, _)| &self.machines[*node]);
-        // What a node stores was damaged, and where the others lack it, nobody has it.
+        // Damage on one node loses the data if no other replica has it.
         let hurt = nodes().any(|machine| machine.is_hurt());
         if error == Errno::NoSpc as u32 {
-            // The disks are full; not any more since others have given the space back.
+            // ENOSPC is allowed until the nodes have noticed that the space was returned.
             let is_noticed = |returned_ns| under.since_ns >= returned_ns + FREE_SPACE_NOTICED_NS;
             let may_be =
                 !under.sent_in_quiescence || !self.space_returned_ns.is_some_and(is_noticed);
@@ -110,7 +110,7 @@ impl World {
         error == Errno::Io as u32 && hurt
     }
 
-    /// Whether every client has read and written since nothing goes wrong any more.
+    /// Returns whether every client has read, and every writer has written, since the faults ended.
     pub(in super::super) fn clients_are_served(&self) -> bool {
         let mut asking = self.clients.iter().filter(|client| !self.is_beyond_help(client.volume));
         asking.all(|client| {
@@ -120,7 +120,7 @@ impl World {
         })
     }
 
-    /// Holds what every client has seen against an order of it.
+    /// Checks that the client history of every volume is linearizable.
     pub(in super::super) fn check_clients(&self) -> Result<(), Violation> {
         for volume in &self.volumes {
             i6_reads_are_linearizable::check_history(volume.id, &volume.clients)?;
@@ -130,18 +130,18 @@ impl World {
 }
 
 /// The write that stored `bytes`.
-fn read_as(place: Location, bytes: &[u8]) -> Result<WriteId, Violation> {
-    let block = place.block;
+fn read_as(location: Location, bytes: &[u8]) -> Result<WriteId, Violation> {
+    let block = location.block;
     let (id, named) = match bytes.iter().all(|byte| *byte == 0) {
         true => (WriteId::ZEROES, block),
         false => WriteId::named_in(bytes),
     };
-    let matches = match place.sector {
+    let matches = match location.sector {
         Some(sector) => id.matches_sector(block, usize::from(sector), bytes),
         None => id.matches(block, bytes),
     };
     ensure(I9NoSilentCorruption, named == block && matches, || {
-        format!("{place} reads as write {} of block {named}, or garbage", id.0)
+        format!("{location} reads as write {} of block {named}, or garbage", id.0)
     })?;
     Ok(id)
 }
