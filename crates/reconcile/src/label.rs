@@ -1,5 +1,5 @@
-//! Replica labels. Each replica stores its volume's catalogue record, and reports it to a catalogue that
-//! was restored from an older backup.
+//! Replica labels. Each replica stores its volume's catalogue record, and reports it to a catalogue
+//! that was restored from an older backup.
 
 use holdfast_meta::{Catalogue, Incarnation, LabelReport, LifecyclePhase, ReplicaLabel, Volume};
 use holdfast_replica::VolumeReport;

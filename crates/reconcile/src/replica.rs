@@ -38,7 +38,7 @@ pub enum ReplicaAction {
     CreateClone {
         /// The replica.
         new: NewVolume,
-        /// The snapshot on the same disk that it starts from.
+        /// The snapshot on the same disk that the clone starts from.
         origin: SnapshotId,
         /// Whether the clone is the export of that snapshot.
         read_only: bool,
@@ -63,11 +63,12 @@ pub enum ReplicaAction {
 }
 
 impl ReplicaAction {
-    /// Whether the action is only safe if it follows from the latest catalogue. The caller then passes
-    /// a read barrier and decides again, with the replica's report from before the barrier.
+    /// Whether the action is only safe if it follows from the latest catalogue. The caller then
+    /// passes a read barrier and decides again, with the replica's report from before the barrier.
     ///
-    /// With a stale catalogue, a blank replica could vote in place of a lost one, a replica could return
-    /// to an earlier history, or a seal could be mistaken for the retry of another node's seal.
+    /// With a stale catalogue, a blank replica could vote in place of a lost one, a replica could
+    /// return to an earlier history, or a seal could be mistaken for the retry of another node's
+    /// seal.
     #[must_use]
     pub fn needs_read_barrier(&self) -> bool {
         matches!(
@@ -80,8 +81,8 @@ impl ReplicaAction {
 /// A condition of a replica that the operator should hear about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicaFault {
-    /// The replica was created, but is not on its disk. It is never created again under its id, because
-    /// it would answer for data that it does not have.
+    /// The replica was created, but is not on its disk. It is never created again under its id,
+    /// because it would answer for data that it does not have.
     Missing,
     /// A page of the block map is damaged, so the replica is replaced.
     DamagedMap,
@@ -143,7 +144,8 @@ fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
         volume: volume.id,
         replica,
         history: volume.history,
-        // The replica learns its size from the log, which may not have reached the catalogue's size.
+        // The replica learns its size from the log, which may not have reached the catalogue's
+        // size.
         blocks: 0,
         encrypted: volume.wrapped_key.is_some(),
     };
@@ -158,8 +160,8 @@ fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
     }
 }
 
-/// Whether a sealed replica may discard its damaged log, given the epoch and the replica set that the
-/// seal returned. `held` is its report from before the seal.
+/// Whether a sealed replica may discard its damaged log, given the epoch and the replica set that
+/// the seal returned. `held` is its report from before the seal.
 #[must_use]
 pub fn may_reset(epoch: Epoch, set: &ReplicaSet, held: &VolumeReport) -> bool {
     held.heard >= epoch && is_learner(set, held.replica)
@@ -181,7 +183,8 @@ fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option
     }
 }
 
-/// Drops a replica once an engine has removed it from the voters, and starts an engine if there is none.
+/// Drops a replica once an engine has removed it from the voters, and starts an engine if there is
+/// none.
 fn replace(catalogue: &Catalogue, volume: &Volume, replica: ReplicaId) -> Option<Command> {
     let Volume { id, epoch, ref set, .. } = *volume;
     if is_learner(set, replica) {
@@ -192,7 +195,8 @@ fn replace(catalogue: &Catalogue, volume: &Volume, replica: ReplicaId) -> Option
     has_no_engine.then_some(Command::MaintenanceAttach { volume: id, epoch, node })
 }
 
-/// After `volume recover` the surviving replica is the only voter until it has begun the new history.
+/// After `volume recover` the surviving replica is the only voter until it has begun the new
+/// history.
 fn needs_new_history(volume: &Volume, held: &VolumeReport) -> bool {
     let is_only = matches!(volume.set.members.as_slice(), [only] if only.replica == held.replica);
     is_only && held.history != volume.history

@@ -20,7 +20,7 @@ pub enum SnapshotWork {
     Check,
     /// Log the deletion of these snapshots, and then propose [`SnapshotChange::Forget`].
     Delete(Vec<SnapshotId>),
-    /// Log the revert if a quorum has room, and then propose [`SnapshotChange::EndRevert`].
+    /// Log the revert if a quorum has free space, and then propose [`SnapshotChange::EndRevert`].
     Revert(SnapshotId),
 }
 
@@ -49,8 +49,8 @@ pub fn snapshot_work(
     volume.revert.filter(|_| access == AttachMode::Maintenance).map(SnapshotWork::Revert)
 }
 
-/// The commands that make the catalogue list the snapshots that a replica `holds`, to be proposed in
-/// order. The catalogue must have been read before the replica.
+/// The commands that make the catalogue list the snapshots that a replica `holds`, to be proposed
+/// in order. The catalogue must have been read before the replica.
 #[must_use]
 pub fn check_commands(
     catalogue: &Catalogue,

@@ -16,7 +16,8 @@ fn copy(n: u128) -> Copy {
     Copy { replica, node, disk: DiskId::from_u128(0x200 + n), ready: true }
 }
 
-/// A volume on three nodes, served by the first in epoch 1, with itself as the only member.
+/// Returns a catalogue with a volume on three nodes. The first serves it in epoch 1, and has its
+/// only voter.
 fn alone() -> Catalogue {
     let mut catalogue = Catalogue::default();
     let mut apply = |command| catalogue.apply(&command).unwrap();
@@ -61,7 +62,7 @@ fn volume(catalogue: &Catalogue) -> Volume {
     catalogue.volume(VOLUME).unwrap().clone()
 }
 
-/// As the engine proposes it now.
+/// Returns the command with which the current engine would propose `members`.
 fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
     let now = volume(catalogue);
     Command::ChangeSet {
