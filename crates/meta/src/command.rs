@@ -14,18 +14,18 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A change asked of the catalogue.
+/// A proposed change to the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Names the cluster: the first command of all.
+    /// Sets the id of a new cluster.
     InitCluster {
-        /// Its id.
+        /// The cluster's permanent id.
         cluster: ClusterId,
     },
-    /// Adds a node, or says what it is called and where it is found now.
+    /// Registers a node, or updates its name, zone and addresses.
     ///
-    /// A node that advertises the address of another one has taken its place:
-    /// when both have one name, the older is renamed (see [`Catalogue::apply`]).
+    /// A node with the same name and address as another replaces it, and the older one is renamed
+    /// (see [`Catalogue::apply`]).
     ///
     /// [`Catalogue::apply`]: crate::Catalogue::apply
     PutNode(NodeSpec),
@@ -34,14 +34,14 @@ pub enum Command {
     RemoveNode {
         /// The node to remove.
         node: NodeId,
-        /// Also when it holds learners, or replicas of deleted volumes that it has not confirmed
-        /// gone: they are given up, for a node that does not come back.
+        /// Removes a permanently lost node even if it holds learners, or replicas whose deletion is
+        /// unconfirmed. Those are abandoned.
         force: bool,
     },
-    /// Adds a disk of a known node, or says its path and capacity anew.
+    /// Registers a disk of a known node, or updates its path and capacity.
     PutDisk(DiskSpec),
-    /// Takes a disk that holds no member of a replica set out of the catalogue. Learners and
-    /// replicas of deleted volumes on it are given up.
+    /// Removes a disk that holds no voter. Its learners and replicas of deleted volumes are
+    /// abandoned.
     RemoveDisk {
         /// The disk to remove.
         disk: DiskId,
@@ -54,7 +54,7 @@ pub enum Command {
         name: VolumeName,
         /// Size in bytes; a multiple of 4096.
         size_bytes: u64,
-        /// 512 or 4096.
+        /// The sector size, 512 or 4096.
         logical_block_bytes: u32,
         /// Its first history.
         history: HistoryId,
@@ -62,33 +62,33 @@ pub enum Command {
         members: Vec<ReplicaMember>,
         /// How many replicas are wanted: 1 to 7.
         replicas: u8,
-        /// The engine lets the set shrink no further, but by members with a damaged log; 1 to
+        /// The engine keeps at least this many voters, unless their logs are damaged; 1 to
         /// `replicas`.
         min_replicas: u8,
     },
-    /// Gives up a volume that is not attached. It stays as [`LifecyclePhase::Deleting`] until
-    /// each replica is confirmed gone; its name is free at once.
+    /// Deletes a detached volume. Its name is freed at once, but it stays in
+    /// [`LifecyclePhase::Deleting`] until the deletion of every replica is confirmed.
     ///
     /// [`LifecyclePhase::Deleting`]: crate::LifecyclePhase::Deleting
     DeleteVolume {
         /// The volume to delete.
         volume: VolumeId,
     },
-    /// The replica exists on its disk.
+    /// Confirms that a replica has been created on its disk.
     ReplicaReady {
-        /// Of which volume.
+        /// The replica's volume.
         volume: VolumeId,
         /// The replica that was created.
         replica: ReplicaId,
     },
-    /// The replica of a deleted volume does not exist on its disk (any more).
+    /// Confirms that a dropped replica, or one of a deleted volume, is absent from its disk.
     ReplicaGone {
-        /// Of which volume.
+        /// The replica's volume.
         volume: VolumeId,
         /// The replica that was deleted.
         replica: ReplicaId,
     },
-    /// The volume shall be served by `node`, whoever served it before.
+    /// Attaches a volume to `node`, replacing any previous attachment.
     Attach {
         /// The volume to attach.
         volume: VolumeId,
@@ -97,24 +97,24 @@ pub enum Command {
         /// Whether writes are refused.
         read_only: bool,
     },
-    /// The volume shall not be served.
+    /// Ends a volume's attachment.
     Detach {
         /// The volume to detach.
         volume: VolumeId,
     },
-    /// Gives the right to write to the engine on `node`, where the volume must be attached.
+    /// Grants the next epoch to the engine on `node`, where the volume must be attached.
     GrantEpoch {
-        /// Of which volume.
+        /// The volume that the engine will serve.
         volume: VolumeId,
-        /// To the engine on which node.
+        /// The engine's node.
         node: NodeId,
         /// The epoch that the proposer believes to be in force.
         expected: Epoch,
     },
-    /// Changes who counts for a volume's quorums, by one member, or by swapping two on the same node. Members that
-    /// no longer count become learners. How small the set may get is the engine's to judge.
+    /// Adds or removes one voter, or swaps two replicas on the same node. A removed voter becomes a
+    /// learner. The engine enforces the minimum size of the set.
     ChangeSet {
-        /// Of which volume.
+        /// The volume whose set changes.
         volume: VolumeId,
         /// The proposing engine's epoch.
         epoch: Epoch,
@@ -132,25 +132,25 @@ pub enum Command {
     },
     /// Adds a replica to a volume, as a learner that is yet to be created.
     AddReplica {
-        /// To which volume.
+        /// The volume that gets the replica.
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
-        /// Which, and where.
+        /// The new replica's id and location.
         member: ReplicaMember,
     },
-    /// Takes a learner out of a volume. It is known as [`DroppedReplica`](crate::DroppedReplica) until it is
-    /// confirmed gone by [`Self::ReplicaGone`].
+    /// Drops a learner. It is kept as a [`DroppedReplica`](crate::DroppedReplica) until
+    /// [`Self::ReplicaGone`] confirms its deletion.
     DropReplica {
-        /// Out of which volume.
+        /// The learner's volume.
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The replica to drop.
         replica: ReplicaId,
     },
-    /// Has a detached volume served for no client, so that its set can be made whole; or not any
-    /// more. Ends when it is attached.
+    /// Starts or stops an engine without clients, so that a detached volume can be repaired.
+    /// Attaching the volume also ends it.
     MaintenanceAttach {
         /// The detached volume to repair.
         volume: VolumeId,
@@ -159,52 +159,53 @@ pub enum Command {
         /// The node that runs the engine during the repair. `None` ends the maintenance attachment.
         node: Option<NodeId>,
     },
-    /// Says what a node is used for.
+    /// Cordons or drains a node, or makes it schedulable again.
     SetSchedulingState {
         /// The node whose scheduling state changes.
         node: NodeId,
-        /// For what.
+        /// The new state.
         state: SchedulingState,
     },
-    /// Says how many replicas are wanted.
+    /// Sets a volume's desired and minimum replica counts.
     SetReplicas {
-        /// Of which volume.
+        /// The volume whose counts change.
         volume: VolumeId,
-        /// How many: 1 to 7.
+        /// The desired number of replicas, from 1 to 7.
         replicas: u8,
-        /// The engine lets the set shrink no further; 1 to `replicas`.
+        /// The minimum number of voters that the engine keeps, from 1 to `replicas`.
         min_replicas: u8,
     },
-    /// The engine of an attached volume shall go to another node, while clients stay connected; to the
-    /// node where it is: it shall stay.
+    /// Requests that an engine move to another node while its clients stay connected. Naming the
+    /// engine's current node cancels the move.
     MoveEngine {
-        /// Of which volume.
+        /// The attached volume.
         volume: VolumeId,
-        /// Where to.
+        /// The target node.
         to: NodeId,
     },
-    /// The engine that shall go to `to` has let go. The volume is attached there now, and the node
-    /// that it leaves relays it.
+    /// Completes an engine move. The volume's engine now belongs on `to`, and the old node becomes
+    /// a relay.
     HandOver {
-        /// Of which volume.
+        /// The volume whose engine moves.
         volume: VolumeId,
-        /// That engine's epoch.
+        /// The old engine's epoch.
         epoch: Epoch,
-        /// Where the next one is to be.
+        /// The new engine's node.
         to: NodeId,
     },
-    /// A node serves an attached volume by passing I/O on to its engine; or not any more. Ends when
-    /// the volume is attached anew, or detached.
+    /// Starts or stops a node's relaying of an attached volume. A new attachment or a detach also
+    /// ends it.
     Relay {
         /// The relayed volume.
         volume: VolumeId,
         /// The node that starts or stops relaying.
         node: NodeId,
-        /// Whether it does.
+        /// `true` starts relaying, and `false` stops it.
         relays: bool,
     },
-    /// Has a volume go on from one replica, as data that only others had is declared lost. These are
-    /// known as [`DroppedReplica`](crate::DroppedReplica) until they are confirmed gone.
+    /// Recovers a volume from one replica, accepting the loss of data that only the others had.
+    /// Each of those is kept as a [`DroppedReplica`](crate::DroppedReplica) until its deletion is
+    /// confirmed.
     RecoverVolume {
         /// The volume to recover.
         volume: VolumeId,
@@ -217,113 +218,116 @@ pub enum Command {
         /// The volume's history from now on, chosen by the proposer.
         history: HistoryId,
     },
-    /// A disk whose node is gone is on another one now, and its replicas with it.
+    /// Reassigns a disk and its replicas from a lost node to another node.
     MoveDisk {
-        /// The disk as it is there.
+        /// The disk as its new node registers it.
         disk: DiskSpec,
         /// The node that the proposer believes to have it.
         from: NodeId,
     },
     /// An initiator changes the persistent reservations of a volume.
     Reserve {
-        /// Of which volume.
+        /// The volume whose reservations change.
         volume: VolumeId,
-        /// Who, and at which port.
+        /// The initiator and its target port.
         by: InitiatorNexus,
         /// The requested change to the reservations.
         change: ReservationChange,
     },
-    /// The engine of a volume lets nobody do what reservations took away up to this point.
+    /// Confirms that a volume's engine enforces all reservation changes up to `fence`.
     Enforce {
-        /// Which volume.
+        /// The volume that the engine serves.
         volume: VolumeId,
         /// That engine's epoch.
         epoch: Epoch,
-        /// The point: [`Reservations::fence`](holdfast_types::reservations::Reservations::fence).
+        /// The enforced value of
+        /// [`Reservations::fence`](holdfast_types::reservations::Reservations::fence).
         fence: u64,
     },
-    /// Says what the replicas on a disk remember, to a catalogue that was brought back and may be
-    /// older than they are ([`UnconfirmedVolume`](crate::UnconfirmedVolume)). A disk that it does not know is that node's from now on.
+    /// Reports a disk's replica labels to a restored catalogue, which may be older than they are
+    /// ([`UnconfirmedVolume`](crate::UnconfirmedVolume)). An unknown disk is registered for the
+    /// reporting node.
     ReportReplicas {
-        /// The disk.
+        /// The disk that holds the replicas.
         disk: DiskSpec,
-        /// Its replicas of volumes in doubt.
+        /// Its replicas of unconfirmed volumes.
         replicas: Vec<LabelReport>,
     },
-    /// Takes in a volume that only its replicas know, because people say that it was not deleted. It is
-    /// in doubt.
+    /// Adopts a volume that only its replicas know, at an operator's request. It starts as
+    /// unconfirmed.
     Adopt {
-        /// The replica that remembers most.
+        /// The report of the most up-to-date replica.
         report: Box<LabelReport>,
-        /// Where that is.
+        /// That replica's location.
         member: ReplicaMember,
-        /// Where this group's epochs begin, above all that were granted before.
+        /// The base of this incarnation's epochs, which exceeds all earlier ones.
         floor: Epoch,
     },
-    /// Says what a node or disk carries by the settings of its node.
+    /// Replaces the tags that a node or disk has from the node's configuration.
     DeclareTags {
         /// The node or disk that has the tags.
         owner: TagOwner,
-        /// All that stand there.
+        /// The complete set of configured tags.
         tags: Tags,
     },
-    /// Gives a node or disk tags beside those of its node's settings, and takes some away.
+    /// Adds and removes an operator's tags on a node or disk. Configured tags are unaffected.
     ChangeTags {
         /// The node or disk whose tags change.
         owner: TagOwner,
-        /// New ones.
+        /// The tags to add.
         add: Tags,
-        /// Not any more.
+        /// The tags to remove.
         remove: Tags,
     },
-    /// As [`Self::CreateVolume`], with rules for where the replicas are.
+    /// Like [`Self::CreateVolume`], with placement rules.
     CreateWithPlacement {
-        /// The volume. What it becomes only later (epoch, attachment, learners) is taken as of a new one.
+        /// The volume to create. Its epoch, attachment, phase and learners are ignored.
         volume: Box<VolumeSummary>,
-        /// Its rules.
+        /// Its placement rules.
         rules: PlacementRules,
     },
-    /// Says where the replicas of a volume may be. Those that are elsewhere move.
+    /// Replaces a volume's placement rules. Replicas that violate them are moved.
     SetPlacementRules {
-        /// Of which volume.
+        /// The volume that the rules apply to.
         volume: VolumeId,
-        /// The rules.
+        /// The new rules.
         rules: PlacementRules,
     },
-    /// Another replica shall take the place of this one, which stays until that is whole; to the disk
-    /// where it is: it shall stay.
+    /// Marks a replica to be replaced on another disk. It stays until its replacement is in sync.
+    /// Naming its current disk cancels the move.
     MoveReplica {
-        /// Of which volume.
+        /// The replica's volume.
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The replica to move.
         replica: ReplicaId,
-        /// Where to.
+        /// The target disk.
         to: DiskId,
     },
-    /// Says how full a disk may get; none: as the settings say.
+    /// Sets or clears a disk's own fill limits.
     SetFillLimits {
         /// The disk that the limits apply to.
         disk: DiskId,
-        /// Its own limits.
+        /// The limits, or `None` to use the configured ones.
         limits: Option<FillLimits>,
     },
-    /// A disk was found to be so full.
+    /// Records that a disk's utilisation has crossed a fill limit.
     NoteFullness {
         /// The disk that was measured.
         disk: DiskId,
-        /// How full.
+        /// The highest limit that the disk has reached.
         fullness: Fullness,
     },
-    /// Disks are to be evened out now, and closely; or that is done.
+    /// Starts or ends a manual rebalance, which uses a tighter margin than automatic balancing.
     Rebalance {
-        /// With the replicas of this volume, or of all.
+        /// The volume whose replicas may move, or `None` for all volumes.
         volume: Option<VolumeId>,
-        /// Whether it is still to be done.
+        /// `true` starts the rebalance, and `false` ends it.
         wanted: bool,
     },
-    /// As [`Self::Attach`], and attachments are counted from now on ([`AttachmentGeneration`](crate::AttachmentGeneration)).
+    /// Like [`Self::Attach`], but this and all later attachments are numbered
+    /// ([`AttachmentGeneration`](crate::AttachmentGeneration)).
     AttachNumbered {
         /// The volume to attach.
         volume: VolumeId,
@@ -332,35 +336,37 @@ pub enum Command {
         /// Whether writes are refused.
         read_only: bool,
     },
-    /// Changes a volume if it is as the proposer expects, or if that is done already.
+    /// Changes a volume if a precondition holds. It also succeeds if the change is already in
+    /// effect.
     Change {
         /// The volume to change.
         volume: VolumeId,
-        /// What it has to be like.
+        /// The conditions that the volume must meet.
         expected: Precondition,
         /// The change to make if the precondition holds.
         change: VolumeChange,
     },
-    /// Says whether a volume is to have a replica on the node that uses it.
+    /// Sets whether a volume keeps a replica on the node that uses it.
     KeepLocal {
         /// The volume that the setting applies to.
         volume: VolumeId,
         /// Whether to keep a replica on the node that uses the volume.
         local: bool,
     },
-    /// Changes who is let in, or the key of a volume.
+    /// Changes the trust store, an access grant or a volume's key.
     Security(SecurityChange),
-    /// Starts or cancels the drain of a disk. A draining disk gets no new replicas, and its replicas move.
+    /// Starts or cancels the drain of a disk. A draining disk gets no new replicas, and its
+    /// replicas move.
     DrainDisk {
-        /// The disk.
+        /// The disk to empty.
         disk: DiskId,
         /// `false` cancels the drain.
         draining: bool,
     },
-    /// Adds a learner on a node that already has a replica of the volume, and marks that replica as moving
-    /// to the learner's disk.
+    /// Adds a learner on a node that already has a replica of the volume, and marks that replica as
+    /// moving to the learner's disk.
     MoveWithinNode {
-        /// The volume.
+        /// The volume whose replica moves.
         volume: VolumeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
@@ -383,7 +389,8 @@ pub enum Command {
         /// The attachment number that the proposer believes to be current.
         attachment: AttachmentNo,
     },
-    /// Creates a volume that has fewer members than replicas. The repair controller adds the others.
+    /// Creates a volume that has fewer members than replicas. The repair controller adds the
+    /// others.
     CreateDegraded {
         /// The volume. Its epoch, attachment, phase and learners are ignored.
         volume: Box<VolumeSummary>,
@@ -396,7 +403,7 @@ pub enum Command {
     Snapshot(SnapshotChange),
     /// Sets and removes labels of a volume.
     LabelVolume {
-        /// The volume.
+        /// The volume whose labels change.
         volume: VolumeId,
         /// The new value of each key, or `None` to remove it. Other labels stay.
         changes: std::collections::BTreeMap<String, Option<String>>,
@@ -405,7 +412,7 @@ pub enum Command {
     Backup(crate::BackupChange),
     /// Replaces the limits and the weight of a volume.
     SetQos {
-        /// The volume.
+        /// The volume that the settings apply to.
         volume: VolumeId,
         /// The new settings.
         qos: holdfast_types::Qos,

@@ -1,8 +1,9 @@
-//! The catalogue as a text file: what [`recover`](crate::recover) begins with when the group is lost,
-//! and what people can read without any of its nodes.
+//! The catalogue as a text file. [`recover`](crate::recover) restores a lost group from it, and
+//! operators can read it without a running node.
 //!
-//! JSON. Nodes, disks and volumes stand there for people; what counts is the snapshot in `catalogue`,
-//! in the form in which the group itself stores it. `docs/format/meta.md` describes both.
+//! The file is JSON. Its nodes, disks and volumes are only informational. The authoritative content
+//! is the `catalogue` field, a Raft snapshot in the group's own format. `docs/format/meta.md`
+//! describes both.
 
 use crate::raft::{ReplicatedState, snapshot};
 use crate::{Catalogue, Disk, DiskSpec, Incarnation, Node, NodeSpec, Volume, VolumeSummary};
@@ -13,42 +14,42 @@ use std::sync::Arc;
 
 /// Version of the file.
 const VERSION: u64 = 1;
-/// The field that says so, and what the file is.
+/// The field that identifies the file type and holds its version.
 const MARK: &str = "holdfast_export";
 /// The field with the CRC-32 of all others.
 const CHECKSUM: &str = "checksum";
 
-/// Why a file is no export that can be used.
+/// Why a file cannot be read as a catalogue export.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
-    /// Something else.
+    /// The file is of another type.
     #[error("the file is not a catalogue export")]
     Foreign,
     /// Written by a later release.
     #[error("its format version {0} is newer than {VERSION}; use the release that wrote it")]
     Newer(u64),
-    /// Cut short, or changed since it was written.
+    /// The file is truncated or was modified.
     #[error("it is damaged or was changed: {0}")]
     Damaged(String),
 }
 
-/// An export.
+/// A copy of the catalogue, with its provenance.
 #[derive(Clone, Debug)]
 pub struct CatalogueExport {
-    /// The cluster.
+    /// The cluster that the catalogue belongs to.
     pub cluster: ClusterId,
     /// When it was written, by the clock of its node (RFC 3339).
     pub written: String,
-    /// Who wrote it.
+    /// The node that wrote the export.
     pub node: NodeId,
-    /// Of which group of that cluster.
+    /// The incarnation of that node's metadata group.
     pub incarnation: Incarnation,
-    /// The last log entry that is in it; its catalogue may have some more.
+    /// The catalogue includes at least the log entries up to this index.
     pub log_index: u64,
     pub(crate) state: ReplicatedState,
 }
 
-/// What stands before the parts for people.
+/// The fields that precede the informational sections.
 #[derive(Serialize, Deserialize)]
 struct ExportHeader {
     holdfast_export: u64,
@@ -78,16 +79,18 @@ struct ExportInput {
 }
 
 impl CatalogueExport {
-    /// The catalogue in it.
+    /// The exported catalogue.
     #[must_use]
     pub fn catalogue(&self) -> &Catalogue {
         &self.state.catalogue
     }
 
-    /// The volumes whose keys are in this export, and are deleted by a `later` one. That has to have all that was agreed on when
-    /// this was written. A group that was recovered may only have forgotten a volume: it speaks for no other.
+    /// The volumes whose keys are in this export but deleted in `later`. That export must include
+    /// everything that was committed when this one was written. It must also have the same
+    /// incarnation, because a recovered group may merely have forgotten a volume.
     pub fn deleted_by(&self, later: &Self) -> impl Iterator<Item = VolumeId> {
-        // At index 0, a node that has just joined a recovered group still shows the old one's catalogue.
+        // At index 0, a node that has just joined a recovered group still shows the old one's
+        // catalogue.
         let same = (self.cluster, self.incarnation) == (later.cluster, later.incarnation)
             && (1..=later.log_index).contains(&self.log_index);
         self.catalogue()
@@ -95,12 +98,12 @@ impl CatalogueExport {
             .filter(move |id| same && later.catalogue().wrapped_key(*id).is_none())
     }
 
-    /// Has it say that an encrypted volume is deleted. Whether it had the key.
+    /// Marks an encrypted volume as deleted, and returns whether the export had its key.
     pub fn erase(&mut self, volume: VolumeId) -> bool {
         Arc::make_mut(&mut self.state.catalogue).erase(volume)
     }
 
-    /// The file.
+    /// Serialises the export as JSON.
     #[must_use]
     pub fn to_text(&self) -> String {
         let catalogue = self.catalogue();
@@ -129,10 +132,10 @@ impl CatalogueExport {
         format!("{open},\n  \"{CHECKSUM}\": \"{}\"\n}}\n", checksum(&value))
     }
 
-    /// Reads a file.
+    /// Parses and verifies an export.
     ///
     /// # Errors
-    /// It is something else, of a later release, or not as it was written.
+    /// The text is not an export, comes from a later release, or is damaged.
     pub fn from_text(text: &str) -> Result<Self, ExportError> {
         let damaged = |error: &dyn std::fmt::Display| ExportError::Damaged(error.to_string());
         if !text.contains(MARK) {
@@ -158,7 +161,7 @@ impl CatalogueExport {
     }
 }
 
-/// That of the fields in the order of their names, without any space: layout does not count.
+/// The CRC-32 of the fields in compact form and sorted by name, so that formatting does not matter.
 fn checksum(fields: &Value) -> String {
     format!("{:08x}", crc32fast::hash(fields.to_string().as_bytes()))
 }
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_cut_or_is_something_else_is_refused() {
+    fn modified_truncated_and_foreign_files_are_refused() {
         let good = export().to_text();
         let is_damaged =
             |text: &str| matches!(CatalogueExport::from_text(text), Err(ExportError::Damaged(_)));

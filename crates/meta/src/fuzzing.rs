@@ -1,5 +1,5 @@
-//! What the fuzz targets reach and nobody else may (feature `fuzzing`): the stored forms of the
-//! group's state, its messages, and the state machine below the catalogue.
+//! Internals that are exposed only to fuzz targets (feature `fuzzing`): the stored formats of the
+//! group's state, its messages, and the Raft state machine.
 
 use crate::group::message;
 use crate::raft::{
@@ -14,34 +14,35 @@ use openraft::{EntryPayload, LeaderId};
 #[derive(Clone, Default)]
 pub struct FuzzStateMachine(ReplicatedState);
 
-/// What became of a proposal.
+/// The result of applying a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposalResult {
-    /// This, now or at its first repetition.
+    /// The command's result, which is the cached one for a retry.
     Done(Box<Result<CommandOutcome, Rejected>>),
-    /// It came too late to know.
+    /// The proposal is too old to be deduplicated, and was not applied.
     Expired,
 }
 
 impl FuzzStateMachine {
-    /// The state in a snapshot, or why there is none.
+    /// Decodes a snapshot, or returns why it is invalid.
     pub fn load(snapshot: &[u8]) -> Result<Self, String> {
         snapshot::decode(snapshot).map(Self).map_err(|error| error.to_string())
     }
 
-    /// Its snapshot.
+    /// Encodes the state as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         snapshot::encode(&self.0)
     }
 
-    /// What it says.
+    /// The catalogue that the applied entries have produced.
     #[must_use]
     pub fn catalogue(&self) -> &Catalogue {
         &self.0.catalogue
     }
 
-    /// Takes the entry at `index` in: a proposal that was first made after `since`.
+    /// Applies a proposal as the entry at `index`. `since` is the proposer's applied index when it
+    /// first sent it.
     pub fn apply(
         &mut self,
         index: u64,
@@ -60,8 +61,8 @@ impl FuzzStateMachine {
     }
 }
 
-/// Takes a request between nodes up as a node does, down to the entries that it brings; its bytes
-/// again, or why it is refused.
+/// Decodes a peer's request as a node does, including its log entries. Returns its name and its
+/// re-encoded bytes, or the reason for refusing it.
 pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), String> {
     let envelope: message::Envelope = message::decode(bytes).map_err(|error| error.to_string())?;
     let again = message::encode(&envelope);
@@ -97,7 +98,7 @@ pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), String> {
     Ok((name, again))
 }
 
-/// Takes an answer between nodes up; its bytes again, or why it is refused.
+/// Decodes a peer's response. Returns its re-encoded bytes, or the reason for refusing it.
 pub fn answer(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let answer: message::GroupResponse =
         message::decode(bytes).map_err(|error| error.to_string())?;

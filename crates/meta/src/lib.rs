@@ -1,12 +1,12 @@
-//! The metadata group: what the cluster agrees on, and how.
+//! The metadata group, which replicates the cluster's catalogue with Raft.
 //!
-//! [`Catalogue`] says which nodes, disks and volumes there are, where the replicas
-//! are, and which engine may write. [`Catalogue::apply`] is a deterministic state machine
-//! whose commands compare before they swap; it knows no clock, no file and no network.
-//! [`MetaGroup`] runs it on every node of a cluster: a Raft group (openraft, which only
-//! this crate names) over a [`Transport`] that the daemon provides, on a store of its own.
-//! It also forms the cluster in the first place, takes in nodes that come later, and keeps the
-//! number of voters. [`placement`] chooses disks for new volumes, [`repair_controller`] keeps them whole.
+//! [`Catalogue`] records the nodes, disks and volumes, the locations of replicas, and the engine
+//! that may write. [`Catalogue::apply`] is a deterministic state machine with compare-and-swap
+//! commands, and uses no clock or I/O. [`MetaGroup`] replicates it to every node with openraft,
+//! which no other crate uses. It has its own store, and communicates over a [`Transport`] that the
+//! daemon provides. It also bootstraps the cluster, admits new nodes, and maintains the number of
+//! voters. [`placement`] chooses disks for new volumes, and [`repair_controller`] keeps volumes
+//! healthy.
 
 mod catalogue;
 mod command;

@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 63;
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeName(String);
 
-/// A name that no volume can have. Says which rule it breaks, and the nearest name that breaks none.
+/// An invalid volume name. Its message states the violated rule, and suggests a valid name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid volume name {why}: use 1 to 63 of a-z, 0-9 and '-', beginning with a \
@@ -33,8 +33,8 @@ fn why(name: &str) -> String {
     }
 }
 
-/// The name with small letters, '-' for what else it may not have, and cut where it is too long;
-/// nothing when that leaves nothing.
+/// Suggests a valid name by lowercasing, replacing other characters with '-', and truncating.
+/// Returns an empty string if no valid name remains.
 fn nearest(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let near: String = name.chars().map(plain).collect();

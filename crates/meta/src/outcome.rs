@@ -1,4 +1,5 @@
-//! What the catalogue answers to commands. Answers are stored and sent: variants and fields are appended.
+//! The results of commands. They are stored and sent between nodes, so variants and fields are only
+//! appended.
 
 use crate::{DiskSpec, NodeSpec, SnapshotRejection, VolumeName, VolumeSummary};
 use holdfast_types::{
@@ -20,12 +21,12 @@ pub enum CommandOutcome {
     Volume(VolumeSummary),
     /// What the command removed is no longer there.
     Gone,
-    /// The reservations are changed. This is their fence now.
+    /// The reservations were changed.
     Reserved {
-        /// It is in force when the engine enforces that.
+        /// The new fence. The change takes effect once the engine enforces it.
         fence: u64,
     },
-    /// It is so.
+    /// The command succeeded, and has nothing to return.
     Done,
 }
 
@@ -47,15 +48,15 @@ pub enum Rejected {
     /// Another engine was granted an epoch meanwhile.
     #[error("precondition failed: epoch is {held}, expected {expected}; read the catalogue again")]
     EpochMoved {
-        /// In force.
+        /// The current epoch.
         held: Epoch,
         /// Expected by the proposer.
         expected: Epoch,
     },
-    /// The volume is to be served by that node.
+    /// The volume is attached to this node.
     #[error("the volume is attached on node {0}; detach it first")]
     Attached(NodeId),
-    /// The members make no replica set.
+    /// The members do not form a valid replica set.
     #[error("invalid replica set: {0}")]
     Members(String),
     /// The cluster has an id already.
@@ -69,12 +70,12 @@ pub enum Rejected {
         "node {holder} already has the name {name}; give this node another name, or remove the other one"
     )]
     NodeNameTaken {
-        /// The name.
+        /// The requested name.
         name: String,
-        /// Who has it.
+        /// The node that has the name.
         holder: NodeId,
     },
-    /// A name, label, address or path that cannot be.
+    /// A name, label, address, path or other argument is invalid.
     #[error("{0}")]
     Text(String),
     /// No such disk.
@@ -88,7 +89,7 @@ pub enum Rejected {
         /// The node that owns the disk.
         node: NodeId,
     },
-    /// What is to be removed holds replicas.
+    /// The node or disk to remove still holds replicas.
     #[error(
         "it holds replicas of {0}; delete these volumes first or, if it is permanently lost, wait \
          until they are served without it (holdfast volume show)"
@@ -100,18 +101,18 @@ pub enum Rejected {
     /// No such replica of that volume.
     #[error("volume {volume} has no replica {replica}")]
     NoReplica {
-        /// The volume.
+        /// The volume named in the command.
         volume: VolumeId,
-        /// The replica.
+        /// The replica that the volume does not list.
         replica: ReplicaId,
     },
-    /// The volume was given up.
+    /// The volume is being deleted.
     #[error("volume {0} is being deleted")]
     Deleting(VolumeId),
-    /// The volume was not given up.
+    /// The volume has not been deleted.
     #[error("volume {0} is in use; its replicas cannot be released")]
     InUse(VolumeId),
-    /// The asking node is not the one that shall serve the volume.
+    /// The volume is not attached to the expected node. The field is its actual node, if any.
     #[error("the volume is attached {}", match .0 { Some(node) => format!("on node {node}"), None => "nowhere".to_owned() })]
     NotAttached(Option<NodeId>),
     /// The replica set changed meanwhile.
@@ -119,7 +120,7 @@ pub enum Rejected {
         "precondition failed: replica set generation is {held}, expected {expected}; read the catalogue again"
     )]
     GenerationMoved {
-        /// In force.
+        /// The current generation.
         held: Generation,
         /// Expected by the proposer.
         expected: Generation,
@@ -127,7 +128,7 @@ pub enum Rejected {
     /// Volumes only grow.
     #[error("the volume already has {held_bytes} bytes; a volume cannot shrink")]
     Shrinks {
-        /// Its size.
+        /// The volume's current size.
         held_bytes: u64,
     },
     /// Not enough nodes with a disk.
@@ -154,29 +155,29 @@ pub enum Rejected {
     /// The volume's reservations do not allow it.
     #[error("{0}")]
     Reservation(ReservationError),
-    /// The volume is in doubt ([`UnconfirmedVolume`](crate::UnconfirmedVolume)).
+    /// The volume is unconfirmed ([`UnconfirmedVolume`](crate::UnconfirmedVolume)).
     #[error(
         "the catalogue was recovered and may be older than the volume: {heard} of its {of} \
          replicas have been checked so far, and a majority is needed"
     )]
     VolumeUnconfirmed {
-        /// So many members have said what they remember.
+        /// The number of members that have reported their labels.
         heard: usize,
-        /// Of so many.
+        /// The size of the replica set.
         of: usize,
     },
-    /// The rules of a volume leave too few places for its replicas.
+    /// The placement rules leave too few disks for the volume's replicas.
     #[error("{0}")]
     NoPlacement(String),
     /// The volume was taken over meanwhile, or never had that attachment.
     #[error("precondition failed: attachment number is {held}, expected {expected}")]
     AttachmentMoved {
-        /// That which it has.
+        /// The current attachment number.
         held: AttachmentNo,
         /// Expected by the proposer.
         expected: AttachmentNo,
     },
-    /// Keys, tokens or clients cannot be changed so.
+    /// The change to keys, tokens or clients is not allowed.
     #[error("{0}")]
     Security(String),
     /// The node's key is not listed.

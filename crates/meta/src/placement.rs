@@ -1,5 +1,5 @@
-//! Where a volume's replicas go: different nodes, as the volume's rules say, other zones before all else,
-//! then the most free room. Pure: what is known of the cluster comes in as arguments.
+//! Replica placement. Replicas go to distinct nodes that satisfy the volume's rules, preferring
+//! distinct zones and then free space. All cluster state is passed in as arguments.
 
 use crate::{
     Catalogue, Disk, Fullness, PlacementRules, Rejected, ReplicaMember, SchedulingState, Volume,
@@ -8,25 +8,25 @@ use crate::{
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
-/// Zones that a message names.
+/// The maximum number of zones that an error message lists.
 const NAMED_MAX: usize = 5;
 
-/// What is looked for.
+/// The placement requirements of a volume.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRequest<'a> {
-    /// Replicas, each on a node of its own.
+    /// The number of replicas, each on a different node.
     pub replicas: u8,
-    /// What each takes when the volume is full.
+    /// The size of each replica when the volume is full.
     pub size_bytes: u64,
-    /// Where they may be.
+    /// The constraints on their disks.
     pub rules: &'a PlacementRules,
 }
 
-/// Members for a new volume, none of them ready, under fresh replica ids, on disks that are `usable` (of nodes
-/// that answer, say). One is on the node `near`, if that can be.
+/// Returns the members of a new volume, with fresh replica ids and not yet ready. It considers only
+/// `usable` disks, such as those of reachable nodes, and places one member on `near` if possible.
 ///
 /// # Errors
-/// There are too few places.
+/// Too few nodes or zones have a suitable disk.
 pub fn choose(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
@@ -39,10 +39,10 @@ pub fn choose(
     Ok(places.into_iter().map(member).collect())
 }
 
-/// The disks on which [`choose`] puts a volume, best first; the same for the same arguments.
+/// The disks on which [`choose`] would place a volume, best first. The result is deterministic.
 ///
 /// # Errors
-/// There are too few places.
+/// Too few nodes or zones have a suitable disk.
 pub fn select_disks(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
@@ -64,11 +64,11 @@ fn select_disks_near(
     let mut chosen: Vec<(NodeId, DiskId)> = Vec::with_capacity(wanted);
     while chosen.len() < wanted {
         let taken = |disk: &Disk| chosen.iter().any(|(node, _)| *node == disk.node);
-        let room = |_| None;
+        let free_space = |_| None;
         let best = |on: Option<NodeId>| {
             let fits =
                 |disk: &Disk| usable(disk) && !taken(disk) && on.is_none_or(|on| on == disk.node);
-            around.best(request.size_bytes, room, |_| 0, fits)
+            around.best(request.size_bytes, free_space, |_| 0, fits)
         };
         let best = best(near).or_else(|| best(None));
         let Some(best) = best else { unreachable!("there are as many places as wanted") };
@@ -78,7 +78,7 @@ fn select_disks_near(
     Ok(chosen)
 }
 
-/// Whether there are enough places; if not, what would help.
+/// Checks that enough nodes and zones have a suitable disk. The error names a remedy.
 fn check(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
@@ -124,7 +124,7 @@ pub(crate) fn is_tagged(catalogue: &Catalogue, rules: &PlacementRules, disk: Dis
     rules.tags.is_empty() || rules.tags.is_subset(&catalogue.disk_tags(disk))
 }
 
-/// The zone of a node; those that say none are in one together.
+/// A node's zone. All nodes without one share the empty zone.
 pub(crate) fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
     catalogue.node(node).map_or("", |node| node.zone.as_str())
 }
@@ -141,18 +141,18 @@ pub fn satisfies_rules(catalogue: &Catalogue, volume: &Volume) -> bool {
     })
 }
 
-/// Whether a disk accepts a new replica, as far as the catalogue knows. A cordoned node keeps the replicas
-/// that it has, so it accepts one that moves `within_node`.
+/// Whether a disk accepts a new replica, as far as the catalogue knows. A cordoned node keeps the
+/// replicas that it has, so it accepts one that moves `within_node`.
 #[must_use]
 pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
-    let duty = catalogue.scheduling_state(disk.node);
-    (duty == SchedulingState::Full || within_node && duty == SchedulingState::Cordoned)
+    let scheduling_state = catalogue.scheduling_state(disk.node);
+    (scheduling_state == SchedulingState::Full
+        || within_node && scheduling_state == SchedulingState::Cordoned)
         && !disk.draining
         && disk.fullness == Fullness::Normal
 }
 
-/// Whether a disk could have one of a volume's replicas, as far as the catalogue knows: it has one, or may get
-/// one.
+/// Whether a disk can keep or receive one of the volume's replicas, as far as the catalogue knows.
 #[must_use]
 pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
     match volume.set.members.iter().find(|copy| copy.node == disk.node) {
@@ -164,8 +164,8 @@ pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
     }
 }
 
-/// Why the replicas of a volume are not where its rules want them, and what would help; `None`: they are, or
-/// will be soon.
+/// Explains why the volume's placement rules cannot be satisfied, with a remedy. Returns `None` if
+/// they can.
 #[must_use]
 pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
     let rules = catalogue.placement_rules(volume.id);
@@ -181,8 +181,8 @@ pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
     })
 }
 
-/// The replicas of a volume that are to go: those that others take the place of, and, when there are more than
-/// are wanted, those that are in the worst places. Among equals the engine chooses.
+/// The replicas that should leave the volume: those being replaced and, if there are too many, the
+/// worst placed. The engine chooses among equally placed ones.
 #[must_use]
 pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
     let rules = catalogue.placement_rules(volume.id);
@@ -208,16 +208,16 @@ pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
     }
 }
 
-/// Where a volume's other replicas are, as far as the next one has to do with them.
+/// The rules and existing replicas that constrain the placement of one more replica.
 pub(crate) struct PlacementContext<'a> {
     pub(crate) catalogue: &'a Catalogue,
     pub(crate) rules: &'a PlacementRules,
-    /// Nodes whose zones are better avoided, or have to be.
+    /// The nodes of the other replicas, whose zones should or must be avoided.
     pub(crate) beside: Vec<NodeId>,
 }
 
 impl PlacementContext<'_> {
-    /// How many of the others are in the zone of `node`.
+    /// The number of other replicas in the zone of `node`.
     pub(crate) fn replicas_in_zone(&self, node: NodeId) -> usize {
         let here = zone(self.catalogue, node);
         self.beside.iter().filter(|other| zone(self.catalogue, **other) == here).count()
@@ -229,12 +229,12 @@ impl PlacementContext<'_> {
         free && is_tagged(self.catalogue, self.rules, disk.id)
     }
 
-    /// The best disk for one more replica of a volume of `size_bytes`. `room`: the bytes that a disk still
-    /// has for data, where that is known. A clone prefers the disk on which it needs the fewest bytes.
+    /// The best disk for one more replica of a volume of `size_bytes`. `free_space` returns a
+    /// disk's free bytes, if known. A clone prefers the disk on which it needs the fewest bytes.
     pub(crate) fn best(
         &self,
         size_bytes: u64,
-        room: impl Fn(DiskId) -> Option<u64>,
+        free_space: impl Fn(DiskId) -> Option<u64>,
         needed_bytes: impl Fn(DiskId) -> u64,
         usable: impl Fn(&Disk) -> bool,
     ) -> Option<(NodeId, DiskId)> {
@@ -243,10 +243,10 @@ impl PlacementContext<'_> {
             // The space that is left when every volume on the disk fills up; it may be negative.
             let provisioned = self.catalogue.disk_totals(disk.id).size_bytes.cast_signed();
             let promised = i128::from(disk.capacity_bytes) - provisioned;
-            let free = room(disk.id).map_or(promised, |room| promised.min(i128::from(room)));
-            // Volumes are thin: one that does not fit today is a reason to look elsewhere
-            // first, not to refuse.
-            // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
+            let free = free_space(disk.id)
+                .map_or(promised, |free_space| promised.min(i128::from(free_space)));
+            // Volumes are thin, so a disk that is too small is ranked lower but not excluded. Ties
+            // are broken by node and path, so that the choice does not depend on random disk ids.
             let place = (disk.node, disk.path.as_str());
             (
                 self.replicas_in_zone(disk.node),

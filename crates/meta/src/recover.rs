@@ -1,10 +1,11 @@
-//! A metadata group that lost its majority for good, built anew on one node.
+//! Rebuilds a metadata group on one node after a permanent loss of quorum.
 //!
-//! Nobody can know what the lost majority had agreed on last. What is left is the store of a node that
-//! is there, which may lack the last moments, or an [`CatalogueExport`], which may be older. [`rebuild`] makes this
-//! node the only voter of a new group with that catalogue, under the same cluster id. Two things keep the old
-//! group from coming back: messages name their group's [`Incarnation`], and whoever hears of a later one than its own begins
-//! anew in that; and the epochs of all volumes go on above any that the old group can have granted.
+//! The last commits of the lost majority are unknown. Recovery starts from a surviving node's
+//! store, which may lack the latest entries, or from a [`CatalogueExport`], which may be older.
+//! [`rebuild`] makes this node the only voter of a new group with that catalogue and the same
+//! cluster id. Two mechanisms fence the old group. Messages carry their group's [`Incarnation`],
+//! and a node that learns of a newer one resets and joins it. And all volume epochs continue above
+//! any that the old group can have granted.
 
 use crate::group::message::{self, Envelope, GroupRequest, GroupResponse};
 use crate::raft::{LogId, Membership, RaftId, ReplicatedState, StoredMembership};
@@ -20,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-/// The old group may have granted so many epochs that are not in the catalogue: one a second, for
-/// thirty years.
+/// The assumed maximum of epochs that the old group granted beyond the known ones: one per second
+/// for thirty years.
 const EPOCHS_UNKNOWN: u64 = 1_000_000_000;
-/// What is added at random, so that two nodes that are recovered at once never make one group.
+/// The range of a random offset, so that two simultaneous recoveries get different incarnations.
 const DRAWN_MICROS: u64 = 1_000_000;
 /// How long a member may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +34,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct SurvivingState {
     /// Its catalogue.
     pub export: CatalogueExport,
-    /// So many changes at its end may never have been agreed on.
+    /// The number of entries at the end of its log that may never have been committed.
     pub unconfirmed: u64,
 }
 
@@ -57,18 +58,20 @@ pub fn load(dir: &Path, node: NodeId) -> Result<Option<SurvivingState>, MetaErro
 }
 
 impl CatalogueExport {
-    /// With this roll in place of its own. Tokens and clients stay only where they `know` its authority.
+    /// Replaces the export's trust store. The grants of tokens and clients are kept only if they
+    /// `know` the new store's authority.
     #[must_use]
-    pub fn with_trust_store(mut self, roll: TrustStore, know: bool) -> Self {
+    pub fn with_trust_store(mut self, trust_store: TrustStore, know: bool) -> Self {
         let cluster = Arc::make_mut(&mut self.state.catalogue).cluster_mut();
-        cluster.trust_store = roll;
+        cluster.trust_store = trust_store;
         if !know {
             cluster.grants = Grants::default();
         }
         self
     }
 
-    /// Who votes, and where each is; while that was changing, who did before or after.
+    /// The voters and their addresses. During a membership change, this is the union of both
+    /// configurations.
     #[must_use]
     pub fn voters(&self) -> BTreeMap<NodeId, String> {
         let voters: BTreeSet<RaftId> = self.state.membership.voter_ids().collect();
@@ -80,19 +83,19 @@ impl CatalogueExport {
 /// A disk of a stopped node, and what is on it.
 #[derive(Clone, Debug)]
 pub struct FoundDisk {
-    /// The disk.
+    /// The id that is stored on the disk.
     pub disk: DiskId,
-    /// Where it is.
+    /// The disk's path on this node.
     pub path: String,
     /// Its replicas.
     pub replicas: Vec<LabelReport>,
 }
 
-/// Makes a catalogue of what the replicas on a node's disks remember, if there are any. Names that are
-/// taken, and volumes of other clusters, are left out.
+/// Builds a catalogue from the replica labels on a node's disks, or returns `None` if they hold no
+/// replicas. A volume whose name is taken is renamed, and volumes of other clusters are omitted.
 ///
 /// # Errors
-/// What is on the disks makes no catalogue.
+/// The catalogue rejects the contents of the disks.
 pub fn catalogue_from_labels(
     node: NodeId,
     found: &[FoundDisk],
@@ -106,7 +109,7 @@ pub fn catalogue_from_labels(
     };
     let mut catalogue = Catalogue::default();
     catalogue.apply(&Command::InitCluster { cluster })?;
-    // Its daemon says the rest when it is started.
+    // The daemon registers the remaining fields when it starts.
     let text = String::new;
     let (name, zone, peer, api, nbd) = (node.to_string(), text(), text(), text(), text());
     catalogue.apply(&Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }))?;
@@ -116,7 +119,8 @@ pub fn catalogue_from_labels(
         catalogue.apply(&Command::PutDisk(DiskSpec { id, node, path, capacity_bytes: 0 }))?;
         all.extend(replicas.iter().filter(is_ours).map(|said| (id, said)));
     }
-    // Of two volumes with a name, a retained one never keeps it, and otherwise the one used later does.
+    // Of two volumes with a name, a retained one never keeps it, and otherwise the one used later
+    // does.
     let is_retained =
         |said: &LabelReport| said.replica_label.as_ref().is_some_and(|it| it.lineage.retained);
     all.sort_by_key(|(_, said)| {
@@ -145,7 +149,8 @@ pub fn catalogue_from_labels(
     }))
 }
 
-/// Which of the voters answer now; and whether they know a leader, so that the group works.
+/// Returns the other voters that respond, each with whether it is an active member of a working
+/// group.
 pub async fn probe_voters(
     transport: Arc<dyn Transport>,
     me: NodeId,
@@ -172,8 +177,8 @@ pub async fn probe_voters(
     answer
 }
 
-/// The earliest time that [`rebuild`] may be given. An incarnation is derived from a wall clock, so an earlier
-/// recovery may lie in the future, and only the replicas on these disks may know of it.
+/// The earliest time that [`rebuild`] may be given. An incarnation is derived from a wall clock, so
+/// an earlier recovery may lie in the future, and only the replicas on these disks may know of it.
 pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration {
     let seen = found.into_iter().flat_map(|disk| &disk.replicas).map(|said| {
         said.promised
@@ -183,8 +188,9 @@ pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration 
     Duration::from_micros(seen.max().unwrap_or(0).saturating_add(EPOCHS_UNKNOWN))
 }
 
-/// Makes `node` the only voter of a new group with the catalogue of `export`, in `dir`. What was
-/// there stays beside it. `now` is the time since 1970. The node must be stopped.
+/// Makes `node` the only voter of a new group with the catalogue of `export`. An existing store in
+/// `dir` is kept under another name. `now` is the time since the Unix epoch. The node must be
+/// stopped.
 ///
 /// # Errors
 /// The node was removed from that cluster; the store cannot be written.
@@ -199,7 +205,7 @@ pub fn rebuild(
         let text = "this node was removed from the cluster; recover another one";
         return Err(MetaError::Config(text.to_owned()));
     }
-    // A store that cannot be read has nothing to say.
+    // An unreadable store is ignored.
     let held = load(dir, node).ok().flatten().map(|remains| remains.export);
     let both = || held.iter().chain([export]);
     let before = both().map(|known| known.incarnation.0).max().unwrap_or(0);
@@ -212,11 +218,11 @@ pub fn rebuild(
     Ok(incarnation)
 }
 
-/// What the new group begins with.
+/// Returns the initial state of the new group.
 fn begin(export: &CatalogueExport, node: NodeId, incarnation: Incarnation) -> ReplicatedState {
     let old = &export.state;
     let catalogue = Arc::new(old.catalogue.restored(export.incarnation, incarnation));
-    // Behind all that is known, so that nothing seems to go backwards.
+    // The new log id exceeds all known ones, so that neither term nor index goes backwards.
     let (term, index) = old.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     let leader_id = LeaderId { term: term + 1, node_id: RaftId(node) };
     let last = LogId { leader_id, index: index.max(export.log_index) + 1 };

@@ -1,20 +1,20 @@
-//! What a replica remembers of its volume, for the day on which the catalogue is lost or was brought back
-//! from an old copy.
+//! Replica labels, from which a lost or outdated catalogue can be recovered.
 //!
-//! Whoever runs a disk keeps it with each replica, and writes it anew when the catalogue says something else.
-//! It is bytes to the disk: one that says the version, then serde's through [`holdfast_types::codec`].
+//! A node stores a label with each replica, and rewrites it when the volume's record changes. The
+//! disk store treats it as opaque bytes: a version byte, followed by the encoding of
+//! [`holdfast_types::codec`].
 
 use crate::{Catalogue, Incarnation, Lineage, ReplicaSet, Volume, VolumeName};
 use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId, codec};
 use serde::{Deserialize, Serialize};
 
-/// Version of the form.
+/// The version of a label without a lineage.
 const VERSION: u8 = 1;
 /// The version of a label that is followed by a [`Lineage`], which needs feature level 4.
 const VERSION_WITH_LINEAGE: u8 = 2;
-/// What a decoded replica label may take: above what one has on disk.
+/// The memory limit for decoding a label, which exceeds its space on disk.
 const BYTES_MAX: usize = 8 << 10;
-/// Of a node's name so much is kept: it is for people.
+/// Node names are only informational, and are truncated to this length.
 const NODE_NAME_CHARS: usize = 24;
 /// The node names in a label that also needs room for a lineage.
 const NODE_NAMES_WITH_LINEAGE: usize = 8;
@@ -23,7 +23,7 @@ const NODE_NAMES_WITH_LINEAGE: usize = 8;
 /// outdated catalogue can be rebuilt from the disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLabel {
-    /// The cluster.
+    /// The cluster that the volume belongs to.
     pub cluster: ClusterId,
     /// The metadata group that decided on the set.
     pub incarnation: Incarnation,
@@ -33,15 +33,15 @@ pub struct ReplicaLabel {
     pub name: VolumeName,
     /// Size in bytes.
     pub size_bytes: u64,
-    /// 512 or 4096.
+    /// The sector size, 512 or 4096.
     pub logical_block_bytes: u32,
     /// How many replicas are wanted.
     pub replicas: u8,
-    /// How many at least.
+    /// The minimum number of voters.
     pub min_replicas: u8,
     /// Its replicas.
     pub set: ReplicaSet,
-    /// What their nodes are called, in the same order.
+    /// The names of the replicas' nodes, in the order of the set.
     pub nodes: Vec<String>,
     /// This is stored with the label, but the released messages and commands cannot carry it.
     #[serde(skip)]
@@ -49,7 +49,7 @@ pub struct ReplicaLabel {
 }
 
 impl ReplicaLabel {
-    /// What there is to remember of a volume now; `None` before there is a cluster.
+    /// Returns the volume's current label, or `None` if the catalogue has no cluster id yet.
     #[must_use]
     pub fn of(catalogue: &Catalogue, volume: &Volume, incarnation: Incarnation) -> Option<Self> {
         let name = |node: NodeId| {
@@ -74,13 +74,13 @@ impl ReplicaLabel {
         })
     }
 
-    /// Of two replica labels of a volume the greater was decided later.
+    /// Orders the labels of one volume. A higher rank is newer.
     #[must_use]
     pub fn rank(&self) -> (Incarnation, Generation) {
         (self.incarnation, self.set.generation)
     }
 
-    /// As it is kept.
+    /// Encodes the label for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
@@ -92,7 +92,7 @@ impl ReplicaLabel {
         bytes
     }
 
-    /// Reads one; `None` if there is none, or one of a later release.
+    /// Decodes a label. Returns `None` if it is absent, invalid, or from a later release.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         match bytes.split_first()? {
@@ -106,20 +106,20 @@ impl ReplicaLabel {
     }
 }
 
-/// What a replica says that is there.
+/// A replica's report of its identity, state and label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelReport {
-    /// Of which volume.
+    /// The replica's volume.
     pub volume: VolumeId,
     /// The replica that reports its label.
     pub replica: ReplicaId,
-    /// The history that it is of.
+    /// The history that its log belongs to.
     pub history: HistoryId,
     /// The highest epoch that it has promised.
     pub promised: Epoch,
     /// The size that its log has come to, in blocks of 4096 bytes.
     pub blocks: u64,
-    /// What it remembers; one of an earlier release remembers nothing.
+    /// Its label. A replica that an earlier release wrote has none.
     pub replica_label: Option<ReplicaLabel>,
 }
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_label_with_a_lineage_has_room_on_disk_and_is_read_again() {
+    fn the_largest_label_with_a_lineage_fits_on_disk_and_round_trips() {
         let mut label = largest();
         let snapshot = "s".repeat(63).parse().unwrap();
         let (volume_name, volume) = (label.name.clone(), VolumeId::from_u128(u128::MAX));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_has_room_on_disk_and_is_read_again() {
+    fn the_largest_label_fits_on_disk_and_round_trips() {
         let replica_label = largest();
         let bytes = replica_label.to_bytes();
         assert!(bytes.len() <= ROOM, "{} bytes", bytes.len());

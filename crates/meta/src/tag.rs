@@ -1,11 +1,11 @@
-//! Tags: words that nodes and disks carry, and that volumes ask for.
+//! Tags, which label nodes and disks, and which placement rules can require.
 
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
 /// Longest tag, in bytes: as long as other names here.
 const TAG_BYTES_MAX: usize = 63;
-/// What commands take for "no tag at all".
+/// The reserved word with which commands denote an empty set of tags.
 const NONE: &str = "none";
 
 /// A tag: 1 to 63 of `a-z`, `A-Z`, `0-9`, `-`, `_` and `.`, beginning with a letter or digit.
@@ -13,17 +13,17 @@ const NONE: &str = "none";
 #[serde(try_from = "String", into = "String")]
 pub struct Tag(String);
 
-/// Several, each once.
+/// A set of tags.
 pub type Tags = BTreeSet<Tag>;
 
-/// A word that is no tag.
+/// An invalid tag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{word:?} is not a valid tag: use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with \
      a letter or digit, and not \"none\""
 )]
 pub struct BadTag {
-    /// What was given, cut where it is too long to be shown.
+    /// The input, truncated for display.
     word: String,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for Tag {
     }
 }
 
-/// Tags in a sentence.
+/// Joins tags with commas, for use in a message.
 #[must_use]
 pub(crate) fn listed<'a>(tags: impl IntoIterator<Item = &'a Tag>) -> String {
     let words: Vec<&str> = tags.into_iter().map(Tag::as_str).collect();

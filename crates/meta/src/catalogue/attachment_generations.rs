@@ -1,43 +1,46 @@
-//! Whose turn it is with a volume: its attachment has a number.
+//! Attachment numbers, which fence the clients of earlier attachments.
 //!
-//! A volume that is taken from where it was attached, or attached again after it was detached, gets a number that no attachment
-//! of any volume had before. That stays while engines move, nodes relay, and all of them start again. So whoever names
-//! a number reaches the volume as long as nobody has taken it over, and never a later volume of the same name.
+//! A volume gets a new number when another node takes it over, or when it is attached after a
+//! detach. Numbers are unique across all volumes, and survive engine moves, relay changes and
+//! restarts. A client that presents a number therefore reaches the volume only until it is taken
+//! over, and never reaches a later volume of the same name.
 //!
-//! Earlier releases do not count. So attachments are counted from the first [`Command::AttachNumbered`](crate::Command::AttachNumbered) on, and those of before
-//! have no number until they are taken.
+//! Earlier releases do not number attachments. Numbering starts with the first
+//! [`Command::AttachNumbered`](crate::Command::AttachNumbered), and older attachments have no
+//! number until they are attached again.
 
 use super::{Catalogue, Volume};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// An attachment.
+/// A numbered attachment of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttachmentGeneration {
     /// The attachment number, which is never reused in the cluster.
     pub number: AttachmentNo,
-    /// The node that it was given to. The engine may have moved since.
+    /// The node that the volume was attached to. The engine may have moved since.
     pub node: NodeId,
-    /// The epoch that was in force then: its engines have later ones.
+    /// The volume's epoch when it was attached. This attachment's engines have later epochs.
     pub since: Epoch,
 }
 
 impl Catalogue {
-    /// The attachment of a volume, or its last one when it is detached; none if it was never counted.
+    /// The volume's current attachment, or its last one if it is detached. Returns `None` if it
+    /// never had a numbered one.
     #[must_use]
     pub fn attachment_generation(&self, volume: VolumeId) -> Option<AttachmentGeneration> {
         self.volume(volume)?.attachment_generation
     }
 
-    /// The number of that, or zero.
+    /// The number of the volume's current or last attachment, or zero if it has none.
     #[must_use]
     pub fn attachment_no(&self, volume: VolumeId) -> AttachmentNo {
         self.attachment_generation(volume)
             .map_or(AttachmentNo::ZERO, |attachment_generation| attachment_generation.number)
     }
 
-    /// The number that was given last. A higher one is of a later catalogue; zero while none was given, as in a cluster
-    /// with nodes of earlier releases.
+    /// The attachment number that was assigned last. A higher number comes from a newer catalogue.
+    /// It is zero until numbering starts, as in a cluster with nodes of earlier releases.
     #[must_use]
     pub fn last_attachment_no(&self) -> AttachmentNo {
         self.last_attachment_no

@@ -1,9 +1,9 @@
-//! A disk that was brought to another node, because its own is gone.
+//! Moves a disk from a lost node to another node.
 //!
-//! It carries its replicas with all that they have promised, so they go on as they are, at another address.
-//! By compare-and-swap on whose disk it is: of two nodes that have a copy of one disk, one has the replicas,
-//! and the other is refused. An engine that counts on a replica where it was is not to go on with a copy
-//! there: what it was granted is void.
+//! The disk carries its replicas and their promises, so they continue unchanged at a new address.
+//! The move is a compare-and-swap on the disk's owner: if two nodes have copies of one disk, only
+//! one succeeds. Moving a voter advances the epoch, so that the old engine cannot continue with a
+//! copy at the old location.
 
 use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume, limits::check_disk};
 use crate::{CommandOutcome, DiskSpec, Rejected};
@@ -51,7 +51,7 @@ impl Catalogue {
     }
 }
 
-/// Whether two members would be on one node.
+/// Whether the move would put two voters of the volume on one node.
 fn has_colocated_members(volume: &Volume, disk: &DiskSpec) -> bool {
     let counts = |on: &dyn Fn(&ReplicaMember) -> bool| volume.set.members.iter().any(on);
     volume.phase == LifecyclePhase::Active
@@ -59,8 +59,8 @@ fn has_colocated_members(volume: &Volume, disk: &DiskSpec) -> bool {
         && counts(&|copy| copy.disk != disk.id && copy.node == disk.node)
 }
 
-/// A volume's copy on that disk is on node `to` now. What has to go for it, if anything: of two copies
-/// on a node the one that counts stays, or else the one that was there.
+/// Reassigns the volume's replica on `disk` to node `to`. If that node then has two replicas,
+/// returns the one to drop. A voter is kept, or else the replica that was already there.
 fn relocate_replica(volume: &mut Volume, disk: DiskId, to: NodeId) -> Option<ReplicaMember> {
     let set = &mut volume.set;
     let counts = set.members.iter().any(|copy| copy.disk == disk);

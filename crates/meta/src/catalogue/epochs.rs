@@ -1,4 +1,4 @@
-//! Epochs, and numbers of attachments, of a cluster whose metadata group was recovered.
+//! Epochs and attachment numbers after the recovery of a metadata group.
 
 use super::{Catalogue, Volume};
 use holdfast_types::{AttachmentNo, Epoch};
@@ -9,7 +9,7 @@ impl Catalogue {
         self.volumes().map(|volume| volume.epoch).max().unwrap_or(Epoch::ZERO)
     }
 
-    /// Has the next epoch of each volume, and the next number of an attachment, be above `floor`.
+    /// Ensures that each volume's next epoch, and the next attachment number, exceed `floor`.
     pub(crate) fn raise_epochs(&mut self, floor: Epoch) {
         for volume in self.select(|volume| volume.epoch < floor) {
             self.volumes.put(Volume { epoch: floor, ..volume });

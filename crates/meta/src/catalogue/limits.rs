@@ -1,35 +1,34 @@
-//! What the catalogue accepts at most: it is in every node's memory and in every
-//! snapshot, so each of its lists and texts has a bound.
+//! The catalogue's limits. It is held in every node's memory and in every Raft snapshot, so each of
+//! its lists and strings is bounded.
 
 use super::{Catalogue, FillLimits, SecurityChange, SnapshotChange, VolumeChange};
 use crate::{Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
 
-/// Most nodes: ten times the clusters that this design is for.
+/// The maximum number of nodes, ten times the intended cluster size.
 pub(super) const NODES_MAX: usize = 1024;
-/// How many removed nodes are remembered: as many as there can be.
+/// The number of removed nodes that are remembered.
 pub(super) const REMOVED_MAX: usize = NODES_MAX;
-/// Most disks.
 pub(super) const DISKS_MAX: usize = 16 * 1024;
-/// Most volumes, those being deleted included.
+/// The maximum number of volumes, including those being deleted.
 pub(super) const VOLUMES_MAX: usize = 64 * 1024;
-/// Largest volume, in bytes (64 TiB): bounds the height of map trees.
+/// The maximum volume size (64 TiB), which bounds the height of map trees.
 const VOLUME_BYTES_MAX: u64 = 64 << 40;
-/// Most members of a replica set; a quorum of more is slower and no safer.
+/// The maximum number of voters in a replica set. A larger quorum is slower and no safer.
 pub const MEMBERS_MAX: usize = 7;
-/// Most replicas of a volume, those included that come and go: each may be replaced once.
+/// The maximum number of voters and learners, which allows one replacement for each voter.
 pub(super) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
-/// Most replicas that are not confirmed gone.
+/// The maximum number of dropped replicas whose deletion is unconfirmed.
 pub(super) const DROPPED_MAX: usize = VOLUMES_MAX;
 /// The size to which users may grow the records. It is half of a Raft snapshot's limit.
 /// The other half is for grants, cached results, and the changes that repair and failover need.
 const STORED_BYTES_MAX: usize = crate::raft::snapshot::BODY_BYTES_MAX / 2;
-/// A volume is whole blocks.
+/// A volume's size is a multiple of the block size.
 const SIZE_UNIT: u64 = holdfast_types::BLOCK_BYTES as u64;
 /// Longest host name, and so longest node name (RFC 1123 §2.1).
 const HOST_BYTES_MAX: usize = 255;
 /// Longest address: a host name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = HOST_BYTES_MAX + 6;
-/// Most tags that a node, a disk or a volume has: more than anybody can keep in mind.
+/// The maximum number of tags on a node, disk or volume, well above practical use.
 const TAGS_MAX: usize = 32;
 /// Longest path that the kernel takes (`PATH_MAX`).
 const PATH_BYTES_MAX: usize = 4096;

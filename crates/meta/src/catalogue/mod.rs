@@ -112,14 +112,14 @@ impl Catalogue {
         self.nodes.values().find(|node| node.name == name)
     }
 
-    /// Whether this node was taken out of the cluster. Such an id never comes back (the latest
-    /// thousand are known): its replicas and its log may be of another time.
+    /// Whether this node is among the last 1024 that were removed. Such an id cannot rejoin,
+    /// because its replicas and its Raft log may be stale.
     #[must_use]
     pub fn was_removed(&self, id: NodeId) -> bool {
         self.cluster.removed.contains(&id)
     }
 
-    /// How many nodes were taken out of the cluster, as far as they are remembered.
+    /// The number of removed nodes that are remembered.
     #[must_use]
     pub fn removed_nodes(&self) -> usize {
         self.cluster.removed.len()
@@ -136,18 +136,18 @@ impl Catalogue {
         self.disks.get(id)
     }
 
-    /// Every volume, by id; also those being deleted.
+    /// Every volume in id order, including those being deleted.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.by_id().values()
     }
 
-    /// The volume with this id; also one being deleted.
+    /// The volume with this id, even if it is being deleted.
     #[must_use]
     pub fn volume(&self, id: VolumeId) -> Option<&Volume> {
         self.volumes.by_id().get(id)
     }
 
-    /// The volume in use that has this name.
+    /// The active volume with this name.
     #[must_use]
     pub fn by_name(&self, name: &VolumeName) -> Option<&Volume> {
         self.volumes.find(IndexKey::Name(Arc::new(name.clone()))).next()

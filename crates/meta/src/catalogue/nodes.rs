@@ -8,7 +8,7 @@ use holdfast_types::{ClusterId, DiskId, NodeId};
 /// How many volumes a rejection names.
 const NAMED_MAX: usize = 5;
 
-/// What a node is called after another one at its address has taken its name.
+/// The name that a node gets after a new node at its address has taken over its name.
 pub(super) fn lost_name(node: NodeId) -> String {
     format!("lost-{node}")
 }
@@ -32,8 +32,8 @@ impl Catalogue {
         let namesake = self.nodes.values().find(|n| n.name == node.name && n.id != node.id);
         let replaced = match namesake {
             None => None,
-            // It advertises the very address of its namesake: the same machine under a new
-            // identity, because its data was wiped. The old identity makes room for it.
+            // The same name and address mean the same machine, with a new id after its data was
+            // wiped. The new identity takes over the name.
             Some(old) if old.peer == node.peer && !old.peer.is_empty() => Some(old.clone()),
             Some(old) => {
                 return Err(Rejected::NodeNameTaken { name: node.name.clone(), holder: old.id });
@@ -43,7 +43,8 @@ impl Catalogue {
             check_capacity(self.nodes.len(), NODES_MAX, "nodes")?;
         }
         if let Some(mut old) = replaced {
-            // Whole ids never collide. A node's name is a label, not its identity.
+            // The new name contains the full id, so it is unique. A name is only a label, not an
+            // identity.
             old.name = lost_name(old.id);
             self.nodes.put(old.id, old);
         }
@@ -121,7 +122,8 @@ impl Catalogue {
         }
     }
 
-    /// Whether what `on` selects holds no member of a set (unless `spare`: nor anything else).
+    /// Fails if `on` selects a voter of an active volume or, unless `spare` is set, any listed
+    /// replica.
     fn check_unused(
         &self,
         on: impl Fn(&ReplicaMember) -> bool,

@@ -1,8 +1,7 @@
-//! Where replicas are to be: what nodes and disks are tagged with, what volumes ask for, how full disks may
-//! get, and replicas that are to move.
+//! Placement state: node and disk tags, placement rules, fill limits, and pending replica moves.
 //!
-//! A replica that is to move stays until another one is whole in its place: its engine, which knows who
-//! holds what, lets it go then ([`Catalogue::is_leaving`]).
+//! A moving replica stays until its replacement is in sync. The engine, which knows each replica's
+//! progress, then removes it from the set ([`Catalogue::is_leaving`]).
 
 use super::limits::{check_limits, check_tags};
 use super::repair_state::check_generation;
@@ -12,7 +11,7 @@ use holdfast_types::{DiskId, Generation, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What carries tags. A disk has those of its node, too.
+/// The owner of a set of tags. A disk inherits its node's tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TagOwner {
     /// A node, and so all its disks.
@@ -21,77 +20,78 @@ pub enum TagOwner {
     Disk(DiskId),
 }
 
-/// How much zones count for a volume.
+/// How strictly a volume's replicas are spread across zones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ZonePolicy {
-    /// Replicas go to different zones as far as there are some.
+    /// Replicas are placed in different zones where possible.
     #[default]
     Soft,
-    /// No two replicas are in one zone. Nodes without a zone are in one together.
+    /// No two replicas may share a zone. All nodes without a zone count as one zone.
     Hard,
 }
 
-/// What a volume asks of the places of its replicas.
+/// A volume's constraints on the placement of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementRules {
-    /// Each of their disks, or its node, has all of these.
+    /// The tags that each replica's disk must have, directly or through its node.
     pub tags: Tags,
-    /// Whether two may be in one zone.
+    /// Whether two replicas may share a zone.
     pub zones: ZonePolicy,
 }
 
-/// How full a disk may get, in percent of what it can hold.
+/// The utilisation thresholds of a disk, in percent of its capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FillLimits {
-    /// From here on it gets no new replicas; 100: never.
+    /// The threshold at which the disk gets no new replicas. 100 disables it.
     pub nearly_full: u8,
-    /// From here on replicas move away; 100: never.
+    /// The threshold at which replicas move off the disk. 100 disables it.
     pub full: u8,
 }
 
 impl Default for FillLimits {
-    /// At 85 % there is time to buy a disk, and at 92 % still room for what clients write while replicas
+    /// 85 % leaves time to add a disk, and 92 % leaves free space for client writes while replicas
     /// move.
     fn default() -> Self {
         Self { nearly_full: 85, full: 92 }
     }
 }
 
-/// How full a disk is, as far as that matters.
+/// The highest fill limit that a disk has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Fullness {
-    /// It has room.
+    /// The disk is below both limits.
     #[default]
     Normal,
-    /// It gets no new replicas.
+    /// The disk gets no new replicas.
     Nearly,
-    /// Replicas move away from it.
+    /// Replicas are moved off the disk.
     Full,
 }
 
-/// A replica that is to move.
+/// A pending move of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaMove {
-    /// Of which volume.
+    /// The volume that the replica belongs to.
     pub volume: VolumeId,
-    /// Where another one is to take its place.
+    /// The disk for its replacement.
     pub to: DiskId,
 }
 
-/// For which volumes an operator asked that disks are evened out now, and closely.
+/// The scope of a manual rebalance, which uses a tighter margin than automatic balancing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceRequest {
-    /// For all.
+    /// Whether the request covers all volumes.
     pub all: bool,
-    /// For these.
+    /// The individually requested volumes.
     pub volumes: BTreeSet<VolumeId>,
 }
 
-/// Those of a volume that asks for nothing.
+/// The rules of a volume without constraints.
 static NO_RULES: PlacementRules = PlacementRules { tags: BTreeSet::new(), zones: ZonePolicy::Soft };
 
 impl Catalogue {
-    /// What a node or disk carries by the settings of its node, and what it was given beside that.
+    /// The tags of a node or disk: those from the node's configuration, and those that operators
+    /// added.
     #[must_use]
     pub fn tags(&self, owner: TagOwner) -> (Tags, Tags) {
         let tags = match owner {
@@ -101,7 +101,7 @@ impl Catalogue {
         tags.map(|(configured, added)| (configured.clone(), added.clone())).unwrap_or_default()
     }
 
-    /// All that a disk is tagged with: its own tags and those of its node.
+    /// A disk's effective tags, which are its own and its node's.
     #[must_use]
     pub fn disk_tags(&self, disk: DiskId) -> Tags {
         let node = self.disk(disk).map(|disk| TagOwner::Node(disk.node));
@@ -110,32 +110,32 @@ impl Catalogue {
         both.flat_map(|(declared, given)| declared.into_iter().chain(given)).collect()
     }
 
-    /// What a volume asks of the places of its replicas.
+    /// A volume's placement rules. An unknown volume has no constraints.
     #[must_use]
     pub fn placement_rules(&self, volume: VolumeId) -> &PlacementRules {
         self.volume(volume).map_or(&NO_RULES, |volume| &volume.rules)
     }
 
-    /// How full a disk may get, if it has limits of its own.
+    /// A disk's fill limits, if it overrides the configured ones.
     #[must_use]
     pub fn fill_limits(&self, disk: DiskId) -> Option<FillLimits> {
         self.disk(disk)?.fill_limits
     }
 
-    /// How full a disk was found.
+    /// The fill limit that a disk had reached when it was last measured.
     #[must_use]
     pub fn fullness(&self, disk: DiskId) -> Fullness {
         self.disk(disk).map(|disk| disk.fullness).unwrap_or_default()
     }
 
-    /// Where a replica is to move.
+    /// The pending move of a replica, if any.
     #[must_use]
     pub fn replica_move(&self, replica: ReplicaId) -> Option<ReplicaMove> {
         let volume = self.volumes.find(IndexKey::Moving(replica)).next()?;
         Some(ReplicaMove { volume: volume.id, to: *volume.replica_moves.get(&replica)? })
     }
 
-    /// Replicas that are to move.
+    /// All pending replica moves.
     pub fn replica_moves(&self) -> impl Iterator<Item = (ReplicaId, ReplicaMove)> {
         let [first, last] = [0, u128::MAX].map(|id| IndexKey::Moving(ReplicaId::from_u128(id)));
         self.volumes.find_between(first, last).filter_map(|(key, volume)| {
@@ -145,13 +145,14 @@ impl Catalogue {
         })
     }
 
-    /// For which volumes an operator asked that disks are evened out now.
+    /// The scope of the manual rebalance in progress.
     #[must_use]
     pub fn rebalance(&self) -> &RebalanceRequest {
         &self.cluster.rebalance
     }
 
-    /// Whether another replica is to take the place of this one, which stays until that is whole.
+    /// Whether a move or a drain is replacing this replica. It stays until its replacement is in
+    /// sync.
     #[must_use]
     pub fn is_leaving(&self, copy: &ReplicaMember) -> bool {
         self.scheduling_state(copy.node) == SchedulingState::Draining
@@ -229,7 +230,7 @@ impl Catalogue {
         if copy.disk != to && held.set.all().any(|other| other.node == node) {
             return Err(Rejected::Members("each member must be on a different node".to_owned()));
         }
-        // Whatever was decided on the set as it was is void.
+        // A new generation invalidates all proposals that were based on the old set.
         held.set.generation = generation.next();
         match copy.disk == to {
             true => held.replica_moves.remove(&replica),

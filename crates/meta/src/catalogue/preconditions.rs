@@ -1,31 +1,32 @@
-//! Changes of a volume that are made only if it is as whoever asks for them takes it to be.
+//! Conditional changes of a volume.
 //!
-//! Automation asks late, twice, and at the same time as others. So what is expected is compared where the change is made. What is
-//! done already is done, whatever was expected: a repetition succeeds and changes nothing.
+//! Requests from automation can be delayed, repeated or concurrent, so preconditions are checked
+//! atomically with the change. Changes are idempotent: one that is already in effect succeeds
+//! regardless of its precondition.
 
 use super::{Attachment, Catalogue, LifecyclePhase, Volume};
 use crate::{CommandOutcome, Rejected};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// What is taken for granted of a volume; by default nothing.
+/// The conditions that a volume must meet. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
-    /// It is attached to no node.
+    /// The volume must be detached.
     pub free: bool,
-    /// It is attached, and was given to this node. Its engine may have moved since.
+    /// The volume must be attached to this node, although its engine may have moved since.
     pub node: Option<NodeId>,
-    /// It is attached by this one.
+    /// The volume must be attached with this attachment number.
     pub attachment: Option<AttachmentNo>,
-    /// This is the epoch that was granted last.
+    /// This must be the volume's current epoch.
     pub epoch: Option<Epoch>,
 }
 
-/// A change of a volume that can be asked for twice.
+/// An idempotent change of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeChange {
-    /// As [`Command::AttachNumbered`](crate::Command::AttachNumbered). One that the volume has already stays as it is, also where its engine is and
-    /// who relays.
+    /// Like [`Command::AttachNumbered`](crate::Command::AttachNumbered), except that an identical
+    /// existing attachment is left unchanged, including its engine's location and its relays.
     Attach {
         /// The node to attach the volume to.
         node: NodeId,
@@ -41,14 +42,14 @@ pub enum VolumeChange {
         /// The new size.
         size_bytes: u64,
     },
-    /// A node uses it beside others that do so in the same way.
+    /// Adds a node to those that share the volume. All must use the same access mode.
     Share {
         /// The node that starts sharing the volume.
         node: NodeId,
-        /// Whether writes are refused, to all of them.
+        /// Whether writes are refused on all sharing nodes.
         read_only: bool,
     },
-    /// A node does not use it any more, if it did. After the last it is detached.
+    /// Ends a node's use of the volume, if any. Releasing the last user detaches the volume.
     Release {
         /// The node that releases the volume.
         node: NodeId,
@@ -56,7 +57,7 @@ pub enum VolumeChange {
 }
 
 impl Catalogue {
-    /// The node that an attached volume was given to. Its engine may have moved since.
+    /// The node that a volume was attached to. Its engine may have moved since.
     #[must_use]
     pub fn attached_node(&self, volume: &Volume) -> Option<NodeId> {
         let at = volume.attached?.node;
@@ -112,7 +113,7 @@ impl Catalogue {
                 is(true, read_only) && self.users(held).contains_key(&node)
             }
             VolumeChange::Release { node } => !self.users(held).contains_key(&node),
-            // What is over never comes back.
+            // An attachment with a lower number has ended permanently, so its detach is complete.
             VolumeChange::Detach => {
                 let now = self.attachment_no(held.id);
                 held.attached.is_none() || expected.attachment.is_some_and(|by| by < now)

@@ -1,9 +1,9 @@
-//! The last resort: a volume goes on from one replica, because a majority is lost for good.
+//! Recovery of a volume from one replica, after a majority has been lost permanently.
 //!
-//! Everything that binds engines and replicas changes in one step: the history, the epoch, and the
-//! generation of a set of that one member. Whatever was decided or granted before is void. What the volume
-//! had beside it is given up like other dropped replicas: it is deleted once the new history is on disk, and until
-//! then no engine asks it, and it would refuse the new history.
+//! One command changes the history, the epoch and the generation, and makes the survivor the only
+//! member. That invalidates all earlier grants and proposals. The other replicas are dropped, and
+//! are deleted once the new history is on disk. Until then no engine contacts them, and they would
+//! reject the new history.
 
 use super::{
     Catalogue, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_capacity,
@@ -15,9 +15,9 @@ use holdfast_types::{
 };
 
 impl Catalogue {
-    /// The commands that recover `volume` from the replica `from`, to be proposed in order. A replica that the
-    /// volume does not list is listed as a learner first. Only released commands are used, because the lost nodes
-    /// can never confirm that they understand a new one.
+    /// The commands that recover `volume` from the replica `from`, to be proposed in order. A
+    /// replica that the volume does not list is listed as a learner first. Only released commands
+    /// are used, because the lost nodes can never confirm that they understand a new one.
     ///
     /// # Errors
     /// This catalogue would reject one of the commands.
@@ -50,14 +50,14 @@ impl Catalogue {
     /// The commands that make an existing, unlisted replica a ready learner.
     fn relist(&self, held: &Volume, member: ReplicaMember) -> Result<Vec<Command>, Rejected> {
         let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
-        if let Some(doubt) = self.unconfirmed_volume(volume) {
+        if let Some(unconfirmed) = self.unconfirmed_volume(volume) {
             // The set of an unconfirmed volume changes only when a replica reports a later one.
             let disk = self.known_disk(member.disk)?.spec();
             let mut later = held.clone();
             later.set.generation = generation.next();
             later.set.learners.push(member);
             let (history, promised) = (held.history, Epoch::ZERO);
-            let replica_label = ReplicaLabel::of(self, &later, doubt.incarnation);
+            let replica_label = ReplicaLabel::of(self, &later, unconfirmed.incarnation);
             let said = LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
             return Ok(vec![Command::ReportReplicas { disk, replicas: vec![said] }]);
         }
@@ -87,7 +87,7 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         let mut held = self.active(volume)?;
         if held.history == history {
-            // A repetition: ids of histories are drawn, and never come again.
+            // This is a retry, because history ids are random and never reused.
             return Ok(CommandOutcome::Volume(held.summary()));
         }
         held.check_epoch(epoch)?;
@@ -106,7 +106,7 @@ impl Catalogue {
         let room_for = (self.dropped.len() + lost.len()).saturating_sub(1);
         check_capacity(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         held.history = history;
-        // Nobody is granted this one: the replica promises it when it takes the history.
+        // No engine is granted this epoch. The replica promises it when it begins the new history.
         held.epoch = epoch.next();
         let generation = generation.next();
         let (learners, lost) = match mutant::active(Mutant::OldHistoryLetIn) {

@@ -1,8 +1,9 @@
-//! What volumes need to stay whole: replicas that are added and dropped, where a detached volume
-//! has an engine meanwhile, and nodes that get no replicas.
+//! The state for repairs: added and dropped replicas, maintenance attachments, and the scheduling
+//! states of nodes.
 //!
-//! A replica is added as a learner, and only a learner is dropped: who counts changes by
-//! [`Command::ChangeSet`](crate::Command::ChangeSet) alone, which an engine asks for when it knows who holds what.
+//! A replica is added as a learner, and only a learner can be dropped. The voters change only
+//! through [`Command::ChangeSet`](crate::Command::ChangeSet), which the engine proposes because it
+//! knows each replica's progress.
 
 use super::limits::{COPIES_MAX, DROPPED_MAX, MEMBERS_MAX, check_capacity};
 use super::{Catalogue, ReplicaMember, ReplicaSet, Volume};
@@ -13,24 +14,24 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a node is used for.
+/// Whether a node accepts new replicas and keeps its existing ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SchedulingState {
     /// The node is fully schedulable.
     #[default]
     Full,
-    /// It keeps what it has, and gets no new replicas.
+    /// The node keeps its replicas, but gets no new ones.
     Cordoned,
-    /// Its replicas are moved elsewhere as well.
+    /// The node gets no new replicas, and its existing ones are moved elsewhere.
     Draining,
 }
 
-/// A replica that left its volume and is not confirmed gone from its disk.
+/// A replica that was dropped from its volume, and whose deletion is not yet confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DroppedReplica {
-    /// Of which volume; it may be deleted meanwhile.
+    /// The replica's former volume, which may have been deleted since.
     pub volume: VolumeId,
-    /// Which, and where.
+    /// The replica's id and location.
     pub copy: ReplicaMember,
 }
 
@@ -43,19 +44,19 @@ fields!(DroppedReplica {
 });
 
 impl Catalogue {
-    /// What a node is used for.
+    /// A node's scheduling state, or the default for an unknown node.
     #[must_use]
     pub fn scheduling_state(&self, node: NodeId) -> SchedulingState {
         self.node(node).map(|node| node.scheduling_state).unwrap_or_default()
     }
 
-    /// The node where a detached volume has an engine until it is whole.
+    /// The node that runs a maintenance engine for a detached volume.
     #[must_use]
     pub fn maintenance_attachment(&self, volume: VolumeId) -> Option<NodeId> {
         self.volume(volume)?.maintenance_node
     }
 
-    /// Replicas that left their volumes and are not confirmed gone.
+    /// The dropped replicas whose deletion is not yet confirmed.
     pub fn dropped(&self) -> impl Iterator<Item = &DroppedReplica> {
         self.dropped.values()
     }
@@ -71,11 +72,12 @@ impl Catalogue {
         }
     }
 
-    /// A replica on `disk` that has left its volume and was confirmed gone, if it is to be deleted again.
-    /// A damaged log brings it back when it loses the deletion, and cannot be used while the replica is
-    /// `suspect`. One that is not is left alone until another of its volume is to be on that disk.
+    /// Returns a replica on `disk` whose deletion was confirmed, if it must be deleted again. Such
+    /// a replica reappears when a damaged log loses the deletion record, and that log is unusable
+    /// while the replica is `suspect`. A replica that is not suspect is left alone until its volume
+    /// needs a new replica on that disk.
     ///
-    /// Only a catalogue that cannot be old may decide that.
+    /// The catalogue must be current, so the caller passes a read barrier first.
     #[must_use]
     pub fn reappeared_replica(
         &self,
@@ -143,7 +145,7 @@ impl Catalogue {
         let Some(at) = held.set.learners.iter().position(|copy| copy.replica == replica) else {
             return match counts.is_some() {
                 true => Err(Rejected::Members("a voting replica cannot be dropped".to_owned())),
-                // It was, perhaps by an earlier copy of this question.
+                // The replica is already dropped, perhaps by an earlier attempt of this command.
                 false => Ok(CommandOutcome::Volume(held.summary())),
             };
         };
@@ -193,7 +195,7 @@ impl Catalogue {
         self.update(volume, |held| (held.replicas, held.min_replicas) = (replicas, min_replicas))
     }
 
-    /// The node that may have an engine of a volume.
+    /// The node that may run the volume's engine.
     #[must_use]
     pub fn engine_node(&self, volume: &Volume) -> Option<NodeId> {
         let attached = volume.attached.map(|attached| attached.node);
@@ -201,7 +203,7 @@ impl Catalogue {
     }
 }
 
-/// How many replicas a volume can have, and at least.
+/// Validates the desired and the minimum replica count.
 pub(super) fn check_numbers(replicas: u8, min_replicas: u8) -> Result<(), Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
     if !(1..=MEMBERS_MAX).contains(&usize::from(replicas)) {

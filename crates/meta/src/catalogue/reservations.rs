@@ -1,8 +1,9 @@
-//! Which initiators may use a volume: persistent reservations, and how far its engine enforces them.
+//! Persistent reservations, and how far a volume's engine has enforced them.
 //!
-//! Who is kept out must not write late. So a change that takes something away is in force only when the
-//! engine, through which every write passes, has said that nothing of what is not allowed any more can still come
-//! through. A later engine begins with what the catalogue has when it is granted its epoch, and says so again.
+//! An initiator that loses access must not have a write take effect afterwards. A change that
+//! revokes access therefore completes only when the engine, which sees every write, confirms that
+//! no such write can still arrive. A new engine starts from the reservations in the catalogue at
+//! its epoch grant, and confirms them again.
 
 use super::Catalogue;
 use crate::{CommandOutcome, Rejected};
@@ -15,7 +16,7 @@ use std::sync::LazyLock;
 
 /// Longest name of an initiator (RFC 7143, 4.2.7.1).
 const INITIATOR_BYTES_MAX: usize = 223;
-/// What a volume has that nobody ever reserved.
+/// The reservations of a volume that has never had any.
 static NOTHING: LazyLock<Reservations> = LazyLock::new(Reservations::default);
 
 /// The persistent reservations of a volume, and how far its engine has enforced them.
@@ -34,8 +35,8 @@ impl Catalogue {
         held.map_or(&NOTHING, |held| &held.table)
     }
 
-    /// Whether nobody can do any more what reservations of the volume took away up to `fence`: its engine says
-    /// so, or there is none.
+    /// Whether all revocations up to `fence` are enforced: the current engine has confirmed them,
+    /// or the volume is detached.
     #[must_use]
     pub fn enforces(&self, volume: VolumeId, fence: u64) -> bool {
         let Some(held) = self.volume(volume) else { return true };

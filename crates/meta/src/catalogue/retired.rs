@@ -1,7 +1,8 @@
 //! Decides when a replica that its volume no longer lists may be deleted (ADR 0042).
 //!
-//! The catalogue alone is not enough: it records that the replica was superseded, but the replicas that
-//! superseded it may have been lost since. So the node first asks the volume's members what they hold.
+//! The catalogue alone is not enough: it records that the replica was superseded, but the replicas
+//! that superseded it may have been lost since. So the node first asks the volume's members what
+//! they hold.
 
 use super::{Catalogue, DroppedReplica, LifecyclePhase};
 use holdfast_types::{
@@ -47,8 +48,8 @@ pub enum RetainReason {
 }
 
 impl Catalogue {
-    /// Whether a replica found on `disk` is a candidate for deletion: it was dropped from its volume, or
-    /// it is a [`Self::reappeared_replica`]. [`Self::may_delete`] has the last word.
+    /// Whether a replica found on `disk` is a candidate for deletion: it was dropped from its
+    /// volume, or it is a [`Self::reappeared_replica`]. [`Self::may_delete`] has the last word.
     #[must_use]
     pub fn retired(
         &self,
@@ -60,11 +61,12 @@ impl Catalogue {
         dropped.copied().or_else(|| self.reappeared_replica(disk, (volume, replica), suspect))
     }
 
-    /// Whether the `retired` replica of `volume` may be deleted, given the state that `others` of its
-    /// replicas have just reported. The caller passes a read barrier after it has collected them.
+    /// Whether the `retired` replica of `volume` may be deleted, given the state that `others` of
+    /// its replicas have just reported. The caller passes a read barrier after it has collected
+    /// them.
     ///
-    /// A majority of the members holds every committed write. Asking for more would block the rebuilds
-    /// that need the retired replica's place.
+    /// A majority of the members holds every committed write. Requiring more would block rebuilds
+    /// that need the retired replica's disk or node.
     ///
     /// # Errors
     /// The reason to keep the replica.

@@ -1,9 +1,9 @@
-//! Where a volume's clients are, as far as that is not where its engine is.
+//! Relays and engine moves.
 //!
-//! An attached volume has its engine on the node that it is attached to, and is served there. Other nodes
-//! *relay* it: they serve it to their clients by passing I/O on to the engine. So an engine can move while
-//! clients stay: its node is told where it shall go, answers what is under way, lets go, and says so;
-//! from then on it relays. To attach a volume anew shuts all others out.
+//! An attached volume is served on its engine's node. Other nodes can *relay* it by forwarding
+//! their clients' I/O to the engine. An engine can therefore move while clients stay connected: its
+//! node learns the target, finishes the requests in flight, proposes the handover, and becomes a
+//! relay. A new attachment removes all relays.
 
 use super::{Attachment, Catalogue, IndexKey, Volume};
 use crate::{CommandOutcome, Precondition, Rejected};
@@ -35,15 +35,15 @@ impl Catalogue {
         self.volume(volume).into_iter().flat_map(|volume| &volume.relays).copied()
     }
 
-    /// Where a volume's engine shall go.
+    /// The target of the volume's pending engine move.
     #[must_use]
     pub fn moves_to(&self, volume: VolumeId) -> Option<NodeId> {
         self.volume(volume)?.engine_move
     }
 
-    /// The node for an engine that has to leave its own, of those that are `able` to take it. One that relays comes
-    /// first: clients are there, and a host with several paths keeps one that is optimized. Then one with a
-    /// replica, and then the one with the fewest engines.
+    /// Chooses a new node for an engine among those that are `able` to run it. Relays come first,
+    /// because they have clients, and a multipath host then keeps an optimized path. Next come
+    /// nodes with a replica, and then the node with the fewest engines.
     #[must_use]
     pub fn next_engine_node(
         &self,

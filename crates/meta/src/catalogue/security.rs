@@ -1,4 +1,5 @@
-//! Who is let in, and the wrapped keys of encrypted volumes. None of it is secret: it is in every export.
+//! The trust store, access grants, and the wrapped keys of encrypted volumes. None of this is
+//! secret, and every catalogue export contains it.
 
 use super::{Catalogue, IndexKey, PlacementRules, Volume};
 use crate::{CommandOutcome, NodeSpec, Rejected, VolumeSummary};
@@ -12,30 +13,30 @@ const WRAPPED_BYTES_MAX: usize = 256;
 /// A change of the trust store, the grants or a volume key. Variants are appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecurityChange {
-    /// Of the nodes' keys.
+    /// Changes the trusted node keys.
     TrustStore(TrustStoreChange),
-    /// A node joins with this key. One step, so that no key is listed whose node is not.
+    /// Registers a node and its key atomically, so that no key is listed without its node.
     Enrol(NodeSpec, Fingerprint),
-    /// A token or client of this name.
+    /// Grants access to a token or client under this name.
     Grant(String, Grant),
-    /// It is good for nothing any more.
+    /// Revokes the grant with this name.
     Revoke(String),
     /// As [`Command::CreateWithPlacement`](crate::Command::CreateWithPlacement), with a key.
     CreateEncrypted {
-        /// The volume.
+        /// The volume to create.
         volume: Box<VolumeSummary>,
-        /// Its rules.
+        /// Its placement rules.
         rules: PlacementRules,
-        /// Its key.
+        /// Its wrapped key.
         wrapped: String,
     },
-    /// The same key is wrapped by another.
+    /// Stores a volume's key under another wrapping key.
     Rewrap {
-        /// Of which volume.
+        /// The encrypted volume.
         volume: VolumeId,
-        /// As the proposer found it.
+        /// The wrapped key that the proposer expects.
         old: String,
-        /// As it is to be.
+        /// The new wrapped key.
         new: String,
     },
 }
@@ -53,13 +54,13 @@ impl Catalogue {
         &self.cluster.trust_store
     }
 
-    /// Tokens and clients.
+    /// The access grants of tokens and clients.
     #[must_use]
     pub fn grants(&self) -> &Grants {
         &self.cluster.grants
     }
 
-    /// The key of a volume that is encrypted, until that is deleted.
+    /// The wrapped key of an encrypted volume, until the volume is deleted.
     #[must_use]
     pub fn wrapped_key(&self, volume: VolumeId) -> Option<&str> {
         self.volume(volume)?.wrapped_key.as_deref()
@@ -76,7 +77,8 @@ impl Catalogue {
         self.volumes.totals(&IndexKey::Encrypted).volumes
     }
 
-    /// Has an old copy say that an encrypted volume is deleted. Whether it had the key.
+    /// Marks an encrypted volume as deleted in an old copy of the catalogue, which removes its key.
+    /// Returns whether the copy had the key.
     pub(crate) fn erase(&mut self, id: VolumeId) -> bool {
         let Some(volume) = self.volume(id).filter(|it| it.wrapped_key.is_some()) else {
             return false;
@@ -94,7 +96,7 @@ impl Catalogue {
                 let members: Vec<_> = self.nodes().map(|node| node.id).collect();
                 let listed = self.trust_store().nodes();
                 self.cluster_mut().trust_store.apply(change, &members)?;
-                // It may still have the token that it came by.
+                // The removed node may still have its join token.
                 if matches!(change, TrustStoreChange::RemoveNode(node) if listed.contains(node)) {
                     self.cluster_mut().grants.revoke_joins();
                 }

@@ -3,8 +3,8 @@
 //! exception is a swap of two replicas on one node: there, the quorums still share a node.
 //! From level 6 on, several members can leave at once, because full disks may need that (ADR 0070).
 //!
-//! How small a set may get is the engine's to judge: of `min_replicas` it excepts members
-//! whose log is damaged, and only it knows of them. Nothing that is safe depends on it.
+//! The engine enforces `min_replicas`, because members with a damaged log are exempt from it and
+//! only the engine knows of them. No safety property depends on that minimum.
 
 use super::{Catalogue, ReplicaMember, ReplicaSet};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
@@ -30,10 +30,10 @@ impl Catalogue {
         let wanted: BTreeSet<_> = members.iter().copied().collect();
         let present: BTreeSet<_> = held.set.members.iter().map(|m| m.replica).collect();
         if held.set.generation.prev() == Some(generation) && wanted == present {
-            // A repetition, and the answer is that of the first. Of one epoch the engine proposes
-            // one change at a time. The node of a damaged replica proposes as well, always the
-            // set as it is: it reads the generation anew before it does, so that whoever moved
-            // this one on did so after that.
+            // This is a retry, which gets the original result. An engine proposes one change at a
+            // time. The node of a damaged replica also proposes, but always the unchanged set. It
+            // reads the current generation first, so any command that advanced the generation came
+            // after that read.
             return Ok(CommandOutcome::Volume(held.summary()));
         }
         if held.set.generation != generation {

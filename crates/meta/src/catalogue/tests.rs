@@ -1,4 +1,4 @@
-//! What the catalogue accepts, and what it does then.
+//! Tests of the catalogue's commands and rejections.
 
 mod attachment_generations;
 mod disk_relocation;
@@ -103,7 +103,7 @@ fn volume(outcome: Result<CommandOutcome, Rejected>) -> Volume {
     }
 }
 
-/// Carries out what must be rejected, and sees that nothing changed.
+/// Applies a command that must be rejected, and checks that nothing changed.
 fn reject(catalogue: &mut Catalogue, command: &Command) -> Rejected {
     let before = catalogue.clone();
     let rejected = catalogue.apply(command).expect_err("rejected");
@@ -125,12 +125,12 @@ fn of_two_engines_that_ask_for_the_same_epoch_one_gets_it() {
 }
 
 #[test]
-fn an_epoch_goes_to_the_node_that_shall_serve() {
+fn only_the_attached_node_is_granted_an_epoch() {
     let mut catalogue = sample();
     assert_eq!(reject(&mut catalogue, &grant(1, 0)), Rejected::NotAttached(None));
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&grant(1, 0)).unwrap();
-    // Taken over: the first node gets none any more, the second the next one.
+    // After a takeover, only the new node is granted an epoch.
     catalogue.apply(&attach(2)).unwrap();
     let rejected = reject(&mut catalogue, &grant(1, 1));
     assert_eq!(rejected, Rejected::NotAttached(Some(node_id(2))));
@@ -177,8 +177,8 @@ fn a_set_changes_by_one_member_under_the_epoch_in_force() {
     assert_eq!((back.members.len(), back.learners.len()), (3, 0));
 }
 
-/// A question that was refused may have an earlier copy on its way, and arrive when it
-/// would be granted; who was told no counts on it.
+/// A delayed duplicate of a rejected proposal could be accepted later, although the proposer relies
+/// on the rejection.
 #[test]
 fn a_refused_change_is_closed_by_the_same_set_under_the_next_generation() {
     let mut catalogue = sample();
@@ -199,13 +199,13 @@ fn a_refused_change_is_closed_by_the_same_set_under_the_next_generation() {
         Rejected::GenerationMoved { held: Generation::new(2), expected: Generation::new(1) };
     assert_eq!(reject(&mut catalogue, &grow), moved);
     assert_eq!(volume(catalogue.apply(&change(1, 2, &[1, 3]))).set.members.len(), 2);
-    // Every node applies what is asked: none may end by it.
+    // Every node applies every command, so no value may cause a panic.
     let never = change(1, u64::MAX, &[1, 3]);
     assert!(matches!(reject(&mut catalogue, &never), Rejected::GenerationMoved { .. }));
 }
 
 #[test]
-fn a_set_shrinks_to_one_member_at_the_engines_word_and_takes_only_those_that_exist() {
+fn a_set_can_shrink_to_one_member_and_admits_only_ready_replicas() {
     let mut catalogue = sample();
     let unready = ReplicaMember { ready: false, replica: replica(14), ..member(4) };
     let mut command =
@@ -222,7 +222,7 @@ fn a_set_shrinks_to_one_member_at_the_engines_word_and_takes_only_those_that_exi
         generation: Generation::new(generation),
         members: members.iter().copied().map(replica).collect(),
     };
-    // The other one's log may be damaged: of that only the engine knows.
+    // The other member's log may be damaged, which only the engine can know.
     catalogue.apply(&of(1, &[11])).unwrap();
     assert!(matches!(reject(&mut catalogue, &of(2, &[])), Rejected::Members(_)));
     assert!(matches!(reject(&mut catalogue, &of(2, &[11, 14])), Rejected::Members(_)));
@@ -275,7 +275,7 @@ fn a_deleted_volume_stays_until_every_replica_is_gone() {
 }
 
 #[test]
-fn a_node_is_removed_when_nothing_counts_on_it() {
+fn only_an_unused_node_can_be_removed() {
     let mut catalogue = sample();
     let remove = |n: u128, force| Command::RemoveNode { node: node_id(n), force };
     let held = Rejected::HoldsReplicas("demo".to_owned());
@@ -294,7 +294,7 @@ fn a_node_is_removed_when_nothing_counts_on_it() {
     assert_eq!(rejected, Rejected::HoldsAttachment("demo".parse().unwrap()));
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&remove(4, false)).unwrap();
-    // What was taken out does not come back as if nothing had been.
+    // A removed node cannot register again.
     assert!(catalogue.was_removed(node_id(4)) && !catalogue.was_removed(node_id(1)));
     let rejected = reject(&mut catalogue, &Command::PutNode(node(4)));
     assert_eq!(rejected, Rejected::Removed(node_id(4)));
@@ -444,7 +444,7 @@ fn placed(catalogue: &Catalogue, replicas: u8) -> Vec<NodeId> {
 }
 
 #[test]
-fn placement_takes_different_nodes_with_most_room() {
+fn placement_picks_distinct_nodes_with_most_free_space() {
     let mut catalogue = sample();
     assert_eq!(placed(&catalogue, 1), [node_id(4)], "the others hold demo");
     let big = DiskSpec { id: disk_id(12), capacity_bytes: 2 << 40, ..disk(2) };
@@ -464,7 +464,7 @@ fn placement_takes_different_nodes_with_most_room() {
 }
 
 #[test]
-fn placement_spreads_over_zones_before_it_looks_at_room() {
+fn placement_ranks_zones_above_free_space() {
     let mut catalogue = sample();
     for (n, zone) in [(1, "a"), (2, "b"), (3, "b"), (4, "b")] {
         let zoned = NodeSpec { zone: zone.to_owned(), ..node(n) };

@@ -1,10 +1,10 @@
-//! Volumes of a catalogue that was brought back, from an old copy or from a few disks: they may have gone on
-//! since, on other replicas than it names.
+//! Volumes in a catalogue that was restored from a backup or from disks. Their replica sets may
+//! have changed since.
 //!
-//! What was decided last is remembered by the replicas that were there ([`ReplicaLabel`]). A set changes by one member at a time, and
-//! its engine needs a majority for that: so of any majority of an old set at least one replica knows the next
-//! one. Until a majority has said what it remembers, a volume is *in doubt*: no engine is granted an epoch, and its set stays
-//! as it is. Whoever remembers more than the catalogue corrects it.
+//! Each replica stores the last set that it knew ([`ReplicaLabel`]). A set changes by one member at
+//! a time, and its engine needs a majority for that, so any majority of an old set includes a
+//! replica that knows the next set. A volume is *unconfirmed* until a majority has reported its
+//! labels. Meanwhile no epoch is granted, and the set changes only when a newer label corrects it.
 
 use super::limits::{COPIES_MAX, MEMBERS_MAX, check_block, check_disk, check_size};
 use super::{Catalogue, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
@@ -16,34 +16,35 @@ use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, ReplicaId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What is uncertain of a volume.
+/// The progress of confirming a volume's replica set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnconfirmedVolume {
-    /// The metadata group that decided on the set that the catalogue has.
+    /// The incarnation of the metadata group that decided the recorded set.
     pub incarnation: Incarnation,
-    /// The epoch that was known to be granted last.
+    /// The last epoch that is known to have been granted.
     pub epoch: Epoch,
-    /// Replicas that have said what they remember.
+    /// The replicas that have reported their labels.
     pub reported: BTreeSet<ReplicaId>,
-    /// No replica that was found remembers its set: who else had replicas is unknown, and only people can say from
-    /// which one the volume goes on.
+    /// No replica with a label has been found. The other replicas are unknown, so an operator must
+    /// choose the one to recover from.
     pub is_open: bool,
 }
 
 impl Catalogue {
-    /// What is uncertain of a volume, if anything.
+    /// The confirmation state of a volume, if it is unconfirmed.
     #[must_use]
     pub fn unconfirmed_volume(&self, volume: VolumeId) -> Option<&UnconfirmedVolume> {
         self.volume(volume)?.unconfirmed.as_ref()
     }
 
-    /// This catalogue as another metadata group begins with it, that of `incarnation`, after that of `before` had
-    /// it: all volumes are in doubt, and epochs go on above all that can have been granted.
+    /// Returns this catalogue, which belonged to incarnation `before`, as the initial state of the
+    /// group `incarnation`. All volumes become unconfirmed, and epochs continue above any that can
+    /// have been granted.
     #[must_use]
     pub fn restored(&self, before: Incarnation, incarnation: Incarnation) -> Self {
         let mut catalogue = self.clone();
         catalogue.recover_schedules(incarnation);
-        // With the epochs that were known.
+        // This records the known epochs, so it must precede raising them.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));
         catalogue.cluster_mut().trust_store.skip_lost_versions(incarnation.0);
@@ -61,12 +62,13 @@ impl Catalogue {
     }
 
     pub(super) fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
-        let (Some(doubt), Some(held)) = (self.unconfirmed_volume(volume), self.volume(volume))
+        let (Some(unconfirmed), Some(held)) =
+            (self.unconfirmed_volume(volume), self.volume(volume))
         else {
             return Ok(());
         };
         Err(Rejected::VolumeUnconfirmed {
-            heard: reported(doubt, &held.set),
+            heard: reported(unconfirmed, &held.set),
             of: held.set.members.len(),
         })
     }
@@ -101,19 +103,19 @@ impl Catalogue {
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 
-    /// Whether a node has given its name to another one at its address: the same machine, which has lost its
-    /// metadata, and with that its id.
+    /// Whether a new node at the same address has taken this node's name. That is the same machine
+    /// after it lost its metadata, and thus its id.
     fn was_name_reassigned(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 
     fn learn(&mut self, held: &mut Volume, disk: &DiskSpec, said: &LabelReport) {
-        let Some(doubt) = &mut held.unconfirmed else { return };
-        let known = (doubt.incarnation, held.set.generation);
+        let Some(unconfirmed) = &mut held.unconfirmed else { return };
+        let known = (unconfirmed.incarnation, held.set.generation);
         if let Some(replica_label) = said
             .replica_label
             .as_ref()
-            .filter(|replica_label| doubt.is_open || replica_label.rank() > known)
+            .filter(|replica_label| unconfirmed.is_open || replica_label.rank() > known)
         {
             let before = std::mem::replace(&mut held.set, replica_label.set.clone());
             self.mark_dropped(held.id, keep_former_members(&mut held.set, &before));
@@ -121,18 +123,18 @@ impl Catalogue {
             held.size_bytes = held.size_bytes.max(replica_label.size_bytes);
             (held.replicas, held.min_replicas) =
                 (replica_label.replicas, replica_label.min_replicas);
-            (doubt.incarnation, doubt.is_open) = (replica_label.incarnation, false);
+            (unconfirmed.incarnation, unconfirmed.is_open) = (replica_label.incarnation, false);
         }
-        // The log has it, and a volume never shrinks.
+        // The replica's log has reached this size, and volumes never shrink.
         held.size_bytes = held.size_bytes.max(said.blocks * BLOCK_BYTES as u64);
-        // The only one that a volume goes on from may not have heard of that yet. Nothing came of the new
-        // history without it.
+        // The survivor of a volume recovery may not have begun the new history yet. Nothing can
+        // have been written in that history without it.
         let begins =
             || matches!(held.set.members.as_slice(), [only] if only.replica == said.replica);
         if said.history != held.history && !begins() {
             return;
         }
-        if doubt.is_open {
+        if unconfirmed.is_open {
             let is_new =
                 held.set.all().all(|copy| copy.replica != said.replica && copy.node != disk.node);
             if is_new && held.set.members.len() < MEMBERS_MAX {
@@ -141,16 +143,18 @@ impl Catalogue {
             }
             return;
         }
-        // One that remembers no set, and was used since, cannot say that this set is the last.
-        if said.replica_label.is_some() || said.promised <= doubt.epoch {
-            doubt.reported.insert(said.replica);
+        // A replica that has no label and has been used since cannot confirm that this set is
+        // current.
+        if said.replica_label.is_some() || said.promised <= unconfirmed.epoch {
+            unconfirmed.reported.insert(said.replica);
         }
-        if 2 * reported(doubt, &held.set) > held.set.members.len() {
+        if 2 * reported(unconfirmed, &held.set) > held.set.members.len() {
             held.unconfirmed = None;
         }
     }
 
-    /// Sets that were remembered name disks where these were then, on nodes that may have got another id since.
+    /// Sets each replica's node to the current owner of its disk. Labels may name nodes whose ids
+    /// have changed since.
     pub(super) fn resolve_replica_locations(&mut self) {
         let disks = self.disks.clone();
         let node_of = |copy: &ReplicaMember| disks.get(copy.disk).map_or(copy.node, |it| it.node);
@@ -177,7 +181,7 @@ impl Catalogue {
         volume.epoch = volume.epoch.max(floor);
         check_size(volume.size_bytes)?;
         check_block(volume.logical_block_bytes)?;
-        let doubt = UnconfirmedVolume {
+        let unconfirmed = UnconfirmedVolume {
             incarnation: said
                 .replica_label
                 .as_ref()
@@ -186,7 +190,7 @@ impl Catalogue {
             reported: BTreeSet::new(),
             is_open: said.replica_label.is_none(),
         };
-        self.volumes.put(Volume { unconfirmed: Some(doubt), ..volume.clone().into() });
+        self.volumes.put(Volume { unconfirmed: Some(unconfirmed), ..volume.clone().into() });
         if self.feature_level() >= crate::FeatureLevel::V6 {
             self.update(volume.id, |it| it.mark_recovered(Incarnation(floor.get())))?;
         }
@@ -216,7 +220,8 @@ impl Catalogue {
         }
     }
 
-    /// Its old name; with a part of its id where that is unknown, or another volume has it now.
+    /// Returns the name for an adopted volume. If its old name is unknown or taken, the new one
+    /// ends with part of its id.
     fn free_name(&self, replica_label: Option<&ReplicaLabel>, volume: VolumeId) -> VolumeName {
         let old = replica_label.map(|replica_label| replica_label.name.clone());
         if let Some(name) = old.as_ref().filter(|name| self.by_name(name).is_none()) {
@@ -226,7 +231,7 @@ impl Catalogue {
         let id = &id[..8];
         let old = old.as_ref().map_or("found", VolumeName::as_str);
         let old = old.replace('@', "-");
-        // 63 characters at most, all of them plain.
+        // A name has at most 63 characters, all of them ASCII.
         let old = &old[..old.len().min(54)];
         let Ok(name) = format!("{old}-{id}").parse() else {
             unreachable!("a name, '-' and digits")
@@ -235,13 +240,12 @@ impl Catalogue {
     }
 }
 
-fn reported(doubt: &UnconfirmedVolume, set: &ReplicaSet) -> usize {
-    set.members.iter().filter(|copy| doubt.reported.contains(&copy.replica)).count()
+fn reported(unconfirmed: &UnconfirmedVolume, set: &ReplicaSet) -> usize {
+    set.members.iter().filter(|copy| unconfirmed.reported.contains(&copy.replica)).count()
 }
 
-/// Replicas that had left the set by then stay beside it as ones that do not count: nothing is deleted
-/// before the volume is whole, since people may have to go on from one of them. Those for which there is no place are
-/// given back.
+/// Keeps former members as learners, because an operator may have to recover from one of them until
+/// the volume is healthy. Returns those that do not fit into the set.
 fn keep_former_members(set: &mut ReplicaSet, before: &ReplicaSet) -> Vec<ReplicaMember> {
     let mut dropped = Vec::new();
     for copy in before.all() {

@@ -1,8 +1,8 @@
 //! Which nodes use a volume: the one that it was attached to, or several that *share* it.
 //!
-//! Those that share have one engine between them, and the others relay. Each has a number of its own, counted with
-//! those of attachments, so that one can be shut out while the rest goes on. The first attaches the volume, and the
-//! last detaches it.
+//! Sharing nodes use one engine, and those without it relay. Each has its own attachment number, so
+//! that it can be fenced while the others continue. The first node attaches the volume, and the
+//! last one detaches it.
 
 use super::{Attachment, Catalogue, Volume};
 use crate::{CommandOutcome, Rejected};
@@ -10,13 +10,13 @@ use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use std::collections::BTreeMap;
 
 impl Catalogue {
-    /// Whether a volume is attached for as many nodes as ask.
+    /// Whether a volume is attached in shared mode.
     #[must_use]
     pub fn is_shared(&self, volume: VolumeId) -> bool {
         self.volume(volume).is_some_and(|volume| !volume.shares.is_empty())
     }
 
-    /// The nodes that a volume was given to, each with the number that its clients name.
+    /// The nodes that use a volume, each with the attachment number that its clients present.
     #[must_use]
     pub fn users(&self, volume: &Volume) -> BTreeMap<NodeId, AttachmentNo> {
         if let Some(shared) = self.volume(volume.id).filter(|it| !it.shares.is_empty()) {
@@ -26,20 +26,20 @@ impl Catalogue {
         alone.into_iter().collect()
     }
 
-    /// Whether a volume is to have a replica where it is used.
+    /// Whether a volume should have a replica on the node that uses it.
     #[must_use]
     pub fn is_local(&self, volume: VolumeId) -> bool {
         self.volume(volume).is_some_and(|volume| volume.keep_local)
     }
 
-    /// The node that is to have a replica for that reason. While several use the volume, none is preferred.
+    /// The node that should have a local replica. There is none while several nodes use the volume.
     #[must_use]
     pub fn wanted_near(&self, volume: &Volume) -> Option<NodeId> {
         let users = self.is_local(volume.id).then(|| self.users(volume))?;
         users.keys().next().copied().filter(|_| users.len() == 1)
     }
 
-    /// One more node uses a volume that is free, or shared in the same way.
+    /// Adds a user to a volume that is detached, or shared with the same access mode.
     pub(super) fn share(
         &mut self,
         held: &Volume,
@@ -56,7 +56,7 @@ impl Catalogue {
         self.update(held.id, |held| _ = held.shares.insert(by.node, number))
     }
 
-    /// A node that uses a volume does so no longer.
+    /// Removes a user, and detaches the volume if it was the last one.
     pub(super) fn release(
         &mut self,
         held: &Volume,

@@ -168,8 +168,8 @@ impl Catalogue {
         }
     }
 
-    /// Attaches a volume. The attachment is numbered if `numbered` is set or if any earlier one was.
-    /// It keeps its number if the same node already holds it alone.
+    /// Attaches a volume. The attachment is numbered if `numbered` is set or if any earlier one
+    /// was. It keeps its number if the same node already holds it alone.
     pub(super) fn attach(
         &mut self,
         volume: VolumeId,
@@ -194,7 +194,7 @@ impl Catalogue {
         self.update(volume, |held| held.replace_attachment(None))
     }
 
-    /// Epochs are what makes one writer (I1): each is given out once, by compare-and-swap.
+    /// Grants the next epoch by compare-and-swap, so that each epoch has only one writer (I1).
     pub(super) fn grant_epoch(
         &mut self,
         volume: VolumeId,

@@ -1,8 +1,8 @@
-//! Where members are found when that is not where the group lists them.
+//! Local overrides for the addresses in the Raft membership.
 //!
-//! Members are known by id. Their addresses are in the replicated membership, which takes a majority
-//! to change; when a majority has moved, it has to be found first. So what is learnt of members'
-//! whereabouts counts here at once, until nobody answers there or the group lists something newer.
+//! Members are identified by id, and changing a listed address needs a quorum. If a majority has
+//! moved, its nodes must find each other first. A discovered address is therefore used immediately,
+//! until it stops answering or the listed address changes.
 
 use holdfast_types::NodeId;
 use std::collections::BTreeMap;
@@ -16,13 +16,13 @@ pub(crate) struct AddressOverrides {
 
 #[derive(Debug)]
 struct AddressOverride {
-    /// Where the group listed it when it was found.
+    /// The listed address at the time of the discovery.
     from: String,
     to: String,
 }
 
 impl AddressOverrides {
-    /// Where `node` is, which the group lists at `listed`.
+    /// Returns the address to use for `node`, whose listed address is `listed`.
     pub(crate) fn of(&self, node: NodeId, listed: &str) -> String {
         match self.moved().get(&node) {
             Some(moved) if moved.from == listed => moved.to.clone(),
@@ -30,7 +30,8 @@ impl AddressOverrides {
         }
     }
 
-    /// `node`, which the group lists at `listed`, was found `at` an address. Whether that is news.
+    /// Records that `node` was found at the address `at`, and returns whether its effective address
+    /// changed.
     pub(crate) fn found(&self, node: NodeId, listed: &str, at: &str) -> bool {
         if self.of(node, listed) == at {
             return false;
@@ -44,7 +45,7 @@ impl AddressOverrides {
         true
     }
 
-    /// `node` does not answer `at` an address: the next attempt begins where it is listed.
+    /// Drops an override that no longer answers, so that the next attempt uses the listed address.
     pub(crate) fn lost(&self, node: NodeId, at: &str) {
         let mut moved = self.moved();
         if moved.get(&node).is_some_and(|moved| moved.to == at) {
@@ -62,19 +63,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_found_counts_until_it_is_lost_or_the_group_lists_something_newer() {
-        let (places, node) = (AddressOverrides::default(), NodeId::from_u128(1));
-        assert_eq!(places.of(node, "a"), "a");
-        assert!(places.found(node, "a", "b"));
-        assert!(!places.found(node, "a", "b"), "known");
-        assert_eq!(places.of(node, "a"), "b");
-        assert_eq!(places.of(node, "c"), "c", "listed anew");
-        assert!(places.found(node, "a", "a"), "it came back");
-        assert_eq!(places.of(node, "a"), "a");
-        places.found(node, "a", "b");
-        places.lost(node, "x");
-        assert_eq!(places.of(node, "a"), "b");
-        places.lost(node, "b");
-        assert_eq!(places.of(node, "a"), "a");
+    fn an_override_lasts_until_it_fails_or_the_listed_address_changes() {
+        let (overrides, node) = (AddressOverrides::default(), NodeId::from_u128(1));
+        assert_eq!(overrides.of(node, "a"), "a");
+        assert!(overrides.found(node, "a", "b"));
+        assert!(!overrides.found(node, "a", "b"), "known");
+        assert_eq!(overrides.of(node, "a"), "b");
+        assert_eq!(overrides.of(node, "c"), "c", "listed anew");
+        assert!(overrides.found(node, "a", "a"), "it came back");
+        assert_eq!(overrides.of(node, "a"), "a");
+        overrides.found(node, "a", "b");
+        overrides.lost(node, "x");
+        assert_eq!(overrides.of(node, "a"), "b");
+        overrides.lost(node, "b");
+        assert_eq!(overrides.of(node, "a"), "a");
     }
 }

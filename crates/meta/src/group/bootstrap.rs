@@ -1,16 +1,16 @@
-//! How a cluster begins: the seeds agree, once, on its id and on its first voters.
+//! Cluster bootstrap, in which the seeds agree once on the cluster id and the first voters.
 //!
-//! Single-decree Paxos (Lamport, "Paxos Made Simple", §2) among the nodes that the seeds' list
-//! names. A proposer collects promises from a majority of the list, proposes what the highest
-//! ballot among them accepted, or else a new cluster of those that promised; what a majority
-//! accepts is chosen for ever. This module is the two roles without their input and output.
+//! The seeds run single-decree Paxos (Lamport, "Paxos Made Simple", §2). A proposer collects
+//! promises from a majority of them. It proposes the accepted value with the highest ballot, or
+//! else a new cluster of the nodes that promised. A value that a majority accepts is final. This
+//! module implements both roles without I/O.
 
 use crate::store::StoreId;
 use holdfast_types::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Orders proposals; no two nodes use the same.
+/// A proposal number. No two nodes use the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     /// Counts a proposer's attempts.
@@ -19,7 +19,7 @@ pub(crate) struct Ballot {
     pub(crate) node: NodeId,
 }
 
-/// What is agreed on.
+/// The value that the seeds agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InitialMembership {
     /// The cluster's id.
@@ -31,14 +31,14 @@ pub(crate) struct InitialMembership {
 /// One of a cluster's first voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InitialVoter {
-    /// Where it is reached.
+    /// The voter's peer address.
     pub(crate) address: String,
-    /// The store that made the promise: only with it does the node take its vote up, so that one
-    /// that lost its store does not vote a second time.
+    /// The store that made the promise. The node becomes a voter only with this store, so that it
+    /// cannot vote twice after losing it.
     pub(crate) store_id: StoreId,
 }
 
-/// What a node has promised and accepted. Durable before it is answered (I8).
+/// A node's promise and accepted value, which are persisted before it replies (I8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Acceptor {
     promised: Option<Ballot>,
@@ -46,7 +46,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Promises to accept nothing below `ballot`; says what was accepted before.
+    /// Promises to accept nothing below `ballot`, and returns the previously accepted value.
     ///
     /// # Errors
     /// The higher ballot that was promised.
@@ -72,7 +72,7 @@ impl Acceptor {
         Ok(())
     }
 
-    /// A ballot of `node` above all that it used and that this acceptor knows.
+    /// Returns a ballot for `node` that exceeds every ballot that this acceptor has promised.
     pub(crate) fn next(&self, node: NodeId) -> Ballot {
         Ballot { round: self.promised.map_or(0, |ballot| ballot.round) + 1, node }
     }
@@ -116,8 +116,8 @@ impl Promises {
         self.founders.len()
     }
 
-    /// What a proposer with a majority of promises must propose: what may have been chosen
-    /// already, else a cluster of those that promised, `voters` of them at most.
+    /// The value to propose after a majority has promised: one that may already have been chosen,
+    /// or else a new cluster of at most `voters` of the nodes that promised.
     pub(crate) fn proposal(self, fresh: ClusterId, voters: usize) -> InitialMembership {
         match self.accepted {
             Some((_, founding)) => founding,
@@ -145,7 +145,7 @@ mod tests {
         InitialVoter { address: address.to_owned(), store_id: StoreId(1) }
     }
 
-    /// One proposer's way through both phases, with the acceptors it reaches in each.
+    /// Runs both phases for one proposer. `reach` lists the acceptors that it reaches in each.
     fn run(
         all: &mut [Acceptor],
         me: usize,
@@ -192,7 +192,7 @@ mod tests {
         all[2].accept(high, founding).unwrap();
     }
 
-    /// Every order of two proposers' steps and losses, by brute force over who reaches whom.
+    /// Runs successive proposers with every combination of reachable acceptors.
     #[test]
     fn no_two_clusters_are_ever_chosen() {
         let sets: [&[usize]; 4] = [&[0, 1], &[1, 2], &[0, 2], &[0, 1, 2]];

@@ -1,5 +1,5 @@
-//! Finding each other again. The group lists every member's address; a node that has another one now
-//! has it listed, and nodes that came back elsewhere all at once find each other first.
+//! Rediscovery of members. A node with a new address has the group update its membership. If many
+//! nodes have moved at once, they must find each other first.
 
 use super::Incarnation;
 use super::inner::GroupInner;
@@ -13,33 +13,33 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How often a node looks that is not listed where it is, or knows no leader.
+/// The probe interval of a node that is listed at a wrong address, or knows no leader.
 const DISCOVERY_INTERVAL_MS: u64 = 500;
-/// How long one address may take to answer; who is there does in a round trip.
+/// The timeout for one address. A running node answers within a round trip.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Addresses that are asked at a time: all voters', and enough of others that know them.
+/// The maximum addresses per pass, enough for all voters and for other nodes that know them.
 const ASKED_MAX: usize = 64;
-/// A leader whose majority is silent for so long leads nobody.
+/// A leader that has not heard from a quorum for this long is considered to have lost it.
 const SILENT_MS: u64 = 1000;
-/// A majority is missed for so long before that is said: nodes that start together are not news.
+/// The delay before a missing quorum is logged, so that nodes starting together cause no warning.
 const QUORUM_WARNING_DELAY: Duration = Duration::from_secs(5);
-/// And it is said again after so long.
+/// The interval at which that warning is repeated.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A group that was recovered looks for others that were, too, in every so many rounds.
+/// A recovered group probes for a newer incarnation once in this many passes.
 const LATER_EVERY: u32 = 20;
 
-/// What is remembered from one look to the next.
+/// The state that is kept between discovery passes.
 #[derive(Default)]
 struct DiscoveryState {
-    /// Where members are, by what others say.
+    /// Member addresses that other nodes have reported.
     hints: BTreeSet<String>,
-    /// Since when a majority is missed, and when that was said.
+    /// Since when the quorum has been missing, and when that was last logged.
     missed: Option<(Instant, Option<Instant>)>,
 }
 
 impl GroupInner {
-    /// Runs as long as the group.
+    /// Runs discovery until the group stops.
     pub(crate) async fn run_discovery(self: Arc<Self>) {
         let mut search = DiscoveryState::default();
         for round in 0_u32.. {
@@ -57,13 +57,13 @@ impl GroupInner {
         }
     }
 
-    /// Whether the group lists this node where it is, and has a leader that it knows of.
+    /// Whether the group lists this node at its current address, and the node knows a live leader.
     pub(crate) fn is_active_member(&self) -> bool {
         let metrics = self.metrics();
         let leads_nobody = metrics.millis_since_quorum_ack.is_none_or(|ms| ms > SILENT_MS);
         let has_leader = match metrics.current_leader {
             Some(leader) if leader.0 == self.me() => !leads_nobody,
-            // Twice as long as it may be silent before another one is elected.
+            // The leader must have made contact within twice the election timeout.
             leader => {
                 let max_wait = Duration::from_millis(2 * self.shared.config.election_ms.1);
                 leader.is_some() && self.shared.leader_contact.within(max_wait)
@@ -72,11 +72,12 @@ impl GroupInner {
         has_leader && self.is_listed()
     }
 
-    /// Two nodes may have been recovered, each by itself. Neither misses the other.
+    /// Looks for a newer incarnation. Two nodes that were recovered separately would otherwise
+    /// never contact each other.
     async fn probe_for_newer_group(&self) {
         if *self.shared.incarnation.borrow() != Incarnation::FIRST {
             let named = self.contacts().into_iter().chain(self.shared.config.seeds.iter().cloned());
-            // Hearing the answers is all.
+            // Receiving a response records its incarnation, so the results are not needed.
             self.shared.discover(named.take(ASKED_MAX).collect(), PROBE_TIMEOUT).await;
         }
     }
@@ -84,7 +85,8 @@ impl GroupInner {
     async fn probe_members(&self, search: &mut DiscoveryState, within: Duration) {
         let (me, here) = (self.me(), &self.shared.config.advertise);
         let members = self.members();
-        // First what this start was told, then what is known of voters; nodes swap addresses, too.
+        // Try the configured contacts first, and then the known addresses, starting with the
+        // voters'. Nodes may also have swapped addresses.
         let voters = self.voters();
         let (first, rest): (Vec<_>, Vec<_>) =
             self.member_addresses().into_iter().partition(|(id, _)| voters.contains(id));
@@ -97,7 +99,7 @@ impl GroupInner {
         let (found, silent) = self.shared.discover(all, within).await;
 
         let mut others: BTreeMap<NodeId, String> = BTreeMap::new();
-        // Where this node is, by what the group and others say, if not here.
+        // Collect the addresses that the membership and other nodes have for this node.
         let mut elsewhere: BTreeSet<&String> = members.get(&me).into_iter().collect();
         let mut strange = silent;
         for (at, found) in &found {
@@ -108,7 +110,7 @@ impl GroupInner {
             } else {
                 elsewhere.extend(found.members.get(&me));
                 search.hints.extend(found.members.values().cloned());
-                // One that is found at two addresses has not moved.
+                // A node that still answers at its listed address has not moved.
                 let listed = members.get(&found.node) == Some(at);
                 if listed || !others.contains_key(&found.node) {
                     others.insert(found.node, at.clone());
@@ -129,7 +131,7 @@ impl GroupInner {
         self.announce(others).await;
     }
 
-    /// A member is there, wherever the group lists it.
+    /// Records a member's discovered address, which overrides the listed one.
     pub(crate) fn record_address(&self, node: NodeId, at: &str) {
         if let Some(listed) = self.members().get(&node)
             && self.shared.address_overrides.found(node, listed, at)
@@ -138,7 +140,8 @@ impl GroupInner {
         }
     }
 
-    /// Says where this node is: the leader lists it there, and the others find it until there is one.
+    /// Announces this node's address. The leader updates the membership, and until there is a
+    /// leader, the other nodes use it as an override.
     async fn announce(&self, others: BTreeMap<NodeId, String>) {
         let here = &self.shared.config.advertise;
         let join = || GroupRequest::Join { address: here.clone() };
@@ -168,7 +171,7 @@ impl GroupInner {
         }
     }
 
-    /// Says what is missing when this node finds no majority, at a calm pace.
+    /// Logs a rate-limited warning while this node cannot find a majority of the voters.
     fn log_missing_quorum(
         &self,
         search: &mut DiscoveryState,
@@ -178,7 +181,7 @@ impl GroupInner {
     ) {
         let there = |id: &&NodeId| **id == self.me() || others.contains_key(id);
         let count = voters.iter().filter(there).count();
-        // Who left a group that was recovered elsewhere knows of no voters yet.
+        // A node that has just switched to a recovered group knows no voters yet.
         let is_new = voters.is_empty() && !others.is_empty();
         if is_new || count > voters.len() / 2 {
             search.missed = None;
@@ -202,7 +205,7 @@ impl GroupInner {
 }
 
 impl NetworkContext {
-    /// Who is at these addresses, and why others do not answer.
+    /// Probes the addresses concurrently, and returns their responses and the errors.
     pub(crate) async fn discover(
         self: &Arc<Self>,
         at: Vec<String>,

@@ -1,7 +1,8 @@
-//! The key of a deleted volume leaves this node's store: the snapshot, the log, and the file's free pages.
+//! Erases the keys of deleted volumes from this node's store: from the snapshot, the log, and the
+//! file's free pages.
 //!
-//! The store notes up to which entry it may hold such keys before it forgets why, so a node that
-//! was away, or stops half way, goes on with this.
+//! The store first records the log index up to which it may hold such keys, so the erasure
+//! continues after downtime or a crash.
 
 use super::inner::GroupInner;
 use crate::raft::LogId;
@@ -9,9 +10,9 @@ use crate::store::MetaStore;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// From one look to the next: volumes that are deleted together are erased together.
+/// The delay between two steps, which batches volumes that are deleted together.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// After a failure.
+/// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 impl GroupInner {
@@ -31,7 +32,7 @@ impl GroupInner {
         }
     }
 
-    /// Whether there was one to take.
+    /// Performs the next step of an erasure, and returns whether there was one.
     async fn erase_step(&self) -> Result<bool, Box<dyn Error + Send + Sync>> {
         let Some(index) = self.store.run(MetaStore::unerased).await? else { return Ok(false) };
         let reaches = |at: Option<LogId>| at.is_some_and(|at| at.index >= index);

@@ -1,4 +1,4 @@
-//! Becoming part of a cluster: form it with the other seeds, or find it and join.
+//! Forms a cluster with the other seeds, or finds and joins an existing one.
 
 use super::bootstrap::{InitialMembership, InitialVoter, Promises};
 use super::inner::GroupInner;
@@ -20,15 +20,15 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first proposer waits for seeds beyond a majority, so that nodes that are started
 /// together found the cluster together.
 const GATHER: Duration = Duration::from_secs(2);
-/// How long another node's proposal is left alone; between once and twice that, so that two
-/// proposers do not stay in step.
+/// The backoff after another node's proposal. It is randomised up to twice this value, so that two
+/// proposers do not keep colliding.
 const PROPOSAL_BACKOFF: Duration = Duration::from_millis(700);
-/// How long the other founders may take to hear of the cluster, and between two looks.
+/// How long to wait for the other founders to learn of the cluster, and the poll interval.
 const KNOWN: Duration = Duration::from_secs(1);
 const LOOK_MS: u64 = 20;
-/// Between two attempts, and between two looks for a cluster.
+/// The delay between attempts to form or find a cluster.
 const PAUSE_MS: u64 = 150;
-/// A cause is logged again after so many attempts.
+/// A failure is logged once in this many attempts.
 const LOG_EVERY: u32 = 50;
 
 impl GroupInner {
@@ -43,11 +43,11 @@ impl GroupInner {
         let founding = self.bootstrap.lock().await.founding.clone();
         let incarnation = *self.shared.incarnation.borrow();
         match founding {
-            // Chosen, but perhaps not carried out before the process ended.
+            // The value was chosen, but the previous process may have ended before applying it.
             Some(founding) => self.adopt(founding, incarnation).await?,
             None => self.find(&seeds).await?,
         }
-        // The rest is Raft's, and `attend`'s.
+        // Raft and the discovery task complete the join.
         let mut status = self.status.subscribe();
         loop {
             let cluster = *self.shared.cluster.borrow();
@@ -83,7 +83,7 @@ impl GroupInner {
             let mut is_seed = seeds.contains(&here);
             for (at, found) in found {
                 if found.node == me {
-                    // By another name, or its copy.
+                    // The seed is this node under another name, or a duplicate instance.
                     is_seed = true;
                     if self.yields_to(&at).await {
                         return Err(self.shared.duplicate_instance_error(at));
@@ -119,9 +119,9 @@ impl GroupInner {
                 continue;
             }
             if forms == BootstrapMode::Together && !is_seed && silent.is_empty() {
-                // All are there, and none of them is this node: it was told of the others only. If they
-                // were, too, all have the same list now. If not, they refuse its list, and let it join
-                // once they have a cluster.
+                // All seeds answer and none is this node, so its list names only the others, and it
+                // adds itself. If the others do the same, all lists now match. Otherwise they
+                // reject its list, and admit it once they have formed a cluster.
                 seeds.push(here.clone());
                 seeds.sort();
                 self.bootstrap.lock().await.seeds = Some(seeds.clone());
@@ -140,7 +140,7 @@ impl GroupInner {
             } else {
                 None
             };
-            // Nodes that are started together find each other before that is news.
+            // Nothing is logged at first, while nodes that start together find each other.
             if let Some(cause) = cause.filter(|_| !all) {
                 if attempts.is_multiple_of(LOG_EVERY) {
                     tracing::info!(cause, ?seeds, "no cluster yet; retrying");
@@ -154,7 +154,7 @@ impl GroupInner {
         Ok(())
     }
 
-    /// Whether no other node's proposal was heard lately.
+    /// Whether the backoff after another node's proposal has passed.
     async fn is_free_to_propose(&self) -> bool {
         let heard = self.bootstrap.lock().await.heard;
         let spread = uuid::Uuid::new_v4().as_u128() % PROPOSAL_BACKOFF.as_millis();
@@ -162,7 +162,7 @@ impl GroupInner {
         heard.is_none_or(|heard| heard.elapsed() > courtesy)
     }
 
-    /// Asks every seed but this node itself; says why those that do not answer do not.
+    /// Sends a request to all other seeds, and returns their responses and the errors.
     async fn ask_all(
         &self,
         seeds: &[String],
@@ -198,25 +198,26 @@ impl GroupInner {
         match found.founding {
             Some(founding) if founding.cluster == cluster => {
                 match founding.voters.get(&me) {
-                    // It promised, and only was not told that this was chosen.
+                    // This node promised, but never learned that the value was chosen.
                     Some(founder) if founder.store_id == self.store.store_id() => {
                         self.adopt(founding, found.incarnation).await
                     }
-                    // It may have voted before; under its old id it could vote twice. A member
-                    // that joined was bound to the cluster before it asked to.
+                    // This node has lost its store, so under its old id it could vote twice. That
+                    // includes a member that joined later, since a node binds its store to the
+                    // cluster before it asks to join.
                     Some(_) => lost,
                     None if is_member => lost,
                     None => self.adopt(founding, found.incarnation).await,
                 }
             }
-            // Who can tell whether it is a founder is asked next.
+            // This peer cannot tell whether this node is a founder, so another one is asked.
             _ if is_member => Ok(()),
             _ => self.bind_to_cluster(cluster, found.incarnation).await,
         }
     }
 
-    /// One proposal to the seeds. `all`: only if every one of them answers. The inner error says
-    /// why nothing was chosen.
+    /// Runs one Paxos round. With `all`, every seed must answer. The inner error says why no value
+    /// was chosen.
     async fn try_bootstrap(
         &self,
         seeds: &[String],
@@ -225,7 +226,7 @@ impl GroupInner {
         let me = self.me();
         let majority = seeds.len() / 2 + 1;
         let ballot = self.bootstrap.lock().await.acceptor.next(me);
-        // Its own promise first: it is durable before any other node sees the ballot, so that no
+        // The proposer persists its own promise before any other node sees the ballot, so that no
         // ballot is ever used for two proposals.
         let own = self.vote_on_founding(me, seeds, |acceptor| self.promise(acceptor, ballot)).await;
         let prepare = |_| GroupRequest::Prepare { seeds: seeds.to_vec(), ballot };
@@ -282,7 +283,7 @@ impl GroupInner {
         Ok(Ok(()))
     }
 
-    /// Carries out what was chosen, or just notes it where this node was not.
+    /// Stores the chosen membership, and initialises Raft if this node is one of its voters.
     async fn adopt(
         &self,
         founding: InitialMembership,
@@ -304,17 +305,17 @@ impl GroupInner {
                 tracing::info!(cluster = %founding.cluster, node = %self.me(), "forming a new cluster");
                 Ok(())
             }
-            // It was, before; or the leader came first.
+            // Raft was initialised earlier, or the leader has already contacted this node.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            // Somebody spoke for a group that was recovered, and this one has ended meanwhile.
+            // This group has been superseded by a recovered one meanwhile.
             Err(_) if self.shared.later.borrow().is_some() => Err(self.is_superseded().await),
             Err(error) => Err(MetaError::Stopped(error.to_string())),
         }
     }
 
-    /// Each founder stands for election when it hears of the cluster. Those that hear of it together
-    /// vote for themselves, and nobody is elected before an election timeout is over; so the one
-    /// whose proposal was chosen stands again as soon as all would vote.
+    /// Each founder campaigns when it learns of the cluster. Simultaneous candidates split the
+    /// vote, which costs an election timeout. The successful proposer therefore campaigns again as
+    /// soon as all founders can vote.
     async fn retry_election(&self, founding: &InitialMembership) {
         let me = self.me();
         let others = founding.voters.iter().filter(|(id, _)| **id != me);
@@ -332,18 +333,18 @@ impl GroupInner {
         };
         let known = tokio::time::timeout(KNOWN, all_know).await.is_ok();
         if known && self.leader().is_none() {
-            // It has no effect on a leader, and otherwise the next timeout does the same.
+            // This has no effect on a leader. If it fails, the next election timeout does the same.
             let _ = self.raft.trigger().elect().await;
         }
     }
 
-    /// Binds this node to a cluster, for ever.
+    /// Binds this node permanently to a cluster.
     async fn bind_to_cluster(
         &self,
         cluster: ClusterId,
         incarnation: Incarnation,
     ) -> Result<(), MetaError> {
-        // Held: no ballot is answered between the two.
+        // The lock prevents answering a ballot between storing and publishing the binding.
         let bootstrap = self.bootstrap.lock().await;
         self.store.run(move |store| store.bind(cluster, incarnation)).await?;
         self.shared.incarnation.send_replace(incarnation);

@@ -1,4 +1,4 @@
-//! Answering other nodes.
+//! Handles requests from other nodes.
 
 use super::Incarnation;
 use super::bootstrap::{Acceptor, Ballot, InitialVoter};
@@ -20,10 +20,10 @@ use openraft::{BasicNode, ChangeMembers, Snapshot, SnapshotMeta};
 use std::{collections::BTreeMap, io::Cursor, time::Duration};
 use tokio::time::Instant;
 
-/// How long a leader works on one proposal or change before it says that it does not know. A
-/// quorum that is there answers in milliseconds.
+/// How long a leader waits for a proposal or membership change before it reports an unknown
+/// outcome. A healthy quorum answers in milliseconds.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most members, learners included: as many as the catalogue has nodes.
+/// The maximum number of voters and learners, which equals the catalogue's node limit.
 const MEMBERS_MAX: usize = 1024;
 
 impl GroupInner {
@@ -47,7 +47,7 @@ impl GroupInner {
         self.shared.incarnation.borrow().prepend_to(message::encode(&answer))
     }
 
-    /// Whether the sender may ask that.
+    /// Checks that the sender may make this request.
     fn check(
         &self,
         said: Incarnation,
@@ -80,8 +80,8 @@ impl GroupInner {
         if envelope.cluster.is_some() && envelope.cluster == mine {
             admitted.map_err(RefusalReason::Stopped)?;
         }
-        // Only from a group that counts on this node. Whoever else asks may be a copy that was
-        // recovered for a trial, beside a group that works.
+        // Only Raft traffic shows that a newer group has this node as a member. Other requests may
+        // come from a trial recovery of a copy, while this group still works.
         if matches!(
             envelope.request,
             GroupRequest::Append { .. } | GroupRequest::Vote { .. } | GroupRequest::Snapshot { .. }
@@ -96,7 +96,7 @@ impl GroupInner {
         if of_members && said != *self.shared.incarnation.borrow() {
             return Err(RefusalReason::Superseded);
         }
-        // A leader that takes itself out sends entries to the end; nothing else is its right.
+        // A removed leader may finish replicating its own removal, but may not campaign or join.
         let asks =
             matches!(envelope.request, GroupRequest::Vote { .. } | GroupRequest::Join { .. });
         if asks && self.catalogue.borrow().was_removed(envelope.from) {
@@ -160,7 +160,8 @@ impl GroupInner {
             GroupRequest::Snapshot { vote, id, offset, data, done, .. } => {
                 let piece =
                     self.receiving.lock().await.receive_chunk(&id, offset, &data, done).await;
-                // What the snapshot itself says counts: a restart knows nothing else.
+                // The position inside the snapshot is authoritative, because a restart has nothing
+                // else.
                 let (bytes, last_log_id, last_membership) = match piece {
                     ChunkOutcome::Kept => return GroupResponse::Received { vote },
                     ChunkOutcome::Misplaced => return GroupResponse::Misplaced,
@@ -209,7 +210,7 @@ impl GroupInner {
         }
     }
 
-    /// Has a proposal agreed on if this node leads.
+    /// Commits a proposal if this node is the leader.
     pub(crate) async fn propose_here(&self, proposal: Proposal, within: Duration) -> GroupResponse {
         if !self.leads() {
             return GroupResponse::NotLeader(self.leader());
@@ -218,13 +219,14 @@ impl GroupInner {
             Ok(Ok(done)) => {
                 GroupResponse::Proposed { index: done.log_id.index, applied: done.data }
             }
-            // It led when it was asked: the entry may be in logs that will lead.
+            // This node led when it took the proposal, so the entry may survive in a future
+            // leader's log.
             Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
     }
 
-    /// Up to where a read must see the log, if this node leads.
+    /// Returns the read index for a linearizable read, if this node is the leader.
     pub(crate) async fn read_point_here(&self, within: Duration) -> GroupResponse {
         if !self.leads() {
             return GroupResponse::NotLeader(self.leader());
@@ -263,7 +265,7 @@ impl GroupInner {
         let place = BTreeMap::from([(RaftId(node), BasicNode { addr: address.clone() })]);
         let change = match held {
             None => ChangeMembers::AddNodes(place),
-            // Safe although the address is new: every connection names whom it wants, by id.
+            // Changing the address is safe, because every connection names its intended peer by id.
             Some(_) => ChangeMembers::SetNodes(place),
         };
         tracing::info!(%node, address, "a node joins the metadata group");
@@ -275,7 +277,7 @@ impl GroupInner {
         }
     }
 
-    /// The acceptor's first step: this node's promise, and what it would bring into a cluster.
+    /// Handles a prepare request, and returns this node's promise with its address and store id.
     pub(crate) fn promise(
         &self,
         acceptor: &mut Acceptor,
@@ -287,7 +289,7 @@ impl GroupInner {
         Ok(GroupResponse::Promised { node: self.me(), founder, accepted })
     }
 
-    /// One step of the acceptor; durable before it is answered (I8).
+    /// Runs one step of the acceptor, and persists its state before replying (I8).
     pub(crate) async fn vote_on_founding(
         &self,
         proposer: NodeId,
@@ -349,7 +351,7 @@ fn stopped(error: impl std::fmt::Display) -> GroupResponse {
     GroupResponse::Refused(RefusalReason::Stopped(error.to_string()))
 }
 
-/// The entries of an append, if they follow each other.
+/// Converts the entries of an append, and checks that their indexes are consecutive.
 fn append_request(
     prev: Option<LogIdRepr>,
     entries: Vec<EntryRepr>,

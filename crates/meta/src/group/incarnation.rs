@@ -1,8 +1,8 @@
-//! Which group it is that speaks. A group that lost its majority for good is built anew by
-//! [`recover`](crate::recover), under the same cluster id and with nodes that voted before; what those
-//! who were thought lost still say is of another time, and must not count.
+//! Incarnations distinguish the metadata groups of one cluster. After a permanent loss of quorum,
+//! [`recover`](crate::recover) builds a new group with the same cluster id and with former voters.
+//! Messages from surviving members of the old group must then be rejected.
 //!
-//! Messages of a group that was recovered say so in front:
+//! A recovered group prefixes its messages with its incarnation:
 //!
 //! ```text
 //!  0        1             9
@@ -11,8 +11,8 @@
 //! └────────┴─────────────┴──────────────────────┘
 //! ```
 //!
-//! A group that never was speaks as ever, so that earlier releases understand it. They do not
-//! understand one that was, and are refused by it.
+//! A group that was never recovered sends no prefix, so that earlier releases understand it. They
+//! cannot decode the messages of a recovered group, and it refuses theirs.
 
 use super::message::RefusalReason;
 use serde::{Deserialize, Serialize};
@@ -23,8 +23,9 @@ const VERSION: u8 = 2;
 /// Bytes before the message itself.
 const HEADER_BYTES: usize = 9;
 
-/// When a group was recovered last, in microseconds since 1970; 0 if never. Of two the later one
-/// counts. The epochs that it grants begin there too, and so are above all of before.
+/// The time of a group's last recovery in microseconds since the Unix epoch, or 0 if it had none. A
+/// higher incarnation supersedes a lower one. The group's epochs also start at this value, so they
+/// exceed all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -35,10 +36,10 @@ impl fmt::Display for Incarnation {
 }
 
 impl Incarnation {
-    /// That of a group that was never recovered.
+    /// The incarnation of a group that was never recovered.
     pub const FIRST: Self = Self(0);
 
-    /// Puts it before a message.
+    /// Prefixes a message with this incarnation, unless it is the first.
     pub(crate) fn prepend_to(self, mut message: Vec<u8>) -> Vec<u8> {
         if self != Self::FIRST {
             message.splice(..0, [VERSION].into_iter().chain(self.0.to_le_bytes()));
@@ -46,7 +47,7 @@ impl Incarnation {
         message
     }
 
-    /// Takes it off a message.
+    /// Splits received bytes into the sender's incarnation and the message.
     pub(crate) fn strip_from(bytes: &[u8]) -> Result<(Self, &[u8]), RefusalReason> {
         match bytes.split_first_chunk::<HEADER_BYTES>() {
             Some((&[VERSION, ref said @ ..], message)) => {
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_says_whose_it_is_only_if_the_group_was_recovered() {
+    fn only_a_recovered_group_prefixes_its_messages() {
         let message = vec![1, 7, 8];
         assert_eq!(Incarnation::FIRST.prepend_to(message.clone()), message);
         assert_eq!(Incarnation::strip_from(&message).unwrap(), (Incarnation::FIRST, &message[..]));

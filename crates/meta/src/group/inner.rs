@@ -1,4 +1,4 @@
-//! A running group: Raft, its store, and what watches it.
+//! A running group: Raft, its store, and its status.
 
 use super::bootstrap::{Acceptor, InitialMembership};
 use super::level::{self, LevelState};
@@ -21,7 +21,7 @@ use std::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// One group on one node.
+/// The state that a node's group tasks share.
 pub(crate) struct GroupInner {
     pub(crate) shared: Arc<NetworkContext>,
     pub(crate) store: MetaStore,
@@ -31,9 +31,9 @@ pub(crate) struct GroupInner {
     pub(crate) status: watch::Sender<MetaStatus>,
     pub(crate) bootstrap: tokio::sync::Mutex<Bootstrap>,
     pub(crate) receiving: tokio::sync::Mutex<SnapshotReceiver>,
-    /// Where members may be found, as far as the user said.
+    /// Addresses at which members may be found, from the seeds and from discovery.
     pub(crate) contacts: Mutex<BTreeSet<String>>,
-    /// What this node had of the log and has forgotten, by what others say.
+    /// The last entry that peers remember this node acknowledging, if its log has lost it.
     pub(crate) lost_log_id: Option<LogId>,
     pub(crate) levels: LevelState,
     /// True from shutdown on.
@@ -43,13 +43,13 @@ pub(crate) struct GroupInner {
 /// This node's part in forming a cluster.
 #[derive(Default)]
 pub(crate) struct Bootstrap {
-    /// As stored.
+    /// A copy of the stored acceptor state.
     pub(crate) acceptor: Acceptor,
-    /// As stored, when chosen.
+    /// A copy of the stored initial membership, once it is chosen.
     pub(crate) founding: Option<InitialMembership>,
-    /// The list that this node was given; nothing is promised before.
+    /// This node's seed list. The node makes no promise until it is set.
     pub(crate) seeds: Option<Vec<String>>,
-    /// When another node's proposal was last heard; time is left to it.
+    /// When another node's proposal last arrived, which starts a backoff.
     pub(crate) heard: Option<Instant>,
 }
 
@@ -111,18 +111,17 @@ impl GroupInner {
         Ok(Arc::new(inner))
     }
 
-    /// This node.
     pub(crate) fn me(&self) -> NodeId {
         self.shared.config.node
     }
 
-    /// Where Raft stands. A copy: a borrow is a lock, and whoever takes it a second time while Raft
-    /// waits to publish waits for ever, and Raft with it.
+    /// Returns a copy of Raft's metrics. A borrow holds a read lock, and a second borrow while Raft
+    /// waits to publish would deadlock both the caller and Raft.
     pub(crate) fn metrics(&self) -> Metrics {
         self.raft.metrics().borrow().clone()
     }
 
-    /// Who leads, as far as known, and where.
+    /// The id and address of the known leader.
     pub(crate) fn leader(&self) -> Option<NodeAddress> {
         let metrics = self.metrics();
         let leader = metrics.current_leader?;
@@ -130,31 +129,30 @@ impl GroupInner {
         Some((leader.0, self.shared.address_overrides.of(leader.0, &node.addr)))
     }
 
-    /// The members that Raft knows here.
+    /// The members and their listed addresses in the local Raft membership.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
         let metrics = self.metrics();
         metrics.membership_config.nodes().map(|(id, node)| (id.0, node.addr.clone())).collect()
     }
 
-    /// Who votes; while that changes, who does so before or after.
+    /// The voters. During a membership change, this is the union of both configurations.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
         let metrics = self.metrics();
         metrics.membership_config.membership().voter_ids().map(|id| id.0).collect()
     }
 
-    /// Where each member is, as far as this node knows.
+    /// The members' addresses, with local overrides applied.
     pub(crate) fn member_addresses(&self) -> BTreeMap<NodeId, String> {
         let now = |(id, listed): (_, String)| (id, self.shared.address_overrides.of(id, &listed));
         self.members().into_iter().map(now).collect()
     }
 
-    /// Whether this node is known to the group, at the address that it has now, and knows the
-    /// cluster that it is part of.
+    /// Whether the membership lists this node at its current address.
     pub(crate) fn is_listed(&self) -> bool {
         self.members().get(&self.me()) == Some(&self.shared.config.advertise)
     }
 
-    /// What others want to know who look for a cluster.
+    /// This node's response to a discovery request.
     pub(crate) async fn discovery(&self) -> Discovery {
         let founding = self.bootstrap.lock().await.founding.clone();
         let cluster = *self.shared.cluster.borrow();
@@ -168,14 +166,14 @@ impl GroupInner {
         }
     }
 
-    /// Waits until the catalogue here has the log up to `index`; `false` if it does not in time.
+    /// Waits until the log is applied up to `index`. Returns `false` on timeout.
     pub(crate) async fn wait_applied(&self, index: u64, until: Instant) -> bool {
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= index);
         matches!(tokio::time::timeout_at(until, reached).await, Ok(Ok(_)))
     }
 
-    /// Where the user, and those that were asked, said that members are.
+    /// The addresses at which members may be found.
     pub(crate) fn contacts(&self) -> BTreeSet<String> {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -186,7 +184,7 @@ impl GroupInner {
         contacts.remove(&self.shared.config.advertise);
     }
 
-    /// Why this node takes part no longer, if so.
+    /// Why this node has stopped participating in the group, if it has.
     pub(crate) fn failed(&self) -> Option<String> {
         if *self.shared.removed.borrow() {
             let text = "this node was removed from the cluster; to rejoin, it needs an empty data directory";
@@ -204,7 +202,7 @@ impl GroupInner {
         self.metrics().running_state.err().map(|fatal| fatal.to_string())
     }
 
-    /// Why this node takes no part at the moment, if so: also when that can pass.
+    /// Why this node cannot participate now, including transient faults of its store.
     pub(crate) fn metadata_fault(&self) -> Option<String> {
         self.failed().or_else(|| self.store.fault())
     }
@@ -237,7 +235,7 @@ impl GroupInner {
 
     /// See [`MetaGroup::export`](super::MetaGroup::export).
     pub(crate) fn export(&self, written: String) -> Option<CatalogueExport> {
-        // Before the catalogue, which is never behind it.
+        // The index is read first, so that the catalogue is at least as new.
         let log_index = *self.applied.borrow();
         let catalogue = self.catalogue.borrow().clone();
         let metrics = self.metrics();
@@ -266,7 +264,7 @@ impl GroupInner {
         let mut failed = *removed.borrow();
         loop {
             let status = self.read_status();
-            // Who was removed, or left the group for another one, has said so.
+            // A removal, or a switch to a recovered group, has already been logged.
             let said = *removed.borrow() || self.shared.later.borrow().is_some();
             if let Some(cause) = self.failed().filter(|_| !failed && !said) {
                 failed = true;
@@ -292,13 +290,13 @@ impl GroupInner {
         }
     }
 
-    /// Ends this node's part as soon as another group has taken the place of this one, and returns then: a
-    /// majority of the old group must not go on. Called again it does the same.
+    /// Waits until a recovered group supersedes this one, and then stops Raft, so that a majority
+    /// of the old group cannot continue. This is idempotent.
     pub(crate) async fn is_superseded(&self) -> MetaError {
-        // The sender is this node's own.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.shared.later.subscribe().wait_for(Option::is_some).await;
         let later = self.shared.later.borrow().unwrap_or_default();
-        // Also when that is not found again after a restart.
+        // The new incarnation is persisted, in case its group is unreachable after a restart.
         if let Err(error) = self.store.run(move |store| store.put(key::LATER, &later)).await {
             tracing::warn!(%error, "cannot record that the metadata group was recovered");
         }
@@ -308,7 +306,7 @@ impl GroupInner {
         MetaError::Superseded
     }
 
-    /// Waits until `stop`, or `ms`, whichever is first; `true` when it is stopped.
+    /// Sleeps for `ms` or until shutdown, and returns whether the group is stopping.
     pub(crate) async fn pause(&self, ms: u64) -> bool {
         let mut stop = self.stop.subscribe();
         let stopped = stop.wait_for(|stop| *stop);
@@ -340,7 +338,7 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
     raft.validate().map_err(|error| MetaError::Config(error.to_string()))
 }
 
-/// Entries sent in one message at most; their bytes are bounded where they are read.
+/// The maximum entries per append. The log reader limits their total size.
 const APPEND_ENTRIES: u64 = 256;
 /// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;

@@ -1,7 +1,8 @@
 //! The cluster's feature level: checking it, raising it, and refusing older nodes (ADR 0046).
 //!
 //! Nodes report what they support in messages and never in the log, because an older node could not
-//! decode such an entry. The nodes that count are those in the catalogue and those in the Raft group.
+//! decode such an entry. The nodes that count are those in the catalogue and those in the Raft
+//! group.
 
 mod raise;
 mod survey;
@@ -25,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a node may take to report; one that is up needs a round trip.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A refused node is logged again after this time.
+/// The interval at which a refused node is logged again.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds the sets whose ids other processes choose: as many as a cluster has nodes.
 const REMEMBERED_MAX: usize = 1024;

@@ -1,5 +1,5 @@
-//! What the leader sees to: the cluster's id in the catalogue, as many voters as wanted that work, and
-//! nobody left in the group who was removed.
+//! The leader's housekeeping. It stores the cluster id in the catalogue, maintains the desired
+//! number of working voters, and drops removed nodes from the group.
 
 use super::Tuning;
 use super::handle::LEADER_TIMEOUT;
@@ -17,27 +17,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often it looks.
+/// The interval between two passes.
 const MANAGE_MS: u64 = 400;
-/// How long a learner may take to say that it is there.
+/// The timeout for probing a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A learner that lags by no more entries than this is close enough to vote.
 const CLOSE_ENTRIES: u64 = 64;
-/// A node that has moved is found at its new address by then.
+/// The time within which a node that has moved is found at its new address.
 const MOVED_MAX: Duration = Duration::from_secs(5);
 /// How long a change of voters may take; it goes on in the background when it takes longer.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What decides about the next change.
+/// The input for choosing the next membership change.
 #[derive(Clone, Debug, Default)]
 struct MembershipView {
-    /// Who votes, after the change that is under way, if one is.
+    /// The voters once any change in progress has completed.
     voters: BTreeSet<NodeId>,
-    /// Whether a change was begun and not ended.
+    /// Whether the group is in a joint configuration.
     joint: bool,
     /// Where every member is reached.
     addresses: BTreeMap<NodeId, String>,
-    /// Who does not vote, has nearly the whole log, and answers.
+    /// The learners that respond and are nearly caught up.
     promotable: BTreeSet<NodeId>,
     /// Voters that answer although a learner is listed at their address: nodes that moved.
     responsive: BTreeSet<NodeId>,
@@ -45,15 +45,16 @@ struct MembershipView {
     removed: BTreeSet<NodeId>,
     /// Members that do not answer now.
     silent: BTreeSet<NodeId>,
-    /// Those of them that have not just moved.
+    /// Members that have been silent for too long to have merely moved.
     unfound: BTreeSet<NodeId>,
-    /// Those of them that were silent for so long that nobody waits for them.
+    /// Members that have been silent for long enough to be replaced.
     lost: BTreeSet<NodeId>,
-    /// How many shall vote.
+    /// The desired number of voters.
     target: usize,
 }
 
-/// How many shall vote: as the user says, else three, and five when there are as many `nodes` that work.
+/// The desired number of voters: the configured one, or else five with at least five working
+/// `nodes` and three with fewer.
 pub(super) fn voters_wanted(said: Option<u8>, nodes: usize) -> usize {
     match said {
         Some(said) => usize::from(said),
@@ -62,24 +63,24 @@ pub(super) fn voters_wanted(said: Option<u8>, nodes: usize) -> usize {
     }
 }
 
-/// A change of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MembershipChange {
-    /// These vote; others that did are dropped.
+    /// Sets the voters, and removes former voters from the group.
     Voters(BTreeSet<NodeId>),
-    /// These vote; another that did was silent for long, and is a learner when it returns.
+    /// Sets the voters, and demotes an unresponsive voter to a learner.
     Relieve(BTreeSet<NodeId>),
-    /// These are dropped; none of them votes.
+    /// Removes these learners from the group.
     Drop(BTreeSet<NodeId>),
 }
 
 impl MembershipView {
-    /// The next change, if one is due. Adds one voter at most: each must first carry its part.
+    /// The next change, if one is due. It adds at most one voter, which must be working before the
+    /// next is added.
     fn next(&self) -> Option<MembershipChange> {
         let mut voters: BTreeSet<_> = self.voters.difference(&self.removed).copied().collect();
         let mut fit = self.promotable.iter().filter(|id| !self.removed.contains(id));
-        // A voter that is found nowhere, and at whose address another node answers, is gone: its machine
-        // was wiped and came back as that node, which takes its place.
+        // If a voter cannot be found and another node answers at its address, its machine was wiped
+        // and returned with a new id. The new node replaces it.
         let swap = fit.clone().find_map(|new| {
             let at = self.addresses.get(new).filter(|at| !at.is_empty())?;
             let is_gone = |old: &&NodeId| {
@@ -109,8 +110,8 @@ impl MembershipView {
         (!gone.is_empty()).then_some(MembershipChange::Drop(gone))
     }
 
-    /// The voters without one that is lost: with another in its place, or as they are when enough are left.
-    /// Only while most of those before and after answer: the change has to be agreed on by both.
+    /// The voters after one lost voter is replaced, or just removed if enough remain. Majorities of
+    /// both the old and the new voters must respond, because the change needs both.
     fn without_lost_voter(&self) -> Option<BTreeSet<NodeId>> {
         let lost = self.voters.intersection(&self.lost).next().filter(|_| !self.joint)?;
         let mut voters = self.voters.clone();
@@ -127,7 +128,7 @@ impl MembershipView {
 }
 
 impl GroupInner {
-    /// Runs on every node; acts on the leader.
+    /// Runs on every node, but acts only on the leader.
     pub(crate) async fn manage(self: Arc<Self>, tuning: Tuning) {
         let mut silences = SilenceTracker::default();
         while !self.pause(MANAGE_MS).await {
@@ -147,7 +148,8 @@ impl GroupInner {
         if self.catalogue.borrow().cluster().is_some() {
             return;
         }
-        // Nodes wait for the cluster's id before they serve, so the level is in place before any request.
+        // Nodes wait for the cluster's id before they serve, so the level is in place before any
+        // request.
         if tuning.raises_at_formation {
             match self.raise_level_here(Trigger::Formation).await {
                 GroupResponse::LevelRaised { .. } | GroupResponse::LevelBlocked(_) => {}
@@ -196,7 +198,7 @@ impl GroupInner {
         let mut close = Vec::new();
         let mut view = MembershipView {
             addresses: self.members(),
-            // As long as a leader may be silent.
+            // A member counts as silent after the maximum election timeout.
             silent: silences.of(Duration::from_millis(config.election_ms.1)),
             unfound: silences.of(MOVED_MAX),
             lost: silences.of(Duration::from_millis(config.replace_after_ms)),
@@ -220,7 +222,7 @@ impl GroupInner {
         }
         let works = |id: &&NodeId| !view.removed.contains(id) && !view.lost.contains(id);
         view.target = voters_wanted(config.voters, view.addresses.keys().filter(works).count());
-        // Whether a learner is wanted at all shows before anyone is asked.
+        // Skip the probes if no learner would be promoted anyway.
         let wanted = MembershipView { promotable: close.iter().copied().collect(), ..view.clone() };
         if wanted.next() == view.next() {
             return view;
@@ -242,7 +244,7 @@ impl GroupInner {
         view
     }
 
-    /// Whether the member is there: nobody is made a voter who would only be counted.
+    /// Whether a member responds. Promoting an unresponsive one would only enlarge the quorum.
     async fn answers(&self, id: NodeId, addresses: &BTreeMap<NodeId, String>) -> bool {
         let Some(address) = addresses.get(&id) else { return false };
         let answer =
@@ -297,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_came_back_wiped_takes_the_vote_of_its_old_self() {
+    fn a_wiped_node_replaces_its_old_identity_as_a_voter() {
         let mut view = view(&[1, 2, 3], &[4, 5]);
         view.addresses.insert(NodeId::from_u128(5), "h3".to_owned());
         assert_eq!(view.next(), None, "it may have moved, and be found soon");
@@ -314,25 +316,25 @@ mod tests {
         Some(MembershipChange::Relieve(ids(list)))
     }
 
-    /// All of them silent at least for a moment.
+    /// A view with lost and silent members. Every lost member is also silent.
     fn lost(voters: &[u128], fit: &[u128], lost: &[u128], silent: &[u128]) -> MembershipView {
         let silent = ids(lost).union(&ids(silent)).copied().collect();
         MembershipView { lost: ids(lost), silent, ..view(voters, fit) }
     }
 
     #[test]
-    fn a_lost_voter_is_relieved_when_another_can_take_its_place() {
+    fn a_lost_voter_is_demoted_when_a_learner_can_replace_it() {
         assert_eq!(lost(&[1, 2, 3], &[4, 5], &[3], &[]).next(), relieve(&[1, 2, 4]));
         assert_eq!(lost(&[1, 2, 3], &[4, 5], &[], &[3]).next(), None, "it may be back at once");
         assert_eq!(lost(&[1, 2, 3], &[], &[3], &[]).next(), None, "nobody can");
-        // One at a time.
+        // Lost voters are replaced one at a time.
         let five =
             |fit, gone| MembershipView { target: 5, ..lost(&[1, 2, 3, 4, 5], fit, gone, &[]) };
         assert_eq!(five(&[6, 7], &[4, 5]).next(), relieve(&[1, 2, 3, 5, 6]));
     }
 
     #[test]
-    fn nobody_is_relieved_while_the_majority_is_in_doubt() {
+    fn no_voter_is_demoted_without_a_responsive_majority() {
         assert_eq!(lost(&[1, 2, 3], &[4], &[3], &[2]).next(), None);
         assert_eq!(lost(&[1, 2, 3], &[4], &[2, 3], &[]).next(), None);
         // A change that is under way goes first.
@@ -341,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn of_five_nodes_that_become_fewer_those_vote_that_work() {
-        // Three shall vote: the fourth and fifth are not missed when they are lost.
+    fn lost_voters_above_the_target_are_demoted() {
+        // With a target of three voters, a lost fourth or fifth is not replaced.
         let mut view = lost(&[1, 2, 3, 4, 5], &[], &[5], &[]);
         assert_eq!(view.next(), relieve(&[1, 2, 3, 4]));
         view.target = 5;
@@ -350,21 +352,21 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_goes_before_who_is_lost() {
+    fn removed_voters_are_replaced_before_lost_ones() {
         let mut view = lost(&[1, 2, 3], &[4], &[2], &[]);
         view.removed = ids(&[3]);
         assert_eq!(view.next(), voters(&[1, 2, 4]));
     }
 
     #[test]
-    fn three_vote_and_five_from_five_nodes_on_unless_it_is_said() {
+    fn the_default_voter_count_is_three_or_five() {
         assert_eq!([1, 3, 4, 5, 6, 9].map(|nodes| voters_wanted(None, nodes)), [3, 3, 3, 5, 5, 5]);
         assert_eq!([1, 5, 9].map(|nodes| voters_wanted(Some(3), nodes)), [3, 3, 3]);
         assert_eq!(voters_wanted(Some(5), 3), 5);
     }
 
     #[test]
-    fn a_change_that_was_begun_is_ended() {
+    fn a_joint_configuration_is_completed() {
         let mut view = view(&[1, 2, 3], &[]);
         view.joint = true;
         assert_eq!(view.next(), voters(&[1, 2, 3]));

@@ -1,5 +1,5 @@
-//! What nodes of a group ask each other. One byte of version, then serde's form of an
-//! [`Envelope`] or an [`GroupResponse`]; variants and fields are appended, never reordered or removed.
+//! The messages between members. Each is a version byte followed by a serialised [`Envelope`] or
+//! [`GroupResponse`]. Variants and fields are appended, never reordered or removed.
 
 use super::Incarnation;
 use super::bootstrap::{Ballot, InitialMembership, InitialVoter};
@@ -13,25 +13,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Version of the messages.
 const VERSION: u8 = 1;
-/// Longest request and answer of [`Transport::call`](super::Transport::call), in bytes: a batch of
-/// entries or a piece of a snapshot, 1 MiB each, one command more, and what is around them.
+/// The maximum size of a request or response of [`Transport::call`](super::Transport::call). It
+/// fits 1 MiB of entries or snapshot data, one more command, and the framing.
 pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
-/// A request, and who sends it.
+/// A request and its sender.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Envelope {
-    /// The sender.
     pub(crate) from: NodeId,
-    /// Its cluster; must be the receiver's, except where a cluster is only being looked for.
+    /// The sender's cluster. It must equal the receiver's, except in discovery and bootstrap.
     pub(crate) cluster: Option<ClusterId>,
-    /// What it asks.
     pub(crate) request: GroupRequest,
 }
 
-/// Where a node is reached.
+/// A node's id and peer address.
 pub(crate) type NodeAddress = (NodeId, String);
 
-/// A question.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
     /// Raft: these entries follow `prev`.
@@ -41,7 +38,7 @@ pub(crate) enum GroupRequest {
         entries: Vec<EntryRepr>,
         commit: Option<LogIdRepr>,
     },
-    /// Raft: vote for me.
+    /// Raft: requests a vote.
     Vote { vote: VoteRepr, last: Option<LogIdRepr> },
     /// Raft: a piece of a snapshot.
     Snapshot {
@@ -53,26 +50,26 @@ pub(crate) enum GroupRequest {
         data: Vec<u8>,
         done: bool,
     },
-    /// To the leader: have this agreed on.
+    /// Asks the leader to commit a proposal.
     Propose(Proposal),
-    /// To the leader: up to where must be applied what reads now?
+    /// Asks the leader for the read index of a linearizable read.
     ReadPoint,
-    /// To the leader: let me take part; I am reached at this address.
+    /// Asks the leader to list the sender as a member at this address.
     Join { address: String },
-    /// Which cluster are you part of?
+    /// Asks which cluster the receiver belongs to.
     Discover,
     /// Bootstrap, first phase.
     Prepare { seeds: Vec<String>, ballot: Ballot },
     /// Bootstrap, second phase.
     Accept { seeds: Vec<String>, ballot: Ballot, founding: InitialMembership },
-    /// To this very node, elsewhere: which process are you?
+    /// Asks for the receiver's process id, to detect a duplicate instance of the sender.
     Process,
-    /// A part of your snapshot, which must reach up to `index`: from `offset` of the one called `id`,
-    /// or from the beginning of any.
+    /// Requests a chunk of a snapshot that covers `index`: from `offset` of the snapshot `id`, or
+    /// from the start of any.
     Fetch { index: u64, id: String, offset: u64 },
-    /// From the leader, which is about to stop: stand for election now.
+    /// A leader that is about to stop asks the receiver to campaign now.
     Succeed,
-    /// What have I told you of my log and vote?
+    /// Asks for the log position and vote that the sender has reported earlier.
     Recall,
     /// Asks which feature level the node supports.
     Support,
@@ -106,20 +103,19 @@ impl GroupRequest {
 /// What a node knows of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Discovery {
-    /// Who answers.
+    /// The responding node.
     pub(crate) node: NodeId,
     /// Its cluster.
     pub(crate) cluster: Option<ClusterId>,
     /// The members it knows.
     pub(crate) members: BTreeMap<NodeId, String>,
-    /// With whom the cluster began, if it took part.
+    /// The cluster's initial membership, if the node knows it.
     pub(crate) founding: Option<InitialMembership>,
-    /// Which group of that cluster: it stands before the message.
+    /// The node's incarnation, which is taken from the message prefix.
     #[serde(skip)]
     pub(crate) incarnation: Incarnation,
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum GroupResponse {
     /// To [`GroupRequest::Append`].
@@ -136,27 +132,30 @@ pub(crate) enum GroupResponse {
     ReadPoint { index: u64 },
     /// To [`GroupRequest::Join`].
     Joined,
-    /// The leader is another one, if that is known. Nothing was done.
+    /// The receiver is not the leader and did nothing. It names the leader if it knows one.
     NotLeader(Option<NodeAddress>),
-    /// It may have been done, or be done yet.
+    /// The outcome is unknown: the request may have taken effect, or still may.
     Unsure(String),
-    /// To [`GroupRequest::Discover`]; and to the bootstrap's phases when there is a cluster already.
+    /// To [`GroupRequest::Discover`]; and to the bootstrap's phases when there is a cluster
+    /// already.
     Discovered(Discovery),
     /// To [`GroupRequest::Prepare`]: no lower ballot will be accepted by this node.
     Promised { node: NodeId, founder: InitialVoter, accepted: Option<(Ballot, InitialMembership)> },
     /// To [`GroupRequest::Accept`].
     Accepted { node: NodeId },
-    /// To both: a higher ballot was promised.
+    /// To either bootstrap phase: a higher ballot was promised.
     Preempted(Ballot),
-    /// Not answered at all. Nothing was done.
+    /// The request was refused without effect.
     Refused(RefusalReason),
-    /// To [`GroupRequest::Process`]; and whether the group lists it where it is, and leads it.
+    /// To [`GroupRequest::Process`]. `counts` says whether the process is listed at its address and
+    /// knows a live leader.
     Process { process: u128, counts: bool },
     /// To [`GroupRequest::Fetch`].
     Part { id: String, data: Vec<u8>, done: bool },
     /// To [`GroupRequest::Succeed`].
     Succeeds,
-    /// To [`GroupRequest::Recall`]: the latest of each that was said to this process.
+    /// To [`GroupRequest::Recall`]: the latest values that the requester has reported to this
+    /// process.
     Recalled { last: Option<LogIdRepr>, vote: Option<VoteRepr> },
     /// To [`GroupRequest::Support`].
     Support(Support),
@@ -169,26 +168,26 @@ pub(crate) enum GroupResponse {
 /// openraft's answer to an append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendResultRepr {
-    /// All of it is durable.
+    /// All entries are durable.
     Success,
-    /// Up to there it is.
+    /// The entries up to this one are durable.
     Partial(Option<LogIdRepr>),
-    /// `prev` is missing or another.
+    /// The follower's log has no entry that matches `prev`.
     Conflict,
     /// Another leader was voted for.
     HigherVote(VoteRepr),
 }
 
-/// Why a request was not answered.
+/// Why a request was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum RefusalReason {
-    /// It makes no sense.
+    /// The message cannot be decoded or is inconsistent.
     #[error("the message is damaged or malformed: {0}")]
     Malformed(String),
-    /// Of another release.
+    /// The message has an unsupported version.
     #[error("its messages have version {0}; run the same release on all nodes")]
     Version(u8),
-    /// The two are not of one cluster.
+    /// The sender and the receiver are not in the same cluster.
     #[error("it is part of {}", match .0 { Some(id) => format!("another cluster, {id}"), None => "no cluster yet".to_owned() })]
     OtherCluster(Option<ClusterId>),
     /// The sender was taken out of the cluster.
@@ -197,10 +196,10 @@ pub(crate) enum RefusalReason {
     /// The seeds are not those that the receiver was given.
     #[error("its seeds are {0:?}; give every seed node the same list")]
     OtherSeeds(Vec<String>),
-    /// The receiver does not take part (yet, or any more).
+    /// The receiver's group has not started yet, or has stopped.
     #[error("it is not running: {0}")]
     Stopped(String),
-    /// The sender speaks for the group of before.
+    /// The sender belongs to another incarnation of the group.
     #[error("the metadata group has been replaced by a cluster recovery")]
     Superseded,
 }
@@ -214,7 +213,8 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Vec<u8> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RefusalReason> {
     match bytes.split_first() {
         Some((&VERSION, body)) if bytes.len() <= MESSAGE_BYTES_MAX => {
-            // An entry takes more memory than bytes; the factor is far above any real message's.
+            // A decoded entry is larger than its encoding. The factor is far above that of any real
+            // message.
             codec::decode::<_, { 16 * MESSAGE_BYTES_MAX }>(body)
                 .map_err(|error| RefusalReason::Malformed(error.to_string()))
         }
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_of_another_version_is_refused() {
+    fn truncated_messages_and_other_versions_are_refused() {
         let good = encode(&answers()[13]);
         for len in 0..good.len() {
             assert!(decode::<GroupResponse>(&good[..len]).is_err(), "{len} bytes");

@@ -45,15 +45,16 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Between two attempts to reach a leader: well below an election, well above a round trip.
+/// The delay between attempts to reach a leader, well above a round trip and well below an election
+/// timeout.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Settings that only tests change.
 #[derive(Clone, Copy, Debug)]
 struct Tuning {
-    /// A snapshot is made after so many entries: they are what a restart applies again.
+    /// The entries between two snapshots, which bounds the replay at a restart.
     snapshot_logs: u64,
-    /// So many entries before it are kept, for followers that were away for a moment.
+    /// The entries that are kept before a snapshot, for followers that were briefly unavailable.
     keep_logs: u64,
     /// Whether a new cluster starts at the newest feature level. Earlier releases store none.
     raises_at_formation: bool,
@@ -65,17 +66,17 @@ impl Default for Tuning {
     }
 }
 
-/// This node's part in the metadata group. Clones are the same one.
+/// This node's handle on the metadata group. Clones share the same state.
 #[derive(Clone)]
 pub struct MetaGroup {
     inner: Arc<GroupInner>,
-    /// What runs beside Raft; ends with the last clone.
+    /// The background tasks, which are aborted when the last clone is dropped.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
 impl MetaGroup {
-    /// Opens the store in `config.dir`, which is made if it is not there (its parent must be). A node
-    /// that is part of a cluster takes part from here on; one that is not waits for
+    /// Opens the store in `config.dir`, creating that directory but not its parent. A node that
+    /// belongs to a cluster participates immediately. Any other waits for
     /// [`form_or_join`](Self::form_or_join).
     ///
     /// # Errors
@@ -111,12 +112,13 @@ impl MetaGroup {
         self.inner.catalogue.clone()
     }
 
-    /// Has `command` agreed on and applied; also on a node that is not the leader. Repeated inside
-    /// until it is answered, and carried out at most once. The catalogue on this node has it when this
-    /// returns, unless the node was cut off in that moment.
+    /// Commits and applies `command`, forwarding it to the leader if necessary. It is retried until
+    /// it is answered, and applied at most once. On return, the local catalogue includes it, unless
+    /// this node was partitioned just then.
     ///
     /// # Errors
-    /// It was rejected, or needs a higher feature level; or nothing came of it; or what came of it could not be learnt `within` the time.
+    /// The command was rejected or needs a higher feature level, the group is unavailable, or the
+    /// outcome is still unknown after `within`.
     pub async fn propose(
         &self,
         command: Command,
@@ -179,7 +181,7 @@ impl MetaGroup {
         self.inner.check_peer(node, supported)
     }
 
-    /// Returns when the catalogue on this node has everything that was agreed on before the call.
+    /// Waits until the local catalogue includes everything that was committed before the call.
     ///
     /// # Errors
     /// No leader confirmed it `within` the time.
@@ -187,7 +189,7 @@ impl MetaGroup {
         self.inner.read_barrier(within).await
     }
 
-    /// The cluster that this node is bound to, if any: formed, or asked to be let in.
+    /// The cluster that this node has formed or asked to join, if any.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         *self.inner.shared.cluster.borrow()
@@ -208,49 +210,50 @@ impl MetaGroup {
         Ok(self.inner.store.run(crate::store::MetaStore::restore).await?)
     }
 
-    /// The catalogue as applied here, for a file that is `written` at that time (RFC 3339). `None` while
-    /// this node knows none.
+    /// Exports the local catalogue with the timestamp `written` (RFC 3339). Returns `None` until
+    /// the catalogue has a cluster id.
     #[must_use]
     pub fn export(&self, written: String) -> Option<CatalogueExport> {
         self.inner.export(written)
     }
 
-    /// Follows [`status`](Self::status).
+    /// Subscribes to changes of [`status`](Self::status).
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<MetaStatus> {
         self.inner.status.subscribe()
     }
 
-    /// Returns when this node is part of a cluster and knows its catalogue: the one it is bound to already;
-    /// else the one that one of `seeds` (addresses, its own may be among them) knows; else one that
-    /// a majority of the seeds forms. No seeds, or none but itself: forms a cluster of its own.
-    /// Tries for ever.
+    /// Waits until this node belongs to a cluster and has its catalogue, retrying indefinitely. A
+    /// node that is not yet bound to a cluster joins one that a seed knows, or else forms one with
+    /// a majority of the seeds. `seeds` are addresses, and may include its own. Without other
+    /// seeds, it forms a cluster alone.
     ///
     /// # Errors
-    /// The store failed, the group was shut down, the node was removed, or it lost its store and must
-    /// not come back under its id.
+    /// The store failed, the group was shut down, the node was removed, or it lost its store and
+    /// must not come back under its id.
     pub async fn form_or_join(&self, seeds: Vec<String>) -> Result<(), MetaError> {
         self.inner.form_or_join(seeds).await
     }
 
-    /// Returns when another process runs as this node, with a copy of its data, and this one takes
-    /// part no longer: it must end.
+    /// Returns when this process has yielded to another that runs as the same node with a copy of
+    /// its data. The caller must then exit.
     pub async fn is_second(&self) -> MetaError {
         self.inner.wait_until_duplicate().await
     }
 
-    /// Returns when another group has taken the place of this node's, and this one takes part no longer:
-    /// opened again, the node is a new member of that.
+    /// Returns when a recovered group has superseded this one, and Raft has stopped. Reopening
+    /// makes the node a new member of the recovered group.
     pub async fn is_superseded(&self) -> MetaError {
         self.inner.is_superseded().await
     }
 
-    /// Takes `node` out of the catalogue (see [`Command::RemoveNode`] for `force`), and out of the Raft
-    /// group, where another takes its vote over if there is one. Removing a node again does no harm.
+    /// Removes `node` from the catalogue (see [`Command::RemoveNode`] for `force`) and from the
+    /// Raft group, where a learner replaces it as a voter if possible. This is idempotent.
     ///
     /// # Errors
-    /// As [`propose`](Self::propose); [`ProposeError::Unknown`] when it was removed from the catalogue
-    /// but still is in the Raft group when the time is over: the leader goes on by itself.
+    /// As for [`propose`](Self::propose). [`ProposeError::Unknown`] can also mean that the node has
+    /// left the catalogue but not yet the Raft group. The leader then completes the removal by
+    /// itself.
     pub async fn remove_node(
         &self,
         node: NodeId,
@@ -273,7 +276,7 @@ impl MetaGroup {
         }
     }
 
-    /// Has another node lead, if this one does and is about to stop. Takes a moment at most.
+    /// Transfers leadership before a shutdown, if this node leads. It waits only briefly.
     pub async fn resign(&self) {
         self.inner.resign().await;
     }
@@ -284,7 +287,7 @@ impl MetaGroup {
         let mut tasks =
             std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
-        // Raft may be in the middle of a write that waits.
+        // Raft may be blocked in a write that waits for free space.
         self.inner.store.space_gate().allow_waiting(false);
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the metadata group did not stop cleanly");

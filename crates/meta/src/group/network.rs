@@ -21,43 +21,43 @@ use openraft::{BasicNode, SnapshotSegmentId};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// How long an unreachable follower is left alone: below an election timeout, so that one that is
-/// back does not miss its heartbeats.
+/// The backoff for an unreachable follower. It is below the election timeout, so that a returning
+/// follower gets a heartbeat in time.
 const UNREACHABLE_MS: u64 = 200;
 
-/// What every part of the group needs to ask others.
+/// The shared state for sending requests to other nodes.
 pub(crate) struct NetworkContext {
     pub(crate) config: MetaConfig,
     pub(crate) transport: Arc<dyn Transport>,
-    /// The cluster, as the store has it.
+    /// The stored cluster id.
     pub(crate) cluster: watch::Sender<Option<ClusterId>>,
-    /// Which group of that cluster, as the store has it.
+    /// The stored incarnation.
     pub(crate) incarnation: watch::Sender<Incarnation>,
-    /// A later group of the cluster that was heard of.
+    /// A newer incarnation that this node has learned of.
     pub(crate) later: watch::Sender<Option<Incarnation>>,
     /// Whether a member said that this node was removed.
     pub(crate) removed: watch::Sender<bool>,
-    /// Drawn at random: tells this process from another one with a copy of its data.
+    /// A random id that distinguishes this process from one with a copy of its data.
     pub(crate) process: u128,
-    /// Where the other process is that is this node, once this one has given way to it.
+    /// The address of the duplicate instance to which this process has yielded.
     pub(crate) first: watch::Sender<Option<String>>,
-    /// Where members are that have moved.
     pub(crate) address_overrides: AddressOverrides,
-    /// What members have said.
+    /// The log positions and votes that members have reported.
     pub(crate) peer_history: PeerHistory,
     /// Members that answer Raft's messages.
     pub(crate) responders: RecentResponders,
-    /// Whether there is a leader: who only learns knows the last one for ever.
+    /// The last contact with a leader. Raft alone is not enough, because a learner remembers its
+    /// last leader indefinitely.
     pub(crate) leader_contact: LeaderContact,
 }
 
-/// Why there is no answer.
+/// A failed call: its description, and the peer's reason if it refused.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct CallError(pub(crate) String, pub(crate) Option<RefusalReason>);
 
 impl CallError {
-    /// Whether somebody is there who does not know such questions: an earlier release.
+    /// Whether the peer could not decode the request, which indicates an earlier release.
     pub(crate) fn is_not_understood(&self) -> bool {
         matches!(self.1, Some(RefusalReason::Malformed(_)))
     }
@@ -86,7 +86,8 @@ impl NetworkContext {
         }
     }
 
-    /// Asks `to`, which the group lists at `address`, wherever it is now; or whoever is at `address`.
+    /// Sends a request to node `to`, at its listed `address` or its override. Without `to`, any
+    /// node at `address` may answer.
     pub(crate) async fn ask(
         &self,
         to: Option<NodeId>,
@@ -141,7 +142,7 @@ impl NetworkContext {
         }
     }
 
-    /// Another node of this cluster speaks for the group of `incarnation`.
+    /// Records the incarnation of a peer in this cluster, if it is newer than any known one.
     pub(crate) fn observe_group(&self, incarnation: Incarnation) {
         let is_news = |later: &mut Option<Incarnation>| {
             let known = later.unwrap_or(*self.incarnation.borrow());
@@ -159,7 +160,7 @@ impl NetworkContext {
         }
     }
 
-    /// This node's store is of that group now.
+    /// Records that this node's store now belongs to `incarnation`.
     pub(crate) fn switch_group(&self, incarnation: Incarnation) {
         self.incarnation.send_replace(incarnation);
         self.later.send_replace(None);
@@ -177,11 +178,11 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// Another member.
+/// The Raft client for one other member.
 pub(crate) struct RaftPeer {
     shared: Arc<NetworkContext>,
     target: RaftId,
-    /// Where the group lists it.
+    /// The member's listed address.
     address: String,
 }
 

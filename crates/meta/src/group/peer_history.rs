@@ -1,9 +1,9 @@
-//! What a member has said, as others remember it: up to where it has the log, and whom it voted for.
+//! Detects a rolled-back store, using the log position and vote that peers remember for a member.
 //!
-//! Raft counts on a member to keep that for ever. One whose disk was put back to an earlier image, with its machine
-//! or from a backup, does not know that it said so: it could help elect a leader who lacks what was agreed on.
-//! So each start asks the others. Who led while a member acknowledged remembers it, as long as its process lives; what no
-//! process remembers any more is not noticed.
+//! Raft assumes that a member never loses either. A member whose disk was restored from a machine
+//! snapshot or a backup could help elect a leader that lacks committed entries. Each node therefore
+//! queries its peers at startup. A leader remembers acknowledgements only as long as its process
+//! runs, so a rollback goes undetected once no process remembers them.
 
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
@@ -21,17 +21,15 @@ use tokio::task::JoinSet;
 /// How long a start waits for each member.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What one member has said.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReportedRaftState {
-    /// It has the log up to there.
+    /// The last entry that the member has acknowledged.
     pub(crate) last: Option<LogId>,
-    /// Its vote.
     pub(crate) vote: Option<Vote>,
 }
 
 impl ReportedRaftState {
-    /// Both together: the later of each.
+    /// Returns the later log position and the later vote of the two.
     fn merge(self, other: Self) -> Self {
         let vote = match (self.vote, other.vote) {
             (Some(mine), Some(theirs)) if theirs >= mine => Some(theirs),
@@ -41,7 +39,7 @@ impl ReportedRaftState {
     }
 }
 
-/// What members have said to this process.
+/// The state that each member has reported to this process.
 #[derive(Debug, Default)]
 pub(crate) struct PeerHistory(Mutex<BTreeMap<NodeId, ReportedRaftState>>);
 
@@ -58,13 +56,13 @@ impl PeerHistory {
     }
 }
 
-/// The answer to [`GroupRequest::PeerHistory`].
+/// The response to `GroupRequest::Recall`.
 pub(crate) fn answer(said: ReportedRaftState) -> GroupResponse {
     GroupResponse::Recalled { last: said.last.map(Into::into), vote: said.vote.map(Into::into) }
 }
 
 impl NetworkContext {
-    /// What this node has said, by those of `members` that answer.
+    /// Asks `members` what this node has reported to them, and merges the responses.
     pub(crate) async fn fetch_own_history(
         self: &Arc<Self>,
         members: &BTreeMap<NodeId, String>,
@@ -78,7 +76,7 @@ impl NetworkContext {
         }
         let mut said = ReportedRaftState::default();
         while let Some(answered) = asked.join_next().await {
-            // One of an earlier release remembers nothing.
+            // A peer of an earlier release keeps no history.
             if let Ok(Ok(GroupResponse::Recalled { last, vote })) = answered {
                 let (last, vote) = (last.map(LogIdRepr::into), vote.map(VoteRepr::into));
                 said = said.merge(ReportedRaftState { last, vote });
@@ -88,8 +86,8 @@ impl NetworkContext {
     }
 }
 
-/// Before Raft runs: takes over the vote that this node gave, and says which part of the log it had, if
-/// it has forgotten that.
+/// Restores this node's remembered vote before Raft starts. Returns the last acknowledged entry if
+/// the log has lost it.
 pub(super) async fn take_over(
     said: ReportedRaftState,
     log: &mut LogStore,
@@ -116,13 +114,13 @@ pub(super) async fn take_over(
 }
 
 impl GroupInner {
-    /// Whether a candidate whose log ends at `last` may have this node's vote: it must have what this node
-    /// had, whether that is here or not.
+    /// Whether this node may vote for a candidate whose log ends at `last`. The candidate must also
+    /// have the entries that this node has lost.
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
         self.lost_log_id.is_none_or(|owed| last >= Some(owed))
     }
 
-    /// Stands for election once it has what it had.
+    /// Disables campaigning until this node has regained its lost entries.
     pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
         let Some(owed) = self.lost_log_id else { return };
         self.raft.runtime_config().elect(false);
@@ -141,7 +139,7 @@ mod tests {
     use openraft::LeaderId;
 
     #[test]
-    fn the_latest_of_what_was_said_is_remembered() {
+    fn the_latest_reported_state_is_kept() {
         let node = NodeId::from_u128(1);
         let leader_id = |term| LeaderId { term, node_id: RaftId(node) };
         let last = |term, index| Some(LogId { leader_id: leader_id(term), index });

@@ -1,4 +1,5 @@
-//! Proposing and reading from any node: the leader is found, and asked again when it changes.
+//! Proposals and read barriers from any node. They go to the leader, and are retried when it
+//! changes.
 
 use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
@@ -11,20 +12,21 @@ use holdfast_types::{NodeId, codec};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
-/// Largest command, encoded: bounds an entry. The longest texts fit many times.
+/// The maximum encoded size of a command, which bounds a log entry. It is far above the longest
+/// strings.
 const COMMAND_BYTES_MAX: usize = 64 * 1024;
-/// What a remote leader's answer may take beyond its own time limit.
+/// The time that is allowed for the network, in addition to a remote leader's own timeout.
 const NETWORK_ALLOWANCE: Duration = Duration::from_millis(500);
 
-/// One question to the leader, asked until it is answered.
+/// The retry state of one request to the leader.
 struct LeaderCall<'a> {
     inner: &'a GroupInner,
     until: Instant,
-    /// Where to ask next, said by one who knew better.
+    /// The leader that the last redirect named.
     hint: Option<NodeAddress>,
     /// Why there is no answer yet.
     cause: String,
-    /// Whether anything may have come of it.
+    /// Whether an attempt may have taken effect.
     unsure: bool,
 }
 
@@ -38,7 +40,7 @@ impl<'a> LeaderCall<'a> {
         Self { inner, until, hint: None, cause: cause.to_owned(), unsure: false }
     }
 
-    /// The leader's answer to one attempt, or `None` when another one may do better.
+    /// Makes one attempt. Returns the leader's response, or `None` if the caller should retry.
     async fn attempt(
         &mut self,
         here: impl AsyncFnOnce(Duration) -> GroupResponse,
@@ -58,7 +60,7 @@ impl<'a> LeaderCall<'a> {
                         Ok(answer) => Some(answer),
                         Err(error) => Some(GroupResponse::Unsure(error.to_string())),
                     },
-                    // One that stands still answers nothing; whoever is elected meanwhile does.
+                    // A stalled leader never answers, so stop waiting once a successor is elected.
                     () = self.inner.led_by_another(id) => {
                         Some(GroupResponse::Unsure("the leader has changed".to_owned()))
                     }
@@ -87,7 +89,7 @@ impl<'a> LeaderCall<'a> {
                 self.cause = format!("unexpected reply from the leader: {other:?}");
             }
         }
-        // A leader that is gone stays the known one until the next is elected.
+        // Wait before retrying, because a dead leader stays the known one until the next election.
         tokio::time::sleep(RETRY.min(self.until.saturating_duration_since(Instant::now()))).await;
         None
     }
@@ -96,7 +98,7 @@ impl<'a> LeaderCall<'a> {
         Instant::now() >= self.until || *self.inner.stop.borrow()
     }
 
-    /// What to say when the time is over.
+    /// Returns the error for a call that has timed out.
     fn give_up(self) -> ProposeError {
         if self.unsure {
             ProposeError::Unknown
@@ -107,12 +109,12 @@ impl<'a> LeaderCall<'a> {
 }
 
 impl GroupInner {
-    /// Returns when another node than `id` is known to lead.
+    /// Waits until a node other than `id` is known to lead.
     async fn led_by_another(&self, id: NodeId) {
         let mut metrics = self.raft.metrics();
         let other = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader.0 != id));
         if other.await.is_err() {
-            // The group has stopped here; whoever asks has a time limit.
+            // Raft has stopped. The caller's timeout ends this wait.
             std::future::pending::<()>().await;
         }
     }
@@ -138,18 +140,18 @@ impl GroupInner {
             let Some(answer) = answer else { continue };
             match answer {
                 GroupResponse::Proposed { index, applied: ApplyResult::Done(result) } => {
-                    // The caller reads its own write; if this node is cut off meanwhile, the
-                    // answer is known all the same.
+                    // Wait so that the caller can read its own write. The result is valid even if
+                    // the wait times out.
                     self.wait_applied(index, asking.until).await;
                     return Ok(result?);
                 }
-                // This node was far behind: `since` was too low. Only one copy was ever sent, and
-                // it was not carried out.
+                // This node lagged, so `since` was too low. Retrying under a new id is safe,
+                // because only one copy was sent and it was not applied.
                 GroupResponse::Proposed { index, applied: ApplyResult::Expired } if first => {
                     proposal.since = index;
                     proposal.request = RequestId::random();
                 }
-                // Of an earlier copy; or an answer that makes no sense.
+                // An earlier attempt may have been applied, or the response is unexpected.
                 _ => return Err(ProposeError::Unknown),
             }
         }
@@ -185,7 +187,8 @@ impl GroupInner {
         Ok(())
     }
 
-    /// A leader whose store waits would only find out, in the end, that it does not know.
+    /// Fails fast on a leader with a metadata fault, which would otherwise time out with an unknown
+    /// outcome.
     fn check_able(&self) -> Result<(), ProposeError> {
         match self.metadata_fault().filter(|_| self.leads()) {
             Some(cause) => Err(ProposeError::Unavailable(cause)),
@@ -199,7 +202,7 @@ impl GroupInner {
         while !asking.is_over() {
             let here = async |within| self.read_point_here(within).await;
             let answer = asking.attempt(here, || GroupRequest::ReadPoint).await;
-            // Nothing comes of asking.
+            // A read has no side effects, so its outcome is never in doubt.
             asking.unsure = false;
             match answer {
                 Some(GroupResponse::ReadPoint { index }) => {

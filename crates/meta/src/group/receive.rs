@@ -1,26 +1,25 @@
-//! Receiving a snapshot, piece by piece. It is checked before Raft sees it: what a peer sends is
-//! input, and must not stop this node.
+//! Receives a snapshot in chunks. It is validated before Raft sees it, because a peer's input must
+//! not be able to stop this node.
 
 use crate::raft::snapshot::{self, SNAPSHOT_BYTES_MAX};
 use crate::raft::{LogId, StoredMembership};
 
-/// The pieces so far of the snapshot that is under way.
+/// The chunks that have arrived of the current snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotReceiver {
     id: String,
     bytes: Vec<u8>,
 }
 
-/// What a piece was good for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ChunkOutcome {
-    /// More are to come.
+    /// The chunk was buffered, and more will follow.
     Kept,
-    /// It does not follow what is here.
+    /// The chunk does not continue the buffered data.
     Misplaced,
-    /// The snapshot is whole and sound; it reaches up to there, with this membership.
+    /// The snapshot is complete and valid. The fields are its bytes, last entry and membership.
     Complete(Vec<u8>, Option<LogId>, StoredMembership),
-    /// What came is no snapshot.
+    /// The data is not a valid snapshot.
     Bad(String),
 }
 
@@ -65,7 +64,7 @@ mod tests {
     use crate::raft::ReplicatedState;
 
     #[tokio::test]
-    async fn pieces_make_a_snapshot_in_their_order_only() {
+    async fn snapshot_chunks_must_arrive_in_order() {
         let bytes = snapshot::encode(&ReplicatedState::default());
         let whole = || ChunkOutcome::Complete(bytes.clone(), None, StoredMembership::default());
         let mut receiving = SnapshotReceiver::default();

@@ -1,4 +1,4 @@
-//! A leader that is about to stop has another voter take its place, so that nobody waits for an election.
+//! Leadership transfer before a shutdown, which avoids waiting for an election timeout.
 
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
@@ -6,12 +6,14 @@ use holdfast_types::NodeId;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Longest wait for the other one. With three voters it takes a round trip: the two are a majority, while
-/// further voters refuse until they have missed the leader for a time.
+/// The longest wait for the successor. With three voters it takes a round trip, because leader and
+/// successor are a majority. Further voters refuse their votes until the leader has been silent for
+/// a while.
 const RESIGN_MAX: Duration = Duration::from_millis(300);
 
 impl GroupInner {
-    /// From here on this node stands for no election: it still asks for a while, and is not asked any more.
+    /// Stops campaigning, and transfers leadership if this node leads. A stopping node still sends
+    /// requests for a while, but no longer receives any.
     pub(crate) async fn resign(&self) {
         self.raft.runtime_config().elect(false);
         if !self.leads() {
@@ -29,7 +31,7 @@ impl GroupInner {
         }
     }
 
-    /// The other voter that has most of the log.
+    /// The other voter with the highest matched log index.
     pub(super) fn successor(&self) -> Option<(NodeId, String)> {
         let voters = self.voters();
         let metrics = self.metrics();
@@ -40,7 +42,7 @@ impl GroupInner {
         Some((next.0, address))
     }
 
-    /// Stands for election, if the leader asks.
+    /// Campaigns at the request of the current leader.
     pub(super) async fn succeed(&self, from: NodeId) -> GroupResponse {
         if self.leader().is_none_or(|(leader, _)| leader != from) {
             return GroupResponse::NotLeader(None);

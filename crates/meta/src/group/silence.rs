@@ -1,17 +1,18 @@
-//! For how long members have said nothing, as their leader counts it; and for how long a leader has.
+//! Tracks how long each member has been silent, and when the leader last made contact.
 //!
-//! Only answers to Raft's own messages count: a process whose part in the group has ended, or whose
-//! store waits for room, still answers other questions.
+//! Only responses to Raft messages count. A process whose Raft has stopped, or whose store waits
+//! for free space, still answers other requests.
 
 use holdfast_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Most that one look adds: a leader that was stopped for an hour has heard nobody, and nobody was silent.
+/// The most that one pass adds, so that a leader's own pause does not count as its members'
+/// silence.
 const STEP_MAX: Duration = Duration::from_secs(2);
 
-/// Who has answered since the last look.
+/// The members that have responded since the last pass.
 #[derive(Debug, Default)]
 pub(crate) struct RecentResponders(Mutex<BTreeSet<NodeId>>);
 
@@ -25,7 +26,7 @@ impl RecentResponders {
     }
 }
 
-/// When this node last heard of a leader.
+/// When this node last heard from a leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact(Mutex<Option<Instant>>);
 
@@ -40,7 +41,7 @@ impl LeaderContact {
     }
 }
 
-/// What a leader remembers from one look to the next.
+/// The leader's record of how long each member has been silent.
 #[derive(Debug, Default)]
 pub(super) struct SilenceTracker {
     looked: Option<Instant>,
@@ -48,7 +49,7 @@ pub(super) struct SilenceTracker {
 }
 
 impl SilenceTracker {
-    /// Counts on. To be called at every look, and to be begun anew by a new leader.
+    /// Updates the durations. A leader calls this in every pass, and starts with an empty tracker.
     pub(super) fn count(
         &mut self,
         heard: &RecentResponders,
@@ -64,7 +65,7 @@ impl SilenceTracker {
             silent.map(|id| (id, before.get(&id).copied().unwrap_or_default() + step)).collect();
     }
 
-    /// Who has been silent for so long.
+    /// The members that have been silent for `at_least`.
     pub(super) fn of(&self, at_least: Duration) -> BTreeSet<NodeId> {
         let long = self.lasting.iter().filter(|(_, lasting)| **lasting >= at_least);
         long.map(|(id, _)| *id).collect()
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_grows_from_look_to_look_and_ends_with_an_answer() {
+    fn silence_accumulates_until_a_response() {
         let [a, b] = [1, 2].map(NodeId::from_u128);
         let (heard, mut silences, start) =
             (RecentResponders::default(), SilenceTracker::default(), Instant::now());
@@ -90,7 +91,7 @@ mod tests {
         [a, b].iter().for_each(|id| heard.note(*id));
         silences.count(&heard, [a, b], start + Duration::from_secs(4));
         assert!(long(&silences).is_empty());
-        // The leader itself stood still.
+        // The leader itself was paused.
         silences.count(&heard, [a, b], start + Duration::from_secs(4000));
         assert!(long(&silences).is_empty());
     }

@@ -1,5 +1,5 @@
-//! A node must not run twice. A data directory can be copied with its machine, and both started: two
-//! processes with one id vote twice, and write to the same volumes.
+//! Detects duplicate instances of a node, such as a cloned machine. Two processes with one id would
+//! vote twice and write to the same volumes.
 
 use super::MetaError;
 use super::inner::GroupInner;
@@ -10,20 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a start waits for each address; who is there answers in some round trips.
+/// The timeout for each address at startup. A running node answers within a few round trips.
 pub(super) const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long it waits later.
+/// The timeout for probes after startup.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Addresses that a start asks: those of all voters are among so many.
+/// The maximum number of known addresses that are probed at startup, meant to include all voters.
 const ASKED_MAX: usize = 64;
 
 impl NetworkContext {
-    /// Makes sure, before this process takes part or answers anybody, that no other one is this node.
-    /// `members` are those that its store knows, `contacts` where others may be found. Hears, too, of a
-    /// group that has taken the place of this node's, and gives back where that is.
+    /// Checks that no other process runs as this node, before this one participates or answers
+    /// requests. It probes the stored `members` and the `contacts`. Returns the addresses of a
+    /// newer incarnation of the group, if it finds one.
     ///
     /// # Errors
-    /// Another one is.
+    /// Another process runs as this node.
     pub(crate) async fn ensure_single_instance(
         self: &Arc<Self>,
         members: &BTreeMap<NodeId, String>,
@@ -49,7 +49,7 @@ impl NetworkContext {
                 if found.node == me {
                     return Err(self.duplicate_instance_error(at));
                 }
-                // Where others have this node may be where its copy is.
+                // A duplicate may run at the address that peers have for this node.
                 let said = found.members.get(&me).filter(|at| !at.is_empty());
                 next.extend(said.filter(|at| asked.insert((*at).clone())).cloned());
                 if found.cluster == *self.cluster.borrow()
@@ -69,14 +69,14 @@ impl NetworkContext {
 }
 
 impl GroupInner {
-    /// Whether another process is this node `at` that address, and this one must end: two that were
-    /// started together did not see each other then. The one that the group counts on stays.
+    /// Whether this process must stop because a duplicate runs at `at`. Duplicates that start
+    /// simultaneously can miss each other at startup. The one that is an active member stays.
     pub(crate) async fn yields_to(&self, at: &str) -> bool {
         let answer =
             self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT).await;
         let (process, counts) = match answer {
             Ok(GroupResponse::Process { process, counts }) => (process, counts),
-            // It is of an earlier release, and will not end.
+            // A duplicate of an earlier release never yields.
             Err(error) if error.is_not_understood() => (0, true),
             _ => return false,
         };
@@ -89,12 +89,12 @@ impl GroupInner {
         !stays
     }
 
-    /// See [`MetaGroup::wait_until_duplicate`](super::MetaGroup::wait_until_duplicate).
+    /// See `MetaGroup::is_second`.
     pub(crate) async fn wait_until_duplicate(&self) -> MetaError {
         let mut first = self.shared.first.subscribe();
         match first.wait_for(Option::is_some).await.map(|at| at.clone()) {
             Ok(Some(address)) => self.shared.duplicate_instance_error(address),
-            // The sender is this node's own.
+            // The wait cannot fail, because `self` owns the sender.
             _ => std::future::pending().await,
         }
     }

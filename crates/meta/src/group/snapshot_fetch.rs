@@ -1,6 +1,6 @@
-//! A store whose log begins behind the end of its snapshot: what is between them is on this node no
-//! more. An earlier release could leave one at a cut of power. The entries are agreed on, so any member
-//! that has applied them has their effect: its snapshot is fetched before this node takes part.
+//! Repairs a store with a gap between its snapshot and its log, which an earlier release could
+//! leave after a power cut. The missing entries are committed, so this node fetches a snapshot from
+//! any member that has applied them before it starts Raft.
 
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse, RefusalReason};
@@ -22,10 +22,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 /// The maximum delay, which is short because the node waits for the result.
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// How long members are asked: one that must make the snapshot first takes a moment.
+/// How long the fetch is retried. A member may have to build a snapshot first.
 const HEAL_MAX: Duration = Duration::from_secs(30);
 
-/// Up to where this store lacks what was agreed on, if it does.
+/// The last index of the gap between the snapshot and the log, if there is one.
 pub(super) async fn lacks_up_to(
     log: &mut LogStore,
     machine: &mut StateMachine,
@@ -35,8 +35,8 @@ pub(super) async fn lacks_up_to(
     Ok(purged.filter(|_| purged > applied).map(|purged| purged.index))
 }
 
-/// Notes the leader that wrote the last entry of what is taken over, as when it had sent that: this node's
-/// vote is never behind its log, and one that led before leads no more.
+/// Stores a vote for the leader of the fetched snapshot's last entry, as if that leader had sent
+/// it. The vote then never trails the log, and this node gives up any earlier leadership.
 pub(super) async fn follow_leader_of(
     at: Option<LogId>,
     log: &mut LogStore,
@@ -50,7 +50,8 @@ pub(super) async fn follow_leader_of(
 }
 
 impl GroupInner {
-    /// A part of this node's snapshot, if that reaches up to `index`; else one is made.
+    /// Returns a chunk of this node's snapshot if that covers `index`, and otherwise triggers a new
+    /// snapshot.
     pub(crate) async fn part(&self, index: u64, id: &str, offset: u64) -> GroupResponse {
         let stopped = |error: String| GroupResponse::Refused(RefusalReason::Stopped(error));
         let held = match self.raft.get_snapshot().await {
@@ -76,10 +77,10 @@ impl GroupInner {
 }
 
 impl NetworkContext {
-    /// The snapshot of a member that reaches up to `index`: name, bytes and end.
+    /// Fetches a snapshot that covers `index` from a member. Returns its id, bytes and last entry.
     ///
     /// # Errors
-    /// Why none was had in time.
+    /// No member provided one in time.
     pub(crate) async fn fetch_snapshot(
         &self,
         members: &BTreeMap<NodeId, String>,

@@ -1,4 +1,4 @@
-//! What a start finds in its store, and puts right before Raft runs on it.
+//! Loads the store at startup, and repairs it before Raft runs.
 
 use super::inner::Bootstrap;
 use super::network::NetworkContext;
@@ -18,7 +18,7 @@ pub(super) struct StartupState {
     pub(super) bootstrap: Bootstrap,
     /// The members that the log lists, else those that formed the cluster.
     pub(super) members: BTreeMap<NodeId, String>,
-    /// Where others may be found.
+    /// Further addresses at which members may be found.
     pub(super) contacts: BTreeSet<String>,
 }
 
@@ -40,8 +40,8 @@ impl StartupState {
         Ok(Self { store, log, machine, bootstrap, members, contacts })
     }
 
-    /// Leaves the old group behind, whose place that of `later` has taken; it was `found` there. The
-    /// catalogue is the old one until there is a newer one.
+    /// Resets the store to join the incarnation `later`, whose addresses are `found`. The old
+    /// catalogue stays visible until the new group replaces it.
     pub(super) async fn reset_for_new_group(
         self,
         later: Incarnation,
@@ -55,7 +55,7 @@ impl StartupState {
         Ok(new)
     }
 
-    /// Gets what the store lacks of what was agreed on, if anything, from another member.
+    /// Fills a gap between the snapshot and the log with another member's snapshot.
     pub(super) async fn heal(&mut self, shared: &NetworkContext) -> Result<(), MetaError> {
         let Some(index) =
             snapshot_fetch::lacks_up_to(&mut self.log, &mut self.machine).await.map_err(stopped)?
@@ -79,7 +79,7 @@ pub(super) fn stopped(error: StorageError) -> MetaError {
     MetaError::Stopped(error.to_string())
 }
 
-/// The members by the log, else by what was applied.
+/// The last membership in the log, or else the one in the state machine.
 async fn known_members(
     log: &mut LogStore,
     machine: &mut StateMachine,

@@ -15,14 +15,14 @@ pub(super) fn snapshot_chunk_timeout(install_bytes: u64) -> Duration {
     SNAPSHOT_CHUNK_TIMEOUT + SNAPSHOT_INSTALL_PER_MIB * mib
 }
 
-/// openraft's least and greatest election timeout, so that a voter that hears nothing of its leader elects another
-/// one after a time within `election_ms`.
+/// Returns openraft's minimum and maximum election timeouts, such that a voter campaigns after a
+/// silence within the range `election_ms`.
 ///
-/// It waits for the greatest one, as a lease that it has granted to the leader, and then for one that it draws between the two
-/// (`RaftCore::handle_tick_election`, openraft 0.9).
+/// openraft first waits for the maximum, as the leader's lease, and then for a random time between
+/// the two (`RaftCore::handle_tick_election`, openraft 0.9).
 pub(super) fn timeouts_ms(election_ms: (u64, u64), heartbeat_ms: u64) -> (u64, u64) {
     let (least, most) = election_ms;
-    // Each is longer than a heartbeat, and the second one than the first.
+    // Both must exceed the heartbeat interval, and the maximum must exceed the minimum.
     let lease = (most / 2).max(heartbeat_ms + 2);
     let drawn = least.saturating_sub(lease).clamp(heartbeat_ms + 1, lease - 1);
     (drawn, lease)

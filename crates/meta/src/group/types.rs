@@ -1,4 +1,4 @@
-//! What passes between the group and the daemon.
+//! The types of the interface between the group and the daemon.
 
 use super::{Incarnation, LevelBlocked, LevelPolicy};
 use crate::{FeatureLevel, Rejected};
@@ -8,30 +8,30 @@ use std::{collections::BTreeMap, path::PathBuf, pin::Pin};
 /// A future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// How to take part.
+/// A node's settings for the metadata group.
 #[derive(Clone, Debug)]
 pub struct MetaConfig {
-    /// The store's directory; this node's alone.
+    /// The store's directory, which no other node may use.
     pub dir: PathBuf,
     /// This node.
     pub node: NodeId,
-    /// Where other nodes reach it: `host:port`, as the seeds' lists name it. Empty when none can:
-    /// a cluster of one.
+    /// The node's peer address as `host:port`, spelled as in the seed lists. It is empty for a
+    /// single node without peers.
     pub advertise: String,
-    /// Where other nodes are found now, as far as the user said; its own address may be among them.
+    /// The configured addresses of other nodes, which may include this node's own.
     pub seeds: Vec<String>,
-    /// How often a leader is heard.
+    /// The leader's heartbeat interval.
     pub heartbeat_ms: u64,
-    /// How long a leader may be silent: at least, at most.
+    /// The minimum and maximum time without a leader before an election starts.
     pub election_ms: (u64, u64),
-    /// How many voters to keep, if there are as many nodes: 1, 3 or 5. `None`: 3, and 5 from five
-    /// nodes on.
+    /// The desired number of voters: 1, 3 or 5. `None` means 3, or 5 with at least five nodes.
     pub voters: Option<u8>,
-    /// A voter that was silent for so long makes room for another node.
+    /// A voter that is silent for this long is replaced by another node.
     pub replace_after_ms: u64,
-    /// The node holds volumes of a cluster: it looks for that, and forms no new one.
+    /// The node must join and never form a cluster, because its disks hold an existing cluster's
+    /// volumes.
     pub only_joins: bool,
-    /// How it forms one otherwise.
+    /// How the node forms a cluster, unless `only_joins` is set.
     pub bootstrap_mode: BootstrapMode,
     /// Whether this node lets the feature level rise automatically.
     pub level_policy: LevelPolicy,
@@ -40,23 +40,24 @@ pub struct MetaConfig {
 /// What a node without a cluster does when none of its seeds knows one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BootstrapMode {
-    /// It forms one with a majority of them. All have the same list.
+    /// The node forms a cluster with a majority of the seeds, which must all have the same seed
+    /// list.
     #[default]
     Together,
-    /// It forms one by itself. Somebody sees to it that no other node does.
+    /// The node forms a cluster alone. The deployment must ensure that no other node does.
     Alone,
-    /// It waits until one does.
+    /// The node waits until a seed belongs to a cluster.
     Never,
 }
 
 /// Takes messages to other nodes' [`MetaGroup::handle`](crate::MetaGroup::handle).
 pub trait Transport: Send + Sync + 'static {
-    /// One request, one answer. `to` is who must be found at `address`; `None` when nothing
-    /// but the address is known. The caller drops the future when it waited long enough. The
+    /// Sends one request and returns its response. `to` is the node that must answer at `address`,
+    /// or `None` if only the address is known. The caller times out by dropping the future. The
     /// request is not sent to a node whose release does not support the level that it `needs`.
     ///
     /// # Errors
-    /// Why there is no answer. The request may have arrived.
+    /// No response arrived. The request may still have been delivered.
     fn call(
         &self,
         to: Option<NodeId>,
@@ -69,41 +70,42 @@ pub trait Transport: Send + Sync + 'static {
 /// What a node knows of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaStatus {
-    /// The cluster, when it is part of one.
+    /// The cluster that the node belongs to, if any.
     pub cluster: Option<ClusterId>,
-    /// Which group of that cluster it is.
+    /// The incarnation of the node's group.
     pub incarnation: Incarnation,
     /// The leader, as far as known.
     pub leader: Option<NodeId>,
     /// The Raft term.
     pub term: u64,
-    /// Who votes; while that changes, who does so before and after.
+    /// The voters. During a membership change, only those in both configurations are listed.
     pub voters: Vec<NodeId>,
-    /// Who only receives.
+    /// The members that are not listed as voters.
     pub learners: Vec<NodeId>,
-    /// Whether a change of these is under way: until it ends, it counts on both sets of voters.
+    /// Whether a membership change is in progress, during which both sets of voters need a quorum.
     pub changing: bool,
-    /// Where each of them is reached.
+    /// The peer address of each member.
     pub addresses: BTreeMap<NodeId, String>,
     /// Index of the last log entry that is in this node's catalogue.
     pub last_applied: u64,
     /// Index of the last log entry that this node has.
     pub last_log: u64,
-    /// Milliseconds since a quorum of voters was last known to answer the leader; on the leader only.
+    /// Milliseconds since a quorum of voters was last known to answer the leader; on the leader
+    /// only.
     pub quorum_silent_ms: Option<u64>,
-    /// Why this node takes no part: its store failed, say, or waits for room.
+    /// Why this node cannot participate, for example because its store has failed or is full.
     pub failed: Option<String>,
 }
 
-/// Why a node cannot take part.
+/// Why a node cannot participate in the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// The store failed; nothing is known of what was to be written.
+    /// The store failed, and the outcome of any pending write is unknown.
     #[error("the metadata store {path}: {cause}", path = path.display())]
     Store {
         /// The path of the store.
         path: PathBuf,
-        /// What the system or the store says.
+        /// The underlying error message.
         cause: String,
     },
     /// The store is another node's.
@@ -127,14 +129,14 @@ pub enum MetaError {
         /// The cluster.
         cluster: ClusterId,
     },
-    /// The node holds volumes of a cluster that nobody else can know.
+    /// The node's disks hold volumes, but it has lost its metadata and has no other seed to ask.
     #[error(
         "the disks of this node hold volumes that are unknown to its data directory; start with \
          the --data-dir that they belong to, use empty disks or, if that metadata is permanently \
          lost, recover the volumes with `holdfast cluster recover`"
     )]
     Forgotten,
-    /// Another process is this node.
+    /// Another process runs with this node's id.
     #[error(
         "node {node} is already running at {address}: {dir} is a copy of its data directory, and \
          a node must not run twice; to make this machine another node, start it with an empty \
@@ -148,7 +150,7 @@ pub enum MetaError {
         /// This process's data directory.
         dir: PathBuf,
     },
-    /// The group was recovered on another node, and this one has not begun anew yet.
+    /// The group was recovered on another node, and this node must restart to join it.
     #[error(
         "this node's metadata group was presumed lost and has been recovered elsewhere; restart \
          this node to join the recovered group"
@@ -165,20 +167,20 @@ pub enum MetaError {
     Stopped(String),
 }
 
-/// Why nothing was answered to a proposal, or no.
+/// Why a proposal failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The catalogue says no; nothing changed.
+    /// The catalogue rejected the command, and nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// The command needs a higher feature level, so it was not proposed.
     #[error(transparent)]
     Level(#[from] LevelBlocked),
-    /// It was not agreed on, and will not be.
+    /// The command was not committed, and never will be.
     #[error("the metadata group does not answer: {0}")]
     Unavailable(String),
-    /// It may have been agreed on, or may be yet: look at the catalogue, or ask again if
-    /// repeating does no harm.
+    /// The command may have been committed, or still may be. Read the catalogue, or retry if the
+    /// command is idempotent.
     #[error(
         "the metadata group did not answer in time; the change may or may not have been applied"
     )]

@@ -1,5 +1,5 @@
-//! openraft's view of the group: the types it is given, the forms in which its values are
-//! stored and sent, and the state that it replicates.
+//! The integration with openraft: its type configuration, the stored and wire formats of its
+//! values, and the replicated state.
 
 pub(crate) mod repr;
 pub(crate) mod snapshot;
@@ -12,7 +12,7 @@ use std::{fmt, io::Cursor};
 
 pub(crate) use state::{ApplyResult, ReplicatedState};
 
-/// A node, as openraft counts it.
+/// A node id for openraft.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -24,7 +24,7 @@ impl fmt::Display for RaftId {
     }
 }
 
-/// For openraft's own test suite, which counts nodes.
+/// openraft's test suite uses integers as node ids.
 #[cfg(test)]
 impl From<u64> for RaftId {
     fn from(number: u64) -> Self {
@@ -32,7 +32,7 @@ impl From<u64> for RaftId {
     }
 }
 
-/// Names one proposal, however often it is sent.
+/// Identifies a proposal across all its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RequestId(pub(crate) u128);
 
@@ -42,20 +42,19 @@ impl RequestId {
     }
 }
 
-/// What a log entry asks of the catalogue.
+/// The payload of a log entry that changes the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    /// The same in every repetition, so that a repetition gets the first answer.
+    /// The idempotency key, by which a retry gets the original result.
     pub(crate) request: RequestId,
     /// The proposer had applied the log up to here when it first sent the proposal: no copy of it
     /// has a lower index. See [`state::ANSWERS_SPAN`].
     pub(crate) since: u64,
-    /// What is asked.
     pub(crate) command: Command,
 }
 
 openraft::declare_raft_types!(
-    /// What openraft is told about its values.
+    /// The type configuration for openraft.
     pub(crate) Types:
         D = Proposal,
         R = ApplyResult,

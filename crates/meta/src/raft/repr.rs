@@ -1,6 +1,6 @@
-//! How openraft's values are stored and sent: forms of our own, so that an upgrade of openraft
-//! changes neither files nor messages. Variants and fields are appended, never
-//! reordered or removed.
+//! The stored and wire formats of openraft's values. They are defined here, so that upgrading
+//! openraft changes neither files nor messages. Variants and fields are appended, never reordered
+//! or removed.
 
 use super::{Entry, LogId, Membership, Proposal, RaftId, StoredMembership, Vote};
 use holdfast_types::NodeId;
@@ -8,7 +8,7 @@ use openraft::{BasicNode, EntryPayload, LeaderId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A vote that was given or won.
+/// A Raft vote, which is `committed` once its candidate has won.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VoteRepr {
     term: u64,
@@ -30,7 +30,7 @@ impl From<VoteRepr> for Vote {
     }
 }
 
-/// The place of an entry, and the leader that wrote it.
+/// An entry's index, and the leader that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogIdRepr {
     term: u64,
@@ -39,7 +39,6 @@ pub(crate) struct LogIdRepr {
 }
 
 impl LogIdRepr {
-    /// The place alone.
     pub(crate) fn index(&self) -> u64 {
         self.index
     }
@@ -58,7 +57,7 @@ impl From<LogIdRepr> for LogId {
     }
 }
 
-/// Who votes (twice while that changes), and where all are reached.
+/// The voter sets, two in a joint configuration, and the addresses of all members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipRepr {
     configs: Vec<BTreeSet<NodeId>>,
@@ -84,7 +83,7 @@ impl From<MembershipRepr> for Membership {
     }
 }
 
-/// A membership, and the entry that brought it.
+/// A membership, and the entry that established it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredMembershipRepr {
     at: Option<LogIdRepr>,
@@ -106,11 +105,11 @@ impl From<StoredMembershipRepr> for StoredMembership {
 /// What an entry holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum PayloadRepr {
-    /// A leader's first.
+    /// The no-op entry of a new leader.
     Blank,
     /// A command to the catalogue.
     Proposal(Proposal),
-    /// Who votes from here on.
+    /// A membership change.
     Membership(MembershipRepr),
 }
 
@@ -122,7 +121,6 @@ pub(crate) struct EntryRepr {
 }
 
 impl EntryRepr {
-    /// Its place in the log.
     pub(crate) fn id(&self) -> LogId {
         self.id.into()
     }

@@ -54,7 +54,7 @@ pub(crate) enum DecodeError {
         /// The unknown tag.
         tag: u16,
     },
-    /// Cut short, or changed since it was written.
+    /// The snapshot is truncated or corrupt.
     #[error("the catalogue is damaged: {0}")]
     Damaged(String),
 }

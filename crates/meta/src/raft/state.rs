@@ -1,5 +1,5 @@
-//! What the log builds up, entry by entry, the same on every node: the catalogue, and the
-//! answers that a repeated proposal gets again.
+//! The replicated state machine: the catalogue, and the cached results that deduplicate retried
+//! proposals.
 
 use super::{Entry, LogId, Proposal, RequestId, StoredMembership};
 use crate::{Catalogue, CommandOutcome, Rejected};
@@ -7,24 +7,23 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, sync::Arc};
 
-/// For how many entries an answer is kept. A proposal is carried out only at an index at most
-/// this far above the `since` it names; all its earlier copies lie between the two, so if one was
-/// carried out, its answer is still here. Bounds the answers' memory; large against what
-/// a cluster proposes in the seconds for which a proposer repeats itself.
+/// The number of entries for which a result stays cached. A proposal is applied only if its index
+/// is at most this far above its `since`. All earlier copies lie in that range, so if one was
+/// applied, its result is still cached. The value bounds the cache, and far exceeds what a cluster
+/// commits in the seconds for which a proposer retries.
 pub(crate) const ANSWERS_SPAN: u64 = 1024;
 
-/// What became of an entry.
+/// The result of applying a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ApplyResult {
-    /// It asked nothing of the catalogue.
+    /// The entry held no command.
     Nothing,
-    /// The answer, of this entry or of the first with the same request.
+    /// The command's result, which is the cached one for a retry.
     Done(Result<CommandOutcome, Rejected>),
-    /// Too late to know whether it was carried out before; it was not now.
+    /// The proposal is too old to be deduplicated, so this copy was not applied.
     Expired,
 }
 
-/// An answer that was given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CachedResponse {
     index: u64,
@@ -32,21 +31,19 @@ pub(crate) struct CachedResponse {
     result: Result<CommandOutcome, Rejected>,
 }
 
-/// The replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicatedState {
-    /// The last entry that is in it.
+    /// The last applied entry.
     pub(crate) last: Option<LogId>,
-    /// The last membership up to there.
+    /// The last applied membership.
     pub(crate) membership: StoredMembership,
-    /// What the commands made.
     pub(crate) catalogue: Arc<Catalogue>,
     /// Answers of the last [`ANSWERS_SPAN`] entries, oldest first.
     pub(crate) answers: VecDeque<CachedResponse>,
 }
 
 impl ReplicatedState {
-    /// Takes the next entry in.
+    /// Applies the next log entry.
     pub(crate) fn apply(&mut self, entry: Entry) -> ApplyResult {
         self.last = Some(entry.log_id);
         match entry.payload {
@@ -60,7 +57,7 @@ impl ReplicatedState {
     }
 
     fn apply_proposal(&mut self, index: u64, proposal: Proposal) -> ApplyResult {
-        // The answers may be a peer's, from a snapshot: any number can stand there.
+        // Cached results may come from a peer's snapshot, so their indexes can have any value.
         let too_old = |first: &CachedResponse| index.saturating_sub(first.index) > ANSWERS_SPAN;
         while self.answers.front().is_some_and(too_old) {
             self.answers.pop_front();
@@ -105,12 +102,13 @@ mod tests {
         assert_eq!(state.apply(entry(2, 2, 0, 8)), rejected);
         let mut state = snapshot::decode(&snapshot::encode(&state)).unwrap();
         assert_eq!(state.apply(entry(3, 1, 0, 7)), done(7));
-        // The very same command under a new request is carried out anew.
+        // A known request id gets its cached result, and the same command under a new id is
+        // applied.
         assert_eq!(state.apply(entry(4, 2, 0, 7)), rejected, "the answer of the first");
         assert_eq!(state.apply(entry(5, 3, 0, 7)), done(7));
     }
 
-    /// A number that no log reaches, as a damaged peer could send it.
+    /// A corrupt peer could send an index that no log reaches.
     #[test]
     fn an_answer_from_beyond_any_log_is_kept_and_harms_nothing() {
         let answered = CachedResponse {
@@ -126,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_might_have_been_carried_out_and_forgotten_is_not_carried_out_again() {
+    fn a_proposal_older_than_the_result_cache_expires() {
         let mut state = ReplicatedState::default();
         assert_eq!(state.apply(entry(10, 1, 9, 7)), done(7));
         assert_eq!(state.apply(entry(9 + ANSWERS_SPAN, 1, 9, 7)), done(7), "still remembered");

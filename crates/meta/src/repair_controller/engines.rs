@@ -1,15 +1,16 @@
-//! Engines that are to be on another node, while clients stay connected.
+//! Plans engine moves, during which clients stay connected.
 //!
-//! One on a node that is drained lets go by itself when it is told where to go. One whose node is silent
-//! cannot: if other nodes relay the volume, and so have clients that wait, another engine takes its
-//! place. It fences the old one like any other, should that be alive.
+//! An engine on a draining node hands over by itself once it has a target. An engine on an
+//! unresponsive node cannot. If other nodes relay its volume, and thus have waiting clients, the
+//! volume fails over to a new engine. That engine fences the old one as usual, in case it is still
+//! running.
 
 use super::VolumePlanner;
 use crate::{Command, SchedulingState};
 use holdfast_types::NodeId;
 
 impl VolumePlanner<'_> {
-    /// What comes next for the volume's engine, if it is to go.
+    /// The next command for an engine that has to move.
     pub(super) fn plan_engine_move(&self) -> Option<Command> {
         let Some(at) = self.volume.attached.map(|attached| attached.node) else {
             return self.move_transfer();
@@ -23,7 +24,7 @@ impl VolumePlanner<'_> {
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
         match goes {
             Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
-            // It is on its way.
+            // A move is already in progress.
             Some(_) => None,
             None if is_lost || is_drained => {
                 let to =
@@ -45,7 +46,7 @@ impl VolumePlanner<'_> {
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
     }
 
-    /// Whether an engine there could serve.
+    /// Whether an engine on `node` could serve the volume.
     fn works(&self, node: NodeId) -> bool {
         let mut disks = self.catalogue.disks().filter(|disk| disk.node == node);
         self.catalogue.scheduling_state(node) != SchedulingState::Draining
@@ -53,7 +54,8 @@ impl VolumePlanner<'_> {
             && disks.any(|disk| self.observed.disks.contains_key(&disk.id))
     }
 
-    /// Whether the engine can go there: not to a replica that is missing.
+    /// Whether the engine can move to `node`, which must relay the volume or have a reachable
+    /// voter.
     fn can_take(&self, node: NodeId) -> bool {
         let relays = self.catalogue.relays(self.volume.id).any(|relay| relay == node);
         self.works(node) && (relays || self.present().any(|copy| copy.node == node))

@@ -1,17 +1,18 @@
-//! Decides what keeps volumes whole: which replica is built anew, and where; which one is let go.
+//! The repair controller, which decides which replicas to rebuild, where to put them, and which to
+//! drop.
 //!
-//! [`plan`] goes from what is known of the cluster to commands, and remembers nothing. Any node may run
-//! it, two at once as well: each command names the generation or epoch that it was decided on, and is
-//! void after any other change of that volume. What counts is never taken away here. A new replica only
-//! receives until the volume's engine, which knows who holds what, has it take part; and only one that
-//! does not take part is dropped, when as many others hold everything as are wanted.
+//! [`plan`] is a stateless function from the observed cluster state to commands. Any node may run
+//! it, even concurrently, because each command is conditional on the generation or epoch that it
+//! was planned for. It leaves the removal of voters to the volume's engine, which knows each
+//! replica's progress. A new replica is a learner until the engine promotes it, and a learner is
+//! dropped once enough other replicas are in sync.
 //!
-//! A volume that nobody uses has no engine, and so nobody who could bring a new replica level. It is
-//! *tended* meanwhile: it gets an engine without clients, on a node that has a replica.
+//! A detached volume has no engine to bring a new replica in sync. It therefore gets a *maintenance
+//! attachment*: an engine without clients, on a node that has a replica.
 //!
-//! Engines that are to be elsewhere are sent there, see `engines`. Replicas that had better be elsewhere are
-//! marked, a few at a time, see `moves`; they then count as on a node that is drained. A replica may also be
-//! replaced on another disk of its own node (ADR 0040).
+//! `engines` plans engine moves. `moves` marks a few badly placed replicas at a time, which are
+//! then treated like those on a draining node. A replica may also be replaced on another disk of
+//! its own node (ADR 0040).
 
 mod engines;
 mod first_members;
@@ -40,29 +41,29 @@ use sharing::{LayersInTransit, clone_depth};
 use space::has_free_space;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A disk with less than this at hand is full, or about to be: one with room takes more in time.
+/// A disk with less space available is full or nearly so. A disk with free space allocates more
+/// before it falls this low.
 const SPARE_BYTES: u64 = 16 << 20;
 
-/// What is known of the cluster beside its catalogue, at one moment.
+/// The cluster's runtime state at one moment, which complements the catalogue.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedState {
-    /// Disks that work, on nodes that answer, and the bytes that they have at hand.
+    /// The available bytes of each working disk on a reachable node.
     pub disks: BTreeMap<DiskId, u64>,
-    /// Replicas that were not seen for so many milliseconds: their node does not answer, or does not
-    /// have their disk, or the disk does not have them although they were made.
+    /// How long each missing replica has been missing. Its node is unreachable or lacks the disk,
+    /// or the disk lacks the replica although it was created.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
-    /// Clones that have [awaited their first members](Volume::awaits_first_members) for so many
-    /// milliseconds.
+    /// How long each clone has [awaited its first members](Volume::awaits_first_members).
     pub unstarted_ms: BTreeMap<VolumeId, u64>,
     /// Replicas whose disk has failed.
     pub lost: BTreeSet<ReplicaId>,
-    /// Nodes that have not answered for so many milliseconds.
+    /// How long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
-    /// Volumes that are served, and which of their replicas hold everything.
+    /// The in-sync replicas of each volume that is being served.
     pub served: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
-    /// How full disks are, as far as that is known.
+    /// The utilisation of each disk, where known.
     pub spaces: BTreeMap<DiskId, DiskUtilization>,
-    /// What replicas take on their disks, about, as far as that is known.
+    /// The approximate space that each replica occupies, where known.
     pub held_bytes: BTreeMap<ReplicaId, u64>,
     /// The used bytes of each disk that no replica accounts for: logged writes, maps, and data that
     /// is being freed.
@@ -75,46 +76,47 @@ pub struct ObservedState {
     pub disk_moves: bool,
 }
 
-/// By which rules.
+/// The repair controller's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct RepairPolicy {
-    /// A replica that was missing for so long is built anew elsewhere.
+    /// A replica that is missing for this long is rebuilt elsewhere.
     pub replace_after_ms: u64,
-    /// So many replicas at most are built on a node at a time.
+    /// The maximum number of concurrent rebuilds per node.
     pub rebuilds_max: usize,
-    /// An engine whose node was silent for so long is replaced, if clients elsewhere wait for it.
+    /// An engine whose node is silent for this long fails over, if clients on other nodes wait for
+    /// it.
     pub take_over_after_ms: u64,
-    /// How full disks may get that have no limits of their own.
+    /// The default fill limits, for disks without their own.
     pub fill_limits: FillLimits,
-    /// Whether disks are evened out by themselves.
+    /// Whether disks are balanced automatically.
     pub balance: bool,
 }
 
-/// The commands that come next, at most one for each volume and each disk; those for volumes with the
-/// fewest replicas left come first. `new_id` names new replicas.
+/// Returns the next commands, at most one per volume and disk. Volumes with the fewest remaining
+/// replicas come first. `new_id` generates the ids of new replicas.
 pub fn plan(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     new_id: impl FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    plan_for(catalogue, sight, rules, &catalogue.volumes().collect::<Vec<_>>(), new_id)
+    plan_for(catalogue, observed, rules, &catalogue.volumes().collect::<Vec<_>>(), new_id)
 }
 
-/// The commands that start or end maintenance engines of `volumes`, which depend on no other volume.
-/// Returns `None` if [`plan`] may have any other command for one of them or for a disk. `sight` needs
-/// to cover only those volumes.
+/// The commands that start or end maintenance engines of `volumes`, which depend on no other
+/// volume. Returns `None` if [`plan`] may have any other command for one of them or for a disk.
+/// `observed` needs to cover only those volumes.
 ///
 /// Ignoring the rebuilds and moves of other volumes may give a false alarm. It misses only a move
 /// that another move in the same plan makes possible, and that other move raises the alarm.
 #[must_use]
 pub fn plan_maintenance(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     volumes: &[&Volume],
 ) -> Option<Vec<Command>> {
-    let commands = plan_for(catalogue, sight, rules, volumes, || ReplicaId::from_u128(0));
+    let commands = plan_for(catalogue, observed, rules, volumes, || ReplicaId::from_u128(0));
     commands.iter().all(|it| matches!(it, Command::MaintenanceAttach { .. })).then_some(commands)
 }
 
@@ -122,16 +124,16 @@ pub fn plan_maintenance(
 #[must_use]
 pub fn is_settled(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     volume: &Volume,
 ) -> bool {
-    VolumePlanner { catalogue, observed: sight, rules, volume }.is_settled()
+    VolumePlanner { catalogue, observed, rules, volume }.is_settled()
 }
 
 fn plan_for(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     volumes: &[&Volume],
     mut new_id: impl FnMut() -> ReplicaId,
@@ -139,11 +141,10 @@ fn plan_for(
     let active = || volumes.iter().copied().filter(|volume| volume.phase == LifecyclePhase::Active);
     let mut building: BTreeMap<NodeId, usize> = BTreeMap::new();
     for copy in active().flat_map(|volume| &volume.set.learners) {
-        *building.entry(copy.node).or_default() += usize::from(!sight.is_missing(copy));
+        *building.entry(copy.node).or_default() += usize::from(!observed.is_missing(copy));
     }
-    let mut cases: Vec<VolumePlanner<'_>> = active()
-        .map(|volume| VolumePlanner { catalogue, observed: sight, rules, volume })
-        .collect();
+    let mut cases: Vec<VolumePlanner<'_>> =
+        active().map(|volume| VolumePlanner { catalogue, observed, rules, volume }).collect();
     cases.sort_by_cached_key(|case| {
         (case.present().count(), clone_depth(catalogue, case.volume), case.volume.id)
     });
@@ -162,23 +163,23 @@ fn plan_for(
         }
         commands.extend(next);
     }
-    commands.extend(space::fullness_updates(catalogue, sight, rules));
-    commands.extend(improvements(catalogue, sight, rules, volumes, building, &mut new_id));
+    commands.extend(space::fullness_updates(catalogue, observed, rules));
+    commands.extend(improvements(catalogue, observed, rules, volumes, building, &mut new_id));
     commands
 }
 
-/// Replicas that had better be elsewhere, of volumes that lack nothing: so few that each node has to do
-/// with no more at a time than it builds anew.
+/// Plans moves for healthy volumes. Each node takes part in no more concurrent moves than the
+/// rebuild limit allows.
 fn improvements(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     volumes: &[&Volume],
     mut building: BTreeMap<NodeId, usize>,
     new_id: &mut dyn FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    let settled = |volume: &Volume| is_settled(catalogue, sight, rules, volume);
-    let mut board = MovePlanner::new(catalogue, sight, rules, volumes, settled);
+    let settled = |volume: &Volume| is_settled(catalogue, observed, rules, volume);
+    let mut board = MovePlanner::new(catalogue, observed, rules, volumes, settled);
     let is_asked = *catalogue.rebalance() != RebalanceRequest::default();
     let is_quiet = board.busy.is_empty();
     let mut commands = Vec::new();
@@ -222,7 +223,7 @@ impl ObservedState {
     }
 }
 
-/// One volume.
+/// Plans the commands for one volume.
 struct VolumePlanner<'a> {
     catalogue: &'a Catalogue,
     observed: &'a ObservedState,
@@ -240,7 +241,7 @@ impl VolumePlanner<'_> {
         self.catalogue.is_leaving(copy)
     }
 
-    /// Whether it has all that it should have, and nothing happens to it.
+    /// Whether the volume has all its replicas in sync, and no change is in progress.
     fn is_settled(&self) -> bool {
         let (volume, set) = (self.volume, &self.volume.set);
         let level = self.observed.served.get(&volume.id);
@@ -261,7 +262,7 @@ impl VolumePlanner<'_> {
             && !self.catalogue.dropped().any(|dropped| dropped.volume == volume.id)
     }
 
-    /// A replica that was to move and had better stay: there is no place for another any more.
+    /// Cancels a replica move whose target has become unusable.
     fn cancel_move(&self) -> Option<Command> {
         let (volume, set) = (self.volume, &self.volume.set);
         let is_vain = |copy: &&ReplicaMember| {
@@ -281,7 +282,7 @@ impl VolumePlanner<'_> {
         Some(Command::MoveReplica { volume, generation, replica: copy.replica, to: copy.disk })
     }
 
-    /// Whether there is to be another one in its place.
+    /// Whether a replica is leaving, lost, or has been missing for too long.
     fn needs_replacement(&self, copy: &ReplicaMember) -> bool {
         let missing_ms = self.observed.missing_ms.get(&copy.replica);
         self.is_leaving(copy)
@@ -363,8 +364,8 @@ impl VolumePlanner<'_> {
         self.volume.set.all().filter(move |copy| copy.node == node)
     }
 
-    /// Whether a learner is what a finished or cancelled move left beside an in-sync voter on its node. It
-    /// is dropped even while other nodes lag, since their moves wait for this one to end.
+    /// Whether a learner is what a finished or cancelled move left beside an in-sync voter on its
+    /// node. It is dropped even while other nodes lag, since their moves wait for this one to end.
     fn is_superseded(&self, learner: &ReplicaMember, level: &BTreeSet<ReplicaId>) -> bool {
         self.volume.set.members.iter().any(|voter| {
             voter.node == learner.node
@@ -373,7 +374,7 @@ impl VolumePlanner<'_> {
         })
     }
 
-    /// The best disk for one more replica: the one where a replica is to move, else any.
+    /// The best disk for one more replica. The target of a pending move comes first.
     fn choose_disk(&self, usable: impl Fn(&Disk) -> bool) -> Option<(NodeId, DiskId)> {
         let around = self.placement_context();
         let able = |disk: &Disk| usable(disk) && self.accepts_replica(disk);
@@ -383,11 +384,11 @@ impl VolumePlanner<'_> {
         if let Some(disk) = wanted.find(|disk| able(disk) && around.allows(disk)) {
             return Some((disk.node, disk.id));
         }
-        let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
-        around.best(self.volume.size_bytes, room, |disk| self.needed_bytes(disk), able)
+        let free_space = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+        around.best(self.volume.size_bytes, free_space, |disk| self.needed_bytes(disk), able)
     }
 
-    /// The replicas that stay.
+    /// The placement constraints from the replicas that are not being replaced.
     fn placement_context(&self) -> PlacementContext<'_> {
         let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
         let beside = self.volume.set.all().filter(stays).map(|copy| copy.node).collect();
@@ -400,7 +401,7 @@ impl VolumePlanner<'_> {
         let leaves = |dropped: &DroppedReplica| {
             dropped.volume == self.volume.id && self.observed.disks.contains_key(&dropped.copy.disk)
         };
-        // One that is being deleted is in the way of another on the same disk.
+        // A replica that is still being deleted blocks a new one on the same node.
         let mut old = self.catalogue.dropped().filter(|dropped| leaves(dropped));
         let space = self.observed.spaces.get(&disk.id);
         // A lost learner is dropped first instead, which earlier releases understand too.
@@ -424,8 +425,8 @@ impl VolumePlanner<'_> {
             )
     }
 
-    /// No node is left without a replica. One that counts for nothing, on a disk that has failed, is in
-    /// the way of another on the same node.
+    /// Drops a learner on a failed disk, so that its node can take a new replica on another disk.
+    /// This is for when every node already has a replica.
     fn evict_failed_replica(&self) -> Option<Command> {
         let lost = |copy: &&ReplicaMember| self.observed.lost.contains(&copy.replica);
         let mut lost = self.volume.set.learners.iter().filter(lost);
@@ -441,7 +442,8 @@ impl VolumePlanner<'_> {
         Command::DropReplica { volume, generation, replica: copy.replica }
     }
 
-    /// The volume has no engine, or none that gets on.
+    /// Starts a maintenance engine for a volume that needs one, or replaces one that cannot make
+    /// progress.
     fn attach_for_maintenance(&self) -> Option<Command> {
         let set = &self.volume.set;
         let whole = set.members.len() == self.wanted()
@@ -458,8 +460,8 @@ impl VolumePlanner<'_> {
         if self.volume.attached.is_some() || whole || 2 * left <= set.members.len() && !can_shrink {
             return None;
         }
-        let tends = self.catalogue.maintenance_attachment(self.volume.id);
-        if tends
+        let maintenance_node = self.catalogue.maintenance_attachment(self.volume.id);
+        if maintenance_node
             .is_some_and(|node| set.members.iter().any(|copy| copy.node == node && present(copy)))
         {
             return None;
@@ -469,12 +471,12 @@ impl VolumePlanner<'_> {
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(best.node) })
     }
 
-    /// It is whole: nobody needs to tend it.
+    /// Ends the maintenance attachment once the volume is healthy.
     fn end_maintenance(&self) -> Option<Command> {
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
         let settled = self.volume.set.members.len() == self.wanted()
             && !self.catalogue.has_snapshot_work(self.volume);
-        let tended = self.catalogue.maintenance_attachment(volume).is_some() && settled;
-        tended.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
+        let can_end = self.catalogue.maintenance_attachment(volume).is_some() && settled;
+        can_end.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
     }
 }

@@ -1,14 +1,13 @@
-//! Which replicas had better be elsewhere: because their volume's rules say so, because their disk is full,
-//! because the node that uses the volume is to have one, or because other disks are much emptier.
+//! Chooses replica moves that satisfy placement rules, relieve full disks, provide a local replica,
+//! or balance utilisation.
 //!
-//! Only a volume that has all its replicas is looked at, and a move only names the replica and the disk where
-//! another is to take its place. The rest is done as for one that is drained: the old one stays until the new
-//! one is whole.
+//! Only volumes with all their replicas are considered, and a move names only the replica and the
+//! target disk. It then proceeds like a drain: the old replica stays until the new one is in sync.
 //!
-//! Nothing goes to and fro. For the sake of use a replica only moves from a disk that is fuller than all are
-//! together to one that still is not with it, and is clearly emptier then than the old one was. So the way back
-//! is never open, and it ends. As a disk's use is only known when what happens to it is over, each takes part in
-//! one move at a time.
+//! Balancing does not oscillate. A replica moves only from a disk above the average utilisation to
+//! one that does not exceed the average afterwards, and is then clearly emptier than the source
+//! was. The reverse move therefore never qualifies, and balancing terminates. Each disk takes part
+//! in one move at a time, because its utilisation is known only once that move has finished.
 
 use super::{
     ObservedState, RepairPolicy,
@@ -24,62 +23,63 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By so many millionths the new disk has to be emptier than the old one was, unless somebody asked for
-/// more: ten percent are worth copying a replica for.
+/// The margin in millionths by which the target must end up emptier than the source was, for
+/// automatic balancing. Ten percent justifies copying a replica.
 const MARGIN: u32 = 100_000;
-/// And when somebody did.
+/// The margin for a manual rebalance.
 const MARGIN_REQUESTED: u32 = 20_000;
-/// A replica that takes less than one part of its disk in so many makes no difference to it.
+/// A replica that is smaller than its disk divided by this number is not worth moving.
 const NEGLIGIBLE_DIVISOR: u64 = 1000;
 
 /// Why a replica is to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveReason {
-    /// Its node is to be empty.
+    /// Its node is being drained.
     Drained,
-    /// Its disk is to be empty.
+    /// Its disk is being drained.
     DiskDrained,
     /// Its disk lacks a tag that the volume asks for, or another replica is in its zone.
     Rules,
     /// Its disk is full.
     Full,
-    /// The other disk is in a zone that has fewer of the volume's replicas, or none.
+    /// The target disk is in a zone with fewer of the volume's replicas.
     Zone,
-    /// The other disk is on the node that uses the volume.
+    /// The target disk is on the node that uses the volume.
     Near,
-    /// The other disk is clearly emptier.
+    /// The target disk is clearly emptier.
     Even,
 }
 
-/// A replica, and where another is to take its place.
+/// A planned move of a replica to another disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposedMove {
-    /// Of which volume.
+    /// The replica's volume.
     pub volume: VolumeId,
     /// The replica to move.
     pub replica: ReplicaId,
-    /// The disk that it is on.
+    /// The source disk.
     pub from: DiskId,
-    /// The disk that gets the new one.
+    /// The target disk.
     pub to: DiskId,
-    /// What is copied, as far as that is known.
+    /// The estimated bytes to copy.
     pub bytes: u64,
-    /// What the old disk gains. It is less than `bytes` if clones there keep shared data.
+    /// The space freed on the source disk. It is less than `bytes` if clones there keep shared
+    /// data.
     pub freed_bytes: u64,
-    /// What for.
+    /// The reason for the move.
     pub why: MoveReason,
 }
 
-/// Where replicas are, and how full disks are; as it is, or as it will be after some moves.
+/// Replica locations and disk utilisation, including the effects of the moves planned so far.
 pub(super) struct MovePlanner<'a> {
     catalogue: &'a Catalogue,
     observed: ObservedState,
     rules: RepairPolicy,
-    /// Volumes that can spare a move.
+    /// The volumes that are eligible for a move.
     volumes: BTreeMap<VolumeId, PlacedVolume<'a>>,
     /// A node of each zone.
     zones: Vec<NodeId>,
-    /// Disks that something happens to.
+    /// The disks whose replicas are already changing.
     pub(super) busy: BTreeSet<DiskId>,
 }
 
@@ -89,10 +89,10 @@ struct PlacedVolume<'a> {
 }
 
 impl<'a> MovePlanner<'a> {
-    /// `settled`: whether a volume has all that it should have, and nothing happens to it.
+    /// Creates a planner for the volumes that are `settled`: healthy, with no change in progress.
     pub(super) fn new(
         catalogue: &'a Catalogue,
-        sight: &'a ObservedState,
+        observed: &'a ObservedState,
         rules: RepairPolicy,
         all: &[&'a Volume],
         settled: impl Fn(&Volume) -> bool,
@@ -116,14 +116,14 @@ impl<'a> MovePlanner<'a> {
                 .chain([wanted.to])
         });
         let busy = changing.map(|copy| copy.disk).chain(marked);
-        // What is away tells nothing, and may never come back.
-        let busy = busy.filter(|disk| sight.disks.contains_key(disk)).collect();
+        // Unreachable disks do not count as busy, because they report nothing and may never return.
+        let busy = busy.filter(|disk| observed.disks.contains_key(disk)).collect();
         let zones: BTreeMap<&str, NodeId> =
             catalogue.nodes().map(|node| (node.zone.as_str(), node.id)).collect();
         let volumes = volumes.collect();
         Self {
             catalogue,
-            observed: sight.clone(),
+            observed: observed.clone(),
             rules,
             volumes,
             zones: zones.into_values().collect(),
@@ -131,15 +131,15 @@ impl<'a> MovePlanner<'a> {
         }
     }
 
-    /// The move that comes first, if there is one.
+    /// The move with the highest priority, if there is one.
     pub(super) fn next(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
         let by_rules = self.by_rules(may, &self.busy);
-        // What is still to move by the rules changes how full disks are.
+        // Balancing waits for the moves that rules require, because those change the utilisation.
         let are_kept = || self.by_rules(&|_| true, &BTreeSet::new()).is_none();
         by_rules.or_else(|| self.by_locality(may)).or_else(|| self.by_utilization(may, are_kept()))
     }
 
-    /// What is under way of a move counts as done.
+    /// Updates the planner's state as if `step` had completed.
     pub(super) fn take(&mut self, step: &ProposedMove) {
         for (disk, change) in [(step.from, false), (step.to, true)] {
             if let Some(space) = self.observed.spaces.get_mut(&disk) {
@@ -156,19 +156,19 @@ impl<'a> MovePlanner<'a> {
         }
     }
 
-    /// One move of a volume at a time.
+    /// Excludes a volume from further moves, so that it has only one at a time.
     pub(super) fn set_aside(&mut self, volume: VolumeId) {
         self.volumes.remove(&volume);
     }
 
-    /// A replica that is where its volume's rules do not want it, and had better be where they do.
+    /// Finds a move that fixes a violated placement rule or spreads replicas across zones.
     fn by_rules(
         &self,
         may: &dyn Fn(NodeId) -> bool,
         busy: &BTreeSet<DiskId>,
     ) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
-            // Reads are quickest from the one beside the engine.
+            // The replica on the engine's node moves last, because it serves the fastest reads.
             let engine = self.catalogue.engine_node(placed.volume);
             let mut copies: Vec<&ReplicaMember> = placed.copies.iter().rev().collect();
             copies.sort_by_key(|copy| engine == Some(copy.node));
@@ -191,12 +191,13 @@ impl<'a> MovePlanner<'a> {
                         && !busy.contains(&to.id)
                         && self.accepts_replica(placed, Some(copy), to)
                 };
-                // Cheaper than to look for the best of none.
+                // Checking that any candidate exists is cheaper than ranking the disks.
                 self.catalogue.disks().find(|to| around.allows(to) && better(to))?;
-                let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+                let free_space =
+                    |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
                 let (_, to) = around.best(
                     placed.volume.size_bytes,
-                    room,
+                    free_space,
                     |to| self.needed_bytes(placed, to),
                     better,
                 )?;
@@ -206,7 +207,7 @@ impl<'a> MovePlanner<'a> {
         })
     }
 
-    /// A replica that can go to the node that uses its volume, and leaves zones spread as well as they are.
+    /// Finds a move to the node that uses a volume, without worsening the spread across zones.
     fn by_locality(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
             let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
@@ -218,10 +219,11 @@ impl<'a> MovePlanner<'a> {
             self.catalogue.disks().find(|to| takes(to))?;
             let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
                 let around = self.placement_context(placed, copy);
-                let room = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
+                let free_space =
+                    |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
                 let (_, to) = around.best(
                     placed.volume.size_bytes,
-                    room,
+                    free_space,
                     |to| self.needed_bytes(placed, to),
                     takes,
                 )?;
@@ -233,12 +235,13 @@ impl<'a> MovePlanner<'a> {
         })
     }
 
-    /// Whether a replica is where [`Self::by_locality`] would bring another: it leaves only if it must.
+    /// Whether this is the local replica that [`Self::by_locality`] wants. It moves only if it
+    /// must.
     fn is_near(&self, placed: &PlacedVolume<'_>, copy: &ReplicaMember) -> bool {
         self.catalogue.wanted_near(placed.volume) == Some(copy.node)
     }
 
-    /// A replica on a disk that is full, or, if `all`, much fuller than another one.
+    /// Finds a move off a full disk or, if `all` is set, off one that is much fuller than another.
     fn by_utilization(&self, may: &dyn Fn(NodeId) -> bool, all: bool) -> Option<ProposedMove> {
         let known = |disk: &&Disk| {
             self.observed.spaces.contains_key(&disk.id) && !self.busy.contains(&disk.id)
@@ -247,7 +250,7 @@ impl<'a> MovePlanner<'a> {
             self.observed.spaces.get(&disk.id).copied().unwrap_or_default().millionths()
         };
         let mut disks: Vec<&Disk> = self.catalogue.disks().filter(known).collect();
-        // Among equals the choice is the same everywhere, whatever ids were drawn for disks.
+        // Ties are broken by node and path, so that the choice does not depend on random disk ids.
         disks.sort_by_key(|disk| (taken(disk), disk.node, disk.path.as_str()));
         let emptiest = disks.first().map(|disk| taken(disk))?;
         let mut on: BTreeMap<DiskId, Vec<(&PlacedVolume<'_>, &ReplicaMember)>> = BTreeMap::new();
@@ -285,7 +288,7 @@ impl<'a> MovePlanner<'a> {
                 if freed <= least || !must && (before <= share || self.is_near(placed, copy)) {
                     return None;
                 }
-                // The emptiest that can take it.
+                // Find the emptiest disk that can take the replica.
                 let to = |most: u32| {
                     disks.iter().take_while(|to| taken(to) <= most).find(|to| {
                         may(to.node)
@@ -298,7 +301,7 @@ impl<'a> MovePlanner<'a> {
                             && self.with(to.id, needed(to)) <= most
                     })
                 };
-                // A full disk does not wait for a better one than there is, but for those that are busy.
+                // A full disk accepts a target above the average, but only once no disk is busy.
                 let any = || to(most).filter(|_| must && self.busy.is_empty());
                 let to = to(share.min(most)).or_else(any)?;
                 let left = self.observed.spaces.get(&from.id)?.without(freed).millionths();
@@ -312,7 +315,7 @@ impl<'a> MovePlanner<'a> {
         })
     }
 
-    /// Whether a disk counted as full and still does.
+    /// Whether a disk is recorded as full, and still is after the planned moves.
     fn is_full(&self, disk: DiskId) -> bool {
         let before = self.catalogue.fullness(disk);
         let space = self.observed.spaces.get(&disk).copied().unwrap_or_default();
@@ -333,7 +336,7 @@ impl<'a> MovePlanner<'a> {
         ProposedMove { volume, replica, from, to, bytes, freed_bytes, why }
     }
 
-    /// How full the disks are together that have the tags of `rules`.
+    /// The combined utilisation, in millionths, of the disks that have the tags of `rules`.
     fn share(&self, rules: &PlacementRules) -> u32 {
         let tagged = |disk: &DiskId| is_tagged(self.catalogue, rules, *disk);
         let spaces = self.observed.spaces.iter().filter(|(disk, _)| tagged(disk));
@@ -344,12 +347,12 @@ impl<'a> MovePlanner<'a> {
         spaces.fold(DiskUtilization::default(), add).millionths()
     }
 
-    /// How full a disk is with so many bytes more.
+    /// A disk's utilisation in millionths after adding `bytes`.
     fn with(&self, disk: DiskId, bytes: u64) -> u32 {
         self.observed.spaces.get(&disk).copied().unwrap_or_default().with(bytes).millionths()
     }
 
-    /// Whether disks are evened out with a volume's replicas, by themselves or because somebody asked.
+    /// Whether automatic or manual balancing may move this volume's replicas.
     fn is_balancing_enabled(&self, volume: VolumeId) -> bool {
         self.rules.balance || self.is_asked(volume)
     }
@@ -359,7 +362,7 @@ impl<'a> MovePlanner<'a> {
         asked.all || asked.volumes.contains(&volume)
     }
 
-    /// How much emptier another disk has to be, if that counts at all.
+    /// The balancing margin for a volume, or `None` if it is not being balanced.
     fn margin(&self, volume: VolumeId) -> Option<u32> {
         match self.is_asked(volume) {
             true => Some(MARGIN_REQUESTED),
@@ -382,7 +385,8 @@ impl<'a> MovePlanner<'a> {
         PlacementContext { catalogue: self.catalogue, rules, beside }
     }
 
-    /// Whether a disk can have one more replica of the volume. Only the one that `moves` may be on its node.
+    /// Whether a disk can have one more replica of the volume. Only the one that `moves` may be on
+    /// its node.
     fn accepts_replica(
         &self,
         placed: &PlacedVolume<'_>,

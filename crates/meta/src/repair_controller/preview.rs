@@ -1,4 +1,4 @@
-//! What would move, without moving anything.
+//! Dry runs of rebalances and drains.
 
 use super::{
     MovePlanner, MoveReason, ObservedState, ProposedMove, RepairPolicy, VolumePlanner, clone_depth,
@@ -8,31 +8,28 @@ use crate::{
 };
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 
-/// Moves that a preview lists at most: it is for people, and bounds what it costs.
+/// The maximum number of moves in a preview, which bounds its cost and keeps it readable.
 const MOVES_MAX: usize = 1000;
 
-/// All moves that would come one after the other when disks were evened out now with the replicas of these
-/// volumes, or of all.
+/// The sequence of moves that a manual rebalance of `volume`, or of all volumes, would make.
 #[must_use]
 pub fn rebalance(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     volume: Option<VolumeId>,
 ) -> Vec<ProposedMove> {
     let mut asked = catalogue.clone();
-    // One that is gone meanwhile is evened out with nothing.
+    // A volume that has been deleted meanwhile yields no moves.
     let _ = asked.apply(&Command::Rebalance { volume: None, wanted: false });
     let _ = asked.apply(&Command::Rebalance { volume, wanted: true });
     let rules = RepairPolicy { balance: false, ..rules };
     let settled = |held: &Volume| {
         let is_meant = volume.is_none_or(|volume| volume == held.id);
-        is_meant
-            && VolumePlanner { catalogue: &asked, observed: sight, rules, volume: held }
-                .is_settled()
+        is_meant && VolumePlanner { catalogue: &asked, observed, rules, volume: held }.is_settled()
     };
     let mut board =
-        MovePlanner::new(&asked, sight, rules, &asked.volumes().collect::<Vec<_>>(), settled);
+        MovePlanner::new(&asked, observed, rules, &asked.volumes().collect::<Vec<_>>(), settled);
     board.busy.clear();
     let mut moves = Vec::new();
     while let Some(step) = board.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {
@@ -45,7 +42,7 @@ pub fn rebalance(
 /// What becomes of the replicas on a node or disk when it is drained.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainPreview {
-    /// Those that move, including moves that are under way.
+    /// The replica moves, including those in progress.
     pub moves: Vec<ProposedMove>,
     /// Volumes whose replica or engine stays, and why.
     pub stuck: Vec<(VolumeId, String)>,
@@ -55,7 +52,7 @@ pub struct DrainPreview {
 #[must_use]
 pub fn drain(
     catalogue: &Catalogue,
-    sight: &ObservedState,
+    observed: &ObservedState,
     rules: RepairPolicy,
     target: TagOwner,
 ) -> DrainPreview {
@@ -71,7 +68,7 @@ pub fn drain(
     let mut drained = catalogue.clone();
     // A node or disk that is gone has nothing to move.
     let _ = drained.apply(&command);
-    let (mut found, mut sight) = (DrainPreview::default(), sight.clone());
+    let (mut found, mut observed) = (DrainPreview::default(), observed.clone());
     let is_here = |copy: &&ReplicaMember| {
         [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk)].contains(&target)
     };
@@ -79,7 +76,7 @@ pub fn drain(
         catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active).collect();
     volumes.sort_by_cached_key(|volume| clone_depth(catalogue, volume));
     for volume in volumes {
-        let case = VolumePlanner { catalogue: &drained, observed: &sight, rules, volume };
+        let case = VolumePlanner { catalogue: &drained, observed: &observed, rules, volume };
         let Some(copy) = volume.set.all().find(is_here) else {
             let has_engine = volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target);
             if has_engine
@@ -99,7 +96,7 @@ pub fn drain(
                 continue;
             }
         };
-        let (bytes, freed_bytes) = (case.needed_bytes(to), sight.freed_bytes(volume, copy));
+        let (bytes, freed_bytes) = (case.needed_bytes(to), observed.freed_bytes(volume, copy));
         let (replica, from) = (copy.replica, copy.disk);
         found.moves.push(ProposedMove {
             volume: volume.id,
@@ -110,7 +107,7 @@ pub fn drain(
             freed_bytes,
             why,
         });
-        // The next volume finds that space taken.
+        // Account for this move when planning the next volume.
         let is_new = volume.set.all().all(|other| other.disk != to);
         if let Some(node) = drained.disk(to).map(|disk| disk.node).filter(|_| is_new) {
             let add = case.add(ReplicaMember {
@@ -120,9 +117,9 @@ pub fn drain(
                 ready: false,
             });
             let _ = drained.apply(&add);
-            sight.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
+            observed.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
         }
-        sight.sharing.relocate(replica, from, to);
+        observed.sharing.relocate(replica, from, to);
     }
     found
 }

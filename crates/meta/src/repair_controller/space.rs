@@ -1,65 +1,65 @@
-//! How full disks are, and what follows from that for each of them.
+//! Disk utilisation, and its classification against the fill limits.
 
 use super::{ObservedState, RepairPolicy};
 use crate::{Catalogue, Command, FillLimits, Fullness};
 use holdfast_types::DiskId;
 
-/// A disk has to be so many percent below a limit before it counts as below: at the limit itself it would
-/// be one thing and the other in turn.
+/// The hysteresis. A disk must fall this far below a limit to count as below it, which prevents
+/// flapping.
 const SLACK_PERCENT: u8 = 3;
 
-/// What data takes on a disk, and what more it could take.
+/// The used and free data space of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUtilization {
-    /// Bytes that are taken.
+    /// The bytes that data occupies.
     pub used_bytes: u64,
-    /// Bytes that are not.
+    /// The bytes that are still available for data.
     pub free_bytes: u64,
 }
 
 impl DiskUtilization {
-    /// A millionth of what there is, for comparisons.
+    /// The scale in which utilisations are compared.
     const MILLION: u128 = 1_000_000;
 
-    /// How much of it is taken, in millionths; of nothing, all.
+    /// The utilisation in millionths. A disk without capacity counts as full.
     pub(super) fn millionths(self) -> u32 {
         let used = u128::from(self.used_bytes);
         let all = used + u128::from(self.free_bytes);
         (used * Self::MILLION).checked_div(all).unwrap_or(Self::MILLION) as u32
     }
 
-    /// How much of it is taken, in whole percent.
+    /// The utilisation in percent, rounded down.
     #[must_use]
     pub fn percent(self) -> u8 {
         (self.millionths() / 10_000) as u8
     }
 
-    /// With so many bytes more.
+    /// The utilisation after adding `bytes`.
     #[must_use]
     pub(super) fn with(self, bytes: u64) -> Self {
         let used_bytes = self.used_bytes.saturating_add(bytes);
         Self { used_bytes, free_bytes: self.free_bytes.saturating_sub(bytes) }
     }
 
-    /// With so many bytes less.
+    /// The utilisation after freeing `bytes`.
     #[must_use]
     pub(super) fn without(self, bytes: u64) -> Self {
         let bytes = bytes.min(self.used_bytes);
         Self { used_bytes: self.used_bytes - bytes, free_bytes: self.free_bytes + bytes }
     }
 
-    /// Whether that much is `limit` percent or more.
+    /// Whether the utilisation is at least `limit` percent.
     fn reaches(self, limit: u8) -> bool {
         self.millionths() >= u32::from(limit) * 10_000
     }
 }
 
-/// The limits of a disk: its own, or those of the settings.
+/// A disk's own fill limits, or else the configured ones.
 pub(super) fn limits(catalogue: &Catalogue, rules: RepairPolicy, disk: DiskId) -> FillLimits {
     catalogue.fill_limits(disk).unwrap_or(rules.fill_limits)
 }
 
-/// Whether a disk still counts as one with room when it has so many bytes more.
+/// Whether a disk stays clearly below its nearly-full limit after adding `bytes`.
 pub(super) fn has_free_space(
     catalogue: &Catalogue,
     rules: RepairPolicy,
@@ -72,7 +72,7 @@ pub(super) fn has_free_space(
     space.is_none_or(|space| limit == 100 || !space.with(bytes).reaches(below))
 }
 
-/// How full a disk counts that counted as `before`.
+/// Classifies a disk's utilisation, with hysteresis relative to its previous class `before`.
 pub(super) fn fullness(space: DiskUtilization, limits: FillLimits, before: Fullness) -> Fullness {
     let above = |slack: u8| {
         let reaches = |limit: u8| limit < 100 && space.reaches(limit.saturating_sub(slack));
@@ -85,13 +85,13 @@ pub(super) fn fullness(space: DiskUtilization, limits: FillLimits, before: Fulln
     before.clamp(above(0), above(SLACK_PERCENT))
 }
 
-/// Says of disks that they are fuller than they were, or emptier.
+/// The commands that record each change of a disk's fullness.
 pub(super) fn fullness_updates<'a>(
     catalogue: &'a Catalogue,
-    sight: &'a ObservedState,
+    observed: &'a ObservedState,
     rules: RepairPolicy,
 ) -> impl Iterator<Item = Command> + 'a {
-    sight.spaces.iter().filter_map(move |(disk, space)| {
+    observed.spaces.iter().filter_map(move |(disk, space)| {
         catalogue.disk(*disk)?;
         let before = catalogue.fullness(*disk);
         let now = fullness(*space, limits(catalogue, rules, *disk), before);
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_at_its_limit_is_one_thing_and_not_two_in_turn() {
+    fn fullness_does_not_flap_at_a_limit() {
         let limits = FillLimits { nearly_full: 80, full: 90 };
         let space = |used_bytes| DiskUtilization { used_bytes, free_bytes: 100 - used_bytes };
         let mut held = Fullness::Normal;

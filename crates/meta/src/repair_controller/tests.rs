@@ -1,5 +1,6 @@
-//! A cluster in small under the shipping plan and catalogue: nodes and disks come and go, two
-//! managers with old news decide at once, and engines do with sets what engines do.
+//! Tests of the production planner and catalogue on a small model cluster. Nodes and disks fail and
+//! return, two controllers act concurrently on stale observations, and model engines change the
+//! replica sets.
 
 mod disks;
 mod rebalancing;
@@ -14,7 +15,7 @@ use holdfast_types::{Epoch, HistoryId, VolumeId};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-/// A moment in which everybody does one thing; managers count it as a second.
+/// The duration of one tick, in which every actor takes one step.
 const TICK_MS: u64 = 1000;
 const RULES: RepairPolicy = RepairPolicy {
     replace_after_ms: 20 * TICK_MS,
@@ -23,12 +24,12 @@ const RULES: RepairPolicy = RepairPolicy {
     fill_limits: FillLimits { nearly_full: 85, full: 92 },
     balance: true,
 };
-/// A member that was away for so long is taken out of its set.
+/// A member that is unavailable for this long is removed from its set.
 const SHRINK_TICKS: u64 = 3;
-/// A new replica has everything after so long.
+/// The time that a new replica needs to catch up.
 const REBUILD_TICKS: u64 = 5;
 const VOLUMES: u128 = 6;
-/// How old managers' news may be.
+/// The default limit on the age of a controller's observation.
 const LATE_TICKS: usize = 3;
 
 #[derive(Clone)]
@@ -44,20 +45,20 @@ struct RepairFixture {
     catalogue: Catalogue,
     up: BTreeMap<NodeId, bool>,
     drives: Vec<Drive>,
-    /// Replicas on disks, and how much is left for them to fetch.
+    /// The remaining rebuild ticks of each replica that exists on a disk.
     stored: BTreeMap<ReplicaId, u64>,
     away_since: BTreeMap<ReplicaId, u64>,
     silent_since: BTreeMap<NodeId, u64>,
-    /// Who took an epoch last.
+    /// The node that was last granted an epoch for each volume.
     engines: BTreeMap<VolumeId, NodeId>,
     now: u64,
     ids: u128,
     news: Vec<(Catalogue, ObservedState)>,
-    /// What a replica of each volume takes.
+    /// The size of one replica of each volume.
     bytes: BTreeMap<VolumeId, u64>,
-    /// Replicas that were to move, in order.
+    /// The requested moves in order, as volume, source disk and target disk.
     moved: Vec<(VolumeId, DiskId, DiskId)>,
-    /// How old managers' news may be.
+    /// The maximum age of a controller's observation, in ticks.
     late: usize,
     commands: usize,
     replaced: usize,
@@ -71,7 +72,7 @@ impl RepairFixture {
         world
     }
 
-    /// A volume of which each replica takes so many bytes.
+    /// Adds a volume whose replicas each occupy `bytes`.
     fn add_volume(&mut self, replicas: u8, bytes: u64) {
         let number = self.bytes.len() as u128 + 1;
         let volume = VolumeId::from_u128(number);
@@ -138,13 +139,13 @@ impl RepairFixture {
         self.catalogue.volumes().cloned().collect()
     }
 
-    /// A commit quorum of a volume is there and has everything.
+    /// Whether a quorum of the volume is reachable and in sync.
     fn commits(&self, volume: &Volume) -> bool {
         let level = volume.set.members.iter().filter(|copy| self.is_level(copy)).count();
         2 * level > volume.set.members.len()
     }
 
-    /// Nodes make what the catalogue wants of them.
+    /// Lets the nodes bring their replicas to the state in the catalogue.
     fn reconcile(&mut self) {
         for volume in self.volumes() {
             let new = volume.set.all().filter(|copy| !copy.ready && self.works(copy.disk));
@@ -166,7 +167,7 @@ impl RepairFixture {
         }
     }
 
-    /// What the engine of a volume does, if there is one.
+    /// Runs one step of the volume's engine, if it has one.
     fn engine(&mut self, volume: &Volume) {
         let Some(node) = self.catalogue.engine_node(volume).filter(|node| self.up[node]) else {
             return;
@@ -231,43 +232,44 @@ impl RepairFixture {
     }
 
     fn look(&self) -> ObservedState {
-        let mut sight = ObservedState { disk_moves: true, ..ObservedState::default() };
+        let mut observed = ObservedState { disk_moves: true, ..ObservedState::default() };
         for drive in self.drives.iter().filter(|drive| drive.works && self.up[&drive.node]) {
             let space = self.space(drive);
-            sight.disks.insert(drive.id, space.free_bytes);
-            sight.spaces.insert(drive.id, space);
+            observed.disks.insert(drive.id, space.free_bytes);
+            observed.spaces.insert(drive.id, space);
         }
         for copy in self.volumes().iter().flat_map(|volume| volume.set.all()) {
             if self.is_there(copy) {
-                sight.held_bytes.insert(copy.replica, self.bytes_of(copy.replica));
+                observed.held_bytes.insert(copy.replica, self.bytes_of(copy.replica));
             }
         }
         for (node, since) in &self.silent_since {
-            sight.silent_ms.insert(*node, (self.now - since) * TICK_MS);
+            observed.silent_ms.insert(*node, (self.now - since) * TICK_MS);
         }
         for volume in self.catalogue.volumes() {
-            // One that is yet to be made is missed where it cannot be.
+            // A replica that has not been created yet counts as missing only if its disk is
+            // unavailable.
             let there = |copy: &ReplicaMember| {
                 self.works(copy.disk) && (!copy.ready || self.is_there(copy))
             };
             for copy in volume.set.all().filter(|copy| !there(copy)) {
                 let drive = self.drives.iter().find(|drive| drive.id == copy.disk).unwrap();
                 if self.up[&copy.node] && !drive.works {
-                    sight.lost.insert(copy.replica);
+                    observed.lost.insert(copy.replica);
                 }
                 let since = self.away_since.get(&copy.replica).copied().unwrap_or(self.now);
-                sight.missing_ms.insert(copy.replica, (self.now - since) * TICK_MS);
+                observed.missing_ms.insert(copy.replica, (self.now - since) * TICK_MS);
             }
             let engine = self.catalogue.engine_node(volume).is_some_and(|node| self.up[&node]);
             if engine && volume.epoch > Epoch::ZERO && self.commits(volume) {
                 let level = volume.set.all().filter(|copy| self.is_level(copy));
-                sight.served.insert(volume.id, level.map(|copy| copy.replica).collect());
+                observed.served.insert(volume.id, level.map(|copy| copy.replica).collect());
             }
         }
-        sight
+        observed
     }
 
-    /// What a replica takes: as much as it has fetched.
+    /// The space that a replica occupies, which grows as it is rebuilt.
     fn bytes_of(&self, replica: ReplicaId) -> u64 {
         let volumes = self.catalogue.volumes();
         let has = |volume: &&Volume| volume.set.all().any(|copy| copy.replica == replica);
@@ -288,7 +290,8 @@ impl RepairFixture {
         DiskUtilization { used_bytes, free_bytes: drive.bytes.saturating_sub(used_bytes) }
     }
 
-    /// Detached volumes have nobody who counts who is away.
+    /// Tracks how long nodes and replicas have been absent. Detached volumes have no engine to do
+    /// that.
     fn count_absences(&mut self) {
         self.silent_since.retain(|node, _| !self.up[node]);
         for (node, _) in self.up.iter().filter(|(_, is_up)| !**is_up) {
@@ -304,12 +307,12 @@ impl RepairFixture {
         }
     }
 
-    /// A manager acts on news that may be old. Whatever it does, what counts stays.
+    /// Runs a controller on an observation that is `late` ticks old. It must never remove a voter.
     fn manage(&mut self, late: usize) {
         let Some(at) = self.news.len().checked_sub(1 + late) else { return };
-        let (catalogue, sight) = self.news[at].clone();
+        let (catalogue, observed) = self.news[at].clone();
         let mut ids = self.ids;
-        let commands = plan(&catalogue, &sight, RULES, || {
+        let commands = plan(&catalogue, &observed, RULES, || {
             ids += 1;
             ReplicaId::from_u128(ids)
         });
@@ -332,7 +335,7 @@ impl RepairFixture {
             | Command::MaintenanceAttach { volume, .. } = command
             {
                 let volume = catalogue.volume(*volume).unwrap();
-                let alone = plan_maintenance(&catalogue, &sight, RULES, &[volume]);
+                let alone = plan_maintenance(&catalogue, &observed, RULES, &[volume]);
                 assert!(alone.is_none_or(|it| it == std::slice::from_ref(command)), "{command:?}");
             }
         }
@@ -343,7 +346,7 @@ impl RepairFixture {
                 if let Command::MoveReplica { volume, replica, to, .. } = &command {
                     let mut copies = before.iter().flat_map(|volume| volume.set.all());
                     let from = copies.find(|copy| copy.replica == *replica).unwrap().disk;
-                    // To where it is: it stays after all.
+                    // A move to the current disk is a cancellation.
                     self.moved.extend((from != *to).then_some((*volume, from, *to)));
                 }
                 if let Command::MoveWithinNode { volume, member, .. } = &command {
@@ -377,7 +380,7 @@ impl RepairFixture {
         self.manage(rng.random_range(0..=self.late));
     }
 
-    /// Something breaks, unless that would take a majority of what holds everything.
+    /// Fails a node or its disks, unless a volume would lose its quorum of in-sync replicas.
     fn harm(&mut self, rng: &mut ChaCha8Rng) {
         let nodes: Vec<NodeId> = self.up.keys().copied().collect();
         let node = nodes[rng.random_range(0..nodes.len())];
@@ -393,8 +396,8 @@ impl RepairFixture {
         }
     }
 
-    /// Nodes return, or others come in their place; disks that failed are replaced by empty ones.
-    fn mend(&mut self, rng: &mut ChaCha8Rng) {
+    /// Restarts a node, adds a new one, or replaces a failed disk with an empty one.
+    fn repair_fault(&mut self, rng: &mut ChaCha8Rng) {
         let down: Vec<NodeId> = self.up.iter().filter(|(_, up)| !**up).map(|(id, _)| *id).collect();
         match down.first() {
             Some(node) if rng.random_bool(0.6) => drop(self.up.insert(*node, true)),
@@ -457,7 +460,7 @@ fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
         let homes = at(&world);
         assert!(!homes.contains(&nodes[0]), "seed {seed}: {homes:?}");
         assert!(homes.iter().collect::<BTreeSet<_>>().len() > 1, "they spread");
-        // Clients that stayed wait for an engine, wherever it is.
+        // Clients on the relay wait for an engine, so losing its node causes a failover.
         let lost = homes[0];
         world.up.insert(lost, false);
         (0..20).for_each(|_| world.tick(rng));
@@ -470,7 +473,7 @@ fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
 }
 
 #[test]
-fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
+fn volumes_heal_automatically_and_then_nothing_moves() {
     let mut replaced = 0;
     for seed in 0..50 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
@@ -485,17 +488,19 @@ fn volumes_become_whole_by_themselves_and_then_nothing_moves() {
             world.tick(rng);
             match rng.random_range(0..100) {
                 0..4 => world.harm(rng),
-                4..12 => world.mend(rng),
+                4..12 => world.repair_fault(rng),
                 12 => {
                     let node = nodes[rng.random_range(0..nodes.len())];
-                    let duty =
+                    let scheduling_state =
                         [SchedulingState::Full, SchedulingState::Draining][rng.random_range(0..2)];
-                    world.apply(&Command::SetSchedulingState { node, state: duty }).unwrap();
+                    world
+                        .apply(&Command::SetSchedulingState { node, state: scheduling_state })
+                        .unwrap();
                 }
                 _ => {}
             }
         }
-        // All that is down stays down, if there are enough others.
+        // Failed nodes stay down, and new ones are added until there are enough.
         nodes.iter().for_each(|node| {
             world
                 .apply(&Command::SetSchedulingState { node: *node, state: SchedulingState::Full })

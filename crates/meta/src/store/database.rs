@@ -1,10 +1,10 @@
-//! The open database, and a new one in its place when it has failed.
+//! The open database, and its replacement after an I/O failure.
 //!
-//! After one failed write or flush redb refuses everything, and rightly: nobody knows what of it is on
-//! the device, and a flush that is tried again may say that it is although it is not. But all that was
-//! acknowledged is there, as after a cut of power. So the file is opened as after one, what is in it
-//! is copied to a new file, that is flushed and takes the place of the old one, and what had failed is done once more, there. Until
-//! that succeeds the node's part in the group stands still, as while there is no room.
+//! After a failed write or flush, redb refuses all operations. That is correct, because the
+//! device's state is unknown and a retried flush may falsely succeed. All acknowledged transactions
+//! are intact, however, as after a power cut. The file is therefore reopened with crash recovery
+//! and copied to a new file, which is flushed and replaces it. The failed operation is then retried
+//! there. Until that succeeds, this node's Raft is blocked, as it is on a full disk.
 
 use super::file::{FreeSpaceGate, StoreFile};
 use super::{LOG, SINGLETONS, create, prepare, publish, value};
@@ -15,43 +15,43 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-/// Memory for pages of the file: log and state are small, the snapshot is read once.
+/// The page cache size. The log and state are small, and the snapshot is read only once.
 pub(super) const CACHE_BYTES: usize = 8 << 20;
-/// Between two attempts to go on with a new file.
+/// The delay between attempts to replace a failed file.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Clones are the same one.
+/// A handle on the database. Clones share it.
 #[derive(Clone)]
 pub(super) struct DatabaseHandle {
-    /// Where it is; without that it stays as it is once it has failed.
+    /// The file's path. A database without one is not replaced after a failure.
     path: Option<PathBuf>,
     pub(super) space_gate: FreeSpaceGate,
     state: Arc<RwLock<DatabaseState>>,
-    /// Since when, and why, it cannot go on.
+    /// The start time and cause of the current fault.
     fault: Arc<Mutex<Option<(Instant, String)>>>,
-    /// The first failure: what redb says after it does not name the cause.
+    /// The first error, which is kept because redb's later errors omit the cause.
     failed: Arc<OnceLock<String>>,
 }
 
 struct DatabaseState {
-    /// `None` once it failed, until there is a new one; and when all is closed.
+    /// This is `None` after closing, and between a failure and the replacement.
     db: Option<Database>,
-    /// How many there were before it.
+    /// The number of times that the database has been replaced.
     generation: u64,
     /// Identifies the file that `db` has open.
     file: Option<FileIdentity>,
     closed: bool,
 }
 
-/// Opens the file as it is, also after a crash.
-pub(super) fn open(path: &Path, room: &FreeSpaceGate) -> Result<Database, String> {
+/// Opens an existing file, recovering from a crash if necessary.
+pub(super) fn open(path: &Path, gate: &FreeSpaceGate) -> Result<Database, String> {
     let file = File::options().read(true).write(true).open(path);
     let file = file.map_err(|error| error.to_string())?;
-    // Else a new database would be made in it.
+    // redb would initialise a new database in an empty file.
     if file.metadata().is_ok_and(|file| file.len() == 0) {
         return Err("the file is empty and is not a metadata store".to_owned());
     }
-    let db = StoreFile::new(file, room.clone())
+    let db = StoreFile::new(file, gate.clone())
         .and_then(|file| Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file));
     db.map_err(|error| match error {
         DatabaseError::DatabaseAlreadyOpen => "another process has it open".to_owned(),
@@ -60,20 +60,21 @@ pub(super) fn open(path: &Path, room: &FreeSpaceGate) -> Result<Database, String
 }
 
 impl DatabaseHandle {
-    pub(super) fn new(db: Database, path: Option<PathBuf>, room: FreeSpaceGate) -> Self {
+    pub(super) fn new(db: Database, path: Option<PathBuf>, gate: FreeSpaceGate) -> Self {
         let file = path.as_deref().and_then(|path| FileIdentity::at(path).ok());
         let inside = DatabaseState { db: Some(db), generation: 0, file, closed: false };
         let inside = Arc::new(RwLock::new(inside));
         Self {
             path,
-            space_gate: room,
+            space_gate: gate,
             state: inside,
             fault: Arc::default(),
             failed: Arc::default(),
         }
     }
 
-    /// Does `work`, once more on a new file if the old one fails. What was done twice has been done once.
+    /// Runs `work`, and retries it on a new file after an I/O failure. It must therefore be
+    /// idempotent.
     pub(super) fn with<T>(
         &self,
         work: impl Fn(&Database) -> Result<T, redb::Error>,
@@ -103,20 +104,21 @@ impl DatabaseHandle {
         }
     }
 
-    /// Why and since when it cannot go on.
+    /// The duration and cause of the current fault.
     pub(super) fn fault(&self) -> Option<(Duration, String)> {
-        let ails = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
-        ails.as_ref().map(|(since, cause)| (since.elapsed(), cause.clone()))
+        let fault = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
+        fault.as_ref().map(|(since, cause)| (since.elapsed(), cause.clone()))
     }
 
-    /// Closes the file when what is under way is done or has failed.
+    /// Closes the file once the operations in progress have completed or failed.
     pub(super) fn close(&self) {
         self.space_gate.allow_waiting(false);
         let mut inside = self.state.write().unwrap_or_else(PoisonError::into_inner);
         (inside.db, inside.closed) = (None, true);
     }
 
-    /// Goes on in a new file that has nothing of what was removed from this one. Where that cannot be written, this one stays.
+    /// Switches to a new file, which holds no remnants of deleted data. If that file cannot be
+    /// written, the old one stays in use.
     pub(super) fn rewrite(&self) -> Result<(), String> {
         let mut inside = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let (Some(path), Some(old)) = (&self.path, &inside.db) else {
@@ -124,7 +126,7 @@ impl DatabaseHandle {
         };
         let dir = path.parent().unwrap_or(path);
         let new = prepare(dir, |new| copy(old, new))?;
-        // From here on, a failure is that of the store: the next caller renews it.
+        // A failure from here on leaves the store failed, and the next caller replaces the file.
         (inside.db, inside.generation) = (None, inside.generation + 1);
         publish(&new, dir, path)?;
         inside.db = Some(open(path, &self.space_gate)?);
@@ -147,15 +149,16 @@ impl DatabaseHandle {
         self.rewrite().map(|()| true)
     }
 
-    /// Puts a new file in the place of database number `life`. Whether there is one.
+    /// Replaces the failed database of generation `life` with a copy. Returns `false` if that
+    /// fails.
     fn renew(&self, life: u64) -> bool {
         let mut inside = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let Some(path) = &self.path else { return false };
-        // Or another caller was here before.
+        // The store is closed, or another caller has already replaced the file.
         if inside.closed || inside.generation != life {
             return true;
         }
-        // Closed before it is opened again: the file is locked.
+        // The database must be closed before it is reopened, because it locks the file.
         inside.db = None;
         match copied(path, &self.space_gate) {
             Ok(db) => {
@@ -173,16 +176,16 @@ impl DatabaseHandle {
     }
 
     fn note(&self, cause: String) {
-        let mut ails = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
-        if ails.is_none() {
+        let mut fault = self.fault.lock().unwrap_or_else(PoisonError::into_inner);
+        if fault.is_none() {
             tracing::error!(
                 cause,
                 "the metadata store has failed; this node cannot take part in metadata changes \
                  until a new file can be written"
             );
         }
-        let since = ails.as_ref().map_or_else(Instant::now, |(since, _)| *since);
-        *ails = Some((since, cause));
+        let since = fault.as_ref().map_or_else(Instant::now, |(since, _)| *since);
+        *fault = Some((since, cause));
     }
 
     fn cause(&self, error: &redb::Error) -> String {
@@ -192,7 +195,7 @@ impl DatabaseHandle {
                 None => error.to_string(),
             },
             error => {
-                // Only the first counts.
+                // Only the first error is kept.
                 let _ = self.failed.set(error.to_string());
                 error.to_string()
             }
@@ -200,13 +203,13 @@ impl DatabaseHandle {
     }
 }
 
-/// A new file with what is in the old one.
-fn copied(path: &Path, room: &FreeSpaceGate) -> Result<Database, String> {
-    let old = open(path, room)?;
+/// Replaces the file at `path` with a copy of its contents, and opens the copy.
+fn copied(path: &Path, gate: &FreeSpaceGate) -> Result<Database, String> {
+    let old = open(path, gate)?;
     let dir = path.parent().unwrap_or(path);
     create(dir, path, |new| copy(&old, new))?;
     drop(old);
-    open(path, room)
+    open(path, gate)
 }
 
 fn copy(from: &Database, to: &Database) -> Result<(), redb::Error> {

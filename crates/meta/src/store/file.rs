@@ -1,6 +1,5 @@
-//! The database's file. While its file system is full, what is written waits for room: redb refuses
-//! everything after one failed write until the process starts anew, and a full disk is something that
-//! people mend while all runs on.
+//! The database's file. Writes wait for free space while the file system is full, because redb
+//! refuses all operations after a failed write, and an operator can free space without a restart.
 
 use redb::{BackendError, DatabaseError, StorageBackend, backends::FileBackend};
 use std::fs::File;
@@ -9,12 +8,12 @@ use std::ops::Bound;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two attempts.
+/// The delay between attempts of a write that found no space.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How often it is said.
+/// The interval at which a full file system is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Whether there is room for what is to be written. Clones share it.
+/// Blocks writes until the file system has free space. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FreeSpaceGate {
     shared: Arc<(Mutex<SpaceWaitState>, Condvar)>,
@@ -22,11 +21,11 @@ pub(crate) struct FreeSpaceGate {
 
 #[derive(Debug, Default)]
 struct SpaceWaitState {
-    /// Since when a write waits.
+    /// When the blocked write began to wait.
     since: Option<Instant>,
-    /// Whether one may wait: not while the store is opened, nor when it is closed.
+    /// Whether writes may wait. They may not while the store is being opened or closed.
     allowed: bool,
-    /// Writes and flushes that are to fail.
+    /// The number of injected write and flush failures that remain.
     #[cfg(test)]
     faults: u32,
 }
@@ -37,7 +36,7 @@ impl FreeSpaceGate {
         self.waiting().since.map(|since| since.elapsed())
     }
 
-    /// Whether writes may wait from now on. Else what does not fit fails.
+    /// Sets whether writes wait for free space or fail immediately.
     pub(crate) fn allow_waiting(&self, allowed: bool) {
         self.waiting().allowed = allowed;
         self.shared.1.notify_all();
@@ -48,14 +47,14 @@ impl FreeSpaceGate {
         self.waiting().allowed
     }
 
-    /// Waits for so long, or until nobody may wait any more; `false` then.
+    /// Sleeps for `within`. Returns `false` early if waiting is disallowed.
     pub(super) fn pause(&self, within: Duration) -> bool {
         let allowed = |waiting: &mut SpaceWaitState| waiting.allowed;
         let waited = self.shared.1.wait_timeout_while(self.waiting(), within, allowed);
         waited.unwrap_or_else(PoisonError::into_inner).0.allowed
     }
 
-    /// Has so many writes and flushes fail from now on.
+    /// Makes the next `count` writes and flushes fail.
     #[cfg(test)]
     pub(crate) fn fail(&self, count: u32) {
         self.waiting().faults = count;
@@ -82,7 +81,7 @@ impl FreeSpaceGate {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does `write` until it does not fail for want of room. Blocks.
+    /// Retries `write` as long as it fails for lack of space and waiting is allowed. This blocks.
     fn write(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
         let mut said: Option<Instant> = None;
         loop {
@@ -115,7 +114,7 @@ impl FreeSpaceGate {
     }
 }
 
-/// The file.
+/// A redb backend whose writes wait for free space.
 #[derive(Debug)]
 pub(super) struct StoreFile {
     file: FileBackend,
@@ -123,8 +122,8 @@ pub(super) struct StoreFile {
 }
 
 impl StoreFile {
-    pub(super) fn new(file: File, room: FreeSpaceGate) -> Result<Self, DatabaseError> {
-        Ok(Self { file: FileBackend::new(file)?, space_gate: room })
+    pub(super) fn new(file: File, gate: FreeSpaceGate) -> Result<Self, DatabaseError> {
+        Ok(Self { file: FileBackend::new(file)?, space_gate: gate })
     }
 }
 
@@ -141,7 +140,7 @@ impl StorageBackend for StoreFile {
         self.space_gate.write(|| self.file.set_len(len))
     }
 
-    /// Never tried again: after one that failed nothing is known of what was to be flushed.
+    /// A flush is never retried, because the state of the data is unknown after a failed one.
     fn sync_data(&self) -> io::Result<()> {
         self.space_gate.fault()?;
         self.file.sync_data()
@@ -149,7 +148,7 @@ impl StorageBackend for StoreFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.space_gate.fault()?;
-        // A part that was written is written again.
+        // A retry rewrites any part that was already written.
         self.space_gate.write(|| self.file.write(offset, data))
     }
 
@@ -195,33 +194,33 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_for_room_and_for_nothing_else() {
-        let (room, mut tries) = (FreeSpaceGate::default(), 0);
-        assert_eq!(room.write(full).unwrap_err().kind(), ErrorKind::StorageFull);
-        room.allow_waiting(true);
-        let written = room.write(|| {
+    fn a_write_is_retried_only_for_lack_of_space() {
+        let (gate, mut tries) = (FreeSpaceGate::default(), 0);
+        assert_eq!(gate.write(full).unwrap_err().kind(), ErrorKind::StorageFull);
+        gate.allow_waiting(true);
+        let written = gate.write(|| {
             tries += 1;
             if tries < 3 { full() } else { Ok(()) }
         });
         assert!(written.is_ok());
-        assert_eq!((tries, room.blocked_for()), (3, None));
+        assert_eq!((tries, gate.blocked_for()), (3, None));
         let read_only = || Err(io::Error::from(ErrorKind::ReadOnlyFilesystem));
-        assert_eq!(room.write(read_only).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
+        assert_eq!(gate.write(read_only).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     }
 
     #[test]
-    fn nobody_waits_for_room_at_the_end() {
-        let room = FreeSpaceGate::default();
-        room.allow_waiting(true);
+    fn closing_ends_the_wait_for_free_space() {
+        let gate = FreeSpaceGate::default();
+        gate.allow_waiting(true);
         let waits = {
-            let room = room.clone();
-            std::thread::spawn(move || room.write(full))
+            let gate = gate.clone();
+            std::thread::spawn(move || gate.write(full))
         };
-        while room.blocked_for().is_none() {
+        while gate.blocked_for().is_none() {
             std::thread::yield_now();
         }
-        room.allow_waiting(false);
+        gate.allow_waiting(false);
         assert_eq!(waits.join().unwrap().unwrap_err().kind(), ErrorKind::StorageFull);
-        assert_eq!(room.blocked_for(), None);
+        assert_eq!(gate.blocked_for(), None);
     }
 }

@@ -10,25 +10,25 @@ use redb::{Durability, ReadableTable as _};
 use std::{fmt::Debug, ops::RangeBounds};
 use tokio::sync::watch;
 
-/// Entries that are read for one message to a follower: at least one, and no more when they
-/// have this many bytes. Keeps a message below [`crate::group::MESSAGE_BYTES_MAX`].
+/// The size at which a batch of entries for a follower ends. A batch has at least one entry. This
+/// keeps a message below [`crate::group::MESSAGE_BYTES_MAX`].
 const READ_BYTES: usize = 1 << 20;
 
 /// The log, as openraft writes and reads it. Clones are the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     store: MetaStore,
-    /// How far the stored snapshot reaches: nothing beyond is purged.
+    /// The last entry that the stored snapshot covers. Later entries are never purged.
     snapshot_coverage: watch::Receiver<SnapshotCoverage>,
 }
 
 impl LogStore {
-    /// The log of `store`, whose machine says how far its snapshot reaches.
+    /// Opens the log of `store`, with the snapshot coverage that its state machine publishes.
     pub(crate) fn new(store: MetaStore, reach: watch::Receiver<SnapshotCoverage>) -> Self {
         Self { store, snapshot_coverage: reach }
     }
 
-    /// A log without a machine, which purges whatever it is told to.
+    /// A log without a state machine, which purges without waiting for a snapshot.
     #[cfg(test)]
     pub(crate) fn alone(store: MetaStore) -> Self {
         let leader_id = openraft::LeaderId { term: u64::MAX, ..Default::default() };
@@ -40,7 +40,7 @@ impl LogStore {
         Ok(self.store.get::<LogIdRepr>(key)?.map(Into::into))
     }
 
-    /// Returns when the stored snapshot reaches up to `upto`.
+    /// Waits until the stored snapshot covers `upto`.
     async fn wait_covered(&self, upto: LogId) -> Result<(), StoreError> {
         let mut reach = self.snapshot_coverage.clone();
         let far_enough =
@@ -54,7 +54,7 @@ impl LogStore {
     }
 
     fn state(&self) -> Result<LogState<Types>, StoreError> {
-        // As of one moment.
+        // One transaction keeps the two values consistent.
         let (purged, last) = self.store.read(|txn| {
             let purged =
                 txn.open_table(SINGLETONS)?.get(key::PURGED)?.map(|id| id.value().to_vec());
@@ -70,7 +70,8 @@ impl LogStore {
         Ok(LogState { last_purged_log_id: purged, last_log_id })
     }
 
-    /// As [`entries`](Self::entries), where it may block: a write that waits for room can hold it up.
+    /// Runs [`entries`](Self::entries) on a blocking thread, because a write that waits for free
+    /// space can delay it.
     async fn read(
         &self,
         range: impl RangeBounds<u64>,
@@ -153,7 +154,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let Some(committed) = committed else { return Ok(()) };
         let bytes = value::encode(&LogIdRepr::from(committed));
-        // A hint, from which a restart begins to apply: it becomes durable with the next write.
+        // The commit index is only a hint for a restart, so it becomes durable with the next write.
         let saved = self.store.run(move |store| {
             store.write(Durability::None, |txn| {
                 txn.open_table(SINGLETONS)?.insert(key::COMMITTED, bytes.as_slice())?;
@@ -188,7 +189,7 @@ impl RaftLogStorage<Types> for LogStore {
             })
         });
         match written.await {
-            // Durable before it is said to be (I8).
+            // Completion is reported only after the entries are durable (I8).
             Ok(()) => {
                 callback.log_io_completed(Ok(()));
                 Ok(())
@@ -211,13 +212,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
-        // openraft asks for this while the snapshot that covers it may still be on its way to
-        // the disk: without both, a restart would have neither the entries nor their effect.
+        // openraft may request a purge before the covering snapshot is durable. A crash would then
+        // lose both the entries and their effect.
         let covered = self.wait_covered(upto).await;
         covered.map_err(|error| StorageIOError::write_logs(&error))?;
         let bytes = value::encode(&LogIdRepr::from(upto));
         let purged = self.store.run(move |store| {
-            // Both in one transaction: the log never begins in a gap.
+            // One transaction ensures that there is no gap between the purge marker and the log.
             store.write(Durability::Immediate, |txn| {
                 txn.open_table(SINGLETONS)?.insert(key::PURGED, bytes.as_slice())?;
                 txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;

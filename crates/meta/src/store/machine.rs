@@ -1,5 +1,5 @@
-//! The state machine and its snapshots. The state itself is in memory: a restart begins with the
-//! snapshot and applies the log behind it.
+//! The state machine and its snapshots. The state is in memory, so a restart loads the snapshot and
+//! replays the log that follows it.
 
 use super::snapshots::{SnapshotCoverage, SnapshotStore, StoredSnapshot};
 use super::{MetaStore, StoreError, key};
@@ -12,12 +12,12 @@ use openraft::{OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, Storag
 use std::{io::Cursor, sync::Arc};
 use tokio::sync::watch;
 
-/// The state machine, as openraft feeds it.
+/// The state machine that openraft drives.
 pub(crate) struct StateMachine {
     store: MetaStore,
     snapshots: SnapshotStore,
     state: ReplicatedState,
-    /// Set before `applied`: who sees an index there sees its effect here.
+    /// This is published before `applied`, so a reader that sees an index also sees its effect.
     catalogue: watch::Sender<Arc<Catalogue>>,
     applied: watch::Sender<u64>,
 }
@@ -36,7 +36,7 @@ impl StateMachine {
         })
     }
 
-    /// Takes a snapshot in place of what is here, before Raft runs. Durable on return.
+    /// Durably replaces the state with a snapshot, before Raft starts.
     pub(crate) fn replace(
         &mut self,
         id: &str,
@@ -48,22 +48,22 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Has the catalogue be this one until there is something newer.
+    /// Publishes `catalogue` until the state machine publishes its own.
     pub(crate) fn show(&self, catalogue: Arc<Catalogue>) {
         self.catalogue.send_replace(catalogue);
     }
 
-    /// Follows how far the stored snapshot reaches.
+    /// Subscribes to the last entry that the stored snapshot covers.
     pub(crate) fn snapshot_coverage(&self) -> watch::Receiver<SnapshotCoverage> {
         self.snapshots.coverage()
     }
 
-    /// Follows the catalogue.
+    /// Subscribes to the catalogue.
     pub(crate) fn catalogue(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.catalogue.subscribe()
     }
 
-    /// Follows the index of the last entry that is in the catalogue.
+    /// Subscribes to the index of the last applied entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -88,7 +88,7 @@ fn as_snapshot(id: String, bytes: Vec<u8>, position: snapshot::Position) -> Snap
     Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }
 }
 
-/// A state that is to become a snapshot.
+/// A copy of the state from which a snapshot is built.
 pub(crate) struct Builder {
     store: MetaStore,
     snapshots: SnapshotStore,
@@ -100,7 +100,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let (snapshots, state) = (self.snapshots.clone(), self.state.clone());
         let built = self.store.run(move |_| {
             let bytes = snapshot::encode(&state);
-            // Never that of another snapshot, so that no receiver mixes the pieces of two.
+            // The id is unique, so that a receiver never mixes the chunks of two snapshots.
             let id = uuid::Uuid::new_v4().to_string();
             snapshots.keep(&id, &bytes, state.last)?;
             Ok(as_snapshot(id, bytes, (state.last, state.membership)))

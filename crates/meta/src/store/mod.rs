@@ -1,8 +1,8 @@
-//! What a node keeps of the group: log, vote, snapshot, and which cluster it is in. One redb file.
+//! A node's persistent group state in one redb file: the log, vote, snapshot and cluster id.
 //!
-//! Every change is one transaction and durable when the call returns (I8), except the mark of
-//! what is committed, which is a hint. One that finds no room waits for it; after one that fails the store goes on
-//! in a new file. The bytes are described in `docs/format/meta.md`.
+//! Every change is one transaction and is durable when the call returns (I8), except for the commit
+//! index, which is a hint. A write waits for free space if necessary, and an I/O failure makes the
+//! store switch to a new file. `docs/format/meta.md` describes the format.
 
 mod database;
 mod erase;
@@ -42,40 +42,40 @@ const FORMAT: u32 = 1;
 
 /// Entries by index.
 const LOG: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("log");
-/// Everything of which there is one, by the names in [`key`].
+/// The single values, under the names in [`key`].
 const SINGLETONS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("one");
 
 /// Names in [`SINGLETONS`].
 pub(crate) mod key {
-    /// Version of the file, whose it is, and its incarnation.
+    /// The header: the format version, the owning node and the store id.
     pub(crate) const FORMAT: &str = "form";
     /// The Raft vote.
     pub(crate) const VOTE: &str = "vote";
-    /// All up to this log id is known to be committed; may be behind.
+    /// The last log id that is known to be committed. It may lag.
     pub(crate) const COMMITTED: &str = "committed";
-    /// All up to this log id is no longer in the log.
+    /// The last log id that was purged.
     pub(crate) const PURGED: &str = "purged";
     /// Name of the snapshot.
     pub(crate) const SNAPSHOT_ID: &str = "snapshot-id";
     /// The snapshot.
     pub(crate) const SNAPSHOT: &str = "snapshot";
-    /// The cluster that this node is part of, or has asked to be.
+    /// The cluster that this node belongs to, or has asked to join.
     pub(crate) const CLUSTER: &str = "cluster";
-    /// With whom the cluster began, if this node took part.
+    /// The cluster's initial membership, if this node knows it.
     pub(crate) const FOUNDING: &str = "founding";
     /// What this node promised and accepted while the cluster was formed.
     pub(crate) const BALLOT: &str = "ballot";
-    /// Which group of the cluster this node takes part in, if that was ever recovered.
+    /// The incarnation of this node's group. It may be absent if the group was never recovered.
     pub(crate) const INCARNATION: &str = "lineage";
-    /// A group that has taken the place of this one; the next start begins anew in it.
+    /// A newer incarnation, which this node joins at its next start.
     pub(crate) const LATER: &str = "later";
     /// Where members may be found, while the log lists none.
     pub(crate) const CONTACTS: &str = "contacts";
-    /// Up to this index there were keys that are deleted, and may still be in the file.
+    /// The log index up to which the file may still hold deleted keys.
     pub(crate) const UNERASED: &str = "unerased";
 }
 
-/// Why the store could not do it.
+/// A failed store operation.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}: {cause}", path.display())]
 pub(crate) struct StoreError {
@@ -89,7 +89,6 @@ impl From<StoreError> for MetaError {
     }
 }
 
-/// What a store says of itself.
 #[derive(Serialize, Deserialize)]
 struct StoreHeader {
     version: u32,
@@ -97,11 +96,11 @@ struct StoreHeader {
     store_id: StoreId,
 }
 
-/// Drawn when a store is made: tells it from another one that the same node had and lost.
+/// A random id that distinguishes a store from an earlier, lost store of the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct StoreId(pub(crate) u128);
 
-/// The open file. Clones are the same one.
+/// A handle on the open store. Clones share it.
 #[derive(Clone)]
 pub(crate) struct MetaStore {
     path: PathBuf,
@@ -110,7 +109,7 @@ pub(crate) struct MetaStore {
 }
 
 impl MetaStore {
-    /// Opens the store in `dir`, or makes both.
+    /// Opens the store in `dir`, creating the directory and the store if necessary.
     pub(crate) fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
         let path = dir.join(FILE);
         let fail = |cause: String| MetaError::Store { path: path.clone(), cause };
@@ -118,19 +117,19 @@ impl MetaStore {
         if !path.exists() {
             create(dir, &path, |db| fill(db, node)).map_err(fail)?;
         }
-        let room = FreeSpaceGate::default();
-        let db = database::open(&path, &room).map_err(fail)?;
-        let store = Self::of(path.clone(), DatabaseHandle::new(db, Some(path), room), node)?;
+        let gate = FreeSpaceGate::default();
+        let db = database::open(&path, &gate).map_err(fail)?;
+        let store = Self::of(path.clone(), DatabaseHandle::new(db, Some(path), gate), node)?;
         store.space_gate().allow_waiting(true);
         Ok(store)
     }
 
-    /// Whether there is room for what is to be written.
+    /// The gate at which writes wait for free space.
     pub(crate) fn space_gate(&self) -> &FreeSpaceGate {
         &self.database.space_gate
     }
 
-    /// Why it cannot be written at the moment, if so.
+    /// Why the store is currently unwritable, if it is.
     pub(crate) fn fault(&self) -> Option<String> {
         let full = self.database.space_gate.blocked_for().map(|since| {
             format!(
@@ -145,13 +144,13 @@ impl MetaStore {
         })
     }
 
-    /// A store that stays as it is when it fails.
+    /// A store whose file is not replaced after a failure.
     #[cfg(test)]
     fn over(path: PathBuf, db: Database, node: NodeId) -> Result<Self, MetaError> {
         Self::of(path, DatabaseHandle::new(db, None, FreeSpaceGate::default()), node)
     }
 
-    /// The store in `held`, if it is this node's and of a form that is understood.
+    /// Wraps an open database, after checking its owner and format version.
     fn of(path: PathBuf, held: DatabaseHandle, node: NodeId) -> Result<Self, MetaError> {
         let mut store = Self { path, store_id: StoreId(0), database: held };
         match store.get::<StoreHeader>(key::FORMAT)? {
@@ -179,18 +178,17 @@ impl MetaStore {
         self.database.restore().map_err(|cause| self.error(cause))
     }
 
-    /// Which of this node's stores it is.
     pub(crate) fn store_id(&self) -> StoreId {
         self.store_id
     }
 
-    /// Closes the file when what is under way is done, or has failed for want of room. Every later
-    /// call fails.
+    /// Closes the file once the operations in progress have ended. Writes that wait for free space
+    /// fail, and so does every later call.
     pub(crate) fn close(&self) {
         self.database.close();
     }
 
-    /// Runs `work` where it may block.
+    /// Runs `work` on a blocking thread.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
@@ -202,7 +200,7 @@ impl MetaStore {
         }
     }
 
-    /// The value of one of [`key`]'s names.
+    /// Reads the value under a name from [`key`].
     pub(crate) fn get<T: serde::de::DeserializeOwned>(
         &self,
         key: &'static str,
@@ -212,7 +210,7 @@ impl MetaStore {
         bytes.map(decode).transpose().map_err(|cause| self.error(format!("{key}: {cause}")))
     }
 
-    /// Sets one of [`key`]'s names, durably.
+    /// Durably stores a value under a name from [`key`].
     pub(crate) fn put<T: serde::Serialize>(
         &self,
         key: &'static str,
@@ -239,8 +237,8 @@ impl MetaStore {
         self.database.with(|db| work(&db.begin_read()?)).map_err(|cause| self.error(cause))
     }
 
-    /// One transaction. With [`Durability::Immediate`] it is on stable storage on return. `work` may be
-    /// done twice, and what it did the first time may be there.
+    /// Runs one transaction, which is durable on return with [`Durability::Immediate`]. `work` must
+    /// be idempotent, because it may be retried after its first attempt took effect.
     fn write<T>(
         &self,
         durability: Durability,
@@ -256,7 +254,7 @@ impl MetaStore {
         self.database.with(write).map_err(|cause| self.error(cause))
     }
 
-    /// Its log begins behind its snapshot, and nobody has what is between.
+    /// The error for a gap between the snapshot and the log that no member could fill.
     pub(crate) fn log_gap_error(&self, cause: &str) -> StoreError {
         self.error(format!(
             "there is a gap between its snapshot and its log, and no other member could provide a \
@@ -269,7 +267,8 @@ impl MetaStore {
     }
 }
 
-/// Makes the file under another name, so that a crash never leaves half a store under its own.
+/// Builds the file under a temporary name and renames it, so that a crash never leaves a partial
+/// store.
 fn create(
     dir: &Path,
     path: &Path,
@@ -283,23 +282,23 @@ fn prepare(
     fill: impl FnOnce(&Database) -> Result<(), redb::Error>,
 ) -> Result<PathBuf, String> {
     let new = dir.join(format!("{FILE}{}", crashsafe::TEMPORARY_SUFFIX));
-    // 1. What a crash left here was never completed.
+    // 1. Remove any incomplete file that a crash has left.
     crashsafe::remove(&new).map_err(|error| error.to_string())?;
-    // 2. Whole and durable before any name that readers know leads to it.
+    // 2. Make the file complete and durable before it gets its final name.
     let made = Database::builder().set_cache_size(CACHE_BYTES).create(&new);
     let made = made.map_err(redb::Error::from).and_then(|db| fill(&db));
-    // Half a file would only take the room that is lacking.
+    // A partial file would only waste space on a disk that may be full.
     made.inspect_err(|_| drop(crashsafe::remove(&new))).map_err(|error| error.to_string())?;
     Ok(new)
 }
 
 fn publish(new: &Path, dir: &Path, path: &Path) -> Result<(), String> {
-    // 3. Its name; 4. durable.
+    // 3. Rename the file. 4. Make the rename durable.
     std::fs::rename(new, path).map_err(|error| error.to_string())?;
     crashsafe::sync_dir(dir).map_err(|error| error.to_string())
 }
 
-/// What every store has from the beginning on.
+/// Creates the tables and the header of a new store.
 fn fill(db: &Database, node: NodeId) -> Result<(), redb::Error> {
     let incarnation = StoreId(uuid::Uuid::new_v4().as_u128());
     let form = value::encode(&StoreHeader { version: FORMAT, node, store_id: incarnation });

@@ -1,6 +1,6 @@
-//! The orders in which a snapshot can be built, installed, and the log be purged up to it: Raft's
-//! core and its state machine do these in tasks of their own. Wherever the power is cut, what is
-//! left must start again, with all that was answered.
+//! Tests every order of building a snapshot, installing one, and purging the log, which Raft does
+//! in separate tasks. After a power cut at any point, the store must restart with all acknowledged
+//! state.
 
 use super::testdisk::{Disk, NODE, create, log_id, open};
 use super::{LogStore, MetaStore, StateMachine, testdisk};
@@ -11,14 +11,14 @@ use openraft::storage::{
 use openraft::{EntryPayload, RaftLogReader as _, RaftSnapshotBuilder as _};
 use std::time::Duration;
 
-/// What happens once each, in any order.
+/// The events of a run. Each happens once, in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     /// A snapshot of what was applied at the beginning is ready.
     Build,
     /// A leader's snapshot is installed.
     Install,
-    /// The log is purged up to that, and goes on behind it.
+    /// The log is purged up to the leader's snapshot, and a new entry is appended.
     Purge,
 }
 
@@ -33,14 +33,15 @@ const ORDERS: [[Event; 3]; 6] = [
     [Purge, Install, Build],
 ];
 
-/// Long enough for what does not wait, on a busy machine; what is early then only tests less.
+/// The time for an unblocked operation on a busy machine. If it is too short, the test only covers
+/// less.
 const AWHILE: Duration = Duration::from_millis(100);
 
 fn blank(log_id: LogId) -> Entry {
     Entry { log_id, payload: EntryPayload::Blank }
 }
 
-/// Starts as openraft does; the last entry that is applied, and the last that is there.
+/// Starts the store as openraft does, and returns the last applied index and the last log index.
 async fn start(store: MetaStore) -> Result<(u64, u64), String> {
     let mut machine = StateMachine::load(store.clone()).map_err(|error| error.to_string())?;
     let mut log = LogStore::new(store, machine.snapshot_coverage());
@@ -71,7 +72,7 @@ async fn run(order: [Event; 3], applied: u64, at: LogId, tail: u64, seed: u64) -
     machine.apply(entries.clone().take(3)).await.unwrap();
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     log.save_committed(Some(log_id(1, applied))).await.unwrap();
-    // With which the hint before it becomes durable.
+    // Saving the vote also makes the preceding commit hint durable.
     log.save_vote(&Vote::new(tail, RaftId(NODE))).await.unwrap();
     machine.apply(entries.take(applied as usize + 1).skip(3)).await.unwrap();
     let mut builder = machine.get_snapshot_builder().await;
@@ -105,7 +106,8 @@ async fn run(order: [Event; 3], applied: u64, at: LogId, tail: u64, seed: u64) -
         for (i, image) in images.into_iter().enumerate() {
             let left = start(open(Disk::new(image, 0))).await;
             let left = left.unwrap_or_else(|error| panic!("{what}, at {event:?}: {error}"));
-            // The last image is of the end: what was answered is in it.
+            // The last image follows the event, so it must contain everything that was
+            // acknowledged.
             if i + 1 == count {
                 let least = if installed { at.index } else { applied };
                 assert!(left.0 >= least, "{what}, after {event:?}: {left:?}");
@@ -126,7 +128,8 @@ async fn run(order: [Event; 3], applied: u64, at: LogId, tail: u64, seed: u64) -
 async fn every_order_of_snapshots_and_purges_leaves_a_store_that_starts_again() {
     let mut checked = 0;
     for (seed, order) in (0..).zip(ORDERS) {
-        // Beyond the log; within it; and beyond one whose end is of a later term and was never agreed on.
+        // The snapshot lies beyond the log, within it, or beyond an uncommitted tail of a later
+        // term.
         for (at, tail) in [(log_id(3, 20), 1), (log_id(1, 8), 1), (log_id(2, 20), 5)] {
             checked += run(order, 6, at, tail, seed).await;
         }

@@ -1,5 +1,5 @@
-//! Power cuts: after each answered change, and in the middle of it, what the device holds is
-//! opened again. Unsynced writes are there, or not, or in part.
+//! Reopens the store after simulated power cuts during and after each change. Unsynced writes are
+//! kept, lost or torn.
 
 use super::testdisk::{Disk, create, install, log_id, open};
 use super::{LogStore, MetaStore, StateMachine, StoreId, key};
@@ -42,7 +42,7 @@ async fn held(store: &MetaStore) -> StoreContents {
     }
 }
 
-/// One change, done to the store and to what it must hold afterwards.
+/// Applies one random change to the store and to its expected contents.
 async fn step(store: &MetaStore, held: &mut StoreContents, term: u64, random: &mut ChaCha8Rng) {
     let mut log = LogStore::alone(store.clone());
     let last = held.log.keys().next_back().copied().or(held.purged).unwrap_or(0);
@@ -87,7 +87,7 @@ async fn step(store: &MetaStore, held: &mut StoreContents, term: u64, random: &m
 }
 
 #[tokio::test]
-async fn what_was_answered_survives_a_cut_of_power_and_nothing_is_half_done() {
+async fn changes_are_atomic_and_survive_a_power_cut() {
     let mut checked = 0;
     for seed in 0..SEEDS {
         let mut random = ChaCha8Rng::seed_from_u64(seed);

@@ -1,4 +1,4 @@
-//! Stores that begin anew, because the group did.
+//! Store operations for cluster recovery: replay, reset and replacement.
 
 use super::snapshots::SnapshotStore;
 use super::{FILE, LOG, LogStore, MetaStore, SINGLETONS, StoreError, create, fill, key, value};
@@ -12,20 +12,20 @@ use redb::Durability;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// What a store knows of the group: everything in its log, also what nobody said was agreed on.
+/// The state after applying the whole log, including entries that are not known to be committed.
 pub(crate) struct ReplayedState {
     pub(crate) state: ReplicatedState,
-    /// So many entries at the end may never have been agreed on.
+    /// The number of entries at the end that may never have been committed.
     pub(crate) unconfirmed: u64,
 }
 
 impl MetaStore {
-    /// Whether there is one in `dir`.
+    /// Whether `dir` contains a store.
     pub(crate) fn is_in(dir: &Path) -> bool {
         dir.join(FILE).exists()
     }
 
-    /// Applies the whole log, without a group that would say how far.
+    /// Applies the whole log offline, regardless of the commit index.
     pub(crate) fn replay_log(&self) -> Result<ReplayedState, StoreError> {
         let (snapshots, mut state) = SnapshotStore::load(self.clone())?;
         let next = state.last.map_or(0, |last| last.index + 1);
@@ -43,7 +43,8 @@ impl MetaStore {
         Ok(ReplayedState { state, unconfirmed: last.saturating_sub(confirmed.unwrap_or(0)) })
     }
 
-    /// Binds this node to a cluster and its group, for ever or until [`reset_for_new_group`](Self::reset_for_new_group).
+    /// Binds this node to a cluster and an incarnation. Only
+    /// [`reset_for_new_group`](Self::reset_for_new_group) changes the incarnation afterwards.
     pub(crate) fn bind(
         &self,
         cluster: ClusterId,
@@ -58,9 +59,9 @@ impl MetaStore {
         })
     }
 
-    /// Forgets what this node had of its group, whose place another one has taken: it is new to that.
-    /// What it voted and acknowledged before cannot count there, for nobody there listens to the old one.
-    /// `contacts` are where members may be found. One transaction.
+    /// Discards the Raft state in one transaction, so that the node joins `incarnation` as a new
+    /// member. Its old votes and acknowledgements are irrelevant there, because the new group
+    /// rejects the old one's messages. `contacts` are addresses at which members may be found.
     pub(crate) fn reset_for_new_group(
         &self,
         incarnation: Incarnation,
@@ -80,8 +81,8 @@ impl MetaStore {
         })
     }
 
-    /// Puts a store that holds `state` and nothing before it in the place of the one in `dir`, which
-    /// stays beside it under another name.
+    /// Replaces the store in `dir` with one that holds only `state`. The old store is kept under
+    /// another name.
     pub(crate) fn replace(
         dir: &Path,
         node: NodeId,
@@ -115,7 +116,8 @@ impl MetaStore {
             (key::CLUSTER, value::encode(&cluster)),
             (key::INCARNATION, value::encode(&incarnation)),
         ];
-        // Whole and durable before it has the name: a crash leaves the old store or the new one.
+        // The new file is durable before it is renamed, so a crash leaves either the old store or
+        // the new one.
         let made = create(dir, &path, |db| {
             fill(db, node)?;
             let txn = db.begin_write()?;

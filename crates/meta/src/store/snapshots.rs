@@ -1,9 +1,9 @@
-//! The stored snapshot. There is one, it never becomes an older one, and the log learns from here
-//! how far it reaches: what a restart begins with is this snapshot and the log behind it.
+//! The single stored snapshot, which is never replaced by an older one. A restart needs it and the
+//! log that follows, so its coverage limits what the log may purge.
 //!
-//! openraft builds snapshots beside everything else, so one that was begun early may be ready after
-//! a newer one was installed. And it has the log purged up to a snapshot that is still being
-//! installed. Both orders are put right here, whatever the two tasks do.
+//! openraft builds snapshots concurrently, so an old build may finish after a newer snapshot was
+//! installed. It may also purge the log up to a snapshot that is still being installed. This module
+//! makes both races safe.
 
 use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
 use crate::raft::repr::{EntryRepr, LogIdRepr};
@@ -12,29 +12,28 @@ use redb::{Durability, ReadableTable as _, WriteTransaction};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
-/// How far the stored snapshot reaches; or why none can be stored any more.
+/// The last entry that the stored snapshot covers, or the error that prevents storing snapshots.
 pub(crate) type SnapshotCoverage = Result<Option<LogId>, StoreError>;
 
 /// A snapshot as it is stored.
 pub(super) struct StoredSnapshot<T> {
-    /// Its name.
     pub(super) id: String,
     pub(super) bytes: Vec<u8>,
     /// What the caller had decoded from the bytes.
     pub(super) decoded: T,
 }
 
-/// The store's snapshot. Clones are the same one.
+/// A handle on the stored snapshot. Clones share it.
 #[derive(Clone)]
 pub(super) struct SnapshotStore {
     store: MetaStore,
-    /// Held while one is written: what is compared is still so when the write is done.
+    /// Serialises writes, so that the coverage cannot change between a comparison and its write.
     writing: Arc<Mutex<()>>,
     coverage: Arc<watch::Sender<SnapshotCoverage>>,
 }
 
 impl SnapshotStore {
-    /// The store's snapshots, and the state in the present one.
+    /// Returns the handle, and the state in the stored snapshot.
     pub(super) fn load(store: MetaStore) -> Result<(Self, ReplicatedState), StoreError> {
         let state =
             read(&store, snapshot::decode)?.map(|stored| stored.decoded).unwrap_or_default();
@@ -42,7 +41,7 @@ impl SnapshotStore {
         Ok((Self { store, writing: Arc::default(), coverage: reach }, state))
     }
 
-    /// Follows how far the stored one reaches. Ends with the last clone.
+    /// Subscribes to the coverage. The channel closes when the last clone is dropped.
     pub(super) fn coverage(&self) -> watch::Receiver<SnapshotCoverage> {
         self.coverage.subscribe()
     }
@@ -63,8 +62,8 @@ impl SnapshotStore {
         self.write(id, bytes, at, |_| Ok(()))
     }
 
-    /// Keeps a leader's snapshot in place of all that the log has up to there, in one step: a log that
-    /// ends, or differs, before the snapshot begins would be no log to start from.
+    /// Stores a leader's snapshot and purges the log up to it in one transaction. A restart could
+    /// not use a log that ends or diverges before the snapshot's last entry.
     pub(super) fn install(
         &self,
         id: &str,
@@ -76,11 +75,11 @@ impl SnapshotStore {
             let Some(at) = at else { return Ok(()) };
             let new = value::encode(&LogIdRepr::from(at));
             let mut one = txn.open_table(SINGLETONS)?;
-            // Nobody knows what was deleted by the entries that this node never sees.
+            // The skipped entries may have deleted keys, so an erasure is scheduled.
             one.insert(key::UNERASED, value::encode(&at.index).as_slice())?;
             let purged = one.insert(key::PURGED, new.as_slice())?.map(|old| old.value().to_vec());
             let mut log = txn.open_table(LOG)?;
-            // What comes behind stays only if it follows the very entry that the snapshot ends with.
+            // Later entries are kept only if the log matches the snapshot's last entry.
             let same = |held: &[u8]| value::decode(held).is_ok_and(|e: EntryRepr| e.id() == at);
             let follows = log.get(at.index)?.is_some_and(|held| same(held.value()));
             let follows = follows || purged.is_some_and(|old| old == new);
@@ -110,7 +109,7 @@ impl SnapshotStore {
     }
 }
 
-/// Name and bytes are read as of one moment.
+/// Reads the snapshot's id and bytes in one transaction.
 fn read<T>(
     store: &MetaStore,
     decode: fn(&[u8]) -> Result<T, snapshot::DecodeError>,

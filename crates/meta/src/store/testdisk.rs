@@ -1,5 +1,5 @@
-//! A device whose power is cut: after a change, and in the middle of it, what it holds is opened
-//! again. Unsynced writes are there, or not, or in part.
+//! A simulated device that captures crash images during and after changes. Unsynced writes are
+//! kept, lost or torn.
 
 use super::{MetaStore, fill};
 use crate::raft::{LogId, RaftId, ReplicatedState, snapshot};
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 pub(super) const NODE: NodeId = NodeId::from_u128(1);
-/// What a device writes as one.
+/// The device's unit of atomic writes.
 const SECTOR: usize = 512;
 
 /// A file on a device that loses what was not synced.
@@ -25,13 +25,13 @@ pub(super) struct Device {
     durable: Vec<u8>,
     /// Writes since the last sync.
     loose: Vec<(usize, Vec<u8>)>,
-    /// What was on the device in the middle of things, since these were last taken.
+    /// The crash images that were captured during operations, since the test last took them.
     pub(super) seen: Vec<Vec<u8>>,
     random: ChaCha8Rng,
 }
 
 impl Device {
-    /// What a cut of power at this instant leaves: any part of what was not synced.
+    /// Returns the image after a power cut now, with a random part of the unsynced writes.
     pub(super) fn cut(&mut self) -> Vec<u8> {
         let mut left = self.durable.clone();
         let all_or_some = self.random.random_range(0..3);
@@ -49,7 +49,7 @@ impl Device {
                 }
             }
         }
-        // A file that was grown or cut has its new length or not.
+        // An unsynced change of the file's length may or may not survive.
         if all_or_some == 1 {
             left.resize(self.live.len(), 0);
         }

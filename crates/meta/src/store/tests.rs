@@ -1,4 +1,4 @@
-//! openraft's own test suite, and what it does not ask.
+//! openraft's storage test suite, and tests of opening a store.
 
 use super::{LogStore, MetaStore, StateMachine, key};
 use crate::MetaError;
@@ -28,7 +28,7 @@ fn the_store_passes_openrafts_suite() {
 }
 
 #[test]
-fn a_store_is_one_nodes_and_one_processes() {
+fn a_store_belongs_to_one_node_and_one_process() {
     let dir = tempfile::tempdir().unwrap();
     let store = MetaStore::open(dir.path(), NODE).unwrap();
     let Err(MetaError::Store { cause, .. }) = MetaStore::open(dir.path(), NODE) else {
@@ -48,7 +48,7 @@ fn a_store_is_one_nodes_and_one_processes() {
 }
 
 #[test]
-fn a_half_made_store_is_made_anew() {
+fn a_partially_created_store_is_recreated() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("meta.redb.new"), b"half").unwrap();
     MetaStore::open(dir.path(), NODE).unwrap();

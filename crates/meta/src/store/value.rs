@@ -1,10 +1,10 @@
-//! A stored value: `version u8 | CRC-32 of the body u32 LE | body`. redb verifies its pages only when
-//! it repairs the file, so each value brings its own checksum.
+//! A stored value: `version u8 | CRC-32 of the body u32 LE | body`. redb verifies its pages only
+//! when it repairs the file, so each value brings its own checksum.
 
 use holdfast_types::codec;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Version of every value's form.
+/// The format version of every value.
 const VERSION: u8 = 1;
 /// Bytes before the body.
 const HEADER_BYTES: usize = 5;
@@ -24,7 +24,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     codec::decode::<_, BODY_BYTES_MAX>(check(bytes)?).map_err(|error| error.to_string())
 }
 
-/// The body, if it is as it was written.
+/// Verifies the version and the checksum, and returns the body.
 pub(super) fn check(bytes: &[u8]) -> Result<&[u8], String> {
     let Some((&[version, a, b, c, d], body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
         return Err(format!("the value is truncated ({} bytes)", bytes.len()));
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_and_other_versions_are_told() {
+    fn damage_and_other_versions_are_reported() {
         let good = encode(&(7_u64, "x".to_owned()));
         assert_eq!(decode::<(u64, String)>(&good), Ok((7, "x".to_owned())));
         for bit in 0..good.len() * 8 {

@@ -19,7 +19,7 @@ pub enum BackupChange {
     Begin(Vec<(NewClone, BackupJob)>),
     /// Removes a job, and the export and the snapshots that are no longer needed.
     End {
-        /// The export.
+        /// The snapshot export that holds the job.
         export: VolumeId,
         /// The job's id.
         job: u64,
@@ -28,16 +28,16 @@ pub enum BackupChange {
     },
     /// Records why a volume's backups to a target fail.
     NoteError {
-        /// The volume.
+        /// The volume whose backups fail.
         volume: VolumeId,
-        /// The target.
+        /// The target of those backups.
         target: TargetName,
         /// The cause and the remedy.
         error: String,
     },
     /// Adds, replaces or removes a schedule.
     SetSchedule {
-        /// The volume.
+        /// The volume that the schedule backs up.
         volume: VolumeId,
         /// The schedule's name.
         name: SnapshotName,
@@ -46,14 +46,14 @@ pub enum BackupChange {
     },
     /// Starts, changes or ends a volume's protection.
     Protect {
-        /// The volume.
+        /// The volume whose protection changes.
         volume: VolumeId,
         /// The target and the retention in seconds, or `None` to end it.
         protection: Option<(TargetName, u64)>,
     },
     /// Sets [`Protection::needs_base`](crate::Protection::needs_base).
     SetNeedsBase {
-        /// The volume.
+        /// The protected volume.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -68,23 +68,23 @@ pub enum BackupChange {
         rules: PlacementRules,
         /// Its wrapped key, if it is encrypted.
         wrapped: Option<String>,
-        /// Its data.
+        /// The source of the volume's data.
         inflow: Box<Inflow>,
         /// See [`Volume::restored_from`](crate::Volume::restored_from).
         source: String,
     },
     /// Turns a detached volume into a standby.
     Demote {
-        /// The volume.
+        /// The volume that becomes a standby.
         volume: VolumeId,
-        /// The target.
+        /// The target that holds the stored volume.
         target: TargetName,
-        /// The stored volume.
+        /// The stored volume to follow.
         repository: VolumeId,
     },
     /// Stores the progress of an inflow.
     Advance {
-        /// The volume.
+        /// The restoring volume or standby.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -95,7 +95,7 @@ pub enum BackupChange {
     Promote(VolumeId),
     /// Ends a restore, or completes a promotion.
     EndInflow {
-        /// The volume.
+        /// The restoring volume or standby.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -104,7 +104,7 @@ pub enum BackupChange {
     },
     /// Changes the guard of an inflow, if it still has the value `from`.
     SetGuard {
-        /// The volume.
+        /// The restoring volume or standby.
         volume: VolumeId,
         /// The value that the proposer has seen.
         from: InflowGuard,
@@ -113,7 +113,7 @@ pub enum BackupChange {
     },
     /// Brings back the inflow whose marker the replicas hold.
     FindInflow {
-        /// The volume.
+        /// The volume whose replicas hold the marker.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -122,7 +122,7 @@ pub enum BackupChange {
     },
     /// Completes the promotion of a standby that has not taken its stored volume over.
     PromoteLocally {
-        /// The volume.
+        /// The standby to promote.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -131,9 +131,9 @@ pub enum BackupChange {
     },
     /// Merges what a node has seen or checked in a target into the volume's record of it.
     NoteCheck {
-        /// The volume.
+        /// The volume whose backups were checked.
         volume: VolumeId,
-        /// The target.
+        /// The target that holds those backups.
         target: TargetName,
         /// The report.
         check: Box<super::BackupCheck>,
@@ -149,9 +149,9 @@ pub enum BackupChange {
     },
     /// Requests or advances a restore drill. A step of a request that has ended changes nothing.
     Drill {
-        /// The volume.
+        /// The volume whose backups the drill restores.
         volume: VolumeId,
-        /// The target.
+        /// The target that holds those backups.
         target: TargetName,
         /// The Unix time of the request.
         requested_ms: u64,
@@ -160,9 +160,9 @@ pub enum BackupChange {
     },
     /// Gives a recovered volume back the stored volume whose root names it as the owner.
     Relink {
-        /// The volume.
+        /// The recovered volume.
         volume: VolumeId,
-        /// The target.
+        /// The target that holds the stored volume.
         target: TargetName,
         /// The stored volume.
         repository: VolumeId,

@@ -1,6 +1,7 @@
 //! What the cluster has seen in its targets, and what its checks have found there (ADR 0066).
 //!
-//! No deletion depends on these records. An outdated one only notices less, until the next check.
+//! No deletion depends on these records. An outdated record only detects less damage, until the
+//! next check.
 
 use crate::{Catalogue, Rejected, TargetName, Volume};
 use holdfast_types::VolumeId;
@@ -21,7 +22,8 @@ pub struct BackupCheck {
     pub promotion: (u64, String),
     /// The number of the root at the last check, and a description of the damage that it found.
     pub damage: (u64, Option<String>),
-    /// The Unix time in milliseconds of the last daily check, and where the next one starts to read.
+    /// The Unix time in milliseconds of the last daily check, and where the next one starts to
+    /// read.
     pub daily: (u64, u64),
     /// The Unix time of the last check of any kind, or 0.
     pub checked_ms: u64,

@@ -1,5 +1,5 @@
-//! Restores and standbys. Only the volume's current engine reports their progress, so the state that
-//! a new engine reads after its epoch grant is final.
+//! Restores and standbys. Only the volume's current engine reports their progress, so the state
+//! that a new engine reads after its epoch grant is final.
 
 use super::BackupRejection;
 use crate::{
@@ -37,7 +37,7 @@ impl Catalogue {
         self.feature_level() >= FeatureLevel::V6
     }
 
-    /// Voids the intents of an inflow in a catalogue that has gone back in time.
+    /// Cancels the intents of an inflow in a catalogue that was restored from a backup.
     pub(in crate::catalogue) fn doubt_inflow(&mut self, volume: &mut Volume) {
         match volume.inflow_stage_mut() {
             None => return,

@@ -37,9 +37,9 @@ impl Catalogue {
         self.volume(volume)?.backup_results.get(target)?.error.as_deref()
     }
 
-    /// Whether a job of `volume` may make an attempt now. A job waits for the earlier ones in order to
-    /// share their data, which a full backup does not do. While backups fail, the newest job runs too,
-    /// because the cause may concern only the oldest.
+    /// Whether a job of `volume` may make an attempt now. A job waits for the earlier ones in order
+    /// to share their data, which a full backup does not do. While backups fail, the newest job
+    /// runs too, because the cause may concern only the oldest.
     #[must_use]
     pub fn may_run(&self, volume: VolumeId, job: &BackupJob) -> bool {
         let jobs = self.backup_jobs(volume, &job.target);
@@ -49,8 +49,8 @@ impl Catalogue {
             || jobs.last().is_some_and(is_job) && self.backup_error(volume, &job.target).is_some()
     }
 
-    /// Ends the jobs of `volume` whose snapshot a recovery has lost, and records why. Their exports may
-    /// never get an engine again.
+    /// Ends the jobs of `volume` whose snapshot a recovery has lost, and records why. Their exports
+    /// may never get an engine again.
     pub(in crate::catalogue) fn end_jobs_without_snapshot(
         &mut self,
         volume: VolumeId,

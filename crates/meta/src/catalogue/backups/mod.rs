@@ -1,7 +1,7 @@
 //! Backup targets, backup jobs and schedules, protection, restores and standbys (ADR 0054).
 //!
-//! Every transfer is work of a volume's engine, so it moves with that engine. A volume that has such
-//! work and no client gets a maintenance engine.
+//! Every transfer is work of a volume's engine, so it moves with that engine. A volume that has
+//! such work and no client gets a maintenance engine.
 
 mod change;
 mod checks;
@@ -234,7 +234,8 @@ impl Catalogue {
 }
 
 impl Volume {
-    /// Saves the wait for the repair controller, which moves the engine if that node is down.
+    /// Gives a volume without an engine a maintenance engine on its first member's node. This
+    /// avoids waiting for the repair controller, which moves the engine if that node is down.
     pub(super) fn ensure_engine(&mut self) {
         if self.attached.is_none() && self.maintenance_node.is_none() {
             self.maintenance_node = self.set.members.first().map(|member| member.node);

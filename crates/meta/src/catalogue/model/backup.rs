@@ -48,13 +48,13 @@ impl fmt::Debug for TargetKey {
     }
 }
 
-/// A backup that has yet to be uploaded. It belongs to the export of its snapshot, whose engine's node
-/// uploads it.
+/// A backup that has yet to be uploaded. It belongs to the export of its snapshot, whose engine's
+/// node uploads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupJob {
     /// A random number, which the backup keeps in the target.
     pub id: u64,
-    /// The target.
+    /// The target to upload to.
     pub target: TargetName,
     /// The backup's name.
     pub name: SnapshotName,
@@ -79,7 +79,7 @@ pub enum BackupKind {
     Base,
 }
 
-/// How a volume's backups to one target have fared.
+/// The latest results of a volume's backups to one target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupResult {
     /// The Unix time of the newest complete backup's snapshot. Bases do not count.
@@ -91,7 +91,7 @@ pub struct BackupResult {
 /// When a volume gets backups, and how many of them are kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSchedule {
-    /// The target.
+    /// The target that the schedule uses.
     pub target: TargetName,
     /// The times and the retention.
     pub schedule: Schedule,
@@ -102,7 +102,7 @@ pub struct BackupSchedule {
 /// The continuous protection of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Protection {
-    /// The target.
+    /// The target that receives the volume's log.
     pub target: TargetName,
     /// For how long each moment stays restorable.
     pub keep_s: u64,
@@ -113,11 +113,11 @@ pub struct Protection {
 /// Data that flows from a target into a volume. The volume has no snapshots taken meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inflow {
-    /// The target.
+    /// The target that holds the stored volume.
     pub target: TargetName,
     /// The stored volume.
     pub repository: VolumeId,
-    /// What is copied, and how far that is.
+    /// The kind of transfer and its progress.
     pub stage: InflowStage,
 }
 
@@ -126,16 +126,16 @@ pub struct Inflow {
 pub enum InflowStage {
     /// One state is copied, while clients may use the volume.
     Restore {
-        /// That state.
+        /// The restore point.
         point: String,
         /// All slots below this one are copied.
         cursor: u64,
-        /// The data below the cursor.
+        /// The bytes of data below the cursor.
         done_bytes: u64,
     },
     /// The volume follows the stored one, and cannot be attached.
     Standby {
-        /// What it holds. An empty text means that this is not known.
+        /// The position that the standby has reached, or an empty string if it is unknown.
         position: String,
         /// Whether its promotion was requested.
         promote: bool,

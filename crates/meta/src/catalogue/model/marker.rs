@@ -16,7 +16,7 @@ pub enum InflowGuard {
     /// The engine has yet to create one.
     #[default]
     Unmarked,
-    /// They had one, so the inflow has ended.
+    /// The replicas had a marker, so the inflow has ended.
     Marked,
     /// A cluster recovery has brought back an unmarked inflow, which may have ended since. Nothing
     /// is copied until the operator decides.

@@ -69,7 +69,8 @@ pub struct Volume {
     pub key_owner: Option<VolumeId>,
     /// What the record stands for.
     pub role: VolumeRole,
-    /// The snapshot that an engine has yet to revert the volume to. It cannot be attached meanwhile.
+    /// The snapshot that an engine has yet to revert the volume to. It cannot be attached
+    /// meanwhile.
     pub revert: Option<SnapshotId>,
     /// The target of the last revert, once that has succeeded.
     pub reverted_to: Option<SnapshotId>,
@@ -90,7 +91,7 @@ pub struct Volume {
     pub labels: BTreeMap<String, String>,
     /// The backups that are read from this export.
     pub backup_jobs: Vec<BackupJob>,
-    /// How the volume's backups to each target have fared.
+    /// The latest results of the volume's backups to each target.
     pub backup_results: BTreeMap<TargetName, BackupResult>,
     /// What each target is known to hold. See [`Self::backup_check`].
     pub backup_checks: BTreeMap<TargetName, crate::BackupCheck>,

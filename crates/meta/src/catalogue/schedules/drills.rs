@@ -1,5 +1,6 @@
-//! Restore drills. The request and the result belong to the volume, and the comparison to the export
-//! of a snapshot. Any command may remove that export, and the leader then starts the drill again.
+//! Restore drills. The request and the result belong to the volume, and the comparison to the
+//! export of a snapshot. Any command may remove that export, and the leader then starts the drill
+//! again.
 
 use crate::{
     Catalogue, NewClone, Rejected, SnapshotName, SnapshotRejection, TargetName, Volume,
@@ -40,9 +41,9 @@ pub struct DrillSuccess {
 /// The comparison of a backup with the snapshot that an export serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillJob {
-    /// The target.
+    /// The target that holds the backup.
     pub target: TargetName,
-    /// The request.
+    /// The Unix time that identifies the drill's request.
     pub requested_ms: u64,
     /// The backup's id.
     pub backup: u64,
@@ -177,8 +178,8 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it did.
-    /// A drill that takes longer than the interval between backups could otherwise never end.
+    /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it
+    /// did. A drill that takes longer than the interval between backups could otherwise never end.
     pub(in crate::catalogue) fn keep_for_drill(&mut self, snapshot: SnapshotId) -> bool {
         let Some(mut export) = self.export_of(snapshot).cloned() else { return false };
         let Some(job) = &mut export.drill_job else { return false };

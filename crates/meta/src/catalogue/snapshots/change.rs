@@ -34,20 +34,20 @@ pub enum SnapshotChange {
     },
     /// Ends a revert, so that the volume can be attached again.
     EndRevert {
-        /// The volume.
+        /// The volume that was being reverted.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
         /// The target of the revert.
         snapshot: SnapshotId,
-        /// Whether the revert is committed. Otherwise the replicas had no room for it.
+        /// Whether the revert is committed. Otherwise the replicas lacked free space for it.
         succeeded: bool,
     },
     /// Creates a clone, or the export of a snapshot. A hidden snapshot is deleted with this step.
     Clone(Box<NewClone>),
     /// Adds, replaces or removes a schedule.
     SetSchedule {
-        /// The volume.
+        /// The volume that the schedule snapshots.
         volume: VolumeId,
         /// The schedule's name.
         name: SnapshotName,
@@ -58,7 +58,7 @@ pub enum SnapshotChange {
     RequestCheck(VolumeId),
     /// Reports differences that such a comparison has found.
     Checked {
-        /// The volume.
+        /// The volume whose snapshots were compared.
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
@@ -71,7 +71,7 @@ pub enum SnapshotChange {
     },
     /// Completes the record of an unconfirmed volume from a replica label.
     RestoreLineage {
-        /// The volume.
+        /// The unconfirmed volume.
         volume: VolumeId,
         /// The name in the label.
         name: VolumeName,
@@ -95,7 +95,7 @@ pub enum SnapshotChange {
 pub struct SnapshotPart {
     /// A new id.
     pub id: SnapshotId,
-    /// The volume.
+    /// The volume to snapshot.
     pub volume: VolumeId,
     /// The node for a maintenance engine, if the volume has no engine.
     pub engine: NodeId,

@@ -59,7 +59,8 @@ impl Catalogue {
         volume.check_no_inflow()?;
         self.require_confirmed(volume.id)?;
         let full_name = label.name.as_ref().map(|name| volume.name.at(name));
-        // The export of a snapshot that a recovery has lost would be served in place of the new one.
+        // The export of a snapshot that a recovery has lost would be served in place of the new
+        // one.
         let is_taken =
             |it: &VolumeName| self.snapshot_by_name(it).is_some() || self.by_name(it).is_some();
         let rejection = if let Some(taken) = full_name.filter(is_taken) {

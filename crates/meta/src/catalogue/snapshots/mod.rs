@@ -1,6 +1,7 @@
 //! Snapshots, groups, clones and schedules (ADR 0053).
 //!
-//! The catalogue stores an intent, an engine logs the record, and a second command stores the result.
+//! The catalogue stores an intent, an engine logs the record, and a second command stores the
+//! result.
 
 mod change;
 mod clones;
@@ -23,7 +24,7 @@ use table::Key;
 
 /// The most snapshots of one volume, including those that are being deleted.
 pub const SNAPSHOTS_PER_VOLUME_MAX: usize = 1024;
-/// The most volumes in a group. All of them pause until the slowest has.
+/// The maximum number of volumes in a group. All of them stay paused until the slowest has paused.
 pub const GROUP_VOLUMES_MAX: usize = 64;
 /// The most snapshots in the cluster, which keeps the catalogue within its size limit.
 const SNAPSHOTS_MAX: usize = 100_000;

@@ -4,15 +4,16 @@ use crate::{Catalogue, Disk, LifecyclePhase, Volume, placement};
 use holdfast_types::SnapshotId;
 
 impl Catalogue {
-    /// Whether a disk with one clone of this snapshot keeps the snapshot after its deletion, because
-    /// another clone may move there.
+    /// Whether a disk with one clone of this snapshot keeps the snapshot after its deletion,
+    /// because another clone may move there.
     #[must_use]
     pub fn has_several_clones(&self, snapshot: SnapshotId) -> bool {
         self.clones_of(snapshot).nth(1).is_some()
     }
 
     /// Whether a clone or the origin of one is leaving a disk or may be about to arrive there. The
-    /// disk then keeps all deleted origins, because the catalogue does not know which ones it shares.
+    /// disk then keeps all deleted origins, because the catalogue does not know which ones it
+    /// shares.
     #[must_use]
     pub fn has_clones_in_transit(&self, disk: &Disk) -> bool {
         let clones = self.volumes().filter(|it| it.exported().is_none());

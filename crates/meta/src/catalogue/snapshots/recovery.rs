@@ -1,4 +1,4 @@
-//! Snapshots after `volume recover` or `cluster recover`, when the replicas know better.
+//! Snapshots after `volume recover` or `cluster recover`, when the replicas are authoritative.
 
 use super::{FoundSnapshot, SnapshotChange};
 use crate::{

@@ -7,7 +7,8 @@ use crate::{
 use holdfast_types::{SnapshotId, VolumeId};
 
 impl Catalogue {
-    /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its replicas.
+    /// Deletes a volume that has snapshots: it loses its name and its schedules, but not its
+    /// replicas.
     pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
         let mut volume = self.active(id)?;
         if !volume.is_retained() {
@@ -26,8 +27,8 @@ impl Catalogue {
         Ok(outcome)
     }
 
-    /// Whether a deleted volume stays only for a check of its snapshots that no engine can make. After
-    /// a cluster recovery, that is the state of a volume whose replicas were already deleted.
+    /// Whether a deleted volume stays only for a check of its snapshots that no engine can make.
+    /// After a cluster recovery, that is the state of a volume whose replicas were already deleted.
     #[must_use]
     pub fn is_forgettable(&self, volume: &Volume) -> bool {
         self.feature_level() >= crate::FeatureLevel::V6
@@ -55,8 +56,8 @@ impl Catalogue {
         self.volumes.put(volume);
     }
 
-    /// The retained volumes whose head still holds space, because their disks had no room for the
-    /// revert. Deleting such a volume again repeats the revert.
+    /// The retained volumes whose head still holds space, because their disks lacked free space for
+    /// the revert. Deleting such a volume again repeats the revert.
     pub fn unreverted_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.find(IndexKey::Unreverted).filter(|it| self.newest_snapshot(it.id).is_some())
     }

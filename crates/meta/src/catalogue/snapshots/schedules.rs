@@ -54,8 +54,8 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Notes that a schedule has created `snapshot`, and deletes its oldest ones. A snapshot that is
-    /// in use stays until a later one is created.
+    /// Notes that a schedule has created `snapshot`, and deletes its oldest ones. A snapshot that
+    /// is in use stays until a later one is created.
     pub(super) fn advance_schedule(&mut self, snapshot: &Snapshot) -> Result<(), Rejected> {
         let Some(name) = &snapshot.label.schedule else { return Ok(()) };
         let mut volume = self.active(snapshot.volume)?;

@@ -1,4 +1,4 @@
-//! Attachments have numbers.
+//! Tests of attachment numbers.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn number(catalogue: &Catalogue) -> u64 {
 }
 
 #[test]
-fn a_volume_that_is_taken_gets_a_number_that_none_had() {
+fn a_takeover_gets_an_unused_attachment_number() {
     let mut catalogue = sample();
     for (command, expected) in [
         (take(1), 1),
@@ -21,7 +21,8 @@ fn a_volume_that_is_taken_gets_a_number_that_none_had() {
         (attach(1), 1),
         (grant(1, 0), 1),
         (take(2), 2),
-        // Earlier releases would not be here any more.
+        // Once numbering has begun, no node runs an earlier release, so a plain attach is numbered
+        // too.
         (attach(3), 3),
         (Command::Detach { volume: VOLUME }, 3),
         (Command::Detach { volume: VOLUME }, 3),
@@ -31,7 +32,7 @@ fn a_volume_that_is_taken_gets_a_number_that_none_had() {
         assert_eq!(number(&catalogue), expected, "{command:?}");
     }
     assert_eq!(catalogue.attachment_generation(VOLUME).unwrap().since, Epoch::new(1));
-    // Neither has a volume that takes its name.
+    // A new volume with the same name also gets an unused number.
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     assert_eq!((number(&catalogue), catalogue.last_attachment_no().get()), (0, 4));
@@ -44,7 +45,7 @@ fn a_volume_that_is_taken_gets_a_number_that_none_had() {
 }
 
 #[test]
-fn it_stays_while_the_engine_moves_and_for_the_node_that_it_was_given_to() {
+fn the_number_survives_engine_moves_and_reattaching_the_same_node() {
     let mut catalogue = sample();
     catalogue.apply(&take(1)).unwrap();
     catalogue.apply(&grant(1, 0)).unwrap();
@@ -62,7 +63,7 @@ fn it_stays_while_the_engine_moves_and_for_the_node_that_it_was_given_to() {
 }
 
 #[test]
-fn nothing_is_counted_before_all_nodes_can_and_numbers_never_come_again() {
+fn numbering_starts_explicitly_and_numbers_are_never_reused() {
     let mut catalogue = sample();
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&attach(2)).unwrap();
@@ -78,7 +79,7 @@ fn nothing_is_counted_before_all_nodes_can_and_numbers_never_come_again() {
 }
 
 #[test]
-fn whoever_had_a_volume_open_whose_data_is_declared_lost_is_shut_out() {
+fn volume_recovery_fences_existing_clients() {
     let mut catalogue = sample();
     catalogue.apply(&take(1)).unwrap();
     catalogue.apply(&grant(1, 0)).unwrap();

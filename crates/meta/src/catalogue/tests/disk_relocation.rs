@@ -1,4 +1,4 @@
-//! Disks that are brought to other nodes.
+//! Tests of moving disks to other nodes.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn demo(catalogue: &Catalogue) -> Volume {
 }
 
 #[test]
-fn the_replicas_of_a_disk_go_with_it_and_older_engines_are_over() {
+fn replicas_move_with_their_disk_and_old_engines_are_fenced() {
     let mut catalogue = sample();
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&grant(1, 0)).unwrap();
@@ -24,24 +24,24 @@ fn the_replicas_of_a_disk_go_with_it_and_older_engines_are_over() {
     assert_eq!((held.set.generation.get(), held.epoch.get()), (2, 2));
     assert_eq!(catalogue.disk(disk_id(3)).unwrap().node, node_id(4));
     assert!(matches!(reject(&mut catalogue, &change(1, 1, &[1, 2])), Rejected::EpochMoved { .. }));
-    // Asked twice, and by whom it is taken for its own still.
+    // A retry changes nothing, and the previous owner cannot register the disk again.
     catalogue.apply(&bring(3, 3, 4)).unwrap();
     assert_eq!(demo(&catalogue), held);
     let elsewhere = Rejected::DiskElsewhere { disk: disk_id(3), node: node_id(4) };
     assert_eq!(reject(&mut catalogue, &Command::PutDisk(disk(3))), elsewhere);
-    // Another node was quicker.
+    // Another node has already taken the disk.
     assert_eq!(reject(&mut catalogue, &bring(3, 3, 2)), elsewhere);
     assert_eq!(reject(&mut catalogue, &bring(9, 3, 2)), Rejected::NoDisk(disk_id(9)));
     assert_eq!(reject(&mut catalogue, &bring(3, 4, 9)), Rejected::NoNode(node_id(9)));
 }
 
 #[test]
-fn a_node_has_one_replica_of_a_volume_and_that_which_counts_stays() {
+fn the_voter_stays_when_a_disk_move_colocates_replicas() {
     let mut catalogue = sample();
     assert!(matches!(reject(&mut catalogue, &bring(3, 3, 2)), Rejected::Members(_)));
     catalogue.apply(&attach(1)).unwrap();
     catalogue.apply(&grant(1, 0)).unwrap();
-    // Node 4 builds a new one when the disk of node 3, which counts, is brought there.
+    // Node 4 is building a learner when the disk with node 3's voter is moved there.
     let new = ReplicaMember { ready: false, ..member(4) };
     let generation = Generation::new(1);
     catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member: new }).unwrap();
@@ -49,7 +49,7 @@ fn a_node_has_one_replica_of_a_volume_and_that_which_counts_stays() {
     catalogue.apply(&bring(3, 3, 4)).unwrap();
     assert_eq!((demo(&catalogue).set.members.len(), demo(&catalogue).set.learners.len()), (3, 0));
     assert_eq!(catalogue.dropped().map(|gone| gone.copy).collect::<Vec<_>>(), [new]);
-    // It does not count any more: it goes, and is deleted where it is now.
+    // A moved replica that no longer votes is dropped, and is deleted on its new node.
     other.apply(&change(1, 2, &[1, 2])).unwrap();
     other.apply(&bring(3, 3, 2)).unwrap();
     let held = demo(&other);
@@ -60,7 +60,7 @@ fn a_node_has_one_replica_of_a_volume_and_that_which_counts_stays() {
 }
 
 #[test]
-fn what_is_to_be_deleted_is_deleted_where_the_disk_is() {
+fn pending_deletions_move_with_their_disk() {
     let mut catalogue = sample();
     let (epoch, generation) = (Epoch::ZERO, Generation::new(1));
     let (replica, history) = (replica(1), HistoryId::from_u128(10));

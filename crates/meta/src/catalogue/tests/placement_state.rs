@@ -1,4 +1,4 @@
-//! Tags, rules for where replicas are, limits of disks, and replicas that are to move.
+//! Tests of tags, placement rules, fill limits and replica moves.
 
 use super::*;
 use crate::Tags;
@@ -33,7 +33,7 @@ fn a_disk_has_its_tags_and_those_of_its_node() {
     catalogue.apply(&give(disk, &[], &["fast", "never-there"])).unwrap();
     assert_eq!(catalogue.disk_tags(disk_id(1)), tags(&["rack-1", "old", "ssd"]));
     assert_eq!(catalogue.disk_tags(disk_id(2)), Tags::new());
-    // Taken away online, it would come back with the next start.
+    // A configured tag cannot be removed online, because the next start would restore it.
     let refused = reject(&mut catalogue, &give(node, &[], &["old"]));
     assert!(refused.to_string().contains("configuration"), "{refused}");
     catalogue.apply(&Command::DeclareTags { owner: node, tags: tags(&["rack-1"]) }).unwrap();
@@ -72,14 +72,14 @@ fn rules_come_with_a_volume_or_later_and_go_with_it() {
 }
 
 #[test]
-fn a_replica_that_is_to_move_is_known_until_it_is_gone_or_stays() {
+fn a_replica_move_is_recorded_until_it_completes_or_is_cancelled() {
     let mut catalogue = sample();
     let leaves = |catalogue: &Catalogue, n| catalogue.is_leaving(&member(n));
     assert!(matches!(reject(&mut catalogue, &move_replica(1, 1, 2)), Rejected::Members(_)));
     assert_eq!(reject(&mut catalogue, &move_replica(1, 1, 9)), Rejected::NoDisk(disk_id(9)));
     assert_eq!(volume(catalogue.apply(&move_replica(1, 1, 4))).set.generation.get(), 2);
     assert!(leaves(&catalogue, 1) && !leaves(&catalogue, 2));
-    // Two managers decide on the same set: one of them.
+    // Of two controllers that act on the same generation, only one succeeds.
     let late = reject(&mut catalogue, &move_replica(1, 2, 4));
     assert!(matches!(late, Rejected::GenerationMoved { .. }), "{late}");
     catalogue.apply(&move_replica(2, 1, 1)).unwrap();
@@ -94,7 +94,7 @@ fn a_replica_that_is_to_move_is_known_until_it_is_gone_or_stays() {
 }
 
 #[test]
-fn of_too_many_replicas_those_in_the_worst_places_go() {
+fn the_worst_placed_surplus_replicas_leave() {
     let mut catalogue = sample();
     for (n, zone) in [(1, "a"), (2, "b"), (3, "b")] {
         let zoned = NodeSpec { zone: zone.to_owned(), ..node(n) };
@@ -119,7 +119,7 @@ fn of_too_many_replicas_those_in_the_worst_places_go() {
 }
 
 #[test]
-fn what_was_said_of_a_disk_goes_with_it() {
+fn removing_a_disk_removes_its_placement_state() {
     let mut catalogue = sample();
     let disk = disk_id(4);
     catalogue.apply(&give(TagOwner::Disk(disk), &["ssd"], &[])).unwrap();
@@ -183,7 +183,7 @@ fn placement_keeps_to_tags_and_hard_zones_or_says_what_would_help() {
         refused.contains("the cluster has 2 (a, b)") && refused.contains("tagged ssd"),
         "{refused}"
     );
-    // The volume that is there already breaks the rule, and there is no way out until there is one.
+    // The existing volume violates the rules, and has an obstacle until a suitable disk exists.
     catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules: both }).unwrap();
     let obstacle =
         |catalogue: &Catalogue| placement::obstacle(catalogue, catalogue.volume(VOLUME).unwrap());

@@ -1,4 +1,4 @@
-//! Changes that are asked for late, twice, and beside others.
+//! Tests of delayed, repeated and concurrent changes.
 
 use super::*;
 use holdfast_types::AttachmentNo;
@@ -27,7 +27,7 @@ fn moved(held: u64, expected: u64) -> Rejected {
     Rejected::AttachmentMoved { held: no(held), expected: no(expected) }
 }
 
-/// Carries out what changes nothing.
+/// Applies a command that must succeed without changing anything.
 fn accept_idly(catalogue: &mut Catalogue, command: &Command) {
     let before = catalogue.clone();
     catalogue.apply(command).unwrap();
@@ -44,7 +44,7 @@ fn a_free_volume_is_attached_once() {
     let other = reject(&mut catalogue, &change(FREE, read_only));
     assert_eq!(other, Rejected::Attached(node_id(1)), "it is not as it was asked for");
 
-    // Also while its engine is elsewhere, and others relay.
+    // The same holds after the engine has moved and the first node relays.
     catalogue.apply(&grant(1, 0)).unwrap();
     catalogue.apply(&Command::MoveEngine { volume: VOLUME, to: node_id(2) }).unwrap();
     let hand_over = Command::HandOver { volume: VOLUME, epoch: Epoch::new(1), to: node_id(2) };
@@ -76,7 +76,7 @@ fn a_late_repetition_leaves_other_attachments_alone() {
 }
 
 #[test]
-fn an_epoch_says_that_nobody_has_served_it_since() {
+fn an_epoch_precondition_detects_a_later_engine() {
     let mut catalogue = sample();
     let epoch = |epoch| Precondition { epoch: Some(Epoch::new(epoch)), ..ANY };
     catalogue.apply(&attach_if(epoch(0), 1)).unwrap();

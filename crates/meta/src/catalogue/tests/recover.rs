@@ -1,4 +1,4 @@
-//! A volume goes on from one replica.
+//! Tests of recovering a volume from one replica.
 
 use super::*;
 
@@ -22,8 +22,8 @@ fn shrunk() -> Catalogue {
 }
 
 #[test]
-fn the_volume_goes_on_from_one_replica_and_the_others_are_given_up() {
-    // From one that counts, and from one that does not.
+fn recovery_keeps_one_replica_and_drops_the_others() {
+    // Recover once from a voter and once from a learner.
     for kept in [2, 3] {
         let mut catalogue = shrunk();
         let held = volume(catalogue.apply(&recover(1, 2, kept, 10)));
@@ -37,12 +37,12 @@ fn the_volume_goes_on_from_one_replica_and_the_others_are_given_up() {
             given_up,
             [1, 2, 3].into_iter().filter(|n| *n != kept).map(replica).collect::<Vec<_>>()
         );
-        // What is on its way from before: an engine's proposal, its next epoch, a manager's plan.
+        // Delayed set changes and epoch requests from before the recovery are rejected.
         for late in [change(1, 2, &[1, 2, 3]), grant(1, 1), change(1, 3, &[1])] {
             let rejected = reject(&mut catalogue, &late);
             assert!(matches!(rejected, Rejected::EpochMoved { .. }), "{late:?}: {rejected}");
         }
-        // Their ids never come back, and their nodes say when they are deleted.
+        // The ids of dropped replicas cannot be reused, and their nodes confirm the deletion.
         let again = Command::AddReplica {
             volume: VOLUME,
             generation: Generation::new(3),
@@ -62,20 +62,20 @@ fn a_late_or_repeated_recovery_does_nothing() {
         held: Epoch::new(held),
         expected: Epoch::new(expected),
     };
-    // An engine was granted an epoch, or the set changed, after its state was looked at.
+    // The epoch or the set changed after the proposer read the volume.
     assert_eq!(reject(&mut catalogue, &recover(0, 2, 2, 10)), moved(1, 0));
     let rejected = reject(&mut catalogue, &recover(1, 1, 2, 10));
     assert!(matches!(rejected, Rejected::GenerationMoved { .. }), "{rejected}");
     let first = volume(catalogue.apply(&recover(1, 2, 2, 10)));
     assert_eq!(volume(catalogue.apply(&recover(1, 2, 2, 10))), first, "asked twice");
     assert_eq!(reject(&mut catalogue, &recover(1, 2, 3, 11)), moved(2, 1), "somebody else's");
-    // Another time, from another replica: nothing of the first recovery comes through.
+    // After a second recovery, a delayed retry of the first is rejected.
     catalogue.apply(&recover(2, 3, 2, 12)).unwrap();
     assert_eq!(reject(&mut catalogue, &recover(1, 2, 2, 10)), moved(3, 1));
 }
 
 #[test]
-fn only_a_replica_that_was_made_can_be_gone_on_from() {
+fn recovery_needs_a_ready_replica() {
     let mut catalogue = shrunk();
     let new = ReplicaMember { ready: false, ..member(4) };
     let generation = Generation::new(2);
@@ -90,11 +90,11 @@ fn only_a_replica_that_was_made_can_be_gone_on_from() {
 }
 
 #[test]
-fn whoever_tended_the_volume_does_so_no_longer() {
+fn recovery_ends_the_maintenance_attachment() {
     let mut catalogue = sample();
-    let tend =
+    let maintenance_attach =
         Command::MaintenanceAttach { volume: VOLUME, epoch: Epoch::ZERO, node: Some(node_id(2)) };
-    catalogue.apply(&tend).unwrap();
+    catalogue.apply(&maintenance_attach).unwrap();
     catalogue.apply(&recover(0, 1, 3, 10)).unwrap();
     assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
 }

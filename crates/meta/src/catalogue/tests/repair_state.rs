@@ -1,4 +1,4 @@
-//! Replicas that are added and dropped, and volumes that are tended.
+//! Tests of adding and dropping replicas, and of maintenance attachments.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn drop_replica(generation: u64, n: u128) -> Command {
     Command::DropReplica { volume: VOLUME, generation, replica: replica(n) }
 }
 
-fn tend(epoch: u64, node: Option<u128>) -> Command {
+fn maintenance_attach(epoch: u64, node: Option<u128>) -> Command {
     Command::MaintenanceAttach { volume: VOLUME, epoch: Epoch::new(epoch), node: node.map(node_id) }
 }
 
@@ -22,7 +22,7 @@ fn a_replica_comes_as_a_learner_and_only_a_learner_is_dropped() {
     let held = volume(catalogue.apply(&add(1, 4)));
     assert_eq!(held.set.learners, [ReplicaMember { ready: false, ..member(4) }]);
     assert_eq!(held.set.members.len(), 3, "it counts for nothing yet");
-    // What another manager, or an engine, believed before is void.
+    // Proposals of controllers and engines for the old generation are rejected.
     let moved = |held, expected| Rejected::GenerationMoved {
         held: Generation::new(held),
         expected: Generation::new(expected),
@@ -40,7 +40,7 @@ fn a_replica_comes_as_a_learner_and_only_a_learner_is_dropped() {
         catalogue.dropped().map(|dropped| dropped.copy.replica).collect::<Vec<_>>(),
         [replica(4)]
     );
-    // Its id never comes back, and it is remembered until its node says that it is gone.
+    // The id cannot be reused, and is remembered until its node confirms the deletion.
     assert!(matches!(reject(&mut catalogue, &add(3, 4)), Rejected::Members(_)));
     let gone = Command::ReplicaGone { volume: VOLUME, replica: replica(4) };
     assert_eq!(catalogue.apply(&gone), Ok(CommandOutcome::Gone));
@@ -73,31 +73,37 @@ fn no_node_gets_a_second_replica_and_no_disk_a_foreign_one() {
 }
 
 #[test]
-fn a_detached_volume_has_an_engine_where_it_is_tended() {
+fn a_detached_volume_has_an_engine_on_its_maintenance_node() {
     let mut catalogue = sample();
-    assert_eq!(reject(&mut catalogue, &tend(0, Some(9))), Rejected::NoNode(node_id(9)));
-    catalogue.apply(&tend(0, Some(2))).unwrap();
+    assert_eq!(
+        reject(&mut catalogue, &maintenance_attach(0, Some(9))),
+        Rejected::NoNode(node_id(9))
+    );
+    catalogue.apply(&maintenance_attach(0, Some(2))).unwrap();
     assert_eq!(reject(&mut catalogue, &grant(1, 0)), Rejected::NotAttached(Some(node_id(2))));
     assert_eq!(volume(catalogue.apply(&grant(2, 0))).attached, None);
     let (held, expected) = (Epoch::new(1), Epoch::ZERO);
-    let late = reject(&mut catalogue, &tend(0, Some(3)));
+    let late = reject(&mut catalogue, &maintenance_attach(0, Some(3)));
     assert_eq!(late, Rejected::EpochMoved { held, expected }, "another manager was quicker");
-    // Whoever wants to use it comes first.
+    // A client's attachment takes precedence over maintenance.
     catalogue.apply(&attach(1)).unwrap();
     assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
-    assert_eq!(reject(&mut catalogue, &tend(1, Some(2))), Rejected::Attached(node_id(1)));
+    assert_eq!(
+        reject(&mut catalogue, &maintenance_attach(1, Some(2))),
+        Rejected::Attached(node_id(1))
+    );
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
-    catalogue.apply(&tend(1, Some(2))).unwrap();
+    catalogue.apply(&maintenance_attach(1, Some(2))).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     assert_eq!(catalogue.maintenance_attachment(VOLUME), None);
 }
 
 #[test]
-fn what_a_node_was_to_confirm_or_to_do_goes_with_it() {
+fn removing_a_node_removes_its_repair_state() {
     let mut catalogue = sample();
     catalogue.apply(&add(1, 4)).unwrap();
     catalogue.apply(&drop_replica(2, 4)).unwrap();
-    catalogue.apply(&tend(0, Some(4))).unwrap();
+    catalogue.apply(&maintenance_attach(0, Some(4))).unwrap();
     let drain = Command::SetSchedulingState { node: node_id(4), state: SchedulingState::Draining };
     catalogue.apply(&drain).unwrap();
     assert_eq!(

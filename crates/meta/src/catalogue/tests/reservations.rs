@@ -33,23 +33,23 @@ fn reserved() -> Catalogue {
 }
 
 #[test]
-fn a_right_is_taken_away_when_the_engine_in_force_says_so() {
+fn a_revocation_takes_effect_when_the_current_engine_confirms_it() {
     let mut catalogue = reserved();
     assert!(!catalogue.enforces(VOLUME, 1));
     catalogue.apply(&enforce(1, 1)).unwrap();
     assert!(catalogue.enforces(VOLUME, 1));
-    // What was not decided cannot be enforced in advance.
+    // An engine cannot confirm a fence that the catalogue has not reached.
     catalogue.apply(&enforce(1, 9)).unwrap();
     let preempt =
         ReservationChange::Preempt { key: 2, victim: 1, kind: ReservationType::WriteExclusive };
     catalogue.apply(&ask(2, preempt)).unwrap();
     assert!(!catalogue.enforces(VOLUME, 2));
     catalogue.apply(&enforce(1, 2)).unwrap();
-    // A repetition that comes late takes nothing back.
+    // A delayed confirmation does not lower the enforced fence.
     catalogue.apply(&enforce(1, 1)).unwrap();
     assert!(catalogue.enforces(VOLUME, 2));
 
-    // The next engine has to say it again, and the last one says nothing any more.
+    // A new engine must confirm the fence again, and the old engine's reports are rejected.
     catalogue.apply(&grant(1, 1)).unwrap();
     assert!(!catalogue.enforces(VOLUME, 2));
     assert!(matches!(reject(&mut catalogue, &enforce(1, 2)), Rejected::EpochMoved { .. }));
@@ -61,7 +61,7 @@ fn a_right_is_taken_away_when_the_engine_in_force_says_so() {
 }
 
 #[test]
-fn what_is_refused_changes_nothing_and_what_is_deleted_is_forgotten() {
+fn rejections_keep_reservations_and_deletion_removes_them() {
     let mut catalogue = reserved();
     let before = catalogue.clone();
     let reserve = ReservationChange::Reserve { key: 2, kind: ReservationType::WriteExclusive };

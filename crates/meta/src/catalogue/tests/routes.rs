@@ -27,7 +27,7 @@ fn served() -> Catalogue {
 }
 
 #[test]
-fn an_engine_goes_when_it_has_let_go_and_its_node_relays() {
+fn a_handover_moves_the_engine_and_its_old_node_relays() {
     let mut catalogue = served();
     assert_eq!(reject(&mut catalogue, &hand_over(1, 2)), Rejected::NotAttached(Some(node_id(1))));
     assert_eq!(volume(catalogue.apply(&to(2))).attached.unwrap().node, node_id(1));
@@ -39,7 +39,7 @@ fn an_engine_goes_when_it_has_let_go_and_its_node_relays() {
         assert_eq!((catalogue.moves_to(VOLUME), relays(&catalogue)), (None, vec![node_id(1)]));
     }
     catalogue.apply(&grant(2, 1)).unwrap();
-    // And back, while another relays, too.
+    // The engine moves back while a third node also relays.
     catalogue.apply(&relay(3, true)).unwrap();
     catalogue.apply(&to(1)).unwrap();
     catalogue.apply(&hand_over(2, 1)).unwrap();
@@ -63,7 +63,7 @@ fn an_engine_that_has_to_leave_goes_where_clients_are() {
 }
 
 #[test]
-fn who_is_to_stay_stays() {
+fn an_engine_move_can_be_cancelled() {
     let mut catalogue = served();
     catalogue.apply(&to(2)).unwrap();
     catalogue.apply(&to(1)).unwrap();
@@ -73,7 +73,7 @@ fn who_is_to_stay_stays() {
 }
 
 #[test]
-fn a_volume_that_is_attached_anew_is_served_there_alone() {
+fn a_new_attachment_removes_all_routes() {
     for end in [attach(1), attach(2), Command::Detach { volume: VOLUME }] {
         let mut catalogue = served();
         catalogue.apply(&relay(3, true)).unwrap();

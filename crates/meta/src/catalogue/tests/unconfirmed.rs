@@ -1,9 +1,9 @@
-//! A catalogue that was brought back hears from the replicas what has changed since.
+//! Tests of correcting a restored catalogue from the replicas' labels.
 
 use super::*;
 use crate::{Incarnation, LabelReport, ReplicaLabel};
 
-/// What the replica on that node says when this was the catalogue.
+/// The report of node `n`'s replica, if its label was written from this catalogue.
 fn said(catalogue: &Catalogue, n: u128) -> LabelReport {
     let volume = catalogue.volume(VOLUME).unwrap();
     LabelReport {
@@ -37,7 +37,7 @@ fn brought_back(old: &Catalogue) -> Catalogue {
 }
 
 #[test]
-fn no_engine_begins_before_a_majority_has_said_what_it_remembers() {
+fn no_epoch_is_granted_before_a_majority_reports_its_labels() {
     let old = in_cluster();
     let mut catalogue = brought_back(&old);
     assert_eq!(
@@ -62,9 +62,9 @@ fn no_engine_begins_before_a_majority_has_said_what_it_remembers() {
 }
 
 #[test]
-fn a_set_that_changed_since_is_taken_over_from_whoever_remembers_it() {
+fn a_newer_label_corrects_the_replica_set() {
     let old = in_cluster();
-    // Replica 1 left, and 4 came: what was acknowledged since may be on 3 and 4 alone.
+    // Replica 4 replaced replica 1, so later writes may exist only on replicas 3 and 4.
     let mut later = old.clone();
     later.apply(&change(1, 1, &[2, 3])).unwrap();
     let new = ReplicaMember { ready: false, ..member(4) };
@@ -95,7 +95,7 @@ fn a_set_that_changed_since_is_taken_over_from_whoever_remembers_it() {
 }
 
 #[test]
-fn a_replica_that_remembers_no_set_vouches_only_if_it_was_not_used_since() {
+fn an_unlabelled_replica_confirms_the_set_only_if_unused_since() {
     let old = in_cluster();
     let mut catalogue = brought_back(&old);
     let silent = |n, promised| LabelReport {
@@ -114,7 +114,7 @@ fn a_replica_that_remembers_no_set_vouches_only_if_it_was_not_used_since() {
 }
 
 #[test]
-fn the_only_replica_that_a_volume_goes_on_from_may_not_have_heard_of_that() {
+fn the_survivor_of_a_recovery_may_still_report_the_old_history() {
     let old = in_cluster();
     let mut later = old.clone();
     let (epoch, generation) = (Epoch::new(1), Generation::new(1));
@@ -152,7 +152,7 @@ fn a_machine_that_lost_its_metadata_has_its_disk_all_the_same() {
 }
 
 #[test]
-fn a_volume_that_only_its_replicas_know_comes_back_when_it_is_asked_for() {
+fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     let old = in_cluster();
     let mut catalogue = sample();
     catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(8) }).unwrap();
@@ -174,7 +174,8 @@ fn a_volume_that_only_its_replicas_know_comes_back_when_it_is_asked_for() {
     catalogue.update(VOLUME, |volume| volume.set.members[2] = elsewhere).unwrap();
     catalogue.apply(&Command::PutDisk(back)).unwrap();
     assert_eq!(catalogue.volume(VOLUME).unwrap().set.members[2].node, node_id(4));
-    // One without a memory, whose name is unknown: only people can say from which replica it goes on.
+    // Without labels, the volume's name is unknown and an operator must choose the replica to
+    // recover from.
     let id = VolumeId::from_u128(2);
     let bare = |n| LabelReport {
         volume: id,

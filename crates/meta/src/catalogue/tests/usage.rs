@@ -1,4 +1,4 @@
-//! Volumes that several nodes share, and nodes that give theirs back.
+//! Tests of sharing and releasing volumes.
 
 use super::*;
 
@@ -14,7 +14,8 @@ fn release(node: u128) -> Command {
     change(VolumeChange::Release { node: node_id(node) })
 }
 
-/// Applies a command, which changes nothing the second time; the numbers of the users then.
+/// Applies a command twice, checks that it is idempotent, and returns the users' attachment
+/// numbers.
 fn twice(catalogue: &mut Catalogue, command: &Command) -> Vec<u64> {
     let held = volume(catalogue.apply(command));
     let once = catalogue.clone();
@@ -43,7 +44,7 @@ fn nodes_come_and_go_under_numbers_of_their_own_and_the_last_detaches() {
 }
 
 #[test]
-fn who_has_a_volume_alone_and_who_shares_never_meet() {
+fn exclusive_and_shared_attachments_exclude_each_other() {
     let mut catalogue = sample();
     twice(&mut catalogue, &share(1));
     twice(&mut catalogue, &share(2));

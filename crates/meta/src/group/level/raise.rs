@@ -10,7 +10,7 @@ use crate::{Command, FeatureLevel};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Between two surveys while the cluster is below the newest level.
+/// The interval between surveys while the cluster is below the newest level.
 const SURVEY_INTERVAL_MS: u64 = 1000;
 
 /// Why the leader tries to raise the level.
@@ -31,8 +31,9 @@ impl GroupInner {
             let catalogue = self.catalogue.borrow().clone();
             let level = catalogue.feature_level();
             if level > std::mem::replace(&mut seen, level).max(FeatureLevel::V2) {
-                // An older release names the snapshot's version when it refuses this store, but would
-                // report the log entry as damage. A failure here has stopped Raft, which is logged.
+                // An older release names the snapshot's version when it refuses this store, but
+                // would report the log entry as damage. A failure here has stopped Raft, which is
+                // logged.
                 let _ = self.raft.trigger().snapshot().await;
             }
             if level >= FeatureLevel::NEWEST || catalogue.cluster().is_none() {

@@ -1,4 +1,4 @@
-//! A process that is killed while it proposes: what it was answered is there when it is opened again.
+//! Kills a process while it proposes, and checks that all acknowledged commands survive.
 
 use super::*;
 use std::io::{BufRead as _, BufReader};
@@ -12,13 +12,13 @@ const ROUNDS: u128 = 12;
 fn host(dir: &std::path::Path) -> Host {
     let world = Arc::new(TestCluster::default());
     let mut host = Host::new(&world, 1);
-    // Snapshots and purges come in between.
+    // Low thresholds interleave snapshots and purges with the proposals.
     host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5, ..Tuning::default() };
     std::os::unix::fs::symlink(dir, host.dir.path().join("meta")).unwrap();
     host
 }
 
-/// Not a test by itself: the body of the child.
+/// The body of the child process. It does nothing when run as an ordinary test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
     let Some(dir) = std::env::var_os(DIR) else { return };
@@ -44,7 +44,7 @@ fn start(dir: &std::path::Path) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_before_a_kill_is_there_after_it() {
+async fn acknowledged_commands_survive_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("meta");
     std::fs::create_dir(&data).unwrap();
@@ -52,7 +52,7 @@ async fn what_was_answered_before_a_kill_is_there_after_it() {
     for round in 0..ROUNDS {
         let mut child = start(&data);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // A few more each time, so that kills fall before, into and after snapshots.
+        // Each round runs longer, so that kills happen before, during and after snapshots.
         let enough = 5 + 7 * round as usize;
         let numbers = lines.map_while(Result::ok).filter_map(|line| {
             line.split_once("answered ").and_then(|(_, number)| number.parse::<u128>().ok())

@@ -29,13 +29,13 @@ impl Small {
 
 impl Drop for Small {
     fn drop(&mut self) {
-        // Lazily: after a failure the store may still be open.
+        // The unmount is lazy, because the store may still be open after a failure.
         let _ = Process::new("umount").arg("--lazy").arg(&self.0).status();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_is_waited_out_and_named_meanwhile() {
+async fn a_full_disk_is_reported_and_blocks_writes_until_space_returns() {
     let mut host = Host::new(&Arc::new(TestCluster::default()), 1);
     let small = Small::mount(&host.dir.path().join("meta"));
     host.go(&[]).await;
@@ -43,7 +43,7 @@ async fn a_full_disk_is_waited_out_and_named_meanwhile() {
     propose(&host, put_node(1)).await.unwrap();
     small.fill();
     let group = host.group().clone();
-    // What is free within the file takes some.
+    // The file's free pages absorb the first proposals.
     let proposing = tokio::spawn(async move {
         for number in 1..=2000 {
             let answer = group.propose(mark(number), Duration::from_secs(3)).await;

@@ -1,4 +1,4 @@
-//! Nodes that die, are cut off, are wiped, are removed.
+//! Tests of crashed, partitioned, wiped and removed nodes.
 
 use super::*;
 use crate::store::{LogStore, MetaStore};
@@ -24,7 +24,7 @@ async fn a_dead_leader_is_followed_by_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_cut_off_learns_what_it_missed_and_reads_nothing_stale() {
+async fn a_partitioned_node_catches_up_and_reads_nothing_stale() {
     let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
@@ -44,7 +44,7 @@ async fn who_is_cut_off_learns_what_it_missed_and_reads_nothing_stale() {
     cut_off.group().read_barrier(LONG).await.unwrap();
     assert!(marks(cut_off.group()).contains(&1));
 
-    // Now the leader itself: it can neither agree nor say what is agreed.
+    // An isolated leader can neither commit nor serve a read barrier.
     let leader = leader_of(&all).await;
     let others: Vec<&Host> = all.iter().copied().filter(|host| host.id != leader.id).collect();
     world.isolate(leader, &others);
@@ -73,7 +73,7 @@ async fn a_minority_agrees_on_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_that_was_answered_is_there_after_all_were_down() {
+async fn acknowledged_commands_survive_a_restart_of_all_nodes() {
     let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
@@ -84,7 +84,7 @@ async fn all_that_was_answered_is_there_after_all_were_down() {
     for host in &mut hosts {
         host.stop().await;
     }
-    // In another order, and without any seeds.
+    // Restart the nodes in reverse order and without seeds.
     for host in hosts.iter_mut().rev() {
         host.go(&[]).await;
     }
@@ -112,7 +112,7 @@ async fn a_wiped_node_comes_back_as_a_learner_and_takes_its_old_vote() {
     }
     let old = hosts[2].group().catalogue().borrow().node_by_name("n3").unwrap().spec();
     propose(&hosts[2], Command::PutNode(NodeSpec { id: hosts[2].id, ..old })).await.unwrap();
-    // It counts: with it, the group does without another.
+    // The new node votes, so the group survives the loss of another.
     hosts[0].stop().await;
     propose(&hosts[2], mark(1)).await.unwrap();
 }
@@ -131,14 +131,14 @@ async fn a_lost_voter_is_removed_and_replaced_and_does_not_come_back() {
     hosts[0].group().remove_node(hosts[1].id, false, LONG).await.unwrap();
     until_voters(&hosts[0], &[1, 3, 4]).await;
     assert!(hosts[0].group().catalogue().borrow().node(hosts[1].id).is_none());
-    // Again does no harm.
+    // Removal is idempotent.
     hosts[0].group().remove_node(hosts[1].id, false, LONG).await.unwrap();
 
     hosts[1].go(&[]).await;
     until("it is told", || hosts[1].status().failed.is_some()).await;
     let failed = hosts[1].status().failed.unwrap();
     assert!(failed.contains("removed"), "{failed}");
-    // Its candidacies disturb nobody, and it is not let in again.
+    // The removed node can neither disrupt the group by campaigning nor rejoin.
     propose(&spare, mark(1)).await.unwrap();
     let vote = crate::raft::Vote::new(1_000_000, crate::raft::RaftId(hosts[1].id)).into();
     let join = message::GroupRequest::Join { address: hosts[1].address.clone() };
@@ -152,7 +152,7 @@ async fn a_lost_voter_is_removed_and_replaced_and_does_not_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_stays_away_makes_room_and_returns_as_a_learner() {
+async fn an_absent_voter_is_replaced_and_returns_as_a_learner() {
     let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=4).map(|number| Host::new(&world, number)).collect();
     let first_three = seeds(&hosts[..3]);
@@ -207,7 +207,7 @@ async fn the_last_node_stays() {
     assert!(matches!(last, Err(ProposeError::Rejected(_))), "{last:?}");
 }
 
-/// The proposer hears nothing of the leader's answers for a while, and asks again and again.
+/// The leader's responses are lost for a while, so the proposer retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
     let world = Arc::new(TestCluster::default());
@@ -218,7 +218,7 @@ async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
     let proposer = all.iter().copied().find(|host| host.id != leader.id).unwrap();
     world.deaf.lock().unwrap().insert(proposer.address.clone());
     let group = proposer.group().clone();
-    // Rejected the second time, were it carried out twice: the id is taken.
+    // A second execution would be rejected, because the id would be taken.
     let create = Command::CreateVolume {
         volume: holdfast_types::VolumeId::from_u128(1),
         name: "once".parse().unwrap(),
@@ -243,7 +243,7 @@ async fn a_repeated_proposal_is_carried_out_once_and_gets_the_first_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
+async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let seeds = seeds(&hosts);
@@ -268,16 +268,16 @@ async fn who_missed_more_than_the_log_holds_gets_a_snapshot() {
     hosts[2].group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(hosts[2].group()), (1..=100).collect::<Vec<_>>());
     until("snapshot", || metrics(&hosts[2]).snapshot.is_some_and(|at| at.index > 50)).await;
-    // And it is there after a restart, from its own store.
+    // The installed snapshot survives a restart.
     hosts[2].stop().await;
     hosts[2].go(&[]).await;
     hosts[2].group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(hosts[2].group()).len(), 100);
 }
 
-/// As an earlier release could leave it: the log is purged up to a snapshot that was never stored.
+/// An earlier release could purge the log up to a snapshot that it never stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_lacks_what_was_agreed_on_gets_it_from_another_member() {
+async fn a_store_with_a_log_gap_fetches_a_snapshot() {
     let world = Arc::new(TestCluster::default());
     let mut hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
@@ -295,13 +295,13 @@ async fn a_store_that_lacks_what_was_agreed_on_gets_it_from_another_member() {
     hosts[2].go(&[]).await;
     hosts[2].group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(hosts[2].group()), (1..=6).collect::<Vec<_>>());
-    // It counts again.
+    // The repaired node contributes to the quorum again.
     hosts[0].stop().await;
     propose(&hosts[2], mark(7)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_or_flush_that_fails_does_not_end_a_members_part() {
+async fn a_member_survives_a_failed_write_or_flush() {
     let mut host = Host::new(&Arc::new(TestCluster::default()), 1);
     host.go(&[]).await;
     part_of(&host).await;
@@ -318,9 +318,9 @@ async fn a_write_or_flush_that_fails_does_not_end_a_members_part() {
     assert_eq!(marks(host.group()), (1..=7).collect::<Vec<_>>());
 }
 
-/// The device fails for longer: it is said, and the others go on meanwhile.
+/// A lasting device failure is reported, and the other members continue meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_fails_for_long_stands_still_and_goes_on() {
+async fn a_store_blocks_during_a_long_failure_and_then_resumes() {
     let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, 3, 3).await;
     propose(&hosts[0], put_node(1)).await.unwrap();
@@ -336,7 +336,7 @@ async fn a_store_that_fails_for_long_stands_still_and_goes_on() {
     assert_eq!(marks(hosts[1].group()), [1, 2]);
 }
 
-/// Raft publishes where it stands several times for each change.
+/// Raft publishes its metrics several times per change, which must not deadlock with their readers.
 #[test]
 fn looking_for_a_successor_never_holds_raft_up() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -357,7 +357,7 @@ fn looking_for_a_successor_never_holds_raft_up() {
         found.send(any)
     });
     let result = result.recv_timeout(LONG);
-    // Its threads may be those that wait.
+    // The runtime's threads may be deadlocked, so do not wait for them.
     runtime.shutdown_background();
     assert_eq!(result, Ok(true));
 }

@@ -1,4 +1,4 @@
-//! Clusters that come to be, and nodes that join them.
+//! Tests of forming and joining clusters.
 
 use super::*;
 
@@ -54,7 +54,7 @@ async fn five_form_a_cluster_of_five_voters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_five_nodes_on_five_vote_unless_it_is_said() {
+async fn five_nodes_have_five_voters_by_default() {
     let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=5).map(|number| Host::new(&world, number)).collect();
     let first_three = seeds(&hosts[..3]);
@@ -79,7 +79,7 @@ async fn one_seed_of_three_forms_nothing_and_a_late_third_joins() {
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let seeds = seeds(&hosts);
     hosts[2].go(&seeds).await;
-    // Longer than it would wait for others before it settled for a majority.
+    // Wait longer than a proposer waits for all seeds before it accepts a majority.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(hosts[2].group().cluster(), None);
     let unavailable = hosts[2].group().propose(put_node(1), Duration::from_millis(100)).await;
@@ -104,7 +104,7 @@ async fn nodes_that_are_told_of_the_others_only_form_one_cluster() {
     let world = Arc::new(TestCluster::default());
     let mut hosts: Vec<Host> = (1..=3).map(|number| Host::new(&world, number)).collect();
     let all = seeds(&hosts);
-    // One more that nobody names, and that comes before there is a cluster.
+    // A fourth node, which is in no seed list, starts before the cluster exists.
     hosts.push(Host::new(&world, 4));
     for host in &mut hosts {
         let others: Vec<_> = all.iter().filter(|at| **at != host.address).cloned().collect();
@@ -164,7 +164,7 @@ async fn a_node_that_moved_is_found_at_its_new_address() {
             && hosts[0].status().voters.len() == 3
     })
     .await;
-    // All three at once, a lone one too: it leads, and tells itself.
+    // A single node can move too. As the leader, it updates its own address.
     let mut lone = Host::new(&Arc::new(TestCluster::default()), 7);
     lone.go(&[]).await;
     part_of(&lone).await;

@@ -35,7 +35,7 @@ async fn mixed(level: Level, policy: LevelPolicy) -> Vec<Host> {
     for host in &mut hosts {
         (host.voters, host.level_policy) = (Some(1), policy);
     }
-    // As a cluster that an earlier release has formed.
+    // Imitate a cluster that an earlier release formed.
     hosts[0].tuning.raises_at_formation = false;
     hosts[0].level_policy = LevelPolicy::Manual;
     for (number, host) in (1..).zip(&mut hosts) {
@@ -113,7 +113,7 @@ async fn level_2_outlasts_a_node_that_is_down_and_a_restart() {
     hosts[1].group().require_level(Level::V2, LONG).await.unwrap();
     assert_eq!(blockers(propose(&hosts[1], drain()).await), n3(BlockReason::Older(Level::V2)));
     hosts[2].stop().await;
-    // First by the remembered report, then by the catalogue's contents.
+    // The level follows first from the remembered report, and then from the catalogue's contents.
     propose(&hosts[1], cordon()).await.unwrap();
     restart(&mut hosts[1]).await;
     propose(&hosts[1], cordon()).await.unwrap();

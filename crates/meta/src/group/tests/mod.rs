@@ -1,5 +1,5 @@
-//! Whole groups in one process, on a network that can be cut. Everything waits for a state and
-//! never judges how long it took: the machine may be busy.
+//! Tests of whole groups in one process, on a network that can be partitioned. They wait for states
+//! and never assert on durations, because the machine may be busy.
 
 mod crash;
 mod disk_full;
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 /// Far above what anything here takes on a loaded machine.
 const LONG: Duration = Duration::from_secs(120);
 
-/// Who is at which address, and which ways are cut.
+/// The node at each address, and the network's faults.
 #[derive(Default)]
 struct TestCluster {
     at: Mutex<BTreeMap<String, (NodeId, MetaGroup)>>,
@@ -36,7 +36,7 @@ impl TestCluster {
         self.cut.lock().unwrap().insert((from.address.clone(), to.address.clone()));
     }
 
-    /// Both directions between one and all others.
+    /// Cuts both directions between `one` and each of `others`.
     fn isolate(&self, one: &Host, others: &[&Host]) {
         for other in others {
             self.cut(one, other);
@@ -49,7 +49,7 @@ impl TestCluster {
     }
 }
 
-/// One node's way into the world.
+/// One node's transport.
 struct Link {
     world: Arc<TestCluster>,
     address: String,
@@ -71,7 +71,7 @@ impl Transport for Link {
         };
         Box::pin(async move {
             if !passes(&world, &from, &to_address) {
-                // Not an error: nothing is heard, as on a real network.
+                // A partition causes silence and not an error, as on a real network.
                 tokio::time::sleep(LONG).await;
             }
             let there = world.at.lock().unwrap().get(&to_address).cloned();
@@ -150,7 +150,7 @@ impl Host {
         Ok(group)
     }
 
-    /// The same node's data once more, for a machine at `address`. To be made while it is stopped.
+    /// Copies this node's data to a new host at `address`. The node must be stopped.
     fn copy(&self, address: &str) -> Self {
         let mut copy = Self::new(&self.world, 0);
         (copy.id, copy.voters, copy.address) = (self.id, self.voters, address.to_owned());
@@ -163,7 +163,7 @@ impl Host {
         copy
     }
 
-    /// Starts it and has it form or join in the background.
+    /// Starts the node, and forms or joins a cluster in the background.
     async fn go(&mut self, seeds: &[String]) -> MetaGroup {
         let group = self.start().await;
         let (forming, seeds) = (group.clone(), seeds.to_vec());
@@ -182,7 +182,7 @@ impl Host {
         }
     }
 
-    /// Loses all it had, and comes back as another node.
+    /// Stops the node, and gives it an empty data directory and a new id.
     async fn wipe(&mut self, number: u128) {
         self.stop().await;
         self.dir = tempfile::tempdir().unwrap();
@@ -216,15 +216,15 @@ async fn cluster(world: &Arc<TestCluster>, count: u128, voters: u8) -> Vec<Host>
     hosts
 }
 
-/// Waits until it is so.
+/// Waits until `is` returns true.
 async fn until(what: &str, is: impl Fn() -> bool) {
     Wait::new(LONG, 20).until_ok(what, async || is().then_some(()).ok_or("not yet")).await;
 }
 
 async fn part_of(host: &Host) {
     let joined = tokio::time::timeout(LONG, host.group().form_or_join(vec![host.address.clone()]));
-    // Bound to its cluster already, or about to be by its own task: the seeds given here are only
-    // used when neither is so.
+    // Wait until the host's own task has bound it to a cluster, so that the seeds above are not
+    // used.
     until("bound to a cluster", || host.group().cluster().is_some()).await;
     joined.await.expect("part of the cluster").unwrap();
 }
@@ -235,7 +235,7 @@ async fn until_voters(host: &Host, ids: &[u128]) {
     until(&format!("voters {ids:?}"), || settled(host.status())).await;
 }
 
-/// The one that leads, according to all of those given.
+/// Waits until all `hosts` agree on a leader, and returns it.
 async fn leader_of<'a>(hosts: &[&'a Host]) -> &'a Host {
     let agreed = || {
         let leaders: BTreeSet<_> = hosts.iter().map(|host| host.status().leader).collect();
@@ -259,7 +259,7 @@ fn put_node(number: u128) -> Command {
     })
 }
 
-/// A disk of node 1 under this number: a mark in the catalogue.
+/// A command that leaves a numbered marker in the catalogue, as a disk of node 1.
 fn mark(number: u128) -> Command {
     Command::PutDisk(DiskSpec {
         id: DiskId::from_u128(number),
@@ -278,7 +278,7 @@ async fn propose(host: &Host, command: Command) -> Result<CommandOutcome, Propos
     host.group().propose(command, LONG).await
 }
 
-/// A formed cluster of so many, with [`mark`] 1 made.
+/// A cluster of `count` registered nodes, with [`mark`] 1 committed.
 async fn marked(count: u128) -> (Arc<TestCluster>, Vec<Host>) {
     let world = Arc::new(TestCluster::default());
     let hosts = cluster(&world, count, 3).await;

@@ -48,7 +48,7 @@ async fn one_known_address_is_enough_to_find_all() {
     propose(&hosts[0], mark(2)).await.unwrap();
 }
 
-/// As a DHCP server may hand them out: each node finds another one where it is listed itself.
+/// A DHCP server may swap addresses, so that each node finds another at its own listed address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_swapped_addresses_find_each_other_without_seeds() {
     let (_world, mut hosts) = marked(4).await;
@@ -64,7 +64,7 @@ async fn nodes_that_swapped_addresses_find_each_other_without_seeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_finds_strangers_at_the_old_addresses_goes_on_when_the_seeds_are_right() {
+async fn correct_seeds_reunite_nodes_whose_old_addresses_were_reused() {
     let (world, mut hosts) = marked(3).await;
     move_all(&mut hosts, &["x:1", "y:1", "z:1"]).await;
     let mut stranger = Host::new(&world, 9);
@@ -78,7 +78,7 @@ async fn who_finds_strangers_at_the_old_addresses_goes_on_when_the_seeds_are_rig
     until("it finds nobody", || !hosts[0].group().inner.is_active_member()).await;
     assert_eq!(stranger.group().cluster(), cluster);
     assert_eq!(stranger.status().addresses.len(), 1, "they do not mix");
-    // Started again with what is true now; one suffices.
+    // Restarting one node with the current addresses is enough.
     hosts[1].stop().await;
     hosts[1].go(&["x:1".to_owned(), "z:1".to_owned()]).await;
     until_listed(&hosts).await;
@@ -101,7 +101,7 @@ async fn a_copy_of_a_running_node_does_not_start_and_harms_nobody() {
     assert_eq!(hosts[1].status().failed, None);
     propose(&hosts[1], mark(2)).await.unwrap();
     assert_eq!(hosts[0].status().addresses[&hosts[1].id], "h2:1");
-    // The other one is gone: the copy takes its place.
+    // Once the original has stopped, the copy may replace it.
     hosts[1].stop().await;
     copy.go(&[]).await;
     part_of(&copy).await;
@@ -109,7 +109,7 @@ async fn a_copy_of_a_running_node_does_not_start_and_harms_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_that_could_not_see_each_other_the_later_one_ends() {
+async fn the_later_of_two_partitioned_duplicates_stops() {
     let (world, mut hosts) = marked(3).await;
     hosts[1].stop().await;
     let mut copy = hosts[1].copy("copy:1");
@@ -141,7 +141,7 @@ async fn a_node_that_is_restarted_elsewhere_at_once_is_no_copy() {
     assert_eq!(hosts[1].status().failed, None);
 }
 
-/// As when a machine is put back to an older snapshot: it had acknowledged what it does not know any more.
+/// A machine that is restored from a snapshot loses entries that it has acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_image_is_noticed_and_brought_up_to_date_before_it_counts() {
     let (_world, mut hosts) = marked(3).await;
@@ -164,7 +164,7 @@ async fn an_old_image_is_noticed_and_brought_up_to_date_before_it_counts() {
     part_of(&image).await;
     image.group().read_barrier(LONG).await.unwrap();
     assert_eq!(marks(image.group()), (1..=30).collect::<Vec<_>>());
-    // It counts again.
+    // The restored node contributes to the quorum again.
     hosts.remove(at);
     hosts[0].stop().await;
     propose(&image, mark(31)).await.unwrap();

@@ -1,4 +1,4 @@
-//! A majority that is gone for good, and what may turn up of it later.
+//! Tests of recovery after a permanent loss of quorum, and of old members that return.
 
 use super::*;
 use crate::{CatalogueExport, ReplicaMember, recover};
@@ -10,13 +10,13 @@ fn meta_dir(host: &Host) -> std::path::PathBuf {
     host.dir.path().join("meta")
 }
 
-/// A stopped node's own store is what the group goes on with.
+/// Recovers the group from a stopped node's own store.
 fn recover_from_its_store(host: &Host) -> Incarnation {
     let remains = recover::load(&meta_dir(host), host.id).unwrap().unwrap();
     recover::rebuild(&meta_dir(host), host.id, &remains.export, SOME_TIME).unwrap()
 }
 
-/// Starts it again as its daemon does when another group has taken the place of its own.
+/// Starts the node, and restarts it if its group is superseded, as the daemon does.
 async fn go_on(host: &mut Host) {
     host.go(&[]).await;
     if tokio::time::timeout(Duration::from_secs(3), host.group().is_superseded()).await.is_ok() {
@@ -47,7 +47,7 @@ async fn create_volume(host: &Host) -> Epoch {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_is_left_goes_on_and_the_others_join_it() {
+async fn a_survivor_is_recovered_and_the_other_nodes_join_it() {
     let (_world, mut hosts) = marked(3).await;
     let epoch = create_volume(&hosts[0]).await;
     hosts[0].group().read_barrier(LONG).await.unwrap();
@@ -65,7 +65,7 @@ async fn one_that_is_left_goes_on_and_the_others_join_it() {
     let volume = hosts[0].group().catalogue().borrow().volumes().next().unwrap().clone();
     assert!(volume.epoch.get() > epoch.get() + 1_000_000, "{volume:?}");
 
-    // Both at once: they were a majority.
+    // Start both at once, because together they are a majority of the old group.
     hosts[1].go(&[]).await;
     hosts[2].go(&[]).await;
     for host in &mut hosts[1..] {
@@ -82,9 +82,9 @@ async fn one_that_is_left_goes_on_and_the_others_join_it() {
     propose(&hosts[2], mark(3)).await.unwrap();
 }
 
-/// It only learns, and so it would wait for the last leader for ever.
+/// A learner never campaigns, so without discovery it would wait for its last leader indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_runs_and_does_not_vote_joins_by_itself() {
+async fn a_running_learner_finds_the_recovered_group() {
     let (_world, mut hosts) = marked(3).await;
     let mut learner = Host::new(&hosts[0].world, 4);
     learner.go(&seeds(&hosts)).await;
@@ -104,9 +104,9 @@ async fn one_that_runs_and_does_not_vote_joins_by_itself() {
     propose(&learner, mark(2)).await.unwrap();
 }
 
-/// The majority was there all the time and agreed on more, while the one that is recovered was cut off.
+/// The old majority kept running and committing while the recovered node was partitioned.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_majority_that_turns_up_gives_way() {
+async fn a_returning_old_majority_yields_to_the_recovered_group() {
     let (world, mut hosts) = marked(3).await;
     hosts[0].stop().await;
     let incarnation = recover_from_its_store(&hosts[0]);
@@ -151,16 +151,16 @@ async fn an_export_is_enough_and_new_nodes_join() {
     part_of(&new).await;
     propose(&new, mark(2)).await.unwrap();
     assert_eq!(marks(new.group()), [1, 2]);
-    // It knows whose group it is, also after a restart.
+    // The node remembers its incarnation across a restart.
     new.stop().await;
     new.go(&[]).await;
     part_of(&new).await;
     assert_eq!(new.status().incarnation, hosts[0].status().incarnation);
 }
 
-/// By mistake, or because nobody knew better.
+/// An operator may recover two nodes separately by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_that_were_recovered_the_later_one_counts() {
+async fn the_higher_of_two_recovered_incarnations_wins() {
     let (_world, mut hosts) = marked(3).await;
     for host in &mut hosts {
         host.stop().await;
@@ -169,7 +169,7 @@ async fn of_two_that_were_recovered_the_later_one_counts() {
     let second = recover_from_its_store(&hosts[1]);
     assert_ne!(first, second);
     for host in &mut hosts {
-        // As its configuration says: nobody who was recovered knows of another one otherwise.
+        // Recovered nodes can find each other only through their configured seeds.
         host.seeds = vec!["h1:1".to_owned(), "h2:1".to_owned()];
         host.go(&[]).await;
     }
@@ -189,7 +189,7 @@ async fn of_two_that_were_recovered_the_later_one_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_there_is_seen_before_anything_is_done() {
+async fn running_voters_are_detected_before_a_recovery() {
     let (world, mut hosts) = marked(3).await;
     hosts[0].stop().await;
     let remains = recover::load(&meta_dir(&hosts[0]), hosts[0].id).unwrap().unwrap();
@@ -211,7 +211,7 @@ async fn who_is_there_is_seen_before_anything_is_done() {
     }
 }
 
-/// Somebody tries a copy of a backup out, in the same network.
+/// An operator tests the recovery of a backup on the same network.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_copy_beside_a_group_that_works_harms_nobody() {
     let (_world, mut hosts) = marked(3).await;
@@ -229,7 +229,7 @@ async fn a_recovered_copy_beside_a_group_that_works_harms_nobody() {
     }
 }
 
-/// Whoever was not told yet, with a term above any other.
+/// A member of the old group, unaware of the recovery, sends a very high term.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_messages_of_the_old_group_are_refused() {
     let (_world, mut hosts) = marked(1).await;

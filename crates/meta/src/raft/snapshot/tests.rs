@@ -128,7 +128,7 @@ fn the_stored_form_is_pinned() {
     assert_eq!((back.last, back.membership), (sample().last, sample().membership));
 }
 
-/// What came later than version 2: one of every command.
+/// One of each repair command, whose state version 3 added.
 fn caring() -> Vec<Command> {
     let volume = VolumeId::from_u128(0x11);
     let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
@@ -154,7 +154,7 @@ fn caring() -> Vec<Command> {
 }
 
 #[test]
-fn what_cares_for_volumes_is_stored_behind_the_rest() {
+fn repair_state_is_stored_in_version_3() {
     let mut state = sample();
     let leader_id = LeaderId { term: 3, node_id: RaftId::from(0x44) };
     for (index, command) in (100..).zip(caring()) {
@@ -175,7 +175,7 @@ fn what_cares_for_volumes_is_stored_behind_the_rest() {
 }
 
 #[test]
-fn who_relays_a_volume_is_stored_behind_that() {
+fn relays_are_stored_in_version_4() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x47));
     let (peer, api, nbd) = ("h:5".to_owned(), String::new(), String::new());
     let (name, zone) = ("c".to_owned(), String::new());
@@ -197,7 +197,7 @@ fn who_relays_a_volume_is_stored_behind_that() {
     check_golden("commands", include_str!("../../../golden/routes-v1.hex"), &commands);
 }
 
-/// One of every command that says where replicas are to be.
+/// One of each placement command.
 fn placing() -> Vec<Command> {
     let volume = VolumeId::from_u128(0x11);
     let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
@@ -230,7 +230,7 @@ fn placing() -> Vec<Command> {
 }
 
 #[test]
-fn where_replicas_are_to_be_is_stored_behind_that() {
+fn placement_state_is_stored_in_version_7() {
     let mut state = sample();
     for command in placing() {
         Arc::make_mut(&mut state.catalogue).apply(&command).unwrap();
@@ -244,7 +244,7 @@ fn where_replicas_are_to_be_is_stored_behind_that() {
 }
 
 #[test]
-fn the_numbers_of_attachments_are_stored_behind_that() {
+fn attachment_numbers_are_stored_in_version_8() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
     let take = Command::AttachNumbered { volume, node, read_only: false };
     let mut state = sample();
@@ -258,7 +258,7 @@ fn the_numbers_of_attachments_are_stored_behind_that() {
 }
 
 #[test]
-fn who_shares_a_volume_is_stored_behind_that() {
+fn shared_attachments_are_stored_in_version_9() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
     let change = |change| Command::Change { volume, expected: Precondition::default(), change };
     let commands = [
@@ -281,7 +281,7 @@ fn who_shares_a_volume_is_stored_behind_that() {
 }
 
 #[test]
-fn who_is_let_in_is_stored_behind_that() {
+fn security_state_is_stored_in_version_10() {
     use crate::SecurityChange as Change;
     use holdfast_trust::{Authority, Fingerprint, Grant, Right, RotationStep, TrustStoreChange};
     let (node, volume) = (NodeId::from_u128(0x44), VolumeId::from_u128(0x13));
@@ -351,7 +351,7 @@ fn who_is_let_in_is_stored_behind_that() {
 }
 
 #[test]
-fn the_form_of_what_is_expected_is_pinned() {
+fn the_encoding_of_preconditions_is_pinned() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
     let every = Precondition {
         free: true,
@@ -370,7 +370,7 @@ fn the_form_of_what_is_expected_is_pinned() {
 }
 
 #[test]
-fn who_may_use_a_volume_is_stored_behind_that() {
+fn reservations_are_stored_in_version_5() {
     use holdfast_types::reservations::{InitiatorNexus, ReservationChange, ReservationType};
     let volume = VolumeId::from_u128(0x11);
     let by = |name: &str| InitiatorNexus { initiator: name.to_owned(), isid: [1; 6], port: 2 };
@@ -408,7 +408,7 @@ fn who_may_use_a_volume_is_stored_behind_that() {
 }
 
 #[test]
-fn the_forms_of_what_brings_data_back_are_pinned() {
+fn the_encoding_of_recovery_commands_is_pinned() {
     let recover = Command::RecoverVolume {
         volume: VolumeId::from_u128(0x11),
         epoch: Epoch::new(2),
@@ -424,7 +424,7 @@ fn the_forms_of_what_brings_data_back_are_pinned() {
 }
 
 #[test]
-fn what_is_in_doubt_is_stored_behind_that() {
+fn unconfirmed_volumes_are_stored_in_version_6() {
     let mut state = sample();
     Arc::make_mut(&mut state.catalogue).mark_all_unconfirmed(crate::Incarnation(7));
     let volume = state.catalogue.volume(VolumeId::from_u128(0x11)).unwrap().clone();

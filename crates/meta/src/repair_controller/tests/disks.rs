@@ -71,14 +71,15 @@ fn a_lagging_replica_leaves_its_full_disk_once_all_nodes_support_that() {
     world.drives[1].bytes = 60 * GIB;
     world.apply(&Command::NoteFullness { disk, fullness: Fullness::Full }).unwrap();
     world.add_drive(node, 100 * GIB);
-    let mut sight = world.look();
+    let mut observed = world.look();
     for volume in world.volumes() {
         let others = volume.set.all().filter(|copy| copy.disk != disk);
-        sight.served.insert(volume.id, others.map(|copy| copy.replica).collect());
+        observed.served.insert(volume.id, others.map(|copy| copy.replica).collect());
     }
-    let planned = |sight: &ObservedState| plan(&world.catalogue, sight, RULES, ReplicaId::random);
-    assert!(matches!(planned(&sight)[..], [Command::MoveWithinNode { .. }]));
-    assert_eq!(planned(&ObservedState { disk_moves: false, ..sight }), []);
+    let planned =
+        |observed: &ObservedState| plan(&world.catalogue, observed, RULES, ReplicaId::random);
+    assert!(matches!(planned(&observed)[..], [Command::MoveWithinNode { .. }]));
+    assert_eq!(planned(&ObservedState { disk_moves: false, ..observed }), []);
 }
 
 #[test]

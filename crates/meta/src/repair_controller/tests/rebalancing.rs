@@ -1,20 +1,20 @@
-//! Replicas that had better be elsewhere: random clusters come to rest, within their volumes' rules, with
-//! disks about as full as each other, and nothing goes to and fro on the way.
+//! Tests of replica moves. Random clusters must converge without oscillating, to a state that
+//! satisfies the placement rules and has balanced disks.
 
 use super::*;
 use crate::{NodeSpec, PlacementRules, TagOwner, Tags, ZonePolicy, repair_controller::preview};
 
 pub(super) const GIB: u64 = 1 << 30;
-/// Each replica moves a few times at most, and each move takes as long as building one anew, deleting
-/// the other, and news that are late.
+/// The time limit for convergence. Each replica moves a few times at most, and a move takes a
+/// rebuild, a deletion and the observation delay.
 const REST_TICKS: u64 = 4000;
 
 fn tags(words: &[&str]) -> Tags {
     words.iter().map(|word| word.parse().unwrap()).collect()
 }
 
-/// Nodes with disks of several sizes, some of them in zones, some tagged; volumes that take up to three
-/// quarters of all together, and ask for some of that.
+/// A random cluster with varied disk sizes, zones and tags. Its volumes use up to three quarters of
+/// the capacity, and some have placement rules.
 fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
     let mut world = RepairFixture::default();
     let zones = rng.random_range(1..5);
@@ -55,7 +55,7 @@ fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
     world
 }
 
-/// Lets everybody go on until nobody does anything.
+/// Runs the cluster until no more commands are issued, and checks that it is healthy.
 pub(super) fn rest(world: &mut RepairFixture, rng: &mut ChaCha8Rng, seed: u64) {
     let began = world.now;
     let mut quiet = 0;
@@ -68,7 +68,7 @@ pub(super) fn rest(world: &mut RepairFixture, rng: &mut ChaCha8Rng, seed: u64) {
     assert!(world.is_whole(), "seed {seed}: {}", world.what_is_missing());
 }
 
-/// No replica came back to a disk that it had left, also not by way of others.
+/// Checks that no replica returned to a disk that it had left, even indirectly.
 fn check_no_return(world: &mut RepairFixture, seed: u64) {
     let moved = std::mem::take(&mut world.moved);
     for (at, (volume, from, to)) in moved.iter().enumerate() {
@@ -83,7 +83,7 @@ fn check_no_return(world: &mut RepairFixture, seed: u64) {
 }
 
 #[test]
-fn replicas_go_where_they_had_better_be_and_stay_there() {
+fn replica_placement_converges() {
     let mut moved = 0;
     for seed in 0..24 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
@@ -91,14 +91,14 @@ fn replicas_go_where_they_had_better_be_and_stay_there() {
         world.late = if seed % 2 == 0 { 0 } else { LATE_TICKS };
         rest(&mut world, rng, seed);
         let moves = world.moved.len();
-        // Two managers with old news may have to take something back, and still come to rest.
+        // Controllers with stale observations may have to undo a move, but must still converge.
         if world.late == 0 {
             check_no_return(&mut world, seed);
         }
         let copies: usize = world.volumes().iter().map(|volume| volume.set.members.len()).sum();
         assert!(moves <= 2 * copies, "seed {seed}: {moves} moves");
         moved += moves;
-        let sight = world.look();
+        let observed = world.look();
         let fits = |volume: &Volume| {
             let rules = world.catalogue.placement_rules(volume.id);
             volume.set.members.iter().all(|copy| {
@@ -109,9 +109,9 @@ fn replicas_go_where_they_had_better_be_and_stay_there() {
                 around.allows(world.catalogue.disk(copy.disk).unwrap())
             })
         };
-        // Where a rule is broken nobody could help at once: no single move leads out.
+        // A rule may stay violated only if no single move fixes it.
         for volume in world.volumes().iter().filter(|volume| !fits(volume)) {
-            let moves = preview::rebalance(&world.catalogue, &sight, RULES, Some(volume.id));
+            let moves = preview::rebalance(&world.catalogue, &observed, RULES, Some(volume.id));
             let by_rules = moves.iter().find(|step| step.why == MoveReason::Rules);
             assert_eq!(by_rules, None, "seed {seed}: {}", volume.name);
         }
@@ -120,7 +120,7 @@ fn replicas_go_where_they_had_better_be_and_stay_there() {
 }
 
 #[test]
-fn a_new_node_gets_its_part_and_a_full_disk_gets_room() {
+fn a_new_node_gets_replicas_and_a_full_disk_is_relieved() {
     for seed in 0..6 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut world = RepairFixture::default();
@@ -144,7 +144,7 @@ fn a_new_node_gets_its_part_and_a_full_disk_gets_room() {
         rest(&mut world, rng, seed);
         let now = percents(&world);
         assert!(now[4] >= 45, "seed {seed}: {now:?}");
-        // Closer when somebody asks, and then nothing is left to ask for.
+        // A manual rebalance is tighter, and its request is cleared when it is done.
         world.apply(&Command::Rebalance { volume: None, wanted: true }).unwrap();
         rest(&mut world, rng, seed);
         let now = percents(&world);
@@ -152,7 +152,7 @@ fn a_new_node_gets_its_part_and_a_full_disk_gets_room() {
         assert!(!world.catalogue.rebalance().all, "seed {seed}");
         assert!((15..30).contains(&world.moved.len()), "seed {seed}: {}", world.moved.len());
         check_no_return(&mut world, seed);
-        // One disk shrinks, as when others space its file system.
+        // One disk shrinks, as when other users fill its file system.
         world.drives[0].bytes = world.space(&world.drives[0].clone()).used_bytes + GIB;
         rest(&mut world, rng, seed);
         let now = world.space(&world.drives[0]).percent();
@@ -162,7 +162,7 @@ fn a_new_node_gets_its_part_and_a_full_disk_gets_room() {
 }
 
 #[test]
-fn nothing_is_evened_out_that_nobody_wants_evened_out() {
+fn disks_are_balanced_only_when_enabled_or_requested() {
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     let mut world = RepairFixture::default();
     (0..4).for_each(|_| world.add_node());
@@ -172,15 +172,15 @@ fn nothing_is_evened_out_that_nobody_wants_evened_out() {
     world.add_node();
     world.drives[4].bytes = 100 * GIB;
     world.reconcile();
-    let (sight, rules) = (world.look(), RepairPolicy { balance: false, ..RULES });
-    assert_eq!(plan(&world.catalogue, &sight, rules, || ReplicaId::from_u128(1)), []);
-    let all = preview::rebalance(&world.catalogue, &sight, rules, None);
+    let (observed, rules) = (world.look(), RepairPolicy { balance: false, ..RULES });
+    assert_eq!(plan(&world.catalogue, &observed, rules, || ReplicaId::from_u128(1)), []);
+    let all = preview::rebalance(&world.catalogue, &observed, rules, None);
     assert!(all.len() > 10 && all.iter().all(|step| step.bytes == 3 * GIB), "{all:?}");
     let one = VolumeId::from_u128(1);
-    let few = preview::rebalance(&world.catalogue, &sight, rules, Some(one));
+    let few = preview::rebalance(&world.catalogue, &observed, rules, Some(one));
     assert!(few.len() <= 1 && few.iter().all(|step| step.volume == one), "{few:?}");
     let node = *world.up.keys().next().unwrap();
-    let drained = preview::drain(&world.catalogue, &sight, rules, TagOwner::Node(node));
+    let drained = preview::drain(&world.catalogue, &observed, rules, TagOwner::Node(node));
     let here = |volume: &&Volume| volume.set.members.iter().any(|copy| copy.node == node);
     assert_eq!(drained.moves.len(), world.volumes().iter().filter(here).count());
     assert!(drained.stuck.is_empty());
@@ -192,7 +192,7 @@ fn nothing_is_evened_out_that_nobody_wants_evened_out() {
 }
 
 #[test]
-fn replicas_follow_those_who_use_them_and_come_to_rest() {
+fn local_replicas_follow_their_users_and_converge() {
     let mut followed = 0;
     for seed in 0..6 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);

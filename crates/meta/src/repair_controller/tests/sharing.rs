@@ -19,36 +19,36 @@ fn crowded(volumes: usize) -> (RepairFixture, ObservedState, DiskId) {
     rest(&mut world, &mut ChaCha8Rng::seed_from_u64(1), 1);
     (0..2).for_each(|_| world.add_node());
     world.drives.iter_mut().for_each(|drive| drive.bytes = 100 * GIB);
-    let mut sight = world.look();
-    sight.spaces.insert(disk, DiskUtilization { used_bytes: 40 * GIB, free_bytes: 60 * GIB });
-    (world, sight, disk)
+    let mut observed = world.look();
+    observed.spaces.insert(disk, DiskUtilization { used_bytes: 40 * GIB, free_bytes: 60 * GIB });
+    (world, observed, disk)
 }
 
 #[test]
 fn logged_writes_do_not_move_a_replica_to_an_equal_disk() {
-    let (mut world, mut sight, disk) = crowded(1);
-    assert_eq!(preview::rebalance(&world.catalogue, &sight, RULES, None).len(), 1);
-    sight.unattributed_bytes.insert(disk, 39 * GIB);
-    assert_eq!(preview::rebalance(&world.catalogue, &sight, RULES, None), []);
+    let (mut world, mut observed, disk) = crowded(1);
+    assert_eq!(preview::rebalance(&world.catalogue, &observed, RULES, None).len(), 1);
+    observed.unattributed_bytes.insert(disk, 39 * GIB);
+    assert_eq!(preview::rebalance(&world.catalogue, &observed, RULES, None), []);
     world.apply(&Command::NoteFullness { disk, fullness: Fullness::Full }).unwrap();
-    sight.spaces.insert(disk, DiskUtilization { used_bytes: 95 * GIB, free_bytes: 5 * GIB });
-    sight.unattributed_bytes.insert(disk, 94 * GIB);
-    assert_eq!(preview::rebalance(&world.catalogue, &sight, RULES, None), []);
+    observed.spaces.insert(disk, DiskUtilization { used_bytes: 95 * GIB, free_bytes: 5 * GIB });
+    observed.unattributed_bytes.insert(disk, 94 * GIB);
+    assert_eq!(preview::rebalance(&world.catalogue, &observed, RULES, None), []);
 }
 
 #[test]
 fn clones_are_not_separated_for_balance_and_a_drain_copies_their_origin_once() {
-    let (mut world, mut sight, disk) = crowded(4);
+    let (mut world, mut observed, disk) = crowded(4);
     for volume in world.volumes() {
         let footprint =
             Footprint { own_bytes: GIB, layers: vec![(SnapshotId::from_u128(1), 5 * GIB)] };
-        sight.sharing.insert(disk, volume.set.members[0].replica, footprint);
+        observed.sharing.insert(disk, volume.set.members[0].replica, footprint);
     }
-    assert_eq!(preview::rebalance(&world.catalogue, &sight, RULES, None), []);
-    let moves = preview::drain(&world.catalogue, &sight, RULES, TagOwner::Disk(disk)).moves;
+    assert_eq!(preview::rebalance(&world.catalogue, &observed, RULES, None), []);
+    let moves = preview::drain(&world.catalogue, &observed, RULES, TagOwner::Disk(disk)).moves;
     let sizes: Vec<_> = moves.iter().map(|it| (it.bytes / GIB, it.freed_bytes / GIB)).collect();
     assert_eq!(sizes, [(6, 1), (1, 1), (1, 1), (1, 6)]);
     world.apply(&Command::DrainDisk { disk, draining: true }).unwrap();
-    let commands = plan(&world.catalogue, &sight, RULES, ReplicaId::random);
+    let commands = plan(&world.catalogue, &observed, RULES, ReplicaId::random);
     assert!(matches!(commands[..], [Command::AddReplica { .. }]), "{commands:?}");
 }

@@ -17,8 +17,8 @@ fn plan(catalogue: &Catalogue, id: VolumeId) -> Option<Vec<Command>> {
     let disks = catalogue.disks().map(|disk| (disk.id, 1 << 40)).collect();
     let in_sync = volume.set.all().filter(|it| it.ready).map(|it| it.replica).collect();
     let served = volume.maintenance_node.map(|_| (id, in_sync)).into_iter().collect();
-    let sight = ObservedState { disks, served, ..ObservedState::default() };
-    plan_maintenance(catalogue, &sight, RULES, &[volume])
+    let observed = ObservedState { disks, served, ..ObservedState::default() };
+    plan_maintenance(catalogue, &observed, RULES, &[volume])
 }
 
 /// Applies the one command that the volume needs, and returns the node of its engine afterwards.
@@ -95,14 +95,14 @@ fn a_clone_without_a_quorum_of_first_members_starts_from_what_is_left() {
     };
     // The first node is down.
     let next = |catalogue: &Catalogue, waited_ms| {
-        let sight = ObservedState {
+        let observed = ObservedState {
             disks: [2, 3].map(|n| (disk_id(n), 1 << 40)).into(),
             missing_ms: [1, 11].map(|n| (replica(n), waited_ms)).into(),
             unstarted_ms: [(CLONE, waited_ms)].into(),
             ..ObservedState::default()
         };
         let mut commands =
-            crate::repair_controller::plan(catalogue, &sight, RULES, || replica(20)).into_iter();
+            crate::repair_controller::plan(catalogue, &observed, RULES, || replica(20)).into_iter();
         commands.find(|it| matches!(it, Command::ChangeSet { .. } | Command::Snapshot(_)))
     };
     let ready = |n| Command::ReplicaReady { volume: CLONE, replica: replica(n) };
