@@ -1,4 +1,4 @@
-//! Makes devices, and takes up those whose helper died.
+//! Creates devices, and recovers those whose helper process has died.
 
 use crate::{
     DeviceKind, DeviceSpec, Error, LinkState, ListedDevice,
@@ -18,13 +18,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// This very program, also after its file was replaced.
+/// The running executable. This path stays valid after the file has been replaced.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Set by systemd when the log goes to the journal.
 const JOURNAL: &str = "JOURNAL_STREAM";
-/// A device has the size of its volume by then.
+/// The longest wait for a device to reach the size of its expanded volume.
 const GROW_MAX: Duration = Duration::from_secs(15);
-/// Between two looks for devices to take up.
+/// The interval between scans for devices that need a new helper.
 const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
 
 /// A volume's device.
@@ -32,23 +32,23 @@ const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
 pub struct Attached {
     /// The device that exposes the volume.
     pub device: ListedDevice,
-    /// It was not there before.
+    /// Whether this call created the device.
     pub is_new: bool,
 }
 
-/// Whether this process may make devices.
+/// Checks that this process has the privileges to create devices.
 ///
 /// # Errors
-/// It may not.
+/// The process does not run as root.
 pub fn needs_root() -> Result<(), Error> {
     if geteuid().is_root() { Ok(()) } else { Err(Error::NeedsRoot) }
 }
 
-/// Has a volume's device there. What an earlier attachment or a dead helper left behind is cleaned
-/// up before.
+/// Ensures that a volume has a device. This first cleans up what an earlier attachment or a dead
+/// helper has left behind.
 ///
 /// # Errors
-/// Without root; when the volume cannot be reached, or the kernel has no such devices.
+/// The process is not root, the volume is unreachable, or the kernel lacks this kind of device.
 pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     needs_root()?;
     let volume = &order.source.volume;
@@ -85,11 +85,12 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
     Ok(Attached { device, is_new: true })
 }
 
-/// Gives new helpers to the devices that outlive theirs, from now on.
+/// Loops forever, and starts a new helper for each device that has outlived its helper.
 pub fn take_up() -> ! {
     let is_orphan = |device: &ListedDevice| device.works() && !device.helper_lives;
     loop {
-        // Cheaply: there may be hundreds, and each is looked for among thousands of mounts.
+        // The cheap lock test comes first: there may be hundreds of devices, and `find` searches
+        // thousands of mounts for each.
         let dead = registry::volumes().into_iter().filter(|volume| !registry::lives(volume));
         for device in dead.filter_map(|volume| registry::find(&volume)).filter(is_orphan) {
             let volume = &device.record.order.source.volume;
@@ -118,7 +119,7 @@ pub(crate) fn start(order: &DeviceSpec) -> Result<(), Error> {
     }
 }
 
-/// Has the helper look at a volume that has grown.
+/// Tells the helper that its volume has grown, and waits until the device has the new size.
 fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
     let is_smaller = || {
         let size =
@@ -174,13 +175,13 @@ pub(crate) fn spawn(launch: &Launch) -> Result<(), Error> {
     }
     match said.trim() {
         "ready" => {
-            // Those who run for long leave no zombies.
+            // This reaps the helper, so that a long-running parent accumulates no zombies.
             std::thread::spawn(move || helper.wait());
             Ok(())
         }
         why => {
             let ended = helper.wait().map_err(cannot())?;
-            // A device that was to be taken up is still there.
+            // A device whose recovery has failed still exists, and keeps its files.
             if registry::find(volume).is_none() {
                 registry::forget(volume);
             }

@@ -1,4 +1,4 @@
-//! Shows a device, or the file system on it, in further places: what Kubernetes calls publishing.
+//! Bind-mounts a device or its file system at further paths, which Kubernetes calls publishing.
 
 use crate::Error;
 use holdfast_io::mountinfo;
@@ -13,10 +13,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Has `target` show what is at `source`, a directory or a device. Done again, it changes nothing.
+/// Bind-mounts `source`, a directory or a device, at `target`. The call is idempotent.
 ///
 /// # Errors
-/// Something else is there.
+/// Something else is mounted at `target`, or the mount fails.
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> {
     let cannot =
         || Error::system(format!("bind-mount {} at {}", source.display(), target.display()));
@@ -30,7 +30,8 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
     if !read_only {
         return show(source, target).map_err(cannot());
     }
-    // Other namespaces get a mount as it is when it is made, and nothing of later changes.
+    // A mount propagates to other namespaces with its initial flags, and a later remount does not.
+    // The mount is therefore made read-only at a temporary path first.
     let first = beside(target);
     let shown =
         show(source, &first).and_then(|()| protect(&first)).and_then(|()| show(&first, target));
@@ -38,7 +39,7 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
     shown.map_err(cannot())
 }
 
-/// Where a mount is made read-only before anybody uses it.
+/// Returns the temporary path at which a mount is made read-only before it appears at `target`.
 fn beside(target: &Path) -> PathBuf {
     target.with_added_extension("read-only")
 }
@@ -53,17 +54,18 @@ fn show(source: &Path, target: &Path) -> io::Result<()> {
     Ok(mount_bind(source, target)?)
 }
 
-/// Makes a mount read-only. What is not said again of `nosuid` and its like would be taken back (mount(2)).
+/// Remounts `target` read-only. Flags such as `nosuid` are repeated, because a remount clears those
+/// that it omits (mount(2)).
 fn protect(target: &Path) -> io::Result<()> {
     let kept = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     let kept = kept & MountFlags::from_bits_retain(statvfs(target)?.f_flag.bits() as u32);
     Ok(mount_remount(target, kept | MountFlags::BIND | MountFlags::RDONLY, "")?)
 }
 
-/// Takes [`bind()`] back, with the file or directory. Done again, it changes nothing.
+/// Undoes [`bind()`], and removes the mount point. The call is idempotent.
 ///
 /// # Errors
-/// It is in use.
+/// The mount is in use.
 pub fn unbind(target: &Path) -> Result<(), Error> {
     remove(&beside(target)).and_then(|()| remove(target))
 }
@@ -84,7 +86,7 @@ fn remove(target: &Path) -> Result<(), Error> {
     }
 }
 
-/// Where a device itself is shown, as a file.
+/// Returns the files on which the device node itself is bind-mounted.
 #[must_use]
 pub fn bound(device: &Path) -> Vec<PathBuf> {
     let files = mountinfo::all().unwrap_or_default().into_iter().filter(|there| {
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_elsewhere_goes_again_and_leaves_the_rest() {
+    fn unbind_removes_the_target_and_keeps_the_source() {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (dir.path().join("source"), dir.path().join("deep/target"));
         fs::create_dir(&source).unwrap();
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_something_in_it_is_not_taken_away() {
+    fn a_non_empty_directory_is_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("data"), "").unwrap();
         assert!(unbind(dir.path()).is_err());

@@ -14,14 +14,14 @@ use rustls::{
 use std::{fmt::Display, path::Path, sync::Arc};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// A name that the certificate of every node has.
+/// The server name that every node's certificate contains.
 const NODE_NAME: &str = "holdfast";
 const AUTHORITY_FILE: &str = "ca-cert.pem";
 const CERTIFICATE_FILE: &str = "client-cert.pem";
 const KEY_FILE: &str = "client-key.pem";
 
-/// Takes a new connection as far as [`ClientHandshake::within_tls`]. The files are read each time, so that they can be
-/// replaced under a device.
+/// Negotiates TLS on a new connection, up to [`ClientHandshake::within_tls`]. The files are read on
+/// each call, so they can be replaced while the device is in use.
 pub(crate) async fn start_tls(stream: &mut Stream, dir: &Path) -> Result<(), String> {
     let config = config(dir)?;
     let mut heard = [0; ClientHandshake::BEFORE_TLS_BYTES];
@@ -52,13 +52,13 @@ fn config(dir: &Path) -> Result<Arc<ClientConfig>, String> {
     Ok(tls::client_config(verifier, Some(own.into())))
 }
 
-/// One at least.
+/// Reads all PEM objects of type `T` from a file, and fails if there are none.
 fn read<T: PemObject>(dir: &Path, file: &str) -> Result<Vec<T>, String> {
     let text = text::read(&dir.join(file), text::SMALL_BYTES_MAX);
     let text = text.map_err(|error| unusable(dir, file, error))?;
     match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(all) if !all.is_empty() => Ok(all),
-        // The parser's errors quote the file.
+        // The parser's error is omitted because it quotes the file, which may hold a key.
         _ => Err(unusable(
             dir,
             file,
@@ -84,7 +84,7 @@ mod tests {
     use std::fs;
     use tempfile::{TempDir, tempdir};
 
-    /// Says "inside" to who gets as far as asking for a volume.
+    /// Answers "inside" to a client that has completed TLS and requests a volume.
     struct Inside;
 
     impl Exports for Inside {
@@ -97,7 +97,7 @@ mod tests {
         }
     }
 
-    /// One certificate is authority, node and client.
+    /// Creates one self-signed certificate that serves the authority, the node and the client.
     fn cluster() -> TempDir {
         let made = rcgen::generate_simple_self_signed([NODE_NAME.to_owned()]).unwrap();
         let dir = tempdir().unwrap();
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_device_gets_into_its_own_cluster_only_and_says_why_not() {
+    async fn tls_connects_only_to_the_own_cluster_and_explains_failures() {
         let (ours, other, empty) = (cluster(), cluster(), tempdir().unwrap());
         for (device, node, told) in [
             (Some(&ours), Some(&ours), "inside, for db@7"),

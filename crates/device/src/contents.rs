@@ -1,4 +1,4 @@
-//! What a volume holds: it is formatted only when that is nothing at all.
+//! Probes the contents of a volume, which may be formatted only if it is completely empty.
 
 use crate::{
     Error, ListedDevice, luks,
@@ -14,18 +14,18 @@ use std::{
     cell::RefCell, fs::File, future::poll_fn, io, os::unix::fs::FileExt as _, time::Instant,
 };
 
-/// What a volume holds.
+/// The result of probing a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
     /// Nothing was ever written, or all was discarded.
     Nothing,
-    /// What is known by its signature.
+    /// The volume has these recognised signatures.
     Known(Vec<DetectedSignature>),
-    /// Something else.
+    /// The volume holds data without a recognised signature.
     Unknown,
 }
 
-/// Looks at the volume that `device` shows.
+/// Probes the volume behind `device`.
 pub(crate) async fn of(device: &ListedDevice) -> Result<Contents, Error> {
     let source = &device.record.order.source;
     let from = if device.plain.is_some() { luks::HEADER_BYTES } else { 0 };
@@ -46,7 +46,8 @@ pub(crate) async fn of(device: &ListedDevice) -> Result<Contents, Error> {
     Ok(if found.is_empty() { Contents::Unknown } else { Contents::Known(found) })
 }
 
-/// Whether no replica keeps anything for the volume from that byte on. A zero that was written is something.
+/// Returns whether the volume has no allocated block from byte offset `from` on. Written zeroes
+/// count as allocated.
 async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
     let (_, agreed) = source.connect(Mode::Extended).await.map_err(|error| match error {
         ConnectFailure::Unavailable(why) | ConnectFailure::AttachmentEnded(why) => why,
@@ -94,5 +95,5 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, String> {
     }
 }
 
-/// How long a volume may be away while it is looked at.
+/// How long a probe waits for an unavailable volume.
 const IO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! Gives devices back, and cleans up after helpers that died.
+//! Removes devices, and cleans up after helpers that have died.
 
 use crate::{
     DeviceKind, Error, LinkState, ListedDevice,
@@ -26,27 +26,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A helper has ended by then, unless something has its device open.
+/// The longest wait for a helper to exit. It takes longer only while its device is open.
 const END_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at it.
+/// The polling interval while a command waits for a helper.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What was given back.
+/// The result of detaching a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
-    /// The device, as it was.
+    /// The state of the device before its removal.
     pub device: ListedDevice,
 }
 
-/// Unmounts a volume's device and takes it away. `force` gives up what is not written, and does not
-/// mind who uses it. `None` if there is no device.
+/// Unmounts and removes a volume's device, or returns `None` if there is none. `force` discards
+/// unwritten data, and proceeds even if the device is in use.
 ///
 /// # Errors
-/// Without root; when something uses the device.
+/// The process is not root, or the device is in use.
 pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
     needs_root()?;
     if force && let Some(device) = registry::find(volume) {
-        // The command whose turn it is may wait for I/O.
+        // The command that holds the lock may be blocked on I/O, which this signal fails.
         tell(&device, Signal::INT);
     }
     let _turn = Lock::turn(volume)?;
@@ -65,8 +65,8 @@ pub fn detach(volume: &str, force: bool) -> Result<Option<Detached>, Error> {
     Ok(Some(Detached { device }))
 }
 
-/// Takes a device away, in an order in which nothing is lost unless `force` is given. Without its volume there is
-/// nothing that could be kept.
+/// Removes a device in an order that loses no data, unless `force` is set. The removal is also
+/// forced if the device has lost its volume, because nothing can be written back then.
 pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     let record = &device.record;
     let in_use = |why: &str| Error::InUse { device: device.name.clone(), why: why.to_owned() };
@@ -83,7 +83,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
             }
         },
     };
-    // Its requests would wait for a helper, and an unmount with them.
+    // Without a helper, the device's requests would block, and so would the unmount.
     let ends_first = force && record.kind.outlives_helper() && !device.helper_lives;
     if ends_first {
         end_without_helper(device);
@@ -101,7 +101,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     if device.plain.is_some() {
         luks::lock(record, force)?;
     }
-    // Other mounts, volume groups and swap space claim a device for themselves.
+    // Other mounts, volume groups and swap hold a device exclusively, so `O_EXCL` detects them.
     let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC;
     if !force && open(&record.device, flags, Mode::empty()).is_err_and(|error| error == Errno::BUSY)
     {
@@ -159,14 +159,15 @@ fn end_without_helper(device: &ListedDevice) {
         (_, Some(index)) => Nbd::open().and_then(|nbd| nbd.disconnect(index)),
         (_, None) => loop_device::lift(path),
     };
-    // It may be another's by now, or nobody's.
+    // The device may be gone by now, or its number may have been reused.
     if let Err(error) = gone {
         tracing::debug!(%error, "cannot remove {}; it may be gone already", path.display());
     }
 }
 
-/// Connects the kernel's NBD client to the node, so that what it still has is written without a helper.
-/// False if the node is available but the device needs a helper: it uses ublk or TLS.
+/// Connects the kernel's NBD client to the node, so that pending writes complete without a helper.
+/// Returns false if the node is available but the device needs a helper, because it uses ublk or
+/// TLS.
 fn connect_directly(device: &ListedDevice) -> Result<bool, ConnectFailure> {
     let record = &device.record;
     let connect = || {
@@ -192,7 +193,7 @@ pub(crate) fn tell(device: &ListedDevice, told: Signal) {
     if !supervisor::is_there() {
         return signal(volume, told);
     }
-    // Whoever tells something waits for what follows from it, and says when it does not.
+    // The caller waits for the signal's effect, and reports an error if there is none.
     if let Err(error) =
         supervisor::ask(&Request::Tell { volume: volume.clone(), signal: told.as_raw() })
     {
@@ -200,11 +201,11 @@ pub(crate) fn tell(device: &ListedDevice, told: Signal) {
     }
 }
 
-/// For those who count processes as the helper does.
+/// Signals a helper directly. The caller must be in the helper's PID namespace.
 pub(crate) fn signal(volume: &str, signal: Signal) {
     let record = registry::record(volume).filter(|_| registry::lives(volume));
     if let Some(pid) = record.and_then(|record| Pid::from_raw(record.helper.cast_signed())) {
-        // It may have ended just now, which is what was wanted.
+        // This fails if the helper has just exited, which is harmless.
         let _ = kill_process(pid, signal);
     }
 }

@@ -1,4 +1,4 @@
-//! Why a device could not be had, changed or given back.
+//! The errors of device operations, and the error numbers of failed requests.
 
 use holdfast_block::BlockError;
 use rustix::io::Errno;
@@ -13,7 +13,7 @@ pub enum Error {
          device: `holdfast volume show` prints its address for fio, QEMU and other NBD clients"
     )]
     NeedsRoot,
-    /// The system refused something.
+    /// A system call failed.
     #[error("cannot {what}: {source}")]
     System {
         /// The operation that failed.
@@ -21,37 +21,37 @@ pub enum Error {
         /// The error from the operating system.
         source: io::Error,
     },
-    /// A program that is needed failed, or is not there.
+    /// A required program failed or is not installed.
     #[error("{0}")]
     Program(String),
-    /// The helper could not make the device.
+    /// The helper process could not create the device.
     #[error("{0}")]
     Helper(String),
-    /// The node has no address for it.
+    /// The named node has no NBD address that this machine can reach.
     #[error("node {0} has no NBD address that this machine can reach; check its --nbd option")]
     NoListener(String),
-    /// Another volume has the name.
+    /// Another cluster's volume of the same name already has a device.
     #[error("/dev/holdfast/{0} is another cluster's volume of that name; detach it first")]
     OtherVolume(String),
-    /// What the volume holds is no file system, and it is not formatted.
+    /// The volume holds data that is not a file system, so it is neither mounted nor formatted.
     #[error(
         "volume {volume} holds {found}, which cannot be mounted, and Holdfast never formats a \
          volume that holds data; `blkdiscard {device}` erases it permanently"
     )]
     NotEmpty {
-        /// The volume.
+        /// The name of the volume.
         volume: String,
-        /// What it holds.
+        /// A description of the data that was detected.
         found: String,
-        /// Its device.
+        /// The path of the volume's device.
         device: PathBuf,
     },
-    /// It is to be unlocked, and has no lock.
+    /// The volume has no LUKS header, and cannot be formatted with one.
     #[error(
         "volume {0} is not encrypted, and only an empty, writable volume can be formatted with LUKS"
     )]
     NotEncrypted(String),
-    /// Something else is mounted there.
+    /// Another file system occupies the mount point.
     #[error("{dir} is where {other} is mounted")]
     Taken {
         /// The mount point.
@@ -59,20 +59,20 @@ pub enum Error {
         /// What is already mounted there.
         other: String,
     },
-    /// Somebody uses the device.
+    /// The device is in use.
     #[error(
         "{device} is in use ({why}); stop what uses it, or use --force, which discards unwritten data"
     )]
     InUse {
-        /// The device.
+        /// The path of the device.
         device: PathBuf,
-        /// By what.
+        /// A description of what is using the device.
         why: String,
     },
 }
 
 impl Error {
-    /// For `map_err`: cannot do `what`.
+    /// Returns a closure for `map_err` that reports the failure of the operation `what`.
     pub(crate) fn system(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::System { what, source }

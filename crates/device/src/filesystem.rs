@@ -1,4 +1,4 @@
-//! File systems on devices: made where there is nothing, checked where there is one, mounted.
+//! Formats empty devices, and checks, mounts and grows their file systems.
 
 use crate::{
     Error, ListedDevice,
@@ -23,7 +23,7 @@ use std::{
 /// File systems leave a small remainder of their device unused, which is no reason to grow them.
 const GROWTH_BYTES_MIN: u64 = 4 << 20;
 
-/// One that can be made.
+/// A type of file system that Holdfast can create.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fs {
@@ -37,7 +37,7 @@ pub enum Fs {
 }
 
 impl Fs {
-    /// On less it is not made, or without its journal.
+    /// Returns the minimum device size. On a smaller device, `mkfs` fails or omits the journal.
     #[must_use]
     pub fn bytes_min(self) -> u64 {
         match self {
@@ -51,15 +51,15 @@ impl Fs {
 /// How to mount a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// Where; made if it is not there.
+    /// The mount point, which is created if it is missing.
     pub dir: PathBuf,
-    /// What to make of an empty volume.
+    /// The file system with which an empty volume is formatted.
     pub fs: Fs,
-    /// For the program that makes it.
+    /// Additional arguments for `mkfs`.
     pub make_options: Vec<String>,
-    /// Those of mount(8), such as `noatime`.
+    /// Options for mount(8), such as `noatime`.
     pub options: Option<String>,
-    /// The volume cannot be written: nothing is made or repaired.
+    /// Whether the volume is read-only, in which case it is neither formatted nor repaired.
     pub read_only: bool,
 }
 
@@ -69,7 +69,8 @@ pub struct Mount {
 /// file system that is smaller than its device is grown; [`growth_failure`] reports if that fails.
 ///
 /// # Errors
-/// The volume holds something that is no file system, or a damaged one; something else is mounted there.
+/// The volume holds other data than a file system, its file system is damaged, or the mount point
+/// is occupied.
 pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, Error> {
     let path = device.top();
     let cannot = || Error::system(format!("mount on {}", mount.dir.display()));
@@ -96,7 +97,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
         Contents::Unknown => return Err(not_empty("data that is not a file system".to_owned())),
         Contents::Known(found) => match &found[..] {
             [DetectedSignature { usage: SignatureUsage::FileSystem, name, .. }] => {
-                // It may be mounted elsewhere already, and is well then.
+                // A file system that is already mounted elsewhere needs no check.
                 kind = name;
                 is_first_mount = mountinfo::of_device(path).is_empty();
                 if is_first_mount && !mount.read_only {
@@ -119,7 +120,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
     let mut command = Command::new("mount");
     let mut options: Vec<&str> = mount.options.iter().map(String::as_str).collect();
     if mount.read_only {
-        // What the log of the file system still holds cannot be written to its place.
+        // The journal cannot be replayed on a read-only device.
         options.push(without_log(kind));
     }
     if kind == "xfs" {
@@ -161,7 +162,7 @@ fn separate_btrfs(path: &Path, read_only: bool) -> io::Result<()> {
     }
 }
 
-/// Options to mount a file system without what it would write for that.
+/// Returns the options that mount a file system read-only without replaying its journal.
 fn without_log(kind: &str) -> &'static str {
     match kind {
         "ext3" | "ext4" => "ro,noload",
@@ -171,10 +172,10 @@ fn without_log(kind: &str) -> &'static str {
     }
 }
 
-/// Has a mounted file system use all of its device. Done again, it changes nothing.
+/// Grows a mounted file system to the size of its device. The call is idempotent.
 ///
 /// # Errors
-/// Nothing is mounted there, or it cannot grow. [`growth_failure`] then returns the error.
+/// Nothing is mounted on `dir`, or the resize fails. [`growth_failure`] then returns the error.
 pub fn grow(device: &ListedDevice, dir: &Path) -> Result<(), Error> {
     let grown = resize(device, dir);
     let note = registry::file(&device.record.order.source.volume, "growth");
@@ -210,7 +211,7 @@ fn resize(device: &ListedDevice, dir: &Path) -> Result<(), Error> {
     run(command.arg(dir), &[0])
 }
 
-/// Repairs what can be repaired without a question. XFS looks after itself when it is mounted.
+/// Runs the repairs that need no confirmation. XFS recovers by itself when it is mounted.
 fn check(name: &str, device: &Path) -> Result<(), Error> {
     match name {
         // fsck(8): 1 and 2 are errors that were corrected.
@@ -221,7 +222,7 @@ fn check(name: &str, device: &Path) -> Result<(), Error> {
     }
 }
 
-/// Takes a file system off its directory; `at_once` also while it is in use.
+/// Unmounts `dir`. With `at_once`, the unmount is lazy and succeeds even if it is in use.
 pub(crate) fn unmount(dir: &Path, at_once: bool) -> io::Result<()> {
     use rustix::mount::{UnmountFlags, unmount};
     let flags = if at_once { UnmountFlags::DETACH } else { UnmountFlags::empty() };

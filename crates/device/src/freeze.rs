@@ -83,7 +83,7 @@ impl Frozen {
     /// Thaws the file system.
     ///
     /// # Errors
-    /// It did not stay frozen until now, or cannot be thawed.
+    /// The file system was thawed early, or cannot be thawed.
     pub fn thaw(mut self) -> Result<(), Error> {
         // `wait` closes the guard's standard input.
         match self.guard.wait().ok().and_then(|status| status.code()) {

@@ -1,8 +1,8 @@
 //! A volume as a block device of this machine, `/dev/holdfast/NAME`, with or without a file system.
 //!
-//! A device belongs to a *helper*, a process of its own ([`helper`]), which outlives the node that
-//! serves the volume. While nobody serves it, I/O waits. What the device is made of is the best that the
-//! kernel has ([`DeviceKind`]):
+//! Each device belongs to a *helper*, a separate process ([`helper`]) that outlives the node that
+//! serves the volume. I/O waits while no node serves it. By default, the device uses the best
+//! interface that the kernel offers ([`DeviceKind`]):
 //!
 //! ```text
 //! NBD, direct    application ─ /dev/nbd0 ─ NBD ─ node
@@ -11,10 +11,10 @@
 //! FUSE           application ─ /dev/loop0 ─ FUSE ─ helper ─ NBD ─ node
 //! ```
 //!
-//! A device is for one attachment of its volume. When that is over, because the volume was attached
-//! elsewhere, the node refuses its number, and the device answers everything with errors from then on.
+//! A device is bound to one attachment of its volume. Once the volume is attached elsewhere, the
+//! node rejects the old attachment number, and the device fails all further requests.
 //!
-//! Commands ([`attach()`], [`detach()`], [`list`]) and helpers know of each other by files in
+//! Commands ([`attach()`], [`detach()`], [`list`]) and helpers coordinate through files in
 //! `/run/holdfast/device` ([`DeviceRecord`]).
 
 mod attach;

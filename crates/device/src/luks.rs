@@ -12,24 +12,25 @@ use std::{
     process::Command,
 };
 
-/// What the header takes at the volume's start.
+/// The size of the LUKS2 header at the start of the volume.
 pub const HEADER_BYTES: u64 = 16 << 20;
 /// Memory that deriving a key takes, in KiB. The default of 1 GiB is too much for many volumes at once.
 const DERIVE_KIB: &str = "65536";
 
 fn cryptsetup(action: &str) -> Command {
     let mut command = Command::new("cryptsetup");
-    // In a container nobody would say that udev is done.
+    // In a container, cryptsetup would wait for a notification from udev that never arrives.
     command.env("DM_DISABLE_UDEV", "1").args(["--batch-mode", action]);
     command
 }
 
-/// That of an earlier attachment may still be open somewhere.
+/// Returns the device mapper name. It includes the attachment number, because the mapping of an
+/// earlier attachment may still be open.
 fn mapping(record: &DeviceRecord) -> String {
     format!("holdfast-{}-{}", record.order.source.volume, record.order.source.attachment)
 }
 
-/// The device with the plain text, if the volume is unlocked.
+/// Returns the decrypted device, if the volume is unlocked.
 pub(crate) fn plain(record: &DeviceRecord) -> Option<PathBuf> {
     let holders = Path::new("/sys/block").join(record.device.file_name()?).join("holders");
     let ours = fs::read_dir(holders).ok()?.flatten().find(|holder| {
@@ -39,10 +40,10 @@ pub(crate) fn plain(record: &DeviceRecord) -> Option<PathBuf> {
     Some(Path::new("/dev").join(ours?.file_name()))
 }
 
-/// Unlocks a device; an empty volume gets a key first. Done again, it changes nothing.
+/// Unlocks a device, after formatting it with LUKS if it is empty. The call is idempotent.
 ///
 /// # Errors
-/// The passphrase is another, or the volume holds something that is not encrypted.
+/// The passphrase is wrong, or the volume holds unencrypted data.
 pub async fn unlock(
     device: ListedDevice,
     passphrase: &[u8],
@@ -63,7 +64,7 @@ pub async fn unlock(
         _ => return Err(Error::NotEncrypted(order.source.volume.clone())),
     }
     let mut open = cryptsetup("open");
-    // With its key in the kernel's keyring it could not grow without the passphrase.
+    // If the key were in the kernel keyring, resizing the mapping would need the passphrase.
     open.args(["--key-file", "-", "--allow-discards", "--disable-keyring"]);
     open.args(read_only.then_some("--readonly")).arg(path).arg(mapping(&device.record));
     feed(&mut open, passphrase, &[0])?;
@@ -71,12 +72,12 @@ pub async fn unlock(
     unlocked.ok_or_else(|| Error::Program("cryptsetup did not create a device".to_owned()))
 }
 
-/// Has the plain text be as large as the volume allows.
+/// Resizes the decrypted device to fill the volume.
 pub(crate) fn grow(record: &DeviceRecord) -> Result<(), Error> {
     run(cryptsetup("resize").arg(mapping(record)), &[0])
 }
 
-/// Takes the plain text away; if `in_use` is borne, as soon as nobody has it open.
+/// Closes the decrypted device. With `in_use`, the removal is deferred until its last close.
 pub(crate) fn lock(record: &DeviceRecord, in_use: bool) -> Result<(), Error> {
     run(cryptsetup("close").args(in_use.then_some("--deferred")).arg(mapping(record)), &[0])
 }

@@ -25,7 +25,8 @@ const BTRFS_NEWER: &str = "block-group-tree";
 
 /// Formats an empty device. The user's `options` override the pinned features.
 pub(crate) fn make(fs: Fs, options: &[String], device: &Path) -> Result<(), Error> {
-    // There is nothing to discard. None of them overwrites anything unless it is told to.
+    // An empty volume needs no discard. No force flag is passed, so each `mkfs` keeps its own
+    // protection against overwriting data.
     let (program, fixed, pinned): (_, &[&str], _) = match fs {
         Fs::Ext4 => ("mkfs.ext4", &["-q", "-E", "nodiscard", "-O", EXT4_FEATURES], Vec::new()),
         Fs::Xfs => ("mkfs.xfs", &["-q", "-K"], xfs_pins(&help("mkfs.xfs", &[]), options)),

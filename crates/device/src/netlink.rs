@@ -1,7 +1,7 @@
-//! The kernel's NBD client, as it is set up over generic netlink (`<linux/nbd-netlink.h>`).
+//! Configures the kernel's NBD client over generic netlink (`<linux/nbd-netlink.h>`).
 //!
-//! Set up this way a device keeps its requests while it has no connection, and takes new sockets at
-//! any time.
+//! A device that is configured this way keeps its requests while it is disconnected, and accepts a
+//! new socket at any time.
 
 use holdfast_io::{netlink::join, watch};
 use rustix::{
@@ -21,7 +21,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 /// Bytes of `nlmsghdr` and of `genlmsghdr`.
 const HEADER_BYTES: usize = 16 + 4;
-/// More than any answer has.
+/// The size of the receive buffer, which exceeds any reply.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 const NLM_F_REQUEST: u16 = 1;
@@ -31,7 +31,7 @@ const NLA_F_NESTED: u16 = 1 << 15;
 /// The client flag of the same name in `<linux/nbd.h>`.
 const NBD_CFLAG_DISCONNECT_ON_CLOSE: u64 = 1 << 1;
 
-/// The family that knows the others (`<linux/genetlink.h>`).
+/// The controller family, which resolves the names of other families (`<linux/genetlink.h>`).
 mod controller {
     pub(super) const FAMILY: u16 = 0x10;
     pub(super) const GET_FAMILY: u8 = 3;
@@ -57,26 +57,26 @@ mod attribute {
     pub(super) const CLIENT_FLAGS: u16 = 6;
     pub(super) const SOCKETS: u16 = 7;
     pub(super) const DEAD_CONN_TIMEOUT: u16 = 8;
-    /// Both in `SOCKETS`.
+    /// This attribute and the next are nested in `SOCKETS`.
     pub(super) const SOCKET: u16 = 1;
     pub(super) const SOCKET_FD: u16 = 1;
 }
 
-/// What a device is to be like.
+/// The parameters of a new NBD device.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NbdDeviceConfig {
     pub(crate) size_bytes: u64,
     pub(crate) block_bytes: u32,
     /// Transmission flags of the export.
     pub(crate) flags: u16,
-    /// Requests fail when there was no connection for so long.
+    /// Requests fail after this many seconds without a connection.
     pub(crate) wait_s: u64,
 }
 
 /// A handle for configuring the kernel's NBD client over generic netlink.
 pub(crate) struct Nbd {
     family: u16,
-    /// Where the kernel tells of dead links.
+    /// The multicast group on which the kernel reports dead links.
     group: u32,
     socket: OwnedFd,
 }
@@ -99,7 +99,7 @@ impl Nbd {
         Ok(nbd)
     }
 
-    /// Makes a device with this connection. Gives its number.
+    /// Creates a device on this connection, and returns its index.
     pub(crate) fn connect(
         &self,
         socket: BorrowedFd<'_>,
@@ -108,7 +108,8 @@ impl Nbd {
         let mut ask = Message::new(self.family, command::CONNECT);
         ask.put(attribute::SIZE_BYTES, &shape.size_bytes.to_ne_bytes());
         ask.put(attribute::BLOCK_SIZE_BYTES, &u64::from(shape.block_bytes).to_ne_bytes());
-        // None: a request may take any time. Every 30 s the kernel sends those again whose connection was replaced.
+        // Zero disables the request timeout. Every 30 s, the kernel still resends the requests
+        // whose connection was replaced.
         ask.put(attribute::TIMEOUT, &0_u64.to_ne_bytes());
         ask.put(attribute::SERVER_FLAGS, &u64::from(shape.flags).to_ne_bytes());
         ask.put(attribute::DEAD_CONN_TIMEOUT, &shape.wait_s.to_ne_bytes());
@@ -125,12 +126,12 @@ impl Nbd {
         self.change(index, |ask| ask.put_socket(socket))
     }
 
-    /// Gives it another size. May wait for the requests that are under way.
+    /// Resizes a device. This may wait for the requests in flight.
     pub(crate) fn resize(&self, index: u32, size_bytes: u64) -> io::Result<()> {
         self.change(index, |ask| ask.put(attribute::SIZE_BYTES, &size_bytes.to_ne_bytes()))
     }
 
-    /// Has it end when the last one who has it open closes it.
+    /// Makes a device disconnect at its last close.
     pub(crate) fn disconnect_on_close(&self, index: u32) -> io::Result<()> {
         let flags = NBD_CFLAG_DISCONNECT_ON_CLOSE.to_ne_bytes();
         self.change(index, |ask| ask.put(attribute::CLIENT_FLAGS, &flags))
@@ -143,21 +144,22 @@ impl Nbd {
         self.ask(ask).map(drop)
     }
 
-    /// Ends a device: what it has under way, and all that comes, fails.
+    /// Disconnects a device, which fails its pending and future requests.
     pub(crate) fn disconnect(&self, index: u32) -> io::Result<()> {
         let mut ask = Message::new(self.family, command::DISCONNECT);
         ask.put(attribute::INDEX, &index.to_ne_bytes());
         self.ask(ask).map(drop)
     }
 
-    /// News of dead links, from now on.
+    /// Subscribes to the kernel's reports of dead links.
     pub(crate) fn dead_links(&self) -> io::Result<DeadLinks> {
         let socket = generic()?;
         join(&socket, self.group)?;
         Ok(DeadLinks(watch(socket, Interest::READABLE)?))
     }
 
-    /// The attributes of the answer. The kernel has answered when the question is sent.
+    /// Sends a request, and returns the attributes of the reply. The kernel has queued the reply by
+    /// the time that `send` returns.
     fn ask(&self, ask: Message) -> io::Result<Vec<u8>> {
         send(&self.socket, &ask.finish(), SendFlags::empty())?;
         let mut said = Vec::new();
@@ -202,7 +204,7 @@ impl DeadLinks {
                         return Ok(());
                     }
                 }
-                // There were more than the socket holds.
+                // The socket's buffer overflowed, so a report may have been lost.
                 Err(Errno::NOBUFS) => return Ok(()),
                 Err(Errno::AGAIN) => readable.clear_ready(),
                 Err(Errno::INTR) => {}
@@ -224,7 +226,7 @@ fn generic() -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// A question: headers, then attributes, each aligned to four bytes.
+/// A netlink request: headers, then attributes, each aligned to four bytes.
 struct Message(Vec<u8>);
 
 impl Message {
@@ -232,7 +234,7 @@ impl Message {
         let mut bytes = vec![0; 4];
         bytes.extend(family.to_ne_bytes());
         bytes.extend((NLM_F_REQUEST | NLM_F_ACK).to_ne_bytes());
-        // Sequence and port, which nobody compares.
+        // The sequence number and the port id are unused.
         bytes.extend([0; 8]);
         // Command, version, reserved.
         bytes.extend([command, 1, 0, 0]);
@@ -268,10 +270,10 @@ impl Message {
     }
 }
 
-/// One message of the kernel.
+/// A message from the kernel.
 #[derive(Debug, PartialEq, Eq)]
 enum NetlinkReply<'a> {
-    /// The end of an answer; 0, or the negative number of an error.
+    /// The end of a reply, with 0 or a negated error number.
     End(i32),
     Payload {
         command: u8,
@@ -312,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn encoded_attributes_are_parsed_back() {
         let mut message = Message::new(33, command::CONNECT);
         message.put(attribute::INDEX, &5_u32.to_ne_bytes());
         message.put(controller::FAMILY_NAME, b"nbd\0\0");
@@ -333,8 +335,8 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_says_which_families_it_has() {
-        // Every kernel has the controller, and few have this one.
+    fn the_nbd_family_is_resolved_or_reported_missing() {
+        // Every kernel has the controller family, but the NBD family may be missing.
         match Nbd::open() {
             Ok(nbd) => assert!(nbd.family > controller::FAMILY && nbd.group > 0),
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::NotFound),

@@ -1,4 +1,4 @@
-//! Other programs: those of file systems, and cryptsetup.
+//! Runs external programs: the file system tools and cryptsetup.
 
 use crate::Error;
 use std::{
@@ -6,18 +6,18 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs a program that may end with these exit codes.
+/// Runs a program, and fails unless its exit code is in `good`.
 pub(crate) fn run(command: &mut Command, good: &[i32]) -> Result<(), Error> {
     feed(command, &[], good)
 }
 
-/// The same with something on its standard input, which fits a pipe.
+/// Like `run`, with `input` on standard input. The input must fit into a pipe's buffer.
 pub(crate) fn feed(command: &mut Command, input: &[u8], good: &[i32]) -> Result<(), Error> {
     let program = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let output = command.spawn().and_then(|mut child| {
         if let Some(mut stdin) = child.stdin.take() {
-            // One that ends without reading says why.
+            // If the program exits without reading, its own error is reported.
             let _ = stdin.write_all(input);
         }
         child.wait_with_output()

@@ -1,5 +1,5 @@
-//! What devices there are: a file for each in `/run/holdfast/device`, which its helper writes and whoever
-//! wants to know reads.
+//! The registry of this machine's devices. Each helper writes its device's files in
+//! `/run/holdfast/device`, and other processes read them.
 //!
 //! | file | |
 //! |---|---|
@@ -30,14 +30,14 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Where the files are. Gone after a restart of the machine, as the devices are.
+/// The registry's directory. Like the devices, it does not survive a reboot.
 const DIR: &str = "/run/holdfast/device";
 /// A socket's path has at most 107 bytes, which a long `VOLUME@SNAPSHOT` would exceed.
 const SOCKET_NAME_BYTES_MAX: usize = 80;
-/// Where the names of devices are.
+/// The directory of the symbolic links to devices.
 pub(crate) const NAMES: &str = "/dev/holdfast";
 
-/// What a device is made of.
+/// The kernel interface that implements a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeviceKind {
@@ -51,7 +51,7 @@ pub enum DeviceKind {
 }
 
 impl DeviceKind {
-    /// As it is written in tables.
+    /// Returns the name that tables show.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -68,43 +68,43 @@ impl DeviceKind {
     }
 }
 
-/// What a helper is asked for.
+/// The specification of the device that a helper creates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceSpec {
     /// Where the volume is served, and under which attachment.
     pub source: Source,
     /// The volume's id.
     pub volume_id: String,
-    /// Its size, as it was when it was last asked for.
+    /// The volume's size when it was last queried.
     pub size_bytes: u64,
     /// The management API where the volume was attached.
     pub api: String,
-    /// What the device is to be made of; `None`: the best that there is.
+    /// The kernel interface to use. `None` selects the best available one.
     pub kind: Option<DeviceKind>,
     /// The kernel's NBD client gets the node's own socket where that is safe.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub direct: bool,
-    /// I/O waits for so many seconds for a node that serves the volume, and then fails; `None`: for ever.
+    /// The seconds that I/O waits for an unavailable volume before it fails. `None` means no limit.
     pub wait_s: Option<u64>,
     /// The node that serves this device read-only while another node holds the attachment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reader: Option<String>,
 }
 
-/// Between a device and its volume.
+/// The state of the connection between a device and its volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "state")]
 pub enum LinkState {
-    /// A node serves it.
+    /// A node serves the volume.
     Connected,
-    /// I/O waits.
+    /// The volume is unavailable, and I/O waits.
     Waiting {
-        /// Seconds since 1970.
+        /// The start of the wait, in seconds since the Unix epoch.
         since: u64,
-        /// For what.
+        /// The reason why the volume is unavailable.
         why: String,
     },
-    /// I/O fails, for good.
+    /// The device has failed permanently.
     Over {
         /// The reason for the permanent failure.
         why: String,
@@ -114,47 +114,47 @@ pub enum LinkState {
 /// A device, as its helper last described it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRecord {
-    /// What the helper was asked for.
+    /// The specification with which the helper was started.
     pub order: DeviceSpec,
-    /// Its process.
+    /// The helper's process id.
     pub helper: u32,
     /// The supervisor in whose PID namespace that process runs. Supervisors that cannot hand over
     /// do not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub supervisor: Option<u64>,
-    /// What the device is made of.
+    /// The kernel interface in use.
     pub kind: DeviceKind,
-    /// Its node, such as `/dev/nbd0`, `/dev/ublkb0` or `/dev/loop0`.
+    /// The device node, such as `/dev/nbd0`, `/dev/ublkb0` or `/dev/loop0`.
     pub device: PathBuf,
-    /// How it is.
+    /// The state of the connection to the volume.
     pub link: LinkState,
 }
 
-/// A device and what others have made of it.
+/// A device's record, with its current mounts and the state of its helper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ListedDevice {
-    /// Its name, `/dev/holdfast/NAME`.
+    /// The stable path, `/dev/holdfast/NAME`.
     pub name: PathBuf,
-    /// What its helper said.
+    /// The record that the helper last published.
     #[serde(flatten)]
     pub record: DeviceRecord,
-    /// Whether the helper lives.
+    /// Whether the helper process is running.
     pub helper_lives: bool,
-    /// Where it is mounted.
+    /// The device's mount points.
     pub mounted: Vec<PathBuf>,
-    /// The device with the plain text of an encrypted volume that is unlocked.
+    /// The decrypted device, if the volume uses LUKS and is unlocked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plain: Option<PathBuf>,
 }
 
 impl ListedDevice {
-    /// What applications and file systems use.
+    /// Returns the device that applications use, which is the decrypted one if there is one.
     #[must_use]
     pub fn top(&self) -> &Path {
         self.plain.as_ref().unwrap_or(&self.record.device)
     }
 
-    /// Whether I/O is done, or waits, possibly for another helper.
+    /// Returns whether I/O completes or waits, possibly for a new helper, instead of failing.
     #[must_use]
     pub fn works(&self) -> bool {
         (self.helper_lives || self.record.kind.outlives_helper())
@@ -185,19 +185,19 @@ impl ListedDevice {
     }
 }
 
-/// Seconds since 1970.
+/// Returns the seconds since the Unix epoch.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "people read it, and nothing depends on it")]
 pub fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
 }
 
-/// The name of a volume's device.
+/// Returns the stable path of a volume's device.
 pub(crate) fn name_of(volume: &str) -> PathBuf {
     Path::new(NAMES).join(volume)
 }
 
-/// A file about a volume's device.
+/// Returns the path of a volume's registry file with the extension `kind`.
 pub(crate) fn file(volume: &str, kind: &str) -> PathBuf {
     let is_socket = matches!(kind, "sock" | "bind");
     if is_socket && volume.len() > SOCKET_NAME_BYTES_MAX {
@@ -225,7 +225,7 @@ impl From<OwnedFd> for Lock {
 }
 
 impl Lock {
-    /// Waits until nobody else changes the device of a volume.
+    /// Takes the lock that serialises changes to a volume's device, and waits for it if necessary.
     pub(crate) fn turn(volume: &str) -> Result<Self, Error> {
         let lock = open(volume, "turn").and_then(|file| {
             flock(&file, FlockOperation::LockExclusive)?;
@@ -234,7 +234,7 @@ impl Lock {
         lock.map_err(Error::system(format!("lock the device of volume {volume}")))
     }
 
-    /// That of the helper; `None` while another one lives.
+    /// Takes the helper's lock, or returns `None` if another process holds it.
     pub(crate) fn helper(volume: &str) -> io::Result<Option<Self>> {
         let file = open(volume, "lock")?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -288,9 +288,9 @@ pub(crate) fn client(volume: &str) -> Option<u64> {
     fs::read_to_string(file(volume, "client")).ok()?.parse().ok()
 }
 
-/// Whether the helper of a volume's device lives.
+/// Returns whether the helper of a volume's device is running.
 pub(crate) fn lives(volume: &str) -> bool {
-    // Without its file there never was one.
+    // A missing lock file means that no helper has ever run.
     is_locked(volume) == Some(true)
 }
 
@@ -303,7 +303,7 @@ fn is_locked(name: &str) -> Option<bool> {
 }
 
 impl DeviceRecord {
-    /// For all to see, in one step.
+    /// Atomically replaces the record in the registry.
     pub(crate) fn publish(&self) -> io::Result<()> {
         let volume = &self.order.source.volume;
         let new = file(volume, "new");
@@ -317,7 +317,7 @@ pub(crate) fn record(volume: &str) -> Option<DeviceRecord> {
     serde_json::from_slice(&fs::read(file(volume, "json")).ok()?).ok()
 }
 
-/// The device of a volume.
+/// Returns the device of a volume, if it has one on this machine.
 #[must_use]
 pub fn find(volume: &str) -> Option<ListedDevice> {
     let record = record(volume)?;
@@ -328,7 +328,7 @@ pub fn find(volume: &str) -> Option<ListedDevice> {
     Some(ListedDevice { name: name_of(volume), record, helper_lives, mounted, plain })
 }
 
-/// All devices of this machine, by name.
+/// Returns all devices of this machine, sorted by name.
 #[must_use]
 pub fn list() -> Vec<ListedDevice> {
     volumes().iter().filter_map(|name| find(name)).collect()
@@ -342,7 +342,7 @@ pub fn lost() -> Vec<ListedDevice> {
     suspects.filter_map(|volume| find(&volume)).filter(|device| device.loss().is_some()).collect()
 }
 
-/// The volumes that have one.
+/// Returns the names of the volumes that have a device record.
 pub(crate) fn volumes() -> Vec<String> {
     names_with(".json")
 }
@@ -360,7 +360,7 @@ pub(crate) fn names_with(suffix: &str) -> Vec<String> {
 /// Forgets the device of a volume. The locks stay, because another process may wait for one, and so
 /// does the client id.
 pub(crate) fn forget(volume: &str) {
-    // What is not there needs not be removed.
+    // Some of these files may not exist, so errors are ignored.
     let files = ["json", "log", "sock", "growth"].map(|kind| file(volume, kind));
     for gone in [name_of(volume)].into_iter().chain(files) {
         let _ = fs::remove_file(gone);

@@ -1,4 +1,4 @@
-//! Where the volume is served, and how it is asked for there.
+//! Locates a volume's NBD export, and connects to it.
 
 use crate::certificates::start_tls;
 use holdfast_frontend::nbd::{AgreedExport, ClientHandshake, Mode, proto::option_reply};
@@ -15,51 +15,52 @@ use tokio::{
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Longest wait for a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for an answer to the handshake: a node lets clients of a volume that does not serve yet
-/// wait for ten seconds, and then says why.
+/// The timeout of the handshake. If a volume is not serving yet, the node delays its clients for
+/// ten seconds before it reports the reason.
 const GREETING_MAX: Duration = Duration::from_secs(15);
 
-/// An NBD export that is there for one attachment only.
+/// An NBD export that is valid for only one attachment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     /// `HOST:PORT`, or `unix:PATH`.
     pub address: String,
     /// The volume's name.
     pub volume: String,
-    /// Counts the attachments of the volume; 0 where nobody counted.
+    /// The attachment number, or 0 if the export is requested without one.
     pub attachment: u64,
-    /// The absolute path of a directory with `ca-cert.pem`, `client-cert.pem` and `client-key.pem`. With one, the
-    /// volume is asked for through TLS or not at all.
+    /// The absolute path of a directory with `ca-cert.pem`, `client-cert.pem` and `client-key.pem`.
+    /// If it is set, TLS is mandatory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<PathBuf>,
 }
 
-/// Why there is no connection.
+/// The reason why a connection attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectFailure {
-    /// Not now.
+    /// The failure may be temporary.
     Unavailable(String),
-    /// And there never will be.
+    /// The attachment has ended, so no retry can succeed.
     AttachmentEnded(String),
 }
 
 impl Source {
-    /// From the URI of a listener of a node on this machine: `nbd://HOST:PORT` or `nbd+unix://?socket=PATH`.
+    /// Creates a source from the listener URI of a local node: `nbd://HOST:PORT` or
+    /// `nbd+unix://?socket=PATH`.
     #[must_use]
     pub fn of_listener(uri: &str, volume: &str, attachment: u64) -> Option<Self> {
         let address = match uri.strip_prefix("nbd://") {
             Some(address) => address.to_owned(),
             None => {
                 let path = unescaped(uri.strip_prefix("nbd+unix://?socket=")?)?;
-                // The helper has a working directory of its own.
+                // The path must be absolute, because the helper has another working directory.
                 format!("unix:{}", std::path::absolute(path).ok()?.to_str()?)
             }
         };
         Some(Self { address, volume: volume.to_owned(), attachment, certificates: None })
     }
 
-    /// From the address that a node on another machine gives for NBD. When it names no machine, it is the
-    /// one whose API was asked at `host`.
+    /// Creates a source from the NBD address that a remote node advertises. A wildcard or loopback
+    /// address is replaced with `host`, at which the node's API was reached.
     #[must_use]
     pub fn of_address(address: &str, host: &str, volume: &str, attachment: u64) -> Option<Self> {
         let (named, port) = address.rsplit_once(':')?;
@@ -69,7 +70,7 @@ impl Source {
         Some(Self { address, volume: volume.to_owned(), attachment, certificates: None })
     }
 
-    /// Whether it is the same export at the same place, with whichever certificates.
+    /// Returns whether both name the same export at the same address, ignoring certificates.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.address == other.address && self.export() == other.export()
     }
@@ -83,12 +84,12 @@ impl Source {
         }
     }
 
-    /// How a refusal begins that is for good.
+    /// Returns the start of the message with which a node refuses an attachment that has ended.
     fn end(&self) -> String {
         format!("attachment {} of volume {} is over", self.attachment, self.volume)
     }
 
-    /// A connection on which the volume is served.
+    /// Connects to the export, and completes the NBD handshake.
     pub(crate) async fn connect(
         &self,
         mode: Mode,
@@ -158,7 +159,7 @@ impl Source {
     }
 }
 
-/// A value of a URI's query (RFC 3986, §2.1).
+/// Percent-decodes a value from a URI's query (RFC 3986, §2.1).
 fn unescaped(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -181,7 +182,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[test]
-    fn sources_are_where_the_node_says() {
+    fn sources_use_the_advertised_address() {
         let is = |text: &str| Some(text.to_owned());
         let listener = |uri| Source::of_listener(uri, "db", 7).map(|source| source.address);
         assert_eq!(listener("nbd://10.0.0.1:10809"), is("10.0.0.1:10809"));
@@ -205,7 +206,7 @@ mod tests {
         assert_eq!(there(""), None);
     }
 
-    /// What comes of a node's refusal of this kind with this text.
+    /// Returns the failure that results when a node refuses with this reply type and message.
     async fn refused(kind: u32, reason: &str) -> ConnectFailure {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_one_refusal_is_for_good() {
+    async fn only_an_ended_attachment_is_a_permanent_failure() {
         let over = "attachment 7 of volume db is over: it is attached to node2";
         assert_eq!(
             refused(option_reply::ERR_UNKNOWN, over).await,

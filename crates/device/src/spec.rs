@@ -1,4 +1,4 @@
-//! What a device is asked for, from what a node says.
+//! Builds a device's specification from a node's status.
 
 use crate::{DeviceKind, DeviceSpec, Error, Source};
 use holdfast_api::{
@@ -23,16 +23,17 @@ impl Default for DeviceChoice {
 }
 
 impl DeviceSpec {
-    /// Returns the same order for the chosen kind of device.
+    /// Returns this specification with the chosen kind of device.
     #[must_use]
     pub fn with(self, DeviceChoice { kind, direct }: DeviceChoice) -> Self {
         Self { kind, direct, ..self }
     }
 
-    /// For the best kind of device, which waits for ever. `status` is what the node at `target` said.
+    /// Specifies a device of the best available kind, without an I/O timeout. `status` comes from
+    /// the node at `target`.
     ///
     /// # Errors
-    /// That node cannot serve this machine.
+    /// The node has no NBD address that this machine can reach.
     pub fn of(
         target: &ApiEndpoint,
         status: &Status,
@@ -60,7 +61,7 @@ impl DeviceSpec {
     }
 }
 
-/// Where the node serves NBD: nearest by its socket, if it is on this machine.
+/// Returns the node's NBD export. For a local node, the Unix socket is preferred.
 fn source(target: &ApiEndpoint, status: &Status, name: &str, attachment: u64) -> Option<Source> {
     match target {
         ApiEndpoint::Unix(_) => {

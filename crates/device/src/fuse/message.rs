@@ -1,25 +1,25 @@
-//! FUSE's messages (`<linux/fuse.h>`, version 7.28 and later), as far as one file needs them. Numbers
-//! are in the machine's byte order.
+//! The FUSE messages that are needed to serve one file (`<linux/fuse.h>`, version 7.28 and later).
+//! Integers are in native byte order.
 
-/// Bytes before the data of a write: `fuse_in_header` and `fuse_write_in`, 40 each. Of everything else that
-/// is looked at, the interesting part is in them, too.
+/// The bytes that precede a write's payload: `fuse_in_header` and `fuse_write_in`, 40 each. All
+/// fields that are parsed from other requests also lie within this length.
 pub(super) const HEAD_BYTES: usize = 80;
-/// Largest data of a read or write: 256 pages, the most that the kernel sends.
+/// The largest payload of a read or write: 256 pages, which is the kernel's limit.
 pub(super) const DATA_BYTES_MAX: usize = 1 << 20;
-/// The file's id; the root's is 1.
+/// The node id of the file. The root directory has id 1.
 const FILE: u64 = 2;
 
 const MAJOR: u32 = 7;
 /// The first version that sends more than 32 pages at once.
 const MINOR_MIN: u32 = 28;
 
-/// Requests that the kernel may have under way: as many as a loop device has, and some for others.
+/// The most requests in flight: the queue depth of a loop device, plus a margin for other users.
 const REQUESTS_MAX: u16 = 256;
 
-/// What the kernel asks for.
+/// A request from the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FuseOp {
-    /// The first message: versions and abilities.
+    /// The first message, which negotiates the version and capabilities.
     Init {
         major: u32,
         minor: u32,
@@ -30,7 +30,7 @@ pub(super) enum FuseOp {
         offset: u64,
         len: u32,
     },
-    /// Its data follows.
+    /// A write, whose payload follows the header.
     Write {
         offset: u64,
         len: u32,
@@ -41,30 +41,30 @@ pub(super) enum FuseOp {
         len: u64,
         mode: u32,
     },
-    /// Any name is the file's.
+    /// A lookup. Every name resolves to the one file.
     Lookup,
     Attributes {
         node: u64,
     },
     Statfs,
     Open,
-    /// Nothing that a file on a volume could do, but it wants to hear that it is done.
+    /// A request that has no effect here, but needs a successful reply.
     Nothing,
-    /// An answer is not expected.
+    /// A request that gets no reply.
     Forget,
-    /// What this file cannot do.
+    /// An unsupported request.
     Other,
 }
 
-/// `FUSE_FALLOCATE` to free a range.
+/// The `FUSE_FALLOCATE` mode that deallocates a range.
 pub(super) const PUNCH_HOLE: u32 = 0x02;
-/// `FUSE_FALLOCATE` for zeroes that keep their space.
+/// The `FUSE_FALLOCATE` mode that zeroes a range and keeps it allocated.
 pub(super) const ZERO_RANGE: u32 = 0x10;
 
-/// A request: its number, and what it asks for. `None` if it is shorter than it may be.
+/// Parses a request into its unique id and its operation. Returns `None` if it is truncated.
 pub(super) fn parse(head: &[u8]) -> Option<(u64, FuseOp)> {
     let (opcode, unique) = (u32_at(head, 4)?, u64_at(head, 8)?);
-    // Behind the header.
+    // These offsets are relative to the end of `fuse_in_header`.
     let (u32_in, u64_in) = (|at: usize| u32_at(head, 40 + at), |at: usize| u64_at(head, 40 + at));
     let ask = match opcode {
         26 => FuseOp::Init {
@@ -77,7 +77,7 @@ pub(super) fn parse(head: &[u8]) -> Option<(u64, FuseOp)> {
         16 => FuseOp::Write { offset: u64_in(8)?, len: u32_in(16)? },
         20 => FuseOp::Fsync,
         43 => FuseOp::Fallocate { offset: u64_in(8)?, len: u64_in(16)?, mode: u32_in(24)? },
-        // SETATTR comes with times that nobody keeps.
+        // SETATTR carries timestamps, which are not stored, so it is answered like GETATTR.
         3 | 4 => FuseOp::Attributes { node: u64_at(head, 16)? },
         1 => FuseOp::Lookup,
         17 => FuseOp::Statfs,
@@ -90,7 +90,7 @@ pub(super) fn parse(head: &[u8]) -> Option<(u64, FuseOp)> {
     Some((unique, ask))
 }
 
-/// `fuse_out_header`, for an answer of so many bytes behind it.
+/// Encodes the `fuse_out_header` of a reply whose body has `body_bytes` bytes.
 pub(super) fn header(unique: u64, errno: i32, body_bytes: usize) -> [u8; 16] {
     let mut header = [0; 16];
     header[..4].copy_from_slice(&(16 + body_bytes as u32).to_ne_bytes());
@@ -99,9 +99,9 @@ pub(super) fn header(unique: u64, errno: i32, body_bytes: usize) -> [u8; 16] {
     header
 }
 
-/// `fuse_init_out`; `None` for a kernel that is too old.
+/// Encodes the `fuse_init_out` reply, or returns `None` if the kernel is too old.
 pub(super) fn init(ask: (u32, u32, u32, u32)) -> Option<Vec<u8>> {
-    // Read and write at the same time; direct I/O without waiting for each; 256 pages at once.
+    // FUSE_ASYNC_READ, FUSE_BIG_WRITES, FUSE_ASYNC_DIO and FUSE_MAX_PAGES.
     const ABILITIES: u32 = 1 | 1 << 5 | 1 << 15 | 1 << 22;
     let (major, minor, read_ahead, abilities) = ask;
     if major != MAJOR || minor < MINOR_MIN {
@@ -111,23 +111,24 @@ pub(super) fn init(ask: (u32, u32, u32, u32)) -> Option<Vec<u8>> {
     for word in [MAJOR, MINOR_MIN, read_ahead, abilities & ABILITIES] {
         out.extend(word.to_ne_bytes());
     }
-    // Where there would be congestion.
+    // The fields max_background, congestion_threshold and max_write.
     out.extend(REQUESTS_MAX.to_ne_bytes());
     out.extend(REQUESTS_MAX.to_ne_bytes());
     out.extend((DATA_BYTES_MAX as u32).to_ne_bytes());
-    // Granularity of times, 1 ns.
+    // The timestamp granularity is 1 ns.
     out.extend(1_u32.to_ne_bytes());
     out.extend(((DATA_BYTES_MAX / 4096) as u16).to_ne_bytes());
     out.resize(64, 0);
     Some(out)
 }
 
-/// `fuse_attr_out`: a file of that size. The kernel asks anew each time, so that it hears when the volume has grown.
+/// Encodes the `fuse_attr_out` reply. The kernel may not cache the attributes, so it notices when
+/// the volume has grown.
 pub(super) fn attributes(node: u64, size: u64) -> Vec<u8> {
     with_attributes(vec![0; 16], node, size)
 }
 
-/// `fuse_entry_out`: the file, of which nothing is to be remembered either.
+/// Encodes the file's `fuse_entry_out` reply, which the kernel may not cache.
 pub(super) fn entry(size: u64) -> Vec<u8> {
     let mut out = FILE.to_ne_bytes().to_vec();
     out.resize(40, 0);
@@ -140,14 +141,15 @@ fn with_attributes(mut out: Vec<u8>, node: u64, size: u64) -> Vec<u8> {
     for word in [node, size, size / 512, 0, 0, 0] {
         out.extend(word.to_ne_bytes());
     }
-    // Parts of seconds; mode, links, owner, group, device, block size, flags.
+    // The nanoseconds of three timestamps, then mode, nlink, uid, gid, rdev, blksize and flags.
     for word in [0, 0, 0, mode, 1, 0, 0, 0, 4096, 0] {
         out.extend(word.to_ne_bytes());
     }
     out
 }
 
-/// `fuse_statfs_out`: loop devices take the block size for the least that is worth to be freed.
+/// Encodes the `fuse_statfs_out` reply. A loop device uses the block size as its discard
+/// granularity.
 pub(super) fn statfs(size: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(80);
     for word in [size / 4096, 0, 0, 1, 0] {
@@ -162,7 +164,7 @@ pub(super) fn statfs(size: u64) -> Vec<u8> {
 
 /// Encodes the `fuse_open_out` reply to an open request.
 pub(super) fn opened() -> Vec<u8> {
-    // No cache, nothing to flush when it is closed, writes in parallel.
+    // FOPEN_DIRECT_IO, FOPEN_NOFLUSH and FOPEN_PARALLEL_DIRECT_WRITES.
     const FLAGS: u32 = 1 | 1 << 5 | 1 << 6;
     let mut out = vec![0; 8];
     out.extend(FLAGS.to_ne_bytes());
@@ -189,7 +191,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// A message of the kernel.
+    /// Encodes a request as the kernel would.
     fn message(opcode: u32, body: &[&[u8]]) -> Vec<u8> {
         let body = body.concat();
         let mut bytes = Vec::new();
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_taken_apart() {
+    fn requests_are_parsed() {
         let (offset, len) = (&(1_u64 << 40).to_ne_bytes()[..], &4096_u32.to_ne_bytes()[..]);
         let rest = &[0; 20][..];
         let write = message(16, &[&[9; 8], offset, len, rest]);
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_as_long_as_the_kernel_wants_them() {
+    fn replies_have_the_lengths_that_the_kernel_expects() {
         assert_eq!(attributes(FILE, 1).len(), 104);
         assert_eq!((statfs(1).len(), opened().len()), (80, 16));
         assert_eq!(init((7, 38, 0, u32::MAX)).map(|out| out.len()), Some(64));

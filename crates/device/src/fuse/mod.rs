@@ -1,7 +1,8 @@
 //! Serves one file over FUSE: every read and write of it is a request to a [`BlockDevice`].
 //!
-//! Requests are read from the kernel as they come and answered in any order. Large writes go on in the very
-//! buffers that the kernel filled; what is read goes back from those that the socket filled.
+//! The server reads requests as they arrive, and replies in any order. It forwards large writes in
+//! the buffers that the kernel filled, and returns read data from the buffers that the socket
+//! filled, so neither is copied.
 
 mod message;
 mod mount;
@@ -28,24 +29,24 @@ use std::{
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// Requests taken before what they ask for gets its turn.
+/// The most requests that are read before the server yields, so that the device can process them.
 const TAKEN_MAX: usize = 64;
-/// Writes up to this size are copied out of the large buffer that the kernel filled, which then takes the next one.
+/// Writes up to this size are copied out of the large receive buffer, so that it can be reused.
 const COPIED_MAX: usize = 64 << 10;
 
-/// The other end of a file system.
+/// The user space server of a FUSE file system.
 pub(crate) struct Server {
     channel: AsyncFd<OwnedFd>,
     device: Rc<dyn BlockDevice>,
     session: Rc<Session>,
     pool: BufPool,
-    /// Room for one message with the largest data.
+    /// The receive buffers, which together hold the largest payload.
     message_buffers: RefCell<Vec<BufMut>>,
-    /// What the kernel waits for.
+    /// The requests in flight, by their unique id.
     asked: RefCell<IdMap<u64, ReplyKind>>,
 }
 
-/// What an answer looks like.
+/// The kind of reply that a request expects.
 #[derive(Clone, Copy, Debug)]
 enum ReplyKind {
     Data,
@@ -60,12 +61,12 @@ impl Server {
         device: Rc<dyn BlockDevice>,
         pool: BufPool,
     ) -> io::Result<Self> {
-        let room = (0..DATA_BYTES_MAX / RECORD_BYTES_MAX).map(|_| pool.alloc(RECORD_BYTES_MAX));
+        let buffers = (0..DATA_BYTES_MAX / RECORD_BYTES_MAX).map(|_| pool.alloc(RECORD_BYTES_MAX));
         Ok(Self {
             channel: watch(channel, Interest::READABLE)?,
             session: device.open(),
             device,
-            message_buffers: RefCell::new(room.collect()),
+            message_buffers: RefCell::new(buffers.collect()),
             pool,
             asked: RefCell::default(),
         })
@@ -76,7 +77,8 @@ impl Server {
         tokio::select! {
             biased;
             ended = poll_fn(|cx| self.turn(cx)) => ended,
-            // The channel has nothing to read when the file system is gone: it is broken.
+            // When the file system is gone, the channel reports an error instead of becoming
+            // readable.
             broken = self.channel.ready(Interest::ERROR) => broken.map(drop),
         }
     }
@@ -108,7 +110,8 @@ impl Server {
         for _ in 0..TAKEN_MAX {
             let mut readable = match self.channel.poll_read_ready(cx) {
                 Poll::Ready(readable) => readable?,
-                // A device may have answered in the meantime, as one that has failed does.
+                // A request may have completed in the meantime. A failed device completes it
+                // immediately.
                 Poll::Pending => {
                     ready!(self.session.poll_ready(cx));
                     cx.waker().wake_by_ref();
@@ -126,19 +129,19 @@ impl Server {
         Poll::Pending
     }
 
-    /// Takes a request; `false` when there will be none any more.
+    /// Reads and dispatches one request. Returns `false` if the file system is gone.
     fn take(&self) -> io::Result<bool> {
-        let mut room = self.message_buffers.borrow_mut();
+        let mut buffers = self.message_buffers.borrow_mut();
         let mut head = [0; HEAD_BYTES];
         let read = {
             let mut into: SmallVec<[IoSliceMut<'_>; 5]> = SmallVec::new();
             into.push(IoSliceMut::new(&mut head));
-            into.extend(room.iter_mut().map(|piece| IoSliceMut::new(piece)));
+            into.extend(buffers.iter_mut().map(|piece| IoSliceMut::new(piece)));
             rustix::io::readv(self.channel.get_ref(), &mut into)
         };
         let read = match read {
             Ok(read) => read,
-            // It was taken back before it could be read.
+            // The request was interrupted before it could be read.
             Err(Errno::NOENT | Errno::INTR) => return Ok(true),
             Err(Errno::NODEV) => return Ok(false),
             Err(error) => return Err(error.into()),
@@ -150,7 +153,7 @@ impl Server {
         let size = self.device.geometry().size_bytes;
         let (op, asked) = match ask {
             FuseOp::Read { offset, len } => {
-                // Behind the end there is nothing.
+                // A read is truncated at the end of the file.
                 let len = u64::from(len).min(size.saturating_sub(offset)) as u32;
                 if len == 0 {
                     self.answer(unique, &[]);
@@ -159,11 +162,12 @@ impl Server {
                 (Op::Read { offset, len }, ReplyKind::Data)
             }
             FuseOp::Write { offset, len } => {
-                let data = self.payload(&mut room, len as usize);
+                let data = self.payload(&mut buffers, len as usize);
                 (Op::Write { offset, data }, ReplyKind::Written(len))
             }
             FuseOp::Fallocate { offset, len, mode } if mode & (PUNCH_HOLE | ZERO_RANGE) != 0 => {
-                // Not a discard, which would keep what is left of a block: both have to read as zeroes.
+                // Both modes must read back as zeroes. A discard would leave partial blocks
+                // unchanged.
                 let keep_allocated = mode & ZERO_RANGE != 0;
                 (Op::WriteZeroes { offset, len, keep_allocated }, ReplyKind::Done)
             }
@@ -194,14 +198,14 @@ impl Server {
         Ok(true)
     }
 
-    /// The data that the kernel has just put into `room`.
-    fn payload(&self, room: &mut [BufMut], len: usize) -> Payload {
+    /// Takes the payload of a write from the receive buffers.
+    fn payload(&self, buffers: &mut [BufMut], len: usize) -> Payload {
         if len <= COPIED_MAX {
             let mut data = Payload::alloc(&self.pool, 0, len);
-            data.parts_mut().for_each(|part| part.copy_from_slice(&room[0][..part.len()]));
+            data.parts_mut().for_each(|part| part.copy_from_slice(&buffers[0][..part.len()]));
             return data;
         }
-        let filled = room.iter_mut().take(len.div_ceil(RECORD_BYTES_MAX));
+        let filled = buffers.iter_mut().take(len.div_ceil(RECORD_BYTES_MAX));
         let pieces =
             filled.map(|piece| std::mem::replace(piece, self.pool.alloc(RECORD_BYTES_MAX)));
         Payload { pieces: pieces.collect(), lead: 0, len }
@@ -239,7 +243,7 @@ impl Server {
     }
 
     fn write(&self, parts: &[IoSlice<'_>]) {
-        // It takes an answer whole, or nobody waits for it any more.
+        // The kernel accepts a reply in full, unless the request has been aborted.
         if let Err(error) = rustix::io::writev(self.channel.get_ref(), parts) {
             tracing::debug!(%error, "the kernel rejected a FUSE reply");
         }

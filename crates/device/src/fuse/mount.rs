@@ -1,9 +1,10 @@
-//! Brings a file system into being that has one file, and is mounted nowhere.
+//! Creates a FUSE file system with one file, as a detached mount.
 //!
-//! Nobody sees it, nobody can stumble into it when its server is gone, and it goes when the last
-//! descriptor of the file is closed.
+//! The mount is in no directory tree, so no process can run into it after its server has died. It
+//! disappears when its last descriptor is closed.
 //!
-//! The file has a name because mkfs.btrfs takes loop devices whose files have the same path for the same device.
+//! The file has a distinct name, because mkfs.btrfs treats loop devices whose backing files have
+//! the same path as one device.
 
 use super::message::DATA_BYTES_MAX;
 use rustix::{
@@ -19,14 +20,14 @@ use std::{
     os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
 };
 
-/// A file system whose requests come from `channel`.
+/// A FUSE mount that is not attached to any directory.
 #[derive(Debug)]
 pub(crate) struct DetachedMount {
     root: OwnedFd,
     file: String,
 }
 
-/// Makes one; `channel` has to be served from then on.
+/// Creates the mount, and returns it with its `/dev/fuse` channel, which the caller must serve.
 pub(crate) fn tree(name: &str) -> io::Result<(OwnedFd, DetachedMount)> {
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let channel = open("/dev/fuse", flags, Mode::empty())?;
@@ -61,7 +62,8 @@ impl DetachedMount {
         self.root.as_fd()
     }
 
-    /// Has the kernel ask for the file's size. As everything here, it waits for answers from the other end of the channel.
+    /// Makes the kernel refresh the file's size. Like every access to the file, this blocks until
+    /// the FUSE server replies.
     pub(crate) fn look(&self) -> io::Result<()> {
         statat(&self.root, &self.file, AtFlags::empty())?;
         Ok(())

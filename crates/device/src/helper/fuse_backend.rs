@@ -111,7 +111,8 @@ impl FuseDevice {
                     HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
                     HelperSignal::Look => uplink.look(),
                     HelperSignal::End => if self.tree.take().is_some() {
-                        // Waits for writes that this thread passes on.
+                        // The call waits for writes that this thread forwards, so it needs another
+                        // thread.
                         thread::spawn(move || loop_device::lift(&device));
                     },
                 },
@@ -123,7 +124,7 @@ impl FuseDevice {
     }
 }
 
-/// The device is as large as the file from now on.
+/// Resizes the loop device to the current size of its backing file.
 fn grow(tree: &DetachedMount, device: &Path) {
     if let Err(error) = tree.look().and_then(|()| loop_device::grow(device)) {
         tracing::warn!(%error, "the volume was expanded, but its device could not be resized");

@@ -1,11 +1,11 @@
-//! The process that owns a device. It has no parent, no terminal, and nothing of the node: that may be killed,
-//! upgraded or moved, and the device stays.
+//! The helper process, which owns a device. It is independent of its parent, the terminal and the
+//! node, so the device survives when the node is killed or upgraded, or the engine moves.
 //!
-//! | signal | |
+//! | signal | effect |
 //! |---|---|
-//! | `SIGTERM` | the device goes as soon as nobody has it open |
-//! | `SIGINT` | what waits fails, and so does everything from now on |
-//! | `SIGHUP` | connects anew, and hears whether the volume has grown |
+//! | `SIGTERM` | removes the device as soon as no process has it open |
+//! | `SIGINT` | fails all pending and future requests |
+//! | `SIGHUP` | reconnects, to learn whether the volume has grown |
 //!
 //! A running helper can also pass its device to a successor; see `handover`.
 
@@ -45,11 +45,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// Longest wait for the volume before there is a device.
+/// The longest wait for the first connection to the volume.
 const START_MAX: Duration = Duration::from_secs(30);
-/// Between two attempts to connect.
+/// The interval between connection attempts.
 const RETRY: Duration = Duration::from_millis(200);
-/// Another process that looks whether there is a helper has its lock for an instant.
+/// The attempts to take the helper's lock. A process that tests the lock holds it for an instant.
 const LOCK_TRIES: u32 = 20;
 /// The reason why a device fails after `SIGINT`.
 const FORCED: &str = "the device was detached by force";
@@ -64,11 +64,11 @@ pub(crate) struct Launch {
     pub(crate) takes_over: bool,
 }
 
-/// Makes the device that standard input asks for, says on standard output that it is there (`ready`, or why it is
-/// not), and keeps it until it is told to let it go.
+/// Creates the device that standard input describes, prints `ready` or the error on standard
+/// output, and serves the device until a signal ends it.
 ///
 /// # Errors
-/// In words that have been said on standard output.
+/// Returns the message that has also been printed on standard output.
 pub fn run() -> Result<(), String> {
     let outcome = start();
     if let Err(why) = &outcome {
@@ -80,7 +80,7 @@ pub fn run() -> Result<(), String> {
 fn start() -> Result<(), String> {
     let launch = io::read_to_string(io::stdin()).map_err(|error| error.to_string())?;
     let launch: Launch = serde_json::from_str(&launch).map_err(|error| error.to_string())?;
-    // Whoever started it may go, with the terminal and the directory.
+    // The helper must not depend on its parent's session, terminal or working directory.
     let _ = setsid();
     let _ = std::env::set_current_dir("/");
     let volume = launch.order.source.volume.clone();
@@ -116,8 +116,8 @@ fn lock(volume: &str) -> Result<Lock, String> {
     Err(format!("another process already serves the device of volume {volume}"))
 }
 
-/// The kernel may need memory that it gets only when this process has written something: it must not wait for
-/// that itself, nor be paged out, nor be the one that is killed when memory is short.
+/// Protects this process from memory pressure. Reclaim may depend on the writeback that the helper
+/// performs, so the helper must not wait for reclaim, be paged out, or be chosen by the OOM killer.
 fn protect() {
     let flushes = configure_io_flusher_behavior(true);
     let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
@@ -130,7 +130,7 @@ fn protect() {
     }
 }
 
-/// What all kinds have in common.
+/// The state that all device backends share.
 struct Helper {
     order: DeviceSpec,
     /// The identity of the latest connection that no relay has made.
@@ -150,7 +150,7 @@ struct Signals {
     look: Signal,
 }
 
-/// What a device is told.
+/// The meaning of a signal: `SIGTERM`, `SIGINT` and `SIGHUP`, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HelperSignal {
     End,
@@ -171,7 +171,7 @@ impl Helper {
         let kind = match (&inherited, order.kind) {
             (Some(record), _) => record.kind,
             (None, Some(kind @ (DeviceKind::Fuse | DeviceKind::Ublk))) => kind,
-            // Either way the module has to be loaded.
+            // `best` runs even if a kind was requested, because it loads the NBD module.
             (None, wanted) => wanted.unwrap_or(best()),
         };
         let identity = registry::identity(&order.source.volume)?;
@@ -191,12 +191,12 @@ impl Helper {
         &self.order.source
     }
 
-    /// How long I/O waits.
+    /// Returns how long I/O waits for an unavailable volume, or `None` if there is no limit.
     fn io_timeout(&self) -> Option<Duration> {
         self.order.wait_s.map(Duration::from_secs)
     }
 
-    /// The next signal. Cancel-safe; one at a time asks.
+    /// Waits for the next signal. Cancel-safe, but only one task may wait at a time.
     async fn told(&self) -> HelperSignal {
         std::future::poll_fn(|cx| {
             let signals = &mut *self.signals.borrow_mut();
@@ -214,7 +214,7 @@ impl Helper {
         .await
     }
 
-    /// The first connection: without one there is no device.
+    /// Makes the first connection, which must succeed before the device is created.
     async fn first(&self, mode: Mode) -> Result<(Stream, AgreedExport), String> {
         let until = Instant::now() + START_MAX;
         loop {
@@ -235,7 +235,7 @@ impl Helper {
         }
     }
 
-    /// The device is there: gives it its name, and tells whoever started this process.
+    /// Publishes the device's name and record, and reports readiness to the parent process.
     fn ready(&self, device: PathBuf) -> Result<(), String> {
         let record = DeviceRecord {
             order: self.order.clone(),
@@ -289,14 +289,14 @@ impl Helper {
         false
     }
 
-    /// How the link is from now on.
+    /// Updates the link state in the device's record.
     fn link(&self, link: LinkState) {
         let mut record = self.record.borrow_mut();
         let Some(record) = record.as_mut() else { return };
         let link = match (&record.link, link) {
-            // The first reason stays.
+            // A permanent failure keeps its first reason.
             (LinkState::Over { .. }, _) => return,
-            // It has been waiting since then.
+            // A continued wait keeps its start time.
             (LinkState::Waiting { since, .. }, LinkState::Waiting { why, .. }) => {
                 LinkState::Waiting { since: *since, why }
             }
@@ -323,7 +323,7 @@ impl Helper {
         }
     }
 
-    /// There is no connection any more; why there is no other one is not known yet.
+    /// Records that the connection has ended, before the cause is known.
     fn lost(&self) {
         let connected =
             self.record.borrow().as_ref().is_some_and(|it| it.link == LinkState::Connected);
@@ -332,7 +332,7 @@ impl Helper {
         }
     }
 
-    /// There is none, for a reason that may pass.
+    /// Records that the volume is unavailable for a reason that may be temporary.
     fn waits(&self, why: String) {
         self.link(LinkState::Waiting { since: now(), why });
     }
@@ -344,7 +344,7 @@ fn report_ready() {
     let _ = io::stdout().flush();
 }
 
-/// Does on another thread what may make the kernel ask this one for data.
+/// Runs `work` on another thread, because it may wait for I/O that this thread serves.
 async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -353,20 +353,20 @@ async fn aside<T: Send + 'static>(
     doing.await.map_err(io::Error::other).flatten()
 }
 
-/// Links `/dev/holdfast/NAME` to the device, in one step.
+/// Atomically points the symbolic link `/dev/holdfast/NAME` at the device.
 fn name(volume: &str, device: &Path) -> io::Result<()> {
     let name = name_of(volume);
     if let Some(dir) = name.parent() {
         fs::create_dir_all(dir)?;
     }
-    // No volume's name begins so.
+    // No volume name begins with a dot.
     let new = name.with_file_name(format!(".{volume}"));
     let _ = fs::remove_file(&new);
     std::os::unix::fs::symlink(device, &new)?;
     fs::rename(new, name)
 }
 
-/// The kernel's NBD client, if it has one.
+/// Loads the NBD module, and selects NBD if the kernel supports it and FUSE otherwise.
 fn best() -> DeviceKind {
     load_module("nbd");
     match Nbd::open() {

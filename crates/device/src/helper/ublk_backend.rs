@@ -67,7 +67,8 @@ async fn create(helper: &Helper) -> Result<(), String> {
         });
         let named = started.await.map_err(cannot).and_then(|()| helper.ready(device.path()));
         if named.is_err() {
-            // Nobody would know of the device. The first error is the one to report.
+            // A device without a record would leak, so it is removed. The original error is the one
+            // to report.
             let _ = aside(move || device.remove()).await;
         }
         named
@@ -121,7 +122,7 @@ async fn serve(
         biased;
         served = server.serve() => {
             served.map_err(|error| format!("the ublk connection to the kernel failed: {error}"))?;
-            // The next device may get its number, and must not be taken for this one.
+            // The kernel may reuse the device number, so the record must not outlive the device.
             registry::forget(&helper.source().volume);
             Ok(())
         }

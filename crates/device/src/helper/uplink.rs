@@ -1,5 +1,5 @@
-//! The volume as a helper relays it: always there. Requests wait while no node serves it, and fail
-//! from the moment at which its attachment is over.
+//! The relayed connection to a volume, which hides outages from the device. Requests wait while no
+//! node serves the volume, and fail once its attachment has ended.
 
 use super::Helper;
 use crate::{LinkState, source::ConnectFailure, sysfs};
@@ -22,11 +22,11 @@ use std::{
 };
 use tokio::{sync::Notify, time::sleep};
 
-/// Memory for requests under way: what comes beyond takes the heap.
+/// The size of the buffer pool for requests in flight. Further buffers come from the heap.
 const BUFFERS_BYTES: usize = 64 << 20;
 /// The longest busy poll for a reply. A read from a fast disk takes less.
 const POLL_MAX: Duration = Duration::from_micros(100);
-/// When requests wait and none is answered for so long, the node is asked why.
+/// If no pending request completes for this long, the helper asks the node for the reason.
 pub(super) const STANDSTILL: Duration = Duration::from_secs(2);
 
 /// The device's connection to its volume. Requests wait while no node serves the volume, and fail
@@ -34,24 +34,24 @@ pub(super) const STANDSTILL: Duration = Duration::from_secs(2);
 pub(super) struct Uplink {
     pub(super) pool: BufPool,
     relay: Rc<Relay>,
-    /// With the relay, for all requests.
+    /// The one relay session that carries all requests.
     session: Rc<Session>,
     first: Cell<Option<Stream>>,
     io_timeout: Option<Duration>,
-    /// Who waits for each request, and under which tag.
+    /// The submitter's session and tag for each request in flight.
     asked: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
     requests: Cell<u64>,
     answers: Cell<u64>,
     /// A read was submitted since [`Self::busy_poll`] last looked.
     has_new_read: Cell<bool>,
-    /// Why there is no volume any more.
+    /// The reason why the device has failed permanently, if it has.
     over: RefCell<Option<String>>,
     ends: Notify,
     grows: Notify,
 }
 
 impl Uplink {
-    /// Begins with the connection `first`, or makes one.
+    /// Creates an uplink that uses the connection `first`, or otherwise connects when it runs.
     pub(super) fn new(helper: &Helper, geometry: Geometry, first: Option<Stream>) -> Rc<Self> {
         let pool = BufPool::new(BUFFERS_BYTES);
         let relay = Relay::new(pool.clone(), geometry, helper.identity.get());
@@ -90,7 +90,7 @@ impl Uplink {
         self.over.borrow().clone()
     }
 
-    /// What waits fails, and so does all that comes.
+    /// Fails all pending and future requests.
     pub(super) fn give_up(&self, why: String) {
         self.over.borrow_mut().get_or_insert(why);
         self.ends.notify_one();
@@ -100,17 +100,17 @@ impl Uplink {
         self.over.borrow().is_some()
     }
 
-    /// Connects anew, and so hears whether the volume has grown.
+    /// Reconnects, to learn whether the volume has grown.
     pub(super) fn look(&self) {
         self.relay.engine_moved();
     }
 
-    /// Resolves when it has. Cancel-safe.
+    /// Resolves when the volume has grown. Cancel-safe.
     pub(super) async fn grown(&self) {
         self.grows.notified().await;
     }
 
-    /// Passes requests on.
+    /// Forwards requests to the node, and fails them once the device has failed.
     pub(super) async fn run(&self, helper: &Helper) -> Infallible {
         tokio::select! {
             biased;
@@ -120,7 +120,8 @@ impl Uplink {
             () = self.ends.notified() => {}
             never = self.busy_poll() => match never {},
         }
-        // The connection went with the relay's future: nothing is sent after it was said to have failed.
+        // Dropping the relay's future has closed the connection, so no request is sent after it has
+        // been reported as failed.
         self.session.close();
         helper.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
         for (session, tag) in self.asked.take().into_values() {
@@ -129,13 +130,13 @@ impl Uplink {
         pending().await
     }
 
-    /// The next connection. Never resolves when there can be none.
+    /// Returns the next connection. This never resolves after the attachment has ended.
     async fn connect(&self, helper: &Helper) -> Result<Stream, String> {
         if let Some(stream) = self.first.take() {
             return Ok(stream);
         }
         helper.lost();
-        let (stream, agreed) = self.knock(helper).await?;
+        let (stream, agreed) = self.try_connect(helper).await?;
         if agreed.size_bytes > self.relay.geometry().size_bytes {
             self.relay.set_geometry(geometry(&agreed));
             self.grows.notify_one();
@@ -144,8 +145,8 @@ impl Uplink {
         Ok(stream)
     }
 
-    /// Asks the node for the volume, and says why if it refuses.
-    async fn knock(&self, helper: &Helper) -> Result<(Stream, AgreedExport), String> {
+    /// Connects to the export, and records the reason if the node refuses.
+    async fn try_connect(&self, helper: &Helper) -> Result<(Stream, AgreedExport), String> {
         match helper.source().connect(Mode::Extended).await {
             Ok(connected) => Ok(connected),
             Err(ConnectFailure::Unavailable(why)) => {
@@ -159,7 +160,7 @@ impl Uplink {
         }
     }
 
-    /// Gives the relay's answers to those who asked.
+    /// Passes the relay's completions to the sessions that submitted the requests.
     async fn hand_back(&self) -> Infallible {
         poll_fn(|cx| {
             while self.session.poll_ready(cx).is_ready()
@@ -197,16 +198,16 @@ impl Uplink {
         }
     }
 
-    /// A node whose volume has no majority keeps its connections and says nothing on them, as one with slow
-    /// disks does. Only a new client is told which it is.
+    /// Finds out why requests stall. A node whose volume has no quorum keeps its connections open
+    /// and silent, like one with slow disks. Only a new connection is told the reason.
     async fn watch(&self, helper: &Helper) -> Infallible {
         loop {
             let (waited, answers) = (!self.asked.borrow().is_empty(), self.answers.get());
             let stands = || waited && self.answers.get() == answers && self.relay.is_connected();
             sleep(STANDSTILL).await;
-            let is_refused = stands() && self.knock(helper).await.is_err() && stands();
+            let is_refused = stands() && self.try_connect(helper).await.is_err() && stands();
             if is_refused && self.io_timeout.is_some() {
-                // I/O timeout runs out only while there is no connection.
+                // The I/O timeout runs only while there is no connection, so this drops it.
                 self.relay.engine_moved();
             } else if !is_refused && self.relay.is_connected() {
                 helper.link(LinkState::Connected);

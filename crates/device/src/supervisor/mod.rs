@@ -30,9 +30,9 @@ use std::{
     time::Duration,
 };
 
-/// Longer than a helper waits for its first connections.
+/// The timeout of a request, which exceeds a helper's wait for its first connections.
 const ANSWER_MAX: Duration = Duration::from_secs(90);
-/// Many times an order.
+/// The size limit of a request, which is many times the size of a `DeviceSpec`.
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// The interval at which a supervisor looks for a new leader and for devices to take over.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ fn running() -> impl Iterator<Item = DeviceRecord> {
 #[derive(Debug)]
 pub struct Supervisor {
     shared: Arc<Shared>,
-    /// Makes it eligible as the leader.
+    /// The lock that makes this supervisor eligible as the leader.
     candidacy: Lock,
 }
 
@@ -139,7 +139,8 @@ impl Supervisor {
             direct_clients(shared.id);
             sleep(POLL_INTERVAL);
         }
-        // Not earlier: a legacy supervisor would look for this one's helpers in its own namespace.
+        // Clients are redirected only now, because a legacy supervisor would look for this one's
+        // helpers in its own PID namespace.
         direct_clients(if roster::has_legacy() { LEGACY } else { shared.id });
     }
 }
@@ -160,7 +161,7 @@ impl Shared {
             });
             for record in foreign.iter_mut().flatten() {
                 let volume = &record.order.source.volume;
-                // The turn keeps commands from signalling a helper that is about to exit.
+                // The lock keeps commands from signalling a helper that is about to exit.
                 let taken = Lock::turn(volume).and_then(|_turn| {
                     let is_due = registry::lives(volume) && leader() == Some(self.id);
                     let record = registry::record(volume).filter(|it| is_due && is_foreign(it));
@@ -188,7 +189,7 @@ impl Shared {
     fn serve(self: Arc<Self>, listener: &UnixListener) {
         for stream in listener.incoming() {
             let this = self.clone();
-            // A client holds a volume's turn, so there are no more threads than volumes. Exiting
+            // Each client holds a volume's lock, so there are no more threads than volumes. Exiting
             // after an error would end every device.
             let answering = stream.and_then(|stream| {
                 thread::Builder::new().spawn(move || match this.answer(&stream) {

@@ -84,7 +84,7 @@ pub(super) async fn connect(
         if !timeout(IDENTIFY_MAX, identify(&mut stream, identity)).await?? {
             return Ok(None);
         }
-        // Where that is not allowed, large requests take more turns.
+        // If this is not permitted, large requests only need more system calls.
         let _ = set_socket_send_buffer_size_force(&stream, SOCKET_BYTES);
         stream.as_fd().try_clone_to_owned().map(Some)
     };
@@ -141,7 +141,7 @@ struct DirectDevice<'a> {
     helper: &'a Helper,
     links: &'a DeadLinks,
     index: u32,
-    /// Tells this device from a later one with the same index.
+    /// The device's `pid` attribute, which distinguishes it from a later one with the same index.
     maker: Option<String>,
     connection: RefCell<Option<OwnedFd>>,
 }

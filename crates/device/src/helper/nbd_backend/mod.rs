@@ -36,18 +36,20 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// For ever, as far as the kernel can count: ten years.
+/// Ten years, which stands for an unlimited timeout in the kernel's interface.
 const FOR_EVER_S: u64 = 10 * 365 * 24 * 3600;
-/// Larger than any volume grows. The kernel keeps to the device's size, and the node to the volume's.
+/// An export size that exceeds any volume. The kernel enforces the size of the device, and the node
+/// enforces that of the volume.
 const ANY_SIZE_BYTES: u64 = 1 << 62;
-/// A large request fits into the socket at once.
+/// The size of the socket's send buffer, which holds a large request in full.
 const SOCKET_BYTES: usize = 2 << 20;
-/// Between two looks at whether a device without a connection is still there: the kernel does not tell.
+/// The interval at which the helper checks that a disconnected device still exists. The kernel does
+/// not report its removal.
 const GONE_EVERY: Duration = Duration::from_millis(100);
 
-/// The way that a device's requests take.
+/// The path of a device's requests.
 enum Route {
-    /// To the node, over this connection if the helper has it.
+    /// The kernel talks to the node. The value is that connection, if the helper also holds it.
     Direct(Option<OwnedFd>),
     Relayed(Rc<Uplink>, KernelSocket),
 }
@@ -59,20 +61,22 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Str
     let (index, route) = match (offer, left_over(helper)) {
         (Some(offer), _) => take_over(helper, offer)
             .map_err(|error| format!("cannot take over the NBD device: {error}"))?,
-        // Also while no node answers, or the volume is another's: only a helper can have its requests fail.
+        // A device is recovered even if no node answers or its attachment has ended, because only a
+        // helper can fail its requests.
         (None, Some(index)) if direct::is_allowed(&helper.order) => (index, Route::Direct(None)),
         (None, Some(index)) => (index, relayed(helper, index, None).await.map_err(cannot_create)?),
         (None, None) => create(helper, &nbd).await?,
     };
     if !is_inherited && let Err(why) = helper.ready(path_of(index)) {
-        // Nobody would know of it. The first reason is the one to tell.
+        // A device without a record would leak, so it is removed. The original error is the one to
+        // report.
         let _ = nbd.disconnect(index);
         return Err(why);
     }
     let served = serve(helper, &links, index, route).await;
     let exit = served.map_err(|error| format!("cannot keep /dev/nbd{index} connected: {error}"))?;
     if exit == Exit::DeviceRemoved {
-        // The next device may get its number, and must not be taken for this one.
+        // The kernel may reuse the device number, so the record must not outlive the device.
         registry::forget(&helper.source().volume);
     }
     Ok(())
@@ -220,25 +224,26 @@ async fn answer(
     }
 }
 
-/// A connection: this process's end, and the kernel's.
+/// Creates a socket pair, and returns this process's end and the kernel's end.
 fn pair() -> io::Result<(KernelSocket, UnixStream)> {
     let (ours, kernels) = UnixStream::pair()?;
     for end in [&ours, &kernels] {
-        // Where that is not allowed, large requests take more turns.
+        // If this is not permitted, large requests only need more system calls.
         let _ = set_socket_send_buffer_size_force(end, SOCKET_BYTES);
     }
     ours.set_nonblocking(true)?;
     Ok((KernelSocket { socket: ours, unparsed: Vec::new() }, kernels))
 }
 
-/// Gives the device a new connection. One that has no dead one closes it.
+/// Offers the device a new connection. The kernel closes it unless the current one is dead.
 async fn hand_in(index: u32) -> io::Result<KernelSocket> {
     let (ours, kernels) = pair()?;
     aside(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
     Ok(ours)
 }
 
-/// On a thread of its own: the kernel waits for requests that this one answers.
+/// Resizes the device on another thread, because the kernel waits for requests that this thread
+/// answers.
 fn grow(index: u32, size_bytes: u64) {
     thread::spawn(move || {
         if let Err(error) = Nbd::open().and_then(|nbd| nbd.resize(index, size_bytes)) {
@@ -247,14 +252,15 @@ fn grow(index: u32, size_bytes: u64) {
     });
 }
 
-/// The device goes when nobody has it open, or `at_once`. On a thread of its own, too.
+/// Disconnects the device at its last close, or immediately with `at_once`. Like a resize, this
+/// runs on another thread.
 fn end(index: u32, at_once: bool) {
     thread::spawn(move || {
         let ended = Nbd::open().and_then(|nbd| {
             if at_once {
                 return nbd.disconnect(index);
             }
-            // So that there is somebody who is the last to close it.
+            // Opening the device ensures that a last close follows, even if it is unused.
             let _open = File::open(path_of(index))?;
             nbd.disconnect_on_close(index)
         });
@@ -268,7 +274,7 @@ fn path_of(index: u32) -> PathBuf {
     PathBuf::from(format!("/dev/nbd{index}"))
 }
 
-/// The id of the process that made the device, while there is that device.
+/// Returns the id of the process that created the device, or `None` if the device is gone.
 fn maker_of(index: u32) -> Option<String> {
     sysfs::read(&path_of(index), "pid").ok()
 }
