@@ -1,4 +1,4 @@
-//! How a volume is to be used, in the words of the interface and in ours.
+//! Converts CSI volume capabilities to the driver's usage modes.
 
 use crate::{
     proto::{
@@ -10,30 +10,30 @@ use crate::{
 use holdfast_device::Fs;
 use tonic::Status;
 
-/// How a volume is to be used.
+/// The access mode and access type of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeUsageMode {
-    /// On several nodes at once.
+    /// Whether several nodes may use the volume at once.
     pub(crate) shared: bool,
-    /// Nobody writes.
+    /// Whether all access is read-only.
     pub(crate) read_only: bool,
-    /// Shown to one container only.
+    /// Whether the volume may be published to only one workload.
     pub(crate) alone: bool,
-    /// As a directory; else as a device.
+    /// The file system settings, or `None` for a raw block device.
     pub(crate) files: Option<FilesystemUsage>,
 }
 
 /// A volume with a file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FilesystemUsage {
-    /// For an empty volume.
+    /// The file system with which an empty volume is formatted.
     pub(crate) fs: Fs,
-    /// Those of mount(8).
+    /// Options for mount(8).
     pub(crate) options: Vec<String>,
 }
 
 impl VolumeUsageMode {
-    /// What a request asks for, if a volume can be used so.
+    /// Converts a capability, and fails if it is missing or unsupported.
     pub(crate) fn of(capability: Option<&VolumeCapability>) -> Result<Self, Status> {
         let capability = capability.ok_or_else(|| missing("volume capability"))?;
         let mode = capability.access_mode.as_ref().map(|mode| mode.mode()).unwrap_or_default();
@@ -75,7 +75,7 @@ impl VolumeUsageMode {
         self.files.as_ref().filter(|_| self.shared && !self.read_only)
     }
 
-    /// The same for all that a request names, of which there must be one.
+    /// Converts all capabilities of a request, which must have at least one.
     pub(crate) fn of_all(capabilities: &[VolumeCapability]) -> Result<Vec<Self>, Status> {
         if capabilities.is_empty() {
             return Err(missing("volume capabilities"));

@@ -1,4 +1,4 @@
-//! What the driver is, and whether it can work.
+//! The CSI identity service.
 
 use crate::{
     DRIVER,
@@ -37,7 +37,7 @@ impl Identity for IdentityService {
         use plugin_capability::{Service, Type, VolumeExpansion};
         let service = |kind: service::Type| Type::Service(Service { r#type: kind as i32 });
         let growth = VolumeExpansion { r#type: volume_expansion::Type::Online as i32 };
-        // Of the driver as a whole, whichever part of it this process serves.
+        // The capabilities describe the whole driver, whichever services this process runs.
         let can = [
             service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
@@ -53,8 +53,8 @@ impl Identity for IdentityService {
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
-        // An answer at all says that the driver works. Whether its node does is known to that node's own probes:
-        // to start this process again would help nobody.
+        // Any reply shows that the driver is alive. The node has its own probes, and restarting
+        // this process would not repair it.
         let ready = self.client.ready().await;
         if let Err(error) = &ready {
             tracing::debug!(%error, "the node is not ready");

@@ -6,13 +6,13 @@ use std::fmt::Write as _;
 
 /// Longest name of a volume.
 const NAME_MAX: usize = 63;
-/// What is kept of a name that cannot be a volume's, before what tells it from others.
+/// The most characters that are kept of an invalid name, before the hash suffix.
 const KEPT_MAX: usize = 46;
-/// Bytes of the hash that tells it from others.
+/// The length of the hash that keeps such names distinct.
 const HASH_BYTES: usize = 8;
 
-/// A volume as the orchestrator knows it: `NAME.ID`, so that a call that comes late never reaches a later volume of
-/// the same name. People who tell it of a volume by hand may leave out the id.
+/// A CSI volume id, `NAME.ID`. The id keeps a delayed call from reaching a later volume of the same
+/// name. A statically provisioned volume may omit it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeHandle {
     pub(crate) name: String,
@@ -20,7 +20,7 @@ pub(crate) struct VolumeHandle {
 }
 
 impl VolumeHandle {
-    /// `None`: no volume was ever called so.
+    /// Parses a handle, or returns `None` if it has no valid volume name.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, id) = match text.split_once('.') {
             Some((name, id)) => (name, Some(id.to_owned())),
@@ -82,13 +82,13 @@ pub(crate) fn is_name(text: &str) -> bool {
         && text.bytes().all(|byte| plain(byte) || byte == b'-')
 }
 
-/// The volume's name for one that an orchestrator chose, which may be any text: the same if it can be, else what
-/// is left of it and a hash of the whole.
+/// Maps an orchestrator's arbitrary name to a volume name. A valid name is unchanged. Any other
+/// becomes a sanitised prefix and a hash of the whole name.
 pub(crate) fn volume_name(asked: &str) -> String {
     if is_name(asked) { asked.to_owned() } else { hashed_name(asked) }
 }
 
-/// The same for a snapshot or a group, whose name cannot consist of digits only.
+/// Like `volume_name`, for a snapshot or a group, whose name cannot consist of digits only.
 pub(crate) fn snapshot_name(asked: &str) -> String {
     let is_number = asked.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { hashed_name(asked) } else { volume_name(asked) }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_if_they_can_and_never_meet() {
+    fn valid_names_are_kept_and_mapped_names_do_not_collide() {
         assert_eq!(volume_name("pvc-1b2c"), "pvc-1b2c");
         let long = "x".repeat(128);
         let others = ["Db", "db ", "ä", "-", "a/b", "a.b", &long, &long[1..]];
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn handles_say_which_volume_of_a_name() {
+    fn handles_distinguish_volumes_of_the_same_name() {
         let handle = VolumeHandle::parse("db.17").unwrap();
         assert_eq!((handle.name.as_str(), handle.is("17"), handle.is("18")), ("db", true, false));
         assert!(VolumeHandle::parse("db").unwrap().is("18"));

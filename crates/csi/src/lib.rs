@@ -1,16 +1,19 @@
 //! Volumes for containers: a driver for the [Container Storage Interface].
 //!
-//! An orchestrator, such as Kubernetes, asks the driver on any node to create, attach, expand, snapshot and delete volumes
-//! (`controller`), and the one on a container's own node to show it the volume as a directory or a device
-//! (`node`). The driver keeps nothing: what there is, is in the cluster's catalogue, in the kernel, and in the
-//! records of devices (`holdfast-device`). So any call may be repeated, or go to another instance.
+//! An orchestrator such as Kubernetes calls the driver on any node to create, attach, expand,
+//! snapshot and delete volumes (`controller`). It calls the driver on a container's node to expose
+//! a volume as a directory or a device (`node`). The driver is stateless: all state is in the
+//! cluster's catalogue, the kernel and the device records (`holdfast-device`). Any call can
+//! therefore be retried, also on another instance.
 //!
 //! ```text
-//! CreateVolume ─ a volume           ControllerPublishVolume ─ attached to a node, under a number
-//! NodeStageVolume ─ a device for that number, and a file system     NodePublishVolume ─ shown to a container
+//! CreateVolume              creates the volume
+//! ControllerPublishVolume   attaches it to a node, under an attachment number
+//! NodeStageVolume           creates a device for that attachment, and mounts its file system
+//! NodePublishVolume         bind-mounts it for a container
 //! ```
 //!
-//! A volume is taken from a node only when that is gone, and shuts it out then: see `controller`.
+//! A volume is taken from a node only if that node is gone, and this fences it; see `controller`.
 //!
 //! [Container Storage Interface]: https://github.com/container-storage-interface/spec
 
@@ -29,5 +32,5 @@ mod volume_locks;
 
 pub use serve::{Config, serve};
 
-/// What the driver is called where storage classes and volumes name it.
+/// The driver's name in storage classes and persistent volumes.
 pub const DRIVER: &str = "csi.holdfast.internal";

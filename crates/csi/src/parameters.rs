@@ -8,15 +8,15 @@ use holdfast_api::types::{SetQos, VolumeStatus, ZoneRule};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
-/// The orchestrator's own, which it may add.
+/// The prefix of the parameters that the orchestrator adds.
 const FOREIGN: &str = "csi.storage.k8s.io/";
-/// What a class may say, and what may be changed later.
+/// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, backupTarget, backupSchedules, protectionRetention, maxIops, maxBandwidth, \
                      burstSeconds, weight";
 const MUTABLE: &str =
     "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight";
-/// Where options for the program that makes a file system wait for it.
+/// The parameter and volume context key that holds options for `mkfs`.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
 /// Further options for the nodes' mounts of a ReadWriteMany file system.
 pub(crate) const NFS_OPTIONS: &str = "nfsOptions";
@@ -34,12 +34,12 @@ pub(crate) struct Parameters {
     pub(crate) local: Option<bool>,
     pub(crate) qos: SetQos,
     pub(crate) backups: Option<BackupPolicy>,
-    /// What the orchestrator keeps with the volume, for the machines that stage it.
+    /// The volume context, which the orchestrator stores and passes to nodes that stage the volume.
     pub(crate) context: HashMap<String, String>,
 }
 
 impl Parameters {
-    /// Those of a new volume: `changeable` ones win.
+    /// Parses the parameters of a new volume. Those in `changeable` override those in `fixed`.
     pub(crate) fn of_new(
         fixed: &HashMap<String, String>,
         changeable: &HashMap<String, String>,
@@ -60,7 +60,7 @@ impl Parameters {
         found.with(changeable)
     }
 
-    /// Those of a volume that changes.
+    /// Parses the mutable parameters of an existing volume.
     pub(crate) fn of_change(changeable: &HashMap<String, String>) -> Result<Self, Status> {
         Self::default().with(changeable)
     }
@@ -74,7 +74,7 @@ impl Parameters {
         Ok(self)
     }
 
-    /// Takes one that may change later; whether it is one.
+    /// Applies a mutable parameter, or returns false if `name` is not one.
     fn change(&mut self, name: &str, value: &str) -> Result<bool, Status> {
         match name {
             "replicas" => self.replicas = Some(number(name, value)?),
@@ -109,7 +109,7 @@ impl Parameters {
         Ok(true)
     }
 
-    /// What of a volume is not as it is asked for here.
+    /// Returns the first setting in which the volume differs from these parameters.
     pub(crate) fn differs(&self, volume: &VolumeStatus) -> Option<&'static str> {
         let tags = || volume.placement.tags.iter().cloned().collect::<BTreeSet<_>>();
         let differs = |is: bool, what| is.then_some(what);
@@ -142,7 +142,8 @@ pub(crate) fn make_options(context: &HashMap<String, String>) -> Vec<String> {
 pub(crate) struct SnapshotParameters {
     /// The backup target, if the class's snapshots are backups.
     pub(crate) target: Option<String>,
-    /// Name the Kubernetes object of a snapshot or group, which the sidecar passes as parameters.
+    /// Labels that name the Kubernetes object of a snapshot or group, from the sidecar's
+    /// parameters.
     pub(crate) labels: BTreeMap<String, String>,
 }
 
@@ -176,7 +177,8 @@ impl SnapshotParameters {
     }
 }
 
-/// By a volume's context. People write that, too, and no slip of theirs may leave it in plain text.
+/// Returns whether a volume's context requests LUKS. The context can be written by hand, so an
+/// unknown value is an error: a typo must not leave the volume unencrypted.
 pub(crate) fn is_encrypted(context: &HashMap<String, String>) -> Result<bool, Status> {
     match context.get(ENCRYPTION).map(String::as_str) {
         None | Some("none") => Ok(false),
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_by_name() {
+    fn invalid_parameters_are_refused_by_name() {
         let said = [("replicas", "2"), ("tags", "ssd, fast"), ("csi.storage.k8s.io/pvc/name", "a")];
         let found = Parameters::of_new(&map(&said), &map(&[("replicas", "3")])).unwrap();
         assert_eq!(found.replicas, Some(3));

@@ -1,4 +1,4 @@
-//! The driver's socket.
+//! Serves the CSI services on a Unix socket.
 
 use crate::{
     controller::ControllerService,
@@ -16,33 +16,33 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 
-/// How a driver is run.
+/// The driver's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The socket to serve on.
     pub socket: PathBuf,
-    /// The node to ask.
+    /// The client of a node's management API.
     pub client: Client,
     /// Serve the controller, group controller and snapshot metadata services.
     pub controls: bool,
-    /// Show volumes to containers of this machine.
+    /// Serve the node service, which mounts volumes for this machine's containers.
     pub mounts: bool,
     /// The name of this machine's node. Without it, registration fails until that node answers.
     pub node_name: Option<String>,
-    /// Make no device before this machine has a supervisor for it.
+    /// Refuse to create devices until this machine has a device supervisor.
     pub needs_supervisor: bool,
     /// The kind of new devices.
     pub devices: holdfast_device::DeviceChoice,
-    /// Take a volume from a node that has not answered anybody for so long.
+    /// How long a node must be unreachable for all others before its volumes can be taken over.
     pub gone_after: Duration,
     /// Provides ReadWriteMany file systems, which are refused without it.
     pub shares: Option<holdfast_kubernetes::Shares>,
 }
 
-/// Serves until `end`. What is under way then goes on to its end.
+/// Serves until `end` resolves, and lets the calls in progress finish.
 ///
 /// # Errors
-/// The socket cannot be had.
+/// The socket cannot be bound.
 pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<()> {
     let listener = listen(&config).await?;
     tracing::info!(socket = %config.socket.display(), "the CSI driver is listening");
@@ -88,7 +88,7 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
     served.map_err(io::Error::other)
 }
 
-/// A socket that an earlier process has left is replaced; one on which somebody answers is not.
+/// Binds the socket. This replaces a stale socket, but fails if another process is listening.
 async fn listen(config: &Config) -> io::Result<UnixListener> {
     let socket = &config.socket;
     if let Some(dir) = socket.parent() {

@@ -1,4 +1,4 @@
-//! Errors in the words of the interface.
+//! Converts errors to gRPC statuses.
 
 use holdfast_api::{
     client::ClientError,
@@ -7,7 +7,7 @@ use holdfast_api::{
 use holdfast_device::Error;
 use tonic::{Code, Status};
 
-/// What a node's API refused, or that it gave no answer.
+/// Converts a refusal from a node's API, or a failure to reach it.
 pub(crate) fn of_api(error: &ClientError) -> Status {
     let code = match error {
         ClientError::NotRunning { .. } | ClientError::NoAnswer { .. } => Code::Unavailable,
@@ -35,7 +35,7 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// Why a device could not be had, changed or given back.
+/// Converts the error of a device operation.
 pub(crate) fn of_device(error: &Error) -> Status {
     let code = match error {
         Error::NeedsRoot => Code::PermissionDenied,
@@ -50,7 +50,7 @@ pub(crate) fn of_device(error: &Error) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// Whether the volume is not there (any more).
+/// Whether the volume does not exist.
 pub(crate) fn is_gone(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.reason == Reason::NoVolume)
 }
@@ -65,7 +65,7 @@ pub(crate) fn is_no_backup(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.reason == Reason::NoBackup)
 }
 
-/// Something that every call has to say.
+/// Returns the error for a request that lacks a required field.
 pub(crate) fn missing(what: &str) -> Status {
     Status::invalid_argument(format!("the request has no {what}"))
 }

@@ -1,13 +1,13 @@
-//! Labels of nodes, by which pods and volumes find each other.
+//! The topology labels with which the orchestrator places pods and volumes.
 
 use crate::proto::{Topology, TopologyRequirement};
 
-/// Says which node a new volume is wanted on.
+/// The label that holds a node's name, and selects the preferred node of a new volume.
 const NODE: &str = "csi.holdfast.internal/node";
-/// Every node has it, so that pods keep off machines without one.
+/// Every Holdfast node has this label, which keeps pods off machines that run none.
 const SERVES: &str = "csi.holdfast.internal/serves";
 
-/// Where any volume can be used.
+/// Returns the topology that matches every node.
 pub(crate) fn everywhere() -> Topology {
     Topology { segments: [(SERVES.to_owned(), "true".to_owned())].into() }
 }

@@ -1,4 +1,4 @@
-//! One change of a volume at a time, each to its end.
+//! Allows one operation on a volume at a time, and runs each to completion.
 
 use std::{
     collections::BTreeSet,
@@ -6,13 +6,13 @@ use std::{
 };
 use tonic::Status;
 
-/// Volumes that something is done to. Clones share them.
+/// The volumes that have an operation in progress. Clones of this value share the set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VolumeLocks(Arc<Mutex<BTreeSet<String>>>);
 
-/// A volume's turn, until it is dropped.
+/// Holds a volume's lock until it is dropped.
 struct VolumeGuard {
-    turns: VolumeLocks,
+    locks: VolumeLocks,
     volume: String,
 }
 
@@ -21,8 +21,8 @@ impl VolumeLocks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does `work` on a volume to its end, also when the caller has left. While something else is done to the
-    /// volume, the caller is to ask again.
+    /// Runs `work` to completion, even if the caller is cancelled. If the volume has another
+    /// operation in progress, this fails with `Aborted` so that the caller retries.
     pub(crate) async fn take<T: Send + 'static>(
         &self,
         volume: &str,
@@ -31,9 +31,9 @@ impl VolumeLocks {
         if !self.held().insert(volume.to_owned()) {
             return Err(Status::aborted(format!("another operation is in progress on {volume}")));
         }
-        let turn = VolumeGuard { turns: self.clone(), volume: volume.to_owned() };
+        let guard = VolumeGuard { locks: self.clone(), volume: volume.to_owned() };
         let done = tokio::spawn(async move {
-            let _turn = turn;
+            let _guard = guard;
             work.await
         });
         done.await.unwrap_or_else(|failed| Err(Status::internal(failed.to_string())))
@@ -42,7 +42,7 @@ impl VolumeLocks {
 
 impl Drop for VolumeGuard {
     fn drop(&mut self) {
-        self.turns.held().remove(&self.volume);
+        self.locks.held().remove(&self.volume);
     }
 }
 
@@ -52,8 +52,8 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn work_goes_on_without_its_caller_and_keeps_others_out() {
-        let turns = VolumeLocks::default();
+    async fn work_survives_cancellation_and_holds_the_lock() {
+        let locks = VolumeLocks::default();
         let (go, waits) = oneshot::channel::<()>();
         let (done, is_done) = oneshot::channel();
         let work = async move {
@@ -62,14 +62,14 @@ mod tests {
             Ok(())
         };
         let calling =
-            tokio::time::timeout(std::time::Duration::from_millis(20), turns.take("db", work));
+            tokio::time::timeout(std::time::Duration::from_millis(20), locks.take("db", work));
         assert!(calling.await.is_err(), "the caller has left");
-        let refused = turns.take("db", async { Ok(()) }).await.unwrap_err();
+        let refused = locks.take("db", async { Ok(()) }).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::Aborted);
-        turns.take("other", async { Ok(()) }).await.unwrap();
+        locks.take("other", async { Ok(()) }).await.unwrap();
         go.send(()).unwrap();
         is_done.await.unwrap();
         tokio::task::yield_now().await;
-        turns.take("db", async { Ok(()) }).await.unwrap();
+        locks.take("db", async { Ok(()) }).await.unwrap();
     }
 }

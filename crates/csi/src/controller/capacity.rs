@@ -1,31 +1,32 @@
-//! How much room there is for new volumes.
+//! Computes the capacity that is available for new volumes.
 
 use crate::parameters::Parameters;
 use holdfast_api::types::{DiskFullness, DiskStatus, NodeDuty, NodeStatus, ZoneRule};
 use std::collections::BTreeMap;
 
-/// Replicas that a volume gets, if there are so many nodes.
+/// The default number of replicas, if the cluster has enough nodes.
 const REPLICAS: usize = 3;
 
-/// Room for volumes.
+/// The available capacity, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct AvailableCapacity {
-    /// For all new ones together.
+    /// The total for all new volumes.
     pub(super) available: u64,
-    /// For one.
+    /// The size of the largest single volume.
     pub(super) largest: u64,
 }
 
-/// The room for volumes with these parameters. Each replica is on one disk, and each on a node, or in a zone, of its
-/// own. Volumes take only what is written, so this is what can be promised, and more can be made.
+/// Returns the capacity for volumes with these parameters. Each replica must fit on one disk, in a
+/// separate node or zone. The result is the space that can be guaranteed. Volumes are thinly
+/// provisioned, so more than that can be created.
 pub(super) fn available_capacity(
     nodes: &[NodeStatus],
     disks: &[DiskStatus],
     asked: &Parameters,
 ) -> AvailableCapacity {
     let apart = asked.zones == Some(ZoneRule::Hard);
-    // Of each place that can have one replica: all room, and that of the best disk.
-    let mut places: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    // For each failure domain: its total free space, and the most on any one disk.
+    let mut domains: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for disk in disks {
         let Some(node) = nodes.iter().find(|node| node.name == disk.node) else { continue };
         let tagged = |tag: &String| disk.tags.contains(tag) || node.tags.contains(tag);
@@ -36,19 +37,20 @@ pub(super) fn available_capacity(
             && disk.fullness == DiskFullness::Room
             && asked.tags.iter().flatten().all(tagged);
         let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
-        let place = places.entry(if apart { &node.zone } else { &node.name }).or_default();
-        *place = (place.0 + free, place.1.max(free));
+        let domain = domains.entry(if apart { &node.zone } else { &node.name }).or_default();
+        *domain = (domain.0 + free, domain.1.max(free));
     }
     // A volume starts degraded if it has to, as `CreateVolume::allow_degraded` describes.
     let wanted = asked.replicas.map_or(REPLICAS, usize::from);
     let least = asked.min_replicas.map_or(1, usize::from).min(nodes.len());
-    let copies = places.len().max(least).min(wanted).max(1);
-    let mut best: Vec<u64> = places.values().map(|(_, best)| *best).collect();
+    let copies = domains.len().max(least).min(wanted).max(1);
+    let mut best: Vec<u64> = domains.values().map(|(_, best)| *best).collect();
     best.sort_unstable_by_key(|free| std::cmp::Reverse(*free));
     let Some(&largest) = best.get(copies - 1) else { return AvailableCapacity::default() };
-    let mut all: Vec<u64> = places.values().map(|(all, _)| *all).collect();
+    let mut all: Vec<u64> = domains.values().map(|(all, _)| *all).collect();
     all.sort_unstable();
-    // A place with more than its share can use only that: it has one copy of everything.
+    // A failure domain holds at most one copy of each volume, so it cannot use space beyond an
+    // equal share.
     let mut left = copies as u64;
     while left > 1 && all.last().is_some_and(|most| *most > all.iter().sum::<u64>() / left) {
         all.pop();
@@ -124,24 +126,24 @@ mod tests {
     }
 
     #[test]
-    fn each_copy_needs_a_place_of_its_own() {
+    fn each_replica_needs_its_own_failure_domain() {
         let nodes = [node("a", "x"), node("b", "x"), node("c", "y")];
         let disks = [disk("a", 100), disk("a", 60), disk("b", 50), disk("c", 10)];
         let with = |replicas, zones| Parameters { replicas, zones, ..Parameters::default() };
-        let room = |asked: Parameters| {
+        let capacity_for = |asked: Parameters| {
             let AvailableCapacity { available, largest } =
                 super::available_capacity(&nodes, &disks, &asked);
             (available, largest)
         };
-        assert_eq!(room(with(None, None)), (10, 10));
-        assert_eq!(room(with(Some(1), None)), (220, 100));
+        assert_eq!(capacity_for(with(None, None)), (10, 10));
+        assert_eq!(capacity_for(with(Some(1), None)), (220, 100));
         assert_eq!(
-            room(with(Some(2), None)),
+            capacity_for(with(Some(2), None)),
             (60, 50),
             "all copies beside those on the first node"
         );
-        assert_eq!(room(with(Some(2), Some(ZoneRule::Hard))), (10, 10));
+        assert_eq!(capacity_for(with(Some(2), Some(ZoneRule::Hard))), (10, 10));
         let tags = Some(["ssd".to_owned()].into());
-        assert_eq!(room(Parameters { tags, ..Parameters::default() }), (0, 0));
+        assert_eq!(capacity_for(Parameters { tags, ..Parameters::default() }), (0, 0));
     }
 }

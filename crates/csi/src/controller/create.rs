@@ -1,4 +1,4 @@
-//! New volumes.
+//! Creates volumes.
 
 use super::{ControllerService, describe, source};
 use crate::{
@@ -16,15 +16,15 @@ use holdfast_api::{
 use holdfast_device::LUKS_HEADER_BYTES;
 use tonic::{Code, Status};
 
-/// Sizes are multiples of it.
+/// Volume sizes are multiples of this many bytes.
 const UNIT: u64 = 4096;
-/// Of a volume for which nobody asked for one.
+/// The size of a volume whose request specifies none.
 const DEFAULT_BYTES: u64 = 10 << 30;
 /// The key in a volume's context for a `minReplicas` that the cluster was too small for.
 /// `holdfast-kubernetes` sets that minimum once the volume can meet it.
 const PENDING_MINIMUM: &str = "pendingMinReplicas";
 
-/// How large a volume may be.
+/// The capacity range of a request, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SizeRange {
     pub(super) least: u64,
@@ -56,7 +56,7 @@ impl SizeRange {
         size.check(least).map(|()| size)
     }
 
-    /// Whether so many bytes are within it.
+    /// Fails if `bytes` exceeds the upper limit.
     pub(super) fn check(self, bytes: u64) -> Result<(), Status> {
         match self.most {
             Some(most) if bytes > most => Err(Status::out_of_range(format!(
@@ -67,7 +67,7 @@ impl SizeRange {
     }
 }
 
-/// A volume as it is wanted.
+/// A validated `CreateVolume` request.
 pub(super) struct VolumeRequest {
     pub(super) create: CreateVolume,
     size: SizeRange,
@@ -131,7 +131,7 @@ impl VolumeRequest {
 }
 
 impl ControllerService {
-    /// Has a volume there. One of that name that is already what is asked for is it.
+    /// Creates the volume, or returns an existing one of that name that satisfies the request.
     pub(super) async fn create(&self, asked: &VolumeRequest) -> Result<proto::Volume, Status> {
         let name = &asked.create.name;
         self.check_usable(&asked.usages, &asked.parameters.context)?;

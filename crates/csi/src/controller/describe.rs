@@ -17,10 +17,10 @@ use std::{
 };
 use tonic::Status;
 
-/// How a token begins that continues a list; the position in the list follows.
+/// The prefix of a pagination token. The position in the list follows it.
 const TOKEN: &str = "after/";
 
-/// A volume. It can be used from every node.
+/// Describes a volume, which is accessible from every node.
 pub(super) fn volume(volume: &VolumeStatus) -> proto::Volume {
     proto::Volume {
         capacity_bytes: volume.size_bytes.cast_signed(),
@@ -69,7 +69,7 @@ fn timestamp(unix_ms: u64) -> prost_types::Timestamp {
     (UNIX_EPOCH + Duration::from_millis(unix_ms)).into()
 }
 
-/// The nodes that a volume was given to.
+/// Returns the nodes to which a volume is published.
 pub(super) fn published(volume: &VolumeStatus, share: Option<&ShareRecord>) -> Vec<String> {
     match share {
         Some(share) => share.nodes.iter().cloned().collect(),
@@ -138,7 +138,7 @@ impl Page {
         after.map(|after| format!("{TOKEN}{after}")).unwrap_or_default()
     }
 
-    /// The volumes on it, and the next one's token.
+    /// Returns the volumes on this page, and the token of the next page.
     fn cut(&self, volumes: Vec<VolumeStatus>) -> (Vec<VolumeStatus>, String) {
         let later = |volume: &VolumeStatus| {
             // The export of a snapshot is listed as `VOLUME@NAME`, which no CSI call accepts.

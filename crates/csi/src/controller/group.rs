@@ -118,7 +118,7 @@ impl GroupController for ControllerService {
         let create = CreateSnapshotGroup { name: name.clone(), volumes: Vec::new(), labels };
         let volume_ids = request.source_volume_ids.into_iter().collect();
         let work = async move { this.ensure_group(&volume_ids, create).await };
-        let group_snapshot = Some(describe::group(&self.snapshot_turns.take(&name, work).await?));
+        let group_snapshot = Some(describe::group(&self.snapshot_locks.take(&name, work).await?));
         Ok(Response::new(proto::CreateVolumeGroupSnapshotResponse { group_snapshot }))
     }
 

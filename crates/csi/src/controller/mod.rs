@@ -1,9 +1,9 @@
 //! The controller services, which manage the volumes and snapshots of the cluster.
 //!
-//! A volume belongs to the node that it was attached to until that gives it back. Another node gets it before only if
-//! its node is *gone*: no other one has heard of it for [`Config::gone_after`](crate::Config::gone_after). It is shut
-//! out then, whether it is dead or only cut off: what it sends for its old attachment is refused, so nothing has to be
-//! known about it.
+//! A volume stays attached to a node until it is unpublished there. Another node can take it
+//! earlier only if the first is *gone*, which means that no node has heard from it for
+//! [`Config::gone_after`](crate::Config::gone_after). The old node is then fenced: requests under
+//! its attachment are rejected, so it does not matter whether it is dead or partitioned.
 
 mod backup;
 mod capacity;
@@ -33,7 +33,7 @@ use holdfast_kubernetes::Shares;
 use std::{collections::HashMap, time::Duration};
 use tonic::{Request, Response, Status};
 
-/// What is claimed to orchestrators.
+/// The capabilities that the controller service advertises.
 const CAPABILITIES: [rpc::Type; 16] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
@@ -59,15 +59,15 @@ pub(crate) struct ControllerService {
     client: Client,
     gone_after: Duration,
     shares: Option<Shares>,
-    turns: VolumeLocks,
-    /// By the name of a snapshot or group. Creating one does not block other calls on its volumes.
-    snapshot_turns: VolumeLocks,
+    locks: VolumeLocks,
+    /// Locks by snapshot or group name, so that creating one does not block calls on its volumes.
+    snapshot_locks: VolumeLocks,
 }
 
 impl ControllerService {
     pub(crate) fn new(client: Client, gone_after: Duration, shares: Option<Shares>) -> Self {
-        let (turns, snapshot_turns) = Default::default();
-        Self { client, gone_after, shares, turns, snapshot_turns }
+        let (locks, snapshot_locks) = Default::default();
+        Self { client, gone_after, shares, locks, snapshot_locks }
     }
 
     /// Checks that this driver can provide a volume with this context in all of these modes.
@@ -99,7 +99,8 @@ impl ControllerService {
         }
     }
 
-    /// Does something to a volume, given by its handle or name, to the end and by itself.
+    /// Runs `work` under the lock of a volume, given by its handle or name. The work completes even
+    /// if the call is cancelled.
     async fn change<T, F>(
         &self,
         volume_id: String,
@@ -113,7 +114,7 @@ impl ControllerService {
             return Err(missing("volume id"));
         }
         let name = volume_id.split('.').next().unwrap_or_default().to_owned();
-        self.turns.take(&name, work(self.clone(), volume_id)).await
+        self.locks.take(&name, work(self.clone(), volume_id)).await
     }
 
     /// The volume that a request names.
@@ -131,13 +132,15 @@ impl ControllerService {
         if lives { Ok(volume) } else { Err(none()) }
     }
 
-    /// Changes this volume and no later one of its name.
+    /// Returns a client whose changes require this volume id, so that they cannot affect a later
+    /// volume of the same name.
     fn only(&self, if_id: Option<String>) -> Client {
         self.client.expecting(Expect { if_id, ..Expect::default() })
     }
 
     async fn delete(&self, volume_id: &str) -> Result<(), Status> {
-        // Not by `find`: a node may not have heard of the volume yet, and only changes ask the metadata group.
+        // This avoids `find`, because the node's catalogue may not have the volume yet. Only a
+        // change consults the metadata group.
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
         let id = self.id_of(&volume).await?;
         match (self.only(volume.id).delete_volume(&volume.name).await, id) {
@@ -147,7 +150,7 @@ impl ControllerService {
         }
     }
 
-    /// Grows a volume to at least so many bytes; how large it is then.
+    /// Grows a volume to at least the requested size, and returns the resulting size in bytes.
     async fn expand(&self, volume_id: &str, size: create::SizeRange) -> Result<u64, Status> {
         let volume = self.find(volume_id).await?;
         if volume.size_bytes >= size.least {
@@ -279,13 +282,13 @@ impl Controller for ControllerService {
         // Every member can use every volume. A driver can register before its node has joined.
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
         let is_member = node.is_none_or(|name| status.nodes.iter().any(|it| it.name == *name));
-        let room = match usable && is_member {
+        let space = match usable && is_member {
             true => capacity::available_capacity(&status.nodes, &status.disks, &parameters),
             false => capacity::AvailableCapacity::default(),
         };
         Ok(Response::new(proto::GetCapacityResponse {
-            available_capacity: room.available.cast_signed(),
-            maximum_volume_size: Some(room.largest.cast_signed()),
+            available_capacity: space.available.cast_signed(),
+            maximum_volume_size: Some(space.largest.cast_signed()),
             minimum_volume_size: None,
         }))
     }

@@ -1,4 +1,4 @@
-//! Which node a volume belongs to.
+//! Attaches volumes to nodes, and detaches them.
 
 use super::ControllerService;
 use crate::{
@@ -16,7 +16,7 @@ use holdfast_api::{
 use std::collections::HashMap;
 use tonic::Status;
 
-/// What the volume is attached for.
+/// A validated `ControllerPublishVolume` request.
 pub(super) struct AttachRequest {
     node: String,
     read_only: bool,
@@ -25,7 +25,7 @@ pub(super) struct AttachRequest {
 }
 
 impl AttachRequest {
-    /// With the volume's handle.
+    /// Validates the request, and returns it with the volume's handle.
     pub(super) fn of(
         request: proto::ControllerPublishVolumeRequest,
     ) -> Result<(String, Self), Status> {
@@ -45,7 +45,7 @@ impl AttachRequest {
 }
 
 impl ControllerService {
-    /// Gives a volume to a node, and returns when it is served; what that needs to know to use it.
+    /// Attaches a volume to a node, waits until it is served, and returns the publish context.
     pub(super) async fn publish(
         &self,
         volume_id: &str,
@@ -57,7 +57,7 @@ impl ControllerService {
         let (volume, nodes) = (volume?, nodes.map_err(|error| of_api(&error))?);
         match nodes.iter().find(|it| it.name == *node) {
             None => return Err(Status::not_found(format!("there is no node {node}"))),
-            // One that was shut out is not let in again by a call that comes late.
+            // A delayed call must not give the volume back to a node that has been fenced.
             Some(it) if !it.online => {
                 return Err(Status::unavailable(format!("node {node} does not answer")));
             }
@@ -73,7 +73,7 @@ impl ControllerService {
             )));
         }
         self.make_way(&volume, asked).await?;
-        // What was seen may be old by now: the metadata group decides.
+        // The status may be stale, so the metadata group checks these preconditions.
         let expect = Expect { if_id: Some(volume.id), if_free: !usage.shared, ..Expect::default() };
         let client = self.client.expecting(expect);
         let to = AttachVolume { node: Some(node.clone()), read_only: *read_only };
@@ -88,7 +88,7 @@ impl ControllerService {
         }
     }
 
-    /// Takes a volume from nodes that are in the way, if they are gone.
+    /// Ends conflicting attachments if their nodes are gone.
     async fn make_way(&self, volume: &VolumeStatus, asked: &AttachRequest) -> Result<(), Status> {
         let (name, Some(now)) = (&volume.name, &volume.attached) else { return Ok(()) };
         let has_it = now.users.contains_key(&asked.node);
@@ -128,7 +128,7 @@ impl ControllerService {
         Ok(())
     }
 
-    /// Takes a volume from a node, or from all if none is named.
+    /// Detaches a volume from `node`, or from all nodes if `node` is empty.
     pub(super) async fn unpublish(&self, volume_id: &str, node: &str) -> Result<(), Status> {
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
         if let Some(id) = self.id_of(&volume).await?

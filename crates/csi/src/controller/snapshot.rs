@@ -81,7 +81,7 @@ impl ControllerService {
             // A promoted standby has another id than the stored volume that it writes to.
             Ok(proto::Snapshot { source_volume_id, ..describe::backup(&backup) })
         };
-        self.snapshot_turns.take(&name, work).await
+        self.snapshot_locks.take(&name, work).await
     }
 
     async fn ensure_snapshot(

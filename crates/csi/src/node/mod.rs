@@ -1,8 +1,8 @@
-//! Volumes on this machine: as devices, with file systems on them, and shown to containers.
+//! The CSI node service, which provides this machine's containers with devices and file systems.
 //!
-//! A volume is *staged* once: its device is made, and mounted if it is to have files. From there it is *published* to
-//! as many places as containers want it in. Which device is staged or published where, the kernel's table of mounts
-//! says; nothing else is kept.
+//! A volume is *staged* once, which creates its device and mounts its file system, if it has one.
+//! It is then *published* at any number of paths for containers. The kernel's mount table is the
+//! only record of these paths.
 
 mod publish;
 mod share;
@@ -23,11 +23,11 @@ use holdfast_kubernetes::Shares;
 use std::path::{Path, PathBuf};
 use tonic::{Request, Response, Status};
 
-/// Where the number of an attachment is passed on.
+/// The key of the attachment number in the publish context.
 pub(crate) const ATTACHMENT: &str = "attachment";
-/// Where the address of a share's server is passed on instead, as `IP:PORT`.
+/// The key that a share has instead, whose value is the `IP:PORT` of its NFS server.
 pub(crate) const NFS_SERVER: &str = "nfsServer";
-/// What is claimed to orchestrators.
+/// The capabilities that the node service advertises.
 const CAPABILITIES: [rpc::Type; 5] = [
     rpc::Type::StageUnstageVolume,
     rpc::Type::GetVolumeStats,
@@ -44,7 +44,7 @@ pub(crate) struct NodeService {
     needs_supervisor: bool,
     devices: DeviceChoice,
     shares: Option<Shares>,
-    turns: VolumeLocks,
+    locks: VolumeLocks,
 }
 
 impl NodeService {
@@ -55,7 +55,7 @@ impl NodeService {
         devices: DeviceChoice,
         shares: Option<Shares>,
     ) -> Self {
-        Self { client, name, needs_supervisor, devices, shares, turns: VolumeLocks::default() }
+        Self { client, name, needs_supervisor, devices, shares, locks: VolumeLocks::default() }
     }
 
     async fn node_name(&self) -> Result<String, Status> {
@@ -65,7 +65,8 @@ impl NodeService {
         }
     }
 
-    /// Does something to a volume, given by its handle, to the end and by itself.
+    /// Runs `work` under the lock of a volume, given by its handle. The work completes even if the
+    /// call is cancelled.
     async fn change<T, F>(
         &self,
         volume_id: &str,
@@ -77,7 +78,7 @@ impl NodeService {
     {
         let handle = handle(volume_id)?;
         let name = handle.name.clone();
-        self.turns.take(&name, work(self.clone(), handle)).await
+        self.locks.take(&name, work(self.clone(), handle)).await
     }
 }
 
@@ -94,7 +95,7 @@ fn device(handle: &VolumeHandle) -> Option<ListedDevice> {
     holdfast_device::find(&handle.name).filter(|device| handle.is(&device.record.order.volume_id))
 }
 
-/// What may wait for disks and other programs.
+/// Runs work that may wait for disks or other programs on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
@@ -102,7 +103,7 @@ async fn blocking<T: Send + 'static>(
     done.unwrap_or_else(|failed| Err(Status::internal(failed.to_string())))
 }
 
-/// Where containers have a volume that is staged at `dir`.
+/// Returns the paths at which a volume that is staged at `dir` is published.
 fn published(device: &ListedDevice, dir: &Path) -> Vec<PathBuf> {
     let others = device.mounted.iter().filter(|it| *it != dir).cloned();
     others.chain(bound(device.top())).collect()
@@ -211,7 +212,7 @@ impl Node for NodeService {
         let name = self.node_name().await?;
         Ok(Response::new(proto::NodeGetInfoResponse {
             node_id: name.clone(),
-            // As many as the machine has memory for.
+            // Zero means no limit. Only the machine's memory bounds the number.
             max_volumes_per_node: 0,
             accessible_topology: Some(topology::of_node(&name)),
         }))

@@ -1,4 +1,4 @@
-//! Where containers see a volume.
+//! Publishes staged volumes at the paths that containers use.
 
 use super::{NFS_SERVER, NodeService, blocking, device, path, published, share, stage};
 use crate::{
@@ -12,18 +12,18 @@ use holdfast_device::{bind, unbind};
 use std::path::{Path, PathBuf};
 use tonic::Status;
 
-/// Where a volume is to be seen, and how.
+/// A validated `NodePublishVolume` request.
 pub(super) struct PublishRequest {
     staged: PathBuf,
     target: PathBuf,
     usage: VolumeUsageMode,
     read_only: bool,
-    /// For a device that has failed since it was staged.
+    /// The request that stages the volume again if its device has failed.
     again: proto::NodeStageVolumeRequest,
 }
 
 impl PublishRequest {
-    /// With the volume's handle.
+    /// Validates the request, and returns it with the volume's handle.
     pub(super) fn of(request: proto::NodePublishVolumeRequest) -> Result<(String, Self), Status> {
         if request.volume_id.is_empty() {
             return Err(missing("volume id"));

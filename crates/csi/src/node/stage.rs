@@ -1,4 +1,4 @@
-//! The device of a volume, and the file system on it.
+//! Stages a volume: creates its device, and mounts its file system.
 
 use super::{ATTACHMENT, NodeService, blocking, device, path, published, share};
 use crate::{
@@ -16,21 +16,21 @@ use tonic::Status;
 
 /// The key in the secret of an encrypted volume.
 const PASSPHRASE: &str = "passphrase";
-/// Fits a pipe.
+/// The passphrase must fit into the buffer of the pipe to cryptsetup.
 const PASSPHRASE_BYTES_MAX: usize = 4096;
 
-/// How a volume is to be there.
+/// A validated `NodeStageVolume` request.
 pub(super) struct StageRequest {
     dir: PathBuf,
     usage: VolumeUsageMode,
     attachment: u64,
     make_options: Vec<String>,
-    /// Of an encrypted volume.
+    /// The LUKS passphrase, if the volume is encrypted.
     passphrase: Option<String>,
 }
 
 impl StageRequest {
-    /// With the volume's handle.
+    /// Validates the request, and returns it with the volume's handle.
     pub(super) fn of(request: proto::NodeStageVolumeRequest) -> Result<(String, Self), Status> {
         if request.volume_id.is_empty() {
             return Err(missing("volume id"));
@@ -92,14 +92,15 @@ impl NodeService {
             check_unused(&old, &asked.dir)?;
         }
         blocking(move || {
-            // What looks whether a volume is empty stays on one thread.
+            // The future that probes for an empty volume is not `Send`, so it needs its own
+            // runtime.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(bring_up(&order, asked, read_only)).map_err(|error| of_device(&error))
         })
         .await
     }
 
-    /// Has a device, and the file system on it, be as large as the volume.
+    /// Grows the device and its file system to the size of the volume.
     pub(super) async fn expand(
         &self,
         volume: VolumeHandle,
@@ -139,7 +140,7 @@ impl NodeService {
             }
             let order = DeviceSpec { size_bytes, ..staged.record.order };
             let grown = attach(&order).map_err(|error| of_device(&error))?.device;
-            // Where it was staged: others may be read-only.
+            // This uses the staging mount, because the others may be read-only.
             if let Some(dir) = grown.mounted.last() {
                 grow(&grown, dir).map_err(|error| {
                     let volume = &volume.name;
@@ -158,7 +159,7 @@ impl NodeService {
     }
 }
 
-/// The device, its plain text, and its file system, as far as they are not there.
+/// Attaches, unlocks and mounts the device, and skips each step that is already done.
 async fn bring_up(order: &DeviceSpec, asked: StageRequest, read_only: bool) -> Result<(), Error> {
     let StageRequest { dir, usage, make_options, passphrase, .. } = asked;
     let mut device = attach(order)?.device;
@@ -181,7 +182,7 @@ fn check_unused(device: &ListedDevice, dir: &Path) -> Result<(), Status> {
     )))
 }
 
-/// Takes a volume's device away, unless containers still have it.
+/// Removes a volume's device, and fails if the volume is still published.
 pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
     if share::is_mounted(volume, dir) {
         return share::unstage(volume, dir);

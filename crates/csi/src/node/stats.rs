@@ -1,4 +1,4 @@
-//! How full a volume is, and how it is.
+//! Reports the usage and the health of a volume.
 
 use super::{device, share};
 use crate::{
@@ -23,7 +23,7 @@ fn find(volume: &VolumeHandle) -> Result<ListedDevice, Status> {
     device(volume).ok_or_else(none)
 }
 
-/// What is taken and free, of a file system or a device that is shown at `at`.
+/// Returns the usage of the file system or device that is mounted at `at`.
 pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>, Status> {
     let path = at.to_owned();
     if share::is_mounted(volume, at) || find(volume)?.mounted.contains(&path) {
@@ -57,7 +57,7 @@ pub(super) fn usage(volume: &VolumeHandle, at: &Path) -> Result<Vec<VolumeUsage>
     )))
 }
 
-/// Whether I/O goes on.
+/// Reports whether the volume's device is serving I/O.
 pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeHealth, Status> {
     // The controller reports the health of the volume behind a share.
     let is_share = |mount| holdfast_share::client::is_share(mount, &volume.name);
