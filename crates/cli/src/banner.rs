@@ -1,14 +1,14 @@
-//! What a newcomer reads when a volume is served, and the line that programs read.
+//! The quick start's banner: instructions for a new user, and a readiness line for programs.
 
 use crate::{layout::Layout, shell, size};
 use holdfast_io::net::Address;
 use holdfast_node::uri;
 use std::{io::Write, net::SocketAddr, path::Path};
 
-/// What is said at once, before there is anything to serve.
+/// Prints the first message, before any volume is served.
 pub(crate) fn begin(nodes: u8, data_dir: &Path) {
     let mut out = std::io::stdout().lock();
-    // Whoever closed our standard output does not want to be told.
+    // A closed standard output is not an error.
     let _ = writeln!(out, "{}", beginning(nodes, data_dir)).and_then(|()| out.flush());
 }
 
@@ -24,21 +24,18 @@ fn beginning(nodes: u8, data_dir: &Path) -> String {
 /// A volume that is served.
 #[derive(Clone, Debug)]
 pub(crate) struct ServedVolume<'a> {
-    /// Its name.
     pub(crate) volume: &'a str,
-    /// Its size.
     pub(crate) size_bytes: u64,
-    /// Its logical block size.
     pub(crate) logical_block_bytes: u32,
-    /// Whether it was made by this start.
+    /// Whether this run created the volume.
     pub(crate) created: bool,
-    /// Where its data is, in words.
+    /// A description of where the data is stored.
     pub(crate) data_location: String,
-    /// Over TCP, when it is.
+    /// The TCP address of the NBD server, if it has one.
     pub(crate) tcp: Option<SocketAddr>,
-    /// Its iSCSI URL, when it has one.
+    /// The volume's iSCSI URL, if it has one.
     pub(crate) iscsi: Option<String>,
-    /// Its unix socket.
+    /// The Unix socket of the NBD server.
     pub(crate) unix: &'a Path,
     /// The node's API, which also serves the web console.
     pub(crate) api: Option<SocketAddr>,
@@ -47,10 +44,10 @@ pub(crate) struct ServedVolume<'a> {
 }
 
 impl ServedVolume<'_> {
-    /// Says so on standard output; the line for programs is the last.
+    /// Prints the banner on standard output. Its last line is meant for programs.
     pub(crate) fn announce(&self) {
         let mut out = std::io::stdout().lock();
-        // Whoever closed our standard output does not want to be told.
+        // A closed standard output is not an error.
         let _ = out
             .write_all(holdfast_types::text::printable_lines(&self.text()).as_bytes())
             .and_then(|()| out.flush());
@@ -60,7 +57,7 @@ impl ServedVolume<'_> {
         let Self { volume, size_bytes, .. } = self;
         let unix = Address::Unix(self.unix.to_owned());
         let mut uris = vec![uri::of_export(&unix, volume)];
-        // nbd-client(8) takes 512 for the block size of any export unless it is told.
+        // nbd-client(8) assumes a block size of 512 unless it is given another.
         let blocks = match self.logical_block_bytes {
             512 => String::new(),
             bytes => format!(" -b {bytes}"),
@@ -78,14 +75,14 @@ impl ServedVolume<'_> {
         };
         let initiator = self.iscsi.as_deref().and_then(iscsiadm).unwrap_or_default();
         let serving: Vec<&str> = uris.iter().chain(&self.iscsi).map(String::as_str).collect();
-        // No URI has a quote in it.
+        // The URIs contain no quotes, so they need no escaping.
         let uri = &uris[0];
         let further: String = self.further.iter().map(|line| format!("{line}\n")).collect();
         let console =
             self.api.map(|api| format!("web console http://{api}/\n")).unwrap_or_default();
         format!(
             "\
-volume {volume} ({size}) {verb} {place}
+volume {volume} ({size}) {verb} {location}
 serving at  {serving}
 {console}
   nbdinfo '{uri}'
@@ -99,15 +96,15 @@ ready {ready_uris}
 ",
             size = size::show(*size_bytes),
             verb = if self.created { "created" } else { "opened" },
-            place = self.data_location,
-            // The last line has none but those for NBD, which is what programs expect there.
+            location = self.data_location,
+            // The last line lists only the NBD URIs, which programs expect there.
             serving = serving.join("\n            "),
             ready_uris = uris.join(" "),
         )
     }
 }
 
-/// How Linux's initiator attaches what an iSCSI URL names.
+/// Returns the `iscsiadm` commands that log in to the target of an iSCSI URL.
 fn iscsiadm(url: &str) -> Option<String> {
     let (portal, target) = url.strip_prefix("iscsi://")?.split_once('/')?;
     let target = target.strip_suffix("/0")?;

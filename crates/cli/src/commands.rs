@@ -1,4 +1,4 @@
-//! Commands that ask a running node: one question, one answer printed.
+//! The commands that call a running node's API and print the response.
 
 mod audit;
 mod backup;
@@ -55,7 +55,7 @@ use holdfast_api::{
 use holdfast_types::text::printable_lines;
 use serde::Serialize;
 
-/// Prints an answer: for people as `table` shows it, for scripts as it came.
+/// Prints a response, either formatted by `table` or as JSON.
 fn show<T: Serialize>(
     answer: &T,
     output: Output,
@@ -99,14 +99,14 @@ fn nothing_to_do(cause: &str) {
     remark(&format!("{cause}; nothing to do"));
 }
 
-/// Says of each node that does not answer what follows from that.
+/// Warns about each unreachable node. `so` states the consequence.
 async fn name_absent(client: &Client, so: &str) {
     for node in client.nodes().await.iter().flatten().filter(|node| !node.online) {
         remark(&format!("node {} is unreachable: {so}", node.name));
     }
 }
 
-/// A time, in the unit that fits.
+/// Formats a duration in a suitable unit.
 pub(crate) fn duration(seconds: u64) -> String {
     match seconds {
         seconds @ 0..120 => format!("{seconds} s"),

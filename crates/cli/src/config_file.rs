@@ -1,8 +1,8 @@
 //! The file that `holdfast node --config FILE` names.
 //!
-//! Its keys are the settings of `holdfast node`, and its values take the place of the
-//! settings' defaults: so a flag and the environment come first, and a value is
-//! checked by the parser that checks the flag.
+//! Its keys are the settings of `holdfast node`, and its values replace their defaults. Flags and
+//! environment variables therefore take precedence, and each value passes through its flag's
+//! parser.
 
 use clap::{
     Arg, ArgMatches, Command, CommandFactory, FromArgMatches, builder::OsStr, parser::ValueSource,
@@ -27,22 +27,21 @@ const COMMAND: &str = "node";
 const DOCTOR: &str = "doctor";
 /// The file that the systemd unit names.
 const PACKAGED: &str = "/etc/holdfast/node.toml";
-/// Settings that no file holds: where the file is.
+/// The settings that the file cannot contain, namely its own path.
 const NOT_IN_FILE: [&str; 1] = ["config"];
 /// The remedy for a file with the wrong syntax.
 const FORM: &str = r#"write each setting once, without sections, as in voters = 3, full = "92%" or tag = ["a", "b"]"#;
 
-/// Why the program does not get to its work.
+/// An error in the program's settings.
 #[derive(Debug)]
 pub(crate) enum ParseFailure {
-    /// The command line or the environment; knows how to show itself.
+    /// An error in the command line or the environment.
     Usage {
-        /// What is wrong.
         error: clap::Error,
-        /// The variable that it is in, if it is in one.
+        /// The environment variable that holds the invalid value, if any.
         variable: Option<String>,
     },
-    /// The file.
+    /// An error in the configuration file.
     File(String),
 }
 
@@ -69,7 +68,7 @@ pub(crate) fn parse(
     settings.push(("config".to_owned(), vec![path.to_string_lossy().into_owned()]));
     let command =
         Cli::command().mut_subcommand(subcommand, |command| with_defaults(command, settings));
-    // Flags and environment passed above; what fails now is a value of the file.
+    // The flags and the environment were valid above, so any error now comes from the file.
     parse_with(command, &args).map_err(|error| {
         let text = error.render().to_string();
         // The first paragraph includes the possible values.
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gives_what_flags_do_not() {
+    fn flags_take_precedence_over_the_file() {
         let file = "name = 'n7'\nlisten = '127.0.0.7:1'\nlease_ms = 700\nwal_segments = 8\n\
                     seed = ['a:1', 'b:2']\ncapacity = '2GiB'\nnbd = 'none'\nvoters = 5\n\
                     disk = '/one'\n";

@@ -1,4 +1,4 @@
-//! `docs/configuration.md`, from the declarations that `--help` shows.
+//! Generates `docs/configuration.md` from the declarations that `--help` shows.
 
 use crate::{
     args::{CLIENTS, Cli, DISKS, TIMING},
@@ -86,7 +86,7 @@ const LOG: &str = "
 `info,holdfast_engine=debug`; the default is `info`, or `warn` for the quick start. Both defaults turn off openraft and rustls.
 ";
 
-/// The page.
+/// Returns the page as Markdown.
 pub(crate) fn configuration() -> String {
     let mut cli = Cli::command();
     cli.build();

@@ -88,14 +88,14 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
     // A signal takes effect only between two steps, when no temporary file exists.
     let mut interrupts = Interrupts::new()?;
     let mut findings = kernel::check();
-    let (places, unreadable) = disks::places(&config);
-    let count = disks::count(&places);
+    let (locations, unreadable) = disks::locations(&config);
+    let count = disks::count(&locations);
     let shards = holdfast_node::shard_count(&config, count);
     findings.extend(backend::check(config.store.backend, count, shards));
     findings.extend(unreadable);
-    for place in places {
+    for location in locations {
         interrupts.run(async { Ok(()) }).await?;
-        findings.extend(disks::check(place, &config).await);
+        findings.extend(disks::check(location, &config).await);
     }
     findings
         .extend(interrupts.run(async { Ok(peers::check(&config, &args.peer_api).await) }).await?);

@@ -1,4 +1,4 @@
-//! Which node a command asks.
+//! Selects the node that a command contacts.
 
 use crate::{
     args::{ApiArgs, TokenArg},
@@ -15,12 +15,12 @@ use std::{
     str::FromStr,
 };
 
-/// What `--api` names. A node that runs in the same environment reads `HOLDFAST_API` as well,
-/// where `none` turns TCP off: then its socket is asked, as when nothing is said.
+/// The value of `--api`. A node in the same environment also reads `HOLDFAST_API`, where `none`
+/// disables TCP. A command then uses the node's Unix socket, as it does by default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     target: Option<ApiEndpoint>,
-    /// `https://` was said.
+    /// Whether the URL began with `https://`.
     needs_tls: bool,
 }
 
@@ -50,12 +50,13 @@ impl FromStr for Endpoint {
 }
 
 impl Endpoint {
-    /// A client of it; `None` for `none`.
+    /// Returns a client for this endpoint, or `None` for `none`.
     pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, String> {
         let Some(target) = self.target else { return Ok(None) };
         let file = token.token_file.clone();
         let token = secrets::token(file.as_deref(), "HOLDFAST_TOKEN");
-        // By the socket it is only for second opinions of other nodes.
+        // The Unix socket needs no token. There it only serves to query other nodes, so an
+        // unreadable one is ignored.
         let token =
             if matches!(target, ApiEndpoint::Unix(_)) { token.unwrap_or(None) } else { token? };
         match token {
@@ -72,13 +73,13 @@ impl Endpoint {
 fn sockets(data_dir: &Path) -> Vec<PathBuf> {
     let own = data_dir.join(SOCKET_NAME);
     let nodes = crate::layout::node_dirs(data_dir).into_iter().map(|dir| dir.join(SOCKET_NAME));
-    // One that this user may not even look for is tried, which says so.
+    // A socket that this user cannot access is still tried, so that the error is reported.
     let may_exist = |socket: &PathBuf| socket.try_exists().unwrap_or(true);
     std::iter::once(own).chain(nodes).filter(may_exist).collect()
 }
 
 impl ApiArgs {
-    /// A client of the first node found that answers.
+    /// Returns a client for the given node, or else for the first local node that answers.
     pub(crate) async fn client(&self) -> Result<Client, String> {
         if let Some(given) = self.given()? {
             return Ok(given);
@@ -102,7 +103,7 @@ impl ApiArgs {
         ))
     }
 
-    /// A client for a long time: a node that someone named may start later.
+    /// Returns a client for a long-running command. A node that the user named may start later.
     pub(crate) async fn given_or_found(&self) -> Result<Client, String> {
         match self.given()? {
             Some(given) => Ok(given),
@@ -110,7 +111,7 @@ impl ApiArgs {
         }
     }
 
-    /// A client of the node that someone named, whether it answers or not.
+    /// Returns a client for the node that the user named, without contacting it.
     pub(crate) fn given(&self) -> Result<Option<Client>, String> {
         self.api.clone().map_or(Ok(None), |api| api.client(&self.token))
     }

@@ -1,4 +1,4 @@
-//! Settings from the environment: a node and those who ask it have the same names for them, often
+//! Reads settings from the environment. A node and its clients use the same variable names, often
 //! in the same shell.
 
 use crate::args::typed;
@@ -34,14 +34,16 @@ pub(crate) fn drop_carriage_returns() -> io::Result<()> {
         .exec())
 }
 
-/// Parses the command line and the variables of the command that is called. What is wrong with a
-/// setting of a node is no concern of `holdfast status`, though both may be `holdfast`'s.
+/// Parses the command line, with only the variables of the invoked subcommand. An invalid node
+/// setting therefore does not break `holdfast status`, although the top-level command has that
+/// setting.
 pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
     let command = lenient(without_empty(command));
     let called = without_any(command.clone()).try_get_matches_from(typed);
     let command = match called {
         Ok(called) => without_callers(command, &called),
-        // Help shows the variables, and what was typed wrong is said before what is set wrong.
+        // The full command is used, because its help lists the variables. Errors in arguments are
+        // reported before errors in variables.
         Err(_) => command,
     };
     command.try_get_matches_from(typed)
@@ -57,7 +59,7 @@ fn lenient(command: Command) -> Command {
     command.mut_subcommands(lenient)
 }
 
-/// The command without the variables of those that only name a subcommand of theirs.
+/// Removes the environment variables from the ancestors of the invoked subcommand.
 fn without_callers(command: Command, called: &ArgMatches) -> Command {
     match called.subcommand() {
         Some((name, called)) => {
@@ -73,8 +75,7 @@ fn without_any(command: Command) -> Command {
     command.mut_subcommands(without_any)
 }
 
-/// The command without variables that are set to nothing, which service managers and shells make
-/// of what is not set.
+/// Ignores empty variables, which service managers and shells often produce for unset ones.
 fn without_empty(command: Command) -> Command {
     let is_empty = |arg: &Arg| {
         let value = arg.get_env().and_then(env::var_os);
@@ -96,7 +97,7 @@ pub(crate) fn source_of(error: &Error, typed: &[OsString]) -> Option<String> {
     if value.is_empty() || typed.iter().any(is_typed) {
         return None;
     }
-    // One of several values that are separated by commas is refused alone.
+    // For a comma-separated list, the error contains only the invalid item.
     let holds = |held: &str| held == value || held.split(',').any(|part| part == value);
     let named = |name: &OsString| name.to_str().is_some_and(|name| name.starts_with(PREFIX));
     let mut all = env::vars_os().filter(|(name, _)| named(name));

@@ -12,7 +12,7 @@ pub(crate) const DIFFERENT: u8 = 3;
 /// Replicas could not all be compared, and those that could are identical.
 pub(crate) const INCOMPLETE: u8 = 4;
 
-/// What was asked for cannot be understood.
+/// The arguments or settings are invalid.
 const USAGE: u8 = 2;
 
 /// One line for standard error that names the cause and what to do.
@@ -23,12 +23,12 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Something wrong with what was asked for.
+    /// Creates a usage error.
     pub(crate) fn usage(message: String) -> Self {
         Self { message, code: ExitCode::from(USAGE) }
     }
 
-    /// Says it; gives the exit code.
+    /// Prints the error, and returns the exit code.
     pub(crate) fn report(&self) -> ExitCode {
         remark(&self.to_string());
         self.code

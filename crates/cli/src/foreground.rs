@@ -28,10 +28,10 @@ use std::{
 };
 
 const MIB: u64 = 1 << 20;
-/// Longest wait, after a signal, for a node that does not serve yet. Formatting and
-/// recovering may take longer, and may be cut off anywhere.
+/// The longest wait after a signal for a node that is still starting. Formatting and recovery may
+/// take longer, but are safe to interrupt at any point.
 const STARTING_STOP_MAX: Duration = Duration::from_secs(3);
-/// A second signal ended it, as a shell says it: 128 + SIGINT.
+/// The exit code after a second signal, by shell convention: 128 + SIGINT.
 const KILLED: i32 = 130;
 
 /// The quick start of a single node, with its volume.
@@ -266,7 +266,7 @@ fn announce_node(ready: &Ready) {
     words.extend(uris("nbd", &ready.nbd));
     words.extend(uris("http", &ready.api));
     let mut out = std::io::stdout().lock();
-    // Whoever closed our standard output does not want to be told.
+    // A closed standard output is not an error.
     let _ = writeln!(out, "{}", words.join(" ")).and_then(|()| out.flush());
 }
 

@@ -1,21 +1,21 @@
-//! Whether the nodes of a quick start find room for what they take at once.
+//! Checks that there is enough free space for what the quick start's nodes allocate at startup.
 
 use crate::size::show;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::Path;
 
-/// What a node takes beside its log: the first extent of its data, and the metadata group's store.
+/// The space that a node needs besides its log: the first data extent and the metadata store.
 const BESIDE_LOG_BYTES: u64 = 16 << 20;
 
-/// Refuses when there is none, which otherwise each node would find out again and again.
+/// Fails if there is too little free space. Otherwise each node would fail and restart repeatedly.
 pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), String> {
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-    let there = data_dir.ancestors().find(|place| place.exists());
-    // What cannot be asked is said by who needs it.
+    let there = data_dir.ancestors().find(|ancestor| ancestor.exists());
+    // If the file system cannot be queried, the code that uses it reports the error.
     let Some(Ok(found)) = there.map(statvfs) else { return Ok(()) };
     let free = found.f_bavail.saturating_mul(found.f_frsize);
     let needed = u64::from(nodes) * (log_bytes + BESIDE_LOG_BYTES);
-    // Where nothing can be written, more room would not help.
+    // On a read-only file system, more free space would not help.
     if free >= needed || found.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Ok(());
     }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_little_room_is_said_with_what_would_do() {
+    fn lack_of_free_space_is_reported_with_a_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("not/there");
         check(&data, 3, 0).unwrap();

@@ -1,5 +1,5 @@
-//! `holdfast replica inspect`: what a stopped node's disk holds, and whether it
-//! agrees with itself. Exit code 1 if it does not.
+//! `holdfast replica inspect`: lists the contents of a stopped node's disk, and checks their
+//! consistency. The exit code is 1 if they are inconsistent.
 
 use crate::{
     args::{OfflineDisk, Output},

@@ -1,4 +1,4 @@
-//! `holdfast kubernetes …`: what the chart runs beside nodes and driver.
+//! `holdfast kubernetes …`: the commands that the chart runs besides the nodes and the CSI driver.
 
 use crate::{
     args::{

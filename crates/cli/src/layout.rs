@@ -1,9 +1,9 @@
 //! What a data directory holds: the data of one node, or a directory for each node of a
 //! quick start. One is never used as the other.
 //!
-//! A quick start's directory holds the file `nodes`, which says how many there are, and
-//! `node1`, `node2` and so on, each a data directory of its own. The file is written
-//! first: a node's directory that is not there is made, and its node starts blank.
+//! A quick start's directory holds the file `nodes`, which contains the number of nodes, and the
+//! data directories `node1`, `node2` and so on. The file is written first. A missing node directory
+//! is created, and its node starts empty.
 
 use holdfast_io::{DirLock, crashsafe, dirlock::LOCK_FILE};
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 /// The file that says how many nodes a quick start has.
 const MARKER: &str = "nodes";
-/// What a start that did not finish, or a file system, may have left.
+/// The entries that an interrupted start or the file system may leave in an unused directory.
 const LEFTOVERS: [&str; 3] = [LOCK_FILE, "nodes.new", "lost+found"];
 
 /// Directory of the quick start's node `index`, counted from 0.
@@ -21,7 +21,7 @@ pub(crate) fn node_dir(data_dir: &Path, index: u8) -> PathBuf {
     data_dir.join(node_name(index))
 }
 
-/// Its name.
+/// Returns the name of the node `index`, counted from 0.
 pub(crate) fn node_name(index: u8) -> String {
     format!("node{}", index + 1)
 }
@@ -29,7 +29,7 @@ pub(crate) fn node_name(index: u8) -> String {
 /// What a directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// Nothing yet, or nothing of ours.
+    /// The directory holds no Holdfast data.
     Blank,
     /// One node's data.
     Node,
@@ -85,8 +85,8 @@ pub(crate) struct NodesDir {
 }
 
 impl NodesDir {
-    /// Locks the directory and makes what is missing in it. `check` comes before anything
-    /// is written, and is told whether the nodes have run before.
+    /// Locks the directory, and creates whatever is missing in it. `check` runs before anything is
+    /// written, and its argument is whether the nodes have run before.
     pub(crate) async fn open(
         data_dir: &Path,
         nodes: u8,
@@ -132,7 +132,7 @@ fn lock(data_dir: &Path) -> Result<DirLock, String> {
     })
 }
 
-/// Refuses a directory with things in it that a quick start did not put there.
+/// Refuses a directory that contains files that a quick start did not create.
 fn check_blank(data_dir: &Path) -> Result<(), String> {
     let cannot = |error: io::Error| cannot_use(data_dir, &error);
     let entries = match fs::read_dir(data_dir) {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_keeps_its_shape_and_one_user() {
+    async fn a_directory_keeps_its_layout_and_is_locked() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/data");
         assert!(Layout::check(&path, 1).is_ok() && Layout::check(&path, 3).is_ok());
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_a_quick_starts_is_left_alone() {
+    async fn a_foreign_directory_is_left_unchanged() {
         let single = tempfile::tempdir().unwrap();
         fs::write(single.path().join(holdfast_node::MARKER), "x").unwrap();
         assert!(Layout::check(single.path(), 1).is_ok());

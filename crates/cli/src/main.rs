@@ -1,9 +1,9 @@
 //! The `holdfast` command.
 //!
-//! Without a subcommand it runs a cluster of nodes as processes of its own; `node` runs
-//! one; most other commands ask a running node over the management API; `wal dump` and
-//! `replica inspect` read a stopped one's files, and `cluster recover` changes them. Errors are one line on standard error that
-//! says what to do.
+//! Without a subcommand, it runs a cluster of nodes as child processes, and `node` runs one node.
+//! Most other commands call a running node's management API. `wal dump` and `replica inspect` read
+//! the files of a stopped node, and `cluster recover` changes them. An error is one line on
+//! standard error that includes a remedy.
 
 mod args;
 mod banner;
@@ -46,15 +46,17 @@ use holdfast_types::text::printable_lines;
 use std::{io::IsTerminal, process::ExitCode};
 use tracing_subscriber::EnvFilter;
 
-/// Worker threads of the control plane: handshakes, API, metadata group. Data has shards
-/// of its own.
+/// The worker threads for handshakes, the API and the metadata group. Volume I/O runs on the
+/// shards.
 const CONTROL_THREADS: usize = 1;
 
-/// What goes to the log unless HOLDFAST_LOG says otherwise. Elections are openraft's daily
-/// work, and a member that is down is an error to it five times a second; who is there is in
-/// `holdfast status`, and `holdfast_meta` says when the group itself has stopped. rustls would
-/// say something of every stranger. kube would log each failed request without its cause, which
-/// `holdfast_kubernetes` logs once. object_store would log each retry, with the store's whole answer.
+/// The log filter, unless `HOLDFAST_LOG` overrides it. It silences these libraries:
+///
+/// - `openraft` logs routine elections, and five errors a second for a member that is down.
+///   `holdfast status` shows the members, and `holdfast_meta` logs when the group has stopped.
+/// - `rustls` logs every failed handshake of an unknown client.
+/// - `kube` logs each failed request without its cause, which `holdfast_kubernetes` logs once.
+/// - `object_store` logs each retry with the store's whole response.
 const LOG_DEFAULT: &str = "info,openraft=off,rustls=off,kube_client=off,object_store=off";
 /// The default of the quick start and its nodes, so that log lines do not bury its summary.
 const LOG_QUICK_START: &str = "warn,openraft=off,rustls=off";
@@ -78,7 +80,7 @@ fn main() -> ExitCode {
         Err(ParseFailure::Usage { error, variable }) => {
             let text = error.render().to_string();
             if printable_lines(&holdfast_trust::redact(&text)) == text {
-                // Who closed our standard error does not want to be told.
+                // A closed standard error leaves nowhere to report the failure.
                 let _ = error.print();
             } else {
                 print::remark(&text);
@@ -96,8 +98,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// A node with one dead thread is worse than a dead node. The release profile aborts
-/// anyway; this makes the other profiles do as it does.
+/// Aborts on a panic in every profile, as the release profile does. A node with one dead thread is
+/// worse than a dead node.
 fn panics_end_the_process() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -119,11 +121,12 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         .with_env_filter(log)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
-        // It would be told on standard error, and fail there: a node goes on when nobody reads it.
+        // Reporting a logging error on a closed standard error would fail too, and the node must
+        // keep running.
         .log_internal_errors(false)
         .init();
     if let Some(Command::Device(DeviceCommand::Serve { .. })) = &cli.command {
-        // It has a runtime of its own, on this thread alone.
+        // The helper runs its own single-threaded runtime.
         let served = holdfast_device::helper::run();
         return Ok(if served.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
@@ -133,7 +136,7 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         .enable_all()
         .build()
         .map_err(|error| format!("cannot start the runtime: {error}"))?;
-    // On this thread, the main one: what it starts ends with it.
+    // This runs on the main thread, because child processes die with the thread that started them.
     runtime.block_on(run(cli, matches))
 }
 
@@ -193,8 +196,8 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             majority_is_lost,
         }) => {
             let (file, disks, log_disk) = (from.as_deref(), &disk[..], wal_disk.as_deref());
-            let places = SearchPaths { file, disks, log_disk };
-            Ok(recover::run(&dir.data_dir, places, majority_is_lost).await?)
+            let search_paths = SearchPaths { file, disks, log_disk };
+            Ok(recover::run(&dir.data_dir, search_paths, majority_is_lost).await?)
         }
         Command::Status { api, output } => commands::status(&api, output.output).await,
         Command::Version { api, output } => commands::version(&api, output.output).await,

@@ -5,7 +5,7 @@ use holdfast_io::{BackendChoice, Disk};
 use holdfast_node::DataDir;
 use std::path::Path;
 
-/// A disk that nobody else uses while this lives.
+/// A stopped node's disk, which stays locked until this value is dropped.
 pub(crate) struct StoppedDisk {
     pub(crate) disk: Box<dyn Disk>,
     _dir: DataDir,
@@ -24,7 +24,7 @@ pub(crate) fn open_dir(path: &Path) -> Result<DataDir, String> {
 pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, String> {
     let dir = open_dir(&which.dir.data_dir)?;
     let path = which.disk_path();
-    // As a node's HOLDFAST_DISK may say.
+    // The path may come from a node's HOLDFAST_DISK, which can list several disks.
     if path.to_string_lossy().contains(',') && !path.exists() {
         return Err(format!("{} names several disks; select one with --disk", path.display()));
     }

@@ -1,4 +1,4 @@
-//! What commands show on standard output, and say beside it on standard error.
+//! Prints results on standard output, and remarks on standard error.
 
 use holdfast_types::text::printable_lines;
 use std::{
@@ -6,12 +6,12 @@ use std::{
     ops::ControlFlow,
 };
 
-/// Prints what a command found. A pager that was left early is no failure.
+/// Prints a command's result. A broken pipe, as from a pager that has quit, is not an error.
 pub(crate) fn print(with: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), String> {
     print_more(with).map(drop)
 }
 
-/// The same for a command that goes on: breaks off when nobody reads any more.
+/// Like `print`, for a command that prints repeatedly. Returns `Break` once the reader is gone.
 pub(crate) fn print_more(
     with: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<ControlFlow<()>, String> {
@@ -23,7 +23,7 @@ pub(crate) fn print_more(
     }
 }
 
-/// One line beside what is shown. Whoever closed standard error does not want to be told.
+/// Prints a message on standard error, and ignores a failure to write it.
 pub(crate) fn remark(text: &str) {
     let _ = writeln!(io::stderr(), "holdfast: {}", printable_lines(&holdfast_trust::redact(text)));
 }

@@ -28,11 +28,11 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// Longest wait for ports of nodes whose parent was killed a moment ago, and pause between looks.
+/// The longest wait for the ports of nodes whose parent has just been killed.
 const PORTS_FREE_MAX: Duration = Duration::from_secs(3);
 const PORTS_FREE_POLL: Duration = Duration::from_millis(50);
 
-/// Runs them until a signal.
+/// Runs the nodes until a signal arrives.
 pub(crate) async fn run(args: &QuickStartArgs, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     refuse_single(args, matches)?;
     let signals = StopSignals::new()?;
@@ -40,8 +40,8 @@ pub(crate) async fn run(args: &QuickStartArgs, matches: &ArgMatches) -> Result<E
     Layout::check(dir, args.nodes)?;
     banner::begin(args.nodes, dir);
     let ports = Ports { address: args.address, nodes: args.nodes };
-    // Before anything is written: a port that is taken is the commonest mistake. Nodes
-    // that were killed with their parent a moment ago may not have given theirs back yet.
+    // The ports are checked before anything is written, because a port in use is the most common
+    // error. Nodes that have just been killed with their parent may still hold theirs.
     let _held = NodesDir::open(dir, args.nodes, async |again| {
         if !again {
             free_space::check(dir, args.nodes, log_bytes(args))?;
@@ -80,7 +80,7 @@ fn refuse_single(args: &QuickStartArgs, matches: &ArgMatches) -> Result<(), Fail
     Ok(())
 }
 
-/// The nodes' addresses: the first one's have the usual ports, the others' the next ones.
+/// The nodes' addresses. The first node has the default ports, and the others count up from them.
 #[derive(Clone, Copy, Debug)]
 struct Ports {
     address: IpAddr,
@@ -104,7 +104,7 @@ impl Ports {
         SocketAddr::new(self.address, Config::API_PORT_DEFAULT + u16::from(index))
     }
 
-    /// Where this machine reaches what listens on an address.
+    /// Returns the address at which a listener is reached locally: a wildcard becomes loopback.
     fn reach(self, address: SocketAddr) -> SocketAddr {
         let ip = match address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -114,12 +114,12 @@ impl Ports {
         SocketAddr::new(ip, address.port())
     }
 
-    /// Refuses when a port is taken for longer than `within`.
+    /// Fails if a port stays in use for longer than `within`.
     async fn check(self, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
         for index in 0..self.nodes {
             for address in [self.nbd(index), self.peer(index), self.api(index)] {
-                // Each is bound and given back.
+                // The listener is only a probe, and is closed at once.
                 while let Err(error) = Listener::bind(&Address::Tcp(address)).await {
                     let may_pass = error.kind() == io::ErrorKind::AddrInUse;
                     if !may_pass || Instant::now() >= deadline {
@@ -133,7 +133,7 @@ impl Ports {
     }
 }
 
-/// The address, if nobody listens there.
+/// Returns the address if it can be bound.
 fn free(address: SocketAddr) -> Option<SocketAddr> {
     match TcpListener::bind(address) {
         Ok(_) => Some(address),
@@ -144,7 +144,7 @@ fn free(address: SocketAddr) -> Option<SocketAddr> {
     }
 }
 
-/// How to start node `index`.
+/// Returns the command that starts node `index`.
 fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8) -> NodeCommand {
     let name = node_name(index);
     let mut words: Vec<OsString> = vec!["node".into()];
@@ -155,7 +155,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     option("--advertise", ports.reach(ports.peer(index)).to_string().into());
     option("--nbd", ports.nbd(index).to_string().into());
     option("--nbd-advertise", ports.reach(ports.nbd(index)).to_string().into());
-    // There may be another target on this machine, which is no reason to serve nothing at all.
+    // Another iSCSI target may hold the port, which must not keep the node from serving NBD.
     if let Some(address) = free(ports.iscsi(index)) {
         option("--iscsi", address.to_string().into());
         option("--iscsi-advertise", ports.reach(address).to_string().into());
@@ -166,7 +166,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
         option("--seed", ports.reach(ports.peer(seed)).to_string().into());
     }
     if args.clients.client_memory_mib.is_none() {
-        // The nodes share a machine, and each would take its part of all of it.
+        // The default budget is sized for a whole machine, so the nodes divide it.
         let mib = (client_bytes_default() >> 20) / u64::from(args.nodes);
         option("--client-memory-mib", mib.max(CLIENT_MEMORY_MIB_MIN).to_string().into());
     }
@@ -179,7 +179,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     NodeCommand { name, args: words, without_env: settings_env() }
 }
 
-/// What was given of the settings that each node has.
+/// Returns the settings that the user gave and that are passed to every node.
 fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let command = Command::new("each");
     let command = ClientArgs::augment_args(StoreArgs::augment_args(command));
@@ -196,7 +196,7 @@ fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
     given
 }
 
-/// Variables that would tell every node the same, where each is told its own.
+/// Returns the variables that the nodes must not inherit, because each gets its own settings.
 fn settings_env() -> Vec<OsString> {
     let command = NodeSettings::augment_args(Command::new("node"));
     let settings = command.get_arguments().filter_map(|arg| arg.get_env()).map(ToOwned::to_owned);
@@ -217,7 +217,7 @@ mod tests {
 
     /// Every child's command line is one that the program understands.
     #[test]
-    fn nodes_are_told_what_the_quick_start_was() {
+    fn nodes_inherit_the_quick_start_settings() {
         let words = ["--wal-segments", "8", "--capacity", "2GiB", "--lease-ms", "700"];
         let (args, matches) = quick_start(&words);
         let ports = Ports { address: args.address, nodes: args.nodes };
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interface_is_advertised_as_one_that_can_be_reached() {
+    fn a_wildcard_address_is_advertised_as_loopback() {
         let ports = Ports { address: "0.0.0.0".parse().unwrap(), nodes: 3 };
         assert_eq!(ports.reach(ports.nbd(0)), "127.0.0.1:10809".parse().unwrap());
         let ports = Ports { address: "::".parse().unwrap(), nodes: 3 };

@@ -1,4 +1,4 @@
-//! `holdfast cluster recover`: a stopped node goes on without the metadata group that it was part of.
+//! `holdfast cluster recover`: lets a stopped node continue after the loss of its metadata group.
 
 use crate::{offline, print::print, size, table::Table};
 use holdfast_node::{
@@ -7,9 +7,13 @@ use holdfast_node::{
 };
 use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
 
-/// Says what is there; with `go`, makes a new group of it.
-pub(crate) async fn run(dir: &Path, places: SearchPaths<'_>, go: bool) -> Result<ExitCode, String> {
-    // What is written here only its writer can read.
+/// Prints what has survived. With `go`, it also creates a new metadata group from that state.
+pub(crate) async fn run(
+    dir: &Path,
+    search_paths: SearchPaths<'_>,
+    go: bool,
+) -> Result<ExitCode, String> {
+    // The new files are readable only by their owner, who must therefore be the node's user.
     let owner =
         dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
     if let Some(uid) = owner.ok().filter(|uid| go && *uid != rustix::process::geteuid().as_raw()) {
@@ -18,12 +22,12 @@ pub(crate) async fn run(dir: &Path, places: SearchPaths<'_>, go: bool) -> Result
             dir.display()
         ));
     }
-    let data = match dir.exists() || places.disks.is_empty() {
+    let data = match dir.exists() || search_paths.disks.is_empty() {
         true => offline::open_dir(dir)?,
-        // Nothing is left of it but the disks.
+        // The data directory is lost, and only the disks remain.
         false => DataDir::open_or_create(dir).map_err(|error| error.to_string())?,
     };
-    let survey = survey(&data, places).await.map_err(|error| error.to_string())?;
+    let survey = survey(&data, search_paths).await.map_err(|error| error.to_string())?;
     let mut text = shown(&survey);
     let refusal = survey.refusal();
     // Writing to a String cannot fail.

@@ -6,23 +6,23 @@ use holdfast_node::SecurityConfig;
 use holdfast_trust::Token;
 use std::{env, path::Path};
 
-/// The variable that a node joins by.
+/// The environment variable that holds a node's join token.
 pub(crate) const JOIN_TOKEN: &str = "HOLDFAST_JOIN_TOKEN";
 
-/// That in `file`, else that in the variable, if any.
+/// Reads a token from `file`, or else from the environment variable if that is set.
 pub(crate) fn token(file: Option<&Path>, variable: &str) -> Result<Option<Token>, String> {
-    let (place, read) = match (file, env::var_os(variable)) {
+    let (location, read) = match (file, env::var_os(variable)) {
         (Some(file), _) => (file.display().to_string(), text::read(file, text::SMALL_BYTES_MAX)),
         (None, Some(value)) if !value.is_empty() => {
             (variable.to_owned(), text::decode(value.as_encoded_bytes()))
         }
         (None, _) => return Ok(None),
     };
-    let text = read.map_err(|error| format!("cannot read a token from {place}: {error}"))?;
-    text.parse().map(Some).map_err(|cause| format!("{place}: {cause}"))
+    let text = read.map_err(|error| format!("cannot read a token from {location}: {error}"))?;
+    text.parse().map(Some).map_err(|cause| format!("{location}: {cause}"))
 }
 
-/// Those of a node that joins nobody.
+/// Returns the security settings of the single-node quick start.
 pub(crate) fn of_single(clients: &ClientArgs) -> Result<SecurityConfig, String> {
     let keys: Result<_, String> =
         clients.wrapping_key.iter().map(|source| source.parse()).collect();
@@ -30,7 +30,7 @@ pub(crate) fn of_single(clients: &ClientArgs) -> Result<SecurityConfig, String> 
     Ok(SecurityConfig { wrapping_keys, ..SecurityConfig::default() })
 }
 
-/// Those of any other.
+/// Returns the security settings of `holdfast node`.
 pub(crate) fn of_node(args: &SecurityArgs, clients: &ClientArgs) -> Result<SecurityConfig, String> {
     Ok(SecurityConfig {
         secure: args.secure,

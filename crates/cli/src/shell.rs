@@ -1,6 +1,6 @@
-//! Words for a shell: what is printed to be pasted means the same there.
+//! Quotes words, so that printed commands can be pasted into a shell.
 
-/// A word as `sh` takes it: as it is where that does, else in quotes.
+/// Quotes `text` for `sh` if it needs quoting.
 pub(crate) fn word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
@@ -16,7 +16,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_shell_takes_a_word_for_what_it_was() {
+    fn quoted_words_survive_the_shell() {
         assert_eq!(word("./holdfast-data"), "./holdfast-data");
         for text in ["", "a b", "it's", "\"$HOME\" `ls` \\", "*", "~", "a\nb", "ä;#&|<>", "%?=x"] {
             let script = format!("printf %s {}", word(text));

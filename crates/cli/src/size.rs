@@ -1,10 +1,10 @@
-//! Sizes as people write them, and as the program reads them again.
+//! Formats sizes in a readable form that the program also accepts as input.
 
 /// Units, from the largest.
 const UNITS: [(&str, u64); 5] =
     [("PiB", 1 << 50), ("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// `10GiB`, `1.5GiB`, `512B`: at most one digit behind the point, rounded down.
+/// Formats a size as `10GiB`, `1.5GiB` or `512B`, rounded down to one decimal place.
 pub(crate) fn show(bytes: u64) -> String {
     for (unit, unit_bytes) in UNITS {
         if bytes >= unit_bytes {

@@ -11,12 +11,13 @@ const SIGXFSZ: i32 = 25;
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// A limit on file size then fails one write instead of killing the process.
+    /// With SIGXFSZ handled, a file size limit fails the write instead of killing the process.
     _limit: Signal,
 }
 
 impl StopSignals {
-    /// From now on these signals end nothing by themselves. Needs the runtime.
+    /// Installs the handlers, so that these signals no longer end the process. This needs a
+    /// runtime.
     pub(crate) fn new() -> Result<Self, String> {
         let cannot = |error: std::io::Error| format!("cannot handle signals: {error}");
         Ok(Self {
@@ -26,7 +27,7 @@ impl StopSignals {
         })
     }
 
-    /// The next one. Cancel-safe.
+    /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) {
         tokio::select! { _ = self.terminate.recv() => {}, _ = self.interrupt.recv() => {} }
     }

@@ -1,9 +1,9 @@
-//! Keeps a number of nodes running as processes of their own: starts them, starts again
-//! what ends, passes their logs on, and takes them all down at the end.
+//! Supervises nodes as child processes: starts them, restarts those that exit, forwards their logs,
+//! and stops them at shutdown.
 //!
-//! No child outlives this process, not even when it is killed: each asks the kernel, as
-//! the first thing that it does ([`die_with`]), to be killed when the thread that started
-//! it ends. Children are therefore started by the main thread only.
+//! No child outlives this process, even after SIGKILL. Each child first sets its parent-death
+//! signal ([`die_with`]), which fires when the thread that started it exits. Only the main thread
+//! may therefore start children.
 
 mod child;
 mod lines;
@@ -16,15 +16,15 @@ use rustix::process::Signal;
 use std::{process::ExitCode, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// Longest wait for the children's clean stop. A node's own steps are bounded below this;
-/// one that is killed loses nothing that was acknowledged.
+/// The longest wait for the children to stop cleanly, which exceeds a node's own shutdown timeouts.
+/// Killing a node loses no acknowledged write.
 const STOP_MAX: Duration = Duration::from_secs(25);
-/// Starts of a node that ended by itself each time, after which it counts as unable to.
+/// The number of consecutive early exits after which a node counts as unable to start.
 const START_TRIES: u32 = 3;
-/// A second signal ended it, as a shell says it: 128 + SIGINT.
+/// The exit code after a second signal, by shell convention: 128 + SIGINT.
 const KILLED: u8 = 130;
 
-/// The children.
+/// Owns the node processes and their log forwarding.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     children: Vec<Child>,
@@ -42,8 +42,9 @@ impl Supervisor {
         Ok(Self { children, lines })
     }
 
-    /// Keeps them running until a signal. `serving` resolves when a volume is served; its
-    /// error ends everything, and so does a majority of nodes that cannot start before.
+    /// Keeps the children running until a signal arrives. `serving` resolves when a volume is
+    /// served. The supervisor stops if `serving` fails, or if a majority of the nodes cannot start
+    /// before it resolves.
     pub(crate) async fn run(
         mut self,
         mut signals: StopSignals,
@@ -65,7 +66,7 @@ impl Supervisor {
                 outcome = &mut serving, if !served => match outcome {
                     Ok(()) => served = true,
                     Err(failure) => {
-                        // That is the news, not how they ended.
+                        // The original failure matters more than any error from stopping the nodes.
                         let _ = self.stop(signals).await;
                         return Err(failure);
                     }
@@ -74,7 +75,7 @@ impl Supervisor {
                 () = due => {
                     for child in &mut self.children {
                         if child.due().is_some_and(|at| at <= Instant::now()) {
-                            // The next try comes by itself.
+                            // A failed start schedules its own retry.
                             if let Err(error) = child.start(&self.lines) {
                                 tracing::error!(%error, "cannot start a node");
                             }
@@ -89,7 +90,7 @@ impl Supervisor {
         }
     }
 
-    /// Why no cluster will come of this, if none will.
+    /// Returns an error if so many nodes cannot start that no cluster can form.
     fn hopeless(&self) -> Option<Failure> {
         let unable: Vec<&str> = self
             .children
@@ -104,7 +105,7 @@ impl Supervisor {
         })
     }
 
-    /// Stops all children at once; a second signal, or the end of I/O timeout, kills them.
+    /// Stops all children in parallel, and kills them after a second signal or after `STOP_MAX`.
     async fn stop(mut self, mut signals: StopSignals) -> Result<ExitCode, Failure> {
         for child in &mut self.children {
             child.signal(Signal::TERM);
@@ -115,7 +116,7 @@ impl Supervisor {
             let waited = tokio::select! {
                 waited = timeout_at(deadline, child.wait()) => waited,
                 () = signals.next() => {
-                    // Those that are left die with this process.
+                    // The remaining children die with this process.
                     std::process::exit(i32::from(KILLED));
                 }
             };

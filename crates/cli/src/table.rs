@@ -1,4 +1,4 @@
-//! Tables for people: columns as wide as what is in them.
+//! Text tables whose columns are sized to their contents.
 
 use holdfast_types::text::printable;
 use std::fmt;
@@ -11,7 +11,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// With its headings; the columns of the indices `right` hold numbers.
+    /// Creates a table. `right` lists the indexes of the right-aligned, numeric columns.
     pub(crate) fn new(headings: &[&str], right: &[usize]) -> Self {
         Self {
             rows: vec![headings.iter().map(|&heading| heading.to_owned()).collect()],

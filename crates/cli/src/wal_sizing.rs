@@ -1,18 +1,17 @@
-//! A write-ahead log that fits the volume of a quick start. What a node takes by itself follows
-//! the disk: on three nodes of one machine it would be more than the volume.
+//! Sizes the quick start's write-ahead logs by its volume. A node's default depends on the disk
+//! size, so three nodes on one machine could use more space for logs than for the volume.
 
 use crate::args::StoreArgs;
 use holdfast_node::VolumeConfig;
 
-/// The log is this part of the volume's size, within the bounds below ...
+/// The ratio of the volume's size to the log's size, within the bounds of `SEGMENT_MIB`.
 const PARTS: u64 = 64;
-/// ... and has so many segments.
+/// The number of segments in the log.
 const SEGMENTS: u64 = 16;
-/// MiB of a segment: a log of 64 MiB to 1 GiB.
+/// The bounds of a segment's size, which give a log of 64 MiB to 1 GiB.
 const SEGMENT_MIB: (u64, u64) = (4, 64);
 
-/// MiB of a segment for a volume of so many bytes; `None` when the user said something of the
-/// log.
+/// Returns the segment size in MiB for a volume, or `None` if the user has sized the log.
 pub(crate) fn segment_mib(store: &StoreArgs, volume_bytes: Option<u64>) -> Option<u32> {
     if store.log_shape().is_some() {
         return None;
@@ -43,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_says_of_the_log_counts() {
+    fn explicit_log_settings_take_precedence() {
         for option in ["--wal-segment-mib", "--wal-segments"] {
             assert_eq!(of(&[option, "8"], None), None, "{option}");
         }

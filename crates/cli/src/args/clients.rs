@@ -1,13 +1,13 @@
-//! What a node grants its clients.
+//! The settings that concern a node's clients.
 
 use super::typed;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
-/// Heading of what concerns clients.
+/// The help heading of the client settings.
 pub(crate) const CLIENTS: &str = "Clients";
 
-/// Less is not enough for a few of the largest requests.
+/// The minimum memory budget, which holds a few of the largest requests.
 pub(crate) const CLIENT_MEMORY_MIB_MIN: u64 = 64;
 
 /// A disk's medium, as SCSI has it.
@@ -47,7 +47,8 @@ pub(crate) struct ClientArgs {
     /// Sources of the keys that wrap the keys of encrypted volumes: `file:PATH`, `env:NAME` or
     /// `vault:URL`. The first key wraps, and any of them unwraps. A node without one can store
     /// replicas of encrypted volumes but cannot serve them.
-    // Text, because clap would repeat a key that was given in place of its source.
+    // This is parsed later, because clap's error would print a key that was given in place of its
+    // source.
     #[arg(
         long,
         value_name = "SOURCE,…",

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_written_as_orchestrators_do() {
+    fn sockets_accept_the_unix_scheme() {
         for text in ["unix:///csi/csi.sock", "unix:/csi/csi.sock", "/csi/csi.sock"] {
             assert_eq!(text.parse(), Ok(Socket("/csi/csi.sock".into())), "{text}");
         }

@@ -147,7 +147,7 @@ impl From<KindArg> for DeviceChoice {
     }
 }
 
-/// Seconds that I/O waits; none: for ever.
+/// The I/O timeout in seconds. `None` means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IoTimeout(pub(crate) Option<u64>);
 
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn io_timeout_has_an_end_or_none() {
+    fn io_timeout_is_a_duration_or_unlimited() {
         assert_eq!("90s".parse(), Ok(IoTimeout(Some(90))));
         assert_eq!("never".parse(), Ok(IoTimeout(None)));
         assert!("soon".parse::<IoTimeout>().is_err());

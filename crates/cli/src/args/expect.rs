@@ -1,4 +1,4 @@
-//! What a change takes for granted.
+//! The flags that state the preconditions of a change.
 
 use clap::Args;
 use holdfast_api::types::Expect;
@@ -25,7 +25,7 @@ pub(crate) struct ExpectArgs {
 }
 
 impl ExpectArgs {
-    /// As the API takes it.
+    /// Converts the flags to the API's preconditions.
     pub(crate) fn expect(&self) -> Expect {
         Expect {
             if_id: self.if_id.clone(),

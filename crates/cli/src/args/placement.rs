@@ -1,4 +1,4 @@
-//! Settings and commands about where replicas are to be.
+//! The settings and commands for replica placement.
 
 use super::{
     ApiArgs, OutputArg,
@@ -10,7 +10,7 @@ use holdfast_meta::{FillLimits, Tag, Tags, VolumeName};
 use holdfast_node::PlacementConfig;
 use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 
-/// Heading of what concerns the places of replicas.
+/// The help heading of the placement settings.
 const PLACEMENT_HEADING: &str = "Placement";
 
 /// What a node and its disks are tagged with, and how full they may get.
@@ -44,7 +44,7 @@ pub(crate) struct PlacementArgs {
 }
 
 impl PlacementArgs {
-    /// For the node.
+    /// Converts the flags to the node's configuration.
     pub(crate) fn config(&self) -> PlacementConfig {
         let mut disk_tags: BTreeMap<PathBuf, Tags> = BTreeMap::new();
         for DiskTag { path, tag } in self.disk_tag.iter().cloned() {
@@ -109,7 +109,7 @@ impl From<ZonesArg> for ZoneRule {
     }
 }
 
-/// Tags that a volume asks for: some, or `none`.
+/// The tags that a volume requires. `none` gives an empty list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequiredTags(pub(crate) Vec<String>);
 

@@ -1,4 +1,4 @@
-//! Who is let in: settings of a node, `holdfast token …` and `holdfast client …`.
+//! Access control: a node's security settings, `holdfast token …` and `holdfast client …`.
 
 use super::{ApiArgs, OutputArg, typed, values::DurationArg};
 use clap::{Args, Subcommand, ValueEnum};

@@ -1,4 +1,4 @@
-//! Settings that the quick start hands to each of its nodes, and a node takes itself.
+//! The node settings that the quick start also accepts and passes to each of its nodes.
 
 use super::{
     typed,
@@ -8,9 +8,9 @@ use clap::Args;
 use holdfast_node::{LogDisk, SHARDS_MAX};
 use std::path::PathBuf;
 
-/// Heading of what concerns disks.
+/// The help heading of the disk settings.
 pub(crate) const DISKS: &str = "Disks";
-/// Heading of what concerns time.
+/// The help heading of the timing settings.
 pub(crate) const TIMING: &str = "Timing (the same on all nodes of a cluster)";
 
 /// How disks are run and laid out.
@@ -66,10 +66,10 @@ pub(crate) struct StoreArgs {
 }
 
 impl StoreArgs {
-    /// Segment MiB and segments when one of them is given alone.
+    /// The default segment size in MiB and segment count, used when only one of them is given.
     const ALONE: (u32, u32) = (64, 16);
 
-    /// MiB of a segment, and segments, of a log whose shape was said.
+    /// Returns the log's segment size in MiB and its segment count, if either was given.
     pub(crate) fn log_shape(&self) -> Option<(u32, u32)> {
         let (mib, segments) = Self::ALONE;
         let is_said = self.wal_segment_mib.is_some() || self.wal_segments.is_some();
@@ -77,7 +77,7 @@ impl StoreArgs {
         is_said.then_some(shape)
     }
 
-    /// Where the logs are, if not on their own disks.
+    /// Returns the separate disk for write-ahead logs, if one was given.
     pub(crate) fn log_disk(&self) -> Option<LogDisk> {
         let (path, leave) = match (&self.wal_disk, &self.wal_disk_leave) {
             (Some(path), _) => (path, false),

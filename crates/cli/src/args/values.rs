@@ -38,7 +38,7 @@ impl From<Backend> for BackendChoice {
     }
 }
 
-/// A time in milliseconds; `never` is longer than any.
+/// A duration in milliseconds. `never` exceeds every other value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DurationArg(pub(crate) u64);
 
@@ -128,7 +128,7 @@ pub(crate) fn block_size(text: &str) -> Result<u32, String> {
     }
 }
 
-/// A node's name or a zone: a word that stands in tables and addresses.
+/// Parses a node name or a zone, which must be safe to use in tables and addresses.
 pub(crate) fn label(text: &str) -> Result<String, String> {
     const BYTES_MAX: usize = 63;
     let plain = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'.' | b'_');

@@ -4,13 +4,13 @@ use super::values::size;
 use crate::size::show;
 use std::str::FromStr;
 
-/// A volume is whole blocks of so many bytes.
+/// A volume's size is a multiple of this block size.
 const BLOCK_BYTES: u64 = 4096;
 
-/// What was typed after `--size`.
+/// The value of `--size`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeSize {
-    /// Whole blocks. Who types `10GB` means at least so much, and gets the next whole block.
+    /// The size rounded up to whole blocks, so that `10GB` gives at least that much.
     pub(crate) bytes: u64,
     typed: String,
 }
@@ -35,8 +35,8 @@ impl FromStr for VolumeSize {
 }
 
 impl VolumeSize {
-    /// What to say of a unit that other programs take for another: `G` is 1024³ to LVM, QEMU and
-    /// fio, and 1000³ to Kubernetes and here.
+    /// Returns a notice if the unit is ambiguous: `G` means 1024³ to LVM, QEMU and fio, but 1000³
+    /// to Kubernetes and Holdfast.
     pub(crate) fn notice(&self) -> Option<String> {
         let typed = self.typed.trim();
         let number = typed.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_with_a_unit_is_whole_blocks_of_at_least_so_much() {
+    fn a_size_with_a_unit_is_rounded_up_to_whole_blocks() {
         for text in ["10G", "10GB", "10 GB", "10g", "10gb"] {
             assert_eq!(bytes(text), 10_000_003_072, "{text}");
         }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_size_is_refused_with_one_that_is() {
+    fn an_invalid_size_is_refused_with_an_example() {
         for bad in ["0", "-1", "", "10", "10000", "10 apples", "GiB", "0GiB"] {
             let refused = bad.parse::<VolumeSize>().unwrap_err();
             assert!(refused.contains("GiB"), "{bad}: {refused}");

@@ -8,7 +8,7 @@ use crate::{
 };
 use std::process::ExitCode;
 
-/// Shows the latest entries, and says whose are missing.
+/// Prints the latest audit entries, and names the nodes whose entries are missing.
 pub(crate) async fn run(
     last: usize,
     since: Option<DurationArg>,

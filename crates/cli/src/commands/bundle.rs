@@ -1,4 +1,4 @@
-//! `holdfast support-bundle`: made of the API's listings alone, which hold no secret.
+//! `holdfast support-bundle`. A bundle contains only API listings, which hold no secrets.
 
 use super::cluster::keep;
 use crate::{args::ApiArgs, failure::Failure};
@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::{path::Path, process::ExitCode};
 
-/// A cluster that needs support may not answer everything.
+/// Records an error in place of a listing, because a broken cluster may not answer every request.
 fn part(answer: Result<impl Serialize, ClientError>) -> Value {
     answer.map_or_else(|error| json!({ "missing": error.to_string() }), |answer| json!(answer))
 }

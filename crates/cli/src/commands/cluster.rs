@@ -10,7 +10,7 @@ use holdfast_api::types::{FeatureLevelStatus, RaiseLevel};
 use holdfast_io::crashsafe;
 use std::{path::Path, process::ExitCode};
 
-/// Asks for the catalogue, and keeps it in `file`.
+/// Exports the catalogue to `file` or to standard output.
 pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
     let export = api.client().await?.export_cluster().await?;
     if let Some(stale) = &export.stale {
@@ -19,7 +19,7 @@ pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCod
     keep(file, &export.text)
 }
 
-/// In `file`, or on standard output.
+/// Writes `text` to `file`, or to standard output if `file` is absent or `-`.
 pub(super) fn keep(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
     match file.filter(|file| *file != "-") {
         Some(file) if !holdfast_image::is_plain_name(file) => {

@@ -66,13 +66,14 @@ impl From<Error> for Failure {
     }
 }
 
-/// Why there is no device.
+/// The reason why a device could not be attached.
 enum AttachFailure {
-    /// It may pass by itself, as while the nodes come up.
+    /// A failure that may be temporary, for example while the nodes are starting.
     NotYet(Failure),
-    /// Somebody uses the volume through this node: another machine, or this one before it lost its power.
+    /// The volume has a client on this node: another machine, or a stale connection from before
+    /// this machine lost power.
     Used(Failure),
-    /// Somebody has to do something.
+    /// A failure that needs an operator.
     Never(Failure),
 }
 
@@ -98,7 +99,8 @@ impl From<ClientError> for AttachFailure {
     }
 }
 
-/// Until SIGTERM or Ctrl-C, which the first process of a container has to ask for.
+/// Runs the device supervisor until SIGTERM or Ctrl-C. PID 1 of a container receives these signals
+/// only if it installs handlers.
 async fn keep(hand_over: bool) -> Result<(), Failure> {
     let mut stop = crate::stop::StopSignals::new()?;
     let supervisor = holdfast_device::supervisor::Supervisor::start()?;
@@ -110,7 +112,7 @@ async fn keep(hand_over: bool) -> Result<(), Failure> {
 }
 
 async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
-    // Before anything is changed for a device that there can never be.
+    // This check comes first, so that a command that cannot succeed changes nothing.
     holdfast_device::needs_root()?;
     let name = args.name.as_str();
     let client = args.api.client().await.map_err(|why| AttachFailure::NotYet(why.into()))?;
@@ -152,8 +154,10 @@ pub(super) fn number(volume: &VolumeStatus) -> u64 {
     shared.and_then(|it| it.users.values().next().copied()).unwrap_or(volume.attachment)
 }
 
-/// Two machines that ask one node for a free volume at once get the same attachment, as a repetition would. Each
-/// looks when it is connected, so the later sees the earlier, and leaves before it has written anything.
+/// Detaches the new device if the volume has another client. Two machines that request a free
+/// volume from one node at once get the same attachment, because the second request looks like a
+/// retry. Each checks after connecting, so the later one sees the earlier one and backs off before
+/// it writes.
 async fn give_way(client: &Client, name: &str) -> Result<(), AttachFailure> {
     let why = match client.volume(name).await {
         Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
@@ -166,7 +170,8 @@ async fn give_way(client: &Client, name: &str) -> Result<(), AttachFailure> {
     Err(why)
 }
 
-/// The volume, under an attachment that no other device has: its number is all that keeps two machines apart.
+/// Returns the volume under an attachment that no other device uses. Only the attachment number
+/// fences one machine from another.
 async fn own(
     client: &Client,
     status: &Status,
@@ -174,11 +179,11 @@ async fn own(
 ) -> Result<VolumeStatus, AttachFailure> {
     let name = args.name.as_str();
     let Some(volume) = status.volumes.iter().find(|volume| volume.name == name) else {
-        // Says that there is none, and what to do.
+        // The API's error reports the missing volume, with a remedy.
         return Ok(client.volume(name).await?);
     };
     let attach = AttachVolume { node: None, read_only: args.read_only };
-    // Two machines may ask at the same time.
+    // Preconditions guard against a concurrent request from another machine.
     let same = || Expect { if_id: Some(volume.id.clone()), ..Expect::default() };
     if let Some(attached) = &volume.attached {
         let is_own = |device: &ListedDevice| {
@@ -200,7 +205,7 @@ async fn own(
                 return Ok(volume.clone());
             }
         }
-        // Where it was given to; its engine may have moved from there.
+        // This is the node to which the volume was attached. Its engine may have moved since.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
         // The engine's sessions include idle relays, and only a single volume's status lists clients.
@@ -229,14 +234,14 @@ async fn own(
         if !is_here {
             return Ok(seen.attach_volume(name, &attach).await?.volume);
         }
-        // To attach it to the same node is to leave it as it is.
+        // Attaching to the same node would keep the attachment number, so this detaches first.
         seen.detach_volume(name).await?;
     }
     let free = client.expecting(Expect { if_free: true, ..same() });
     Ok(free.attach_volume(name, &attach).await?.volume)
 }
 
-/// Detaches the volume, unless somebody else has it by now.
+/// Detaches the volume, unless it has a newer attachment.
 async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
     const GONE: &[Reason] = &[Reason::NoVolume, Reason::NoSnapshot];
     let order = &device.record.order;
@@ -250,7 +255,7 @@ async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
             && volume.id == order.volume_id
             && number(&volume) == order.source.attachment
         {
-            // It may be taken over in this very moment.
+            // The preconditions guard against a concurrent takeover.
             let (if_id, if_attachment) = (Some(volume.id), Some(volume.attachment));
             let own = client.expecting(Expect { if_id, if_attachment, ..Expect::default() });
             // A reader's device names the writer's attachment, and must leave that in place.

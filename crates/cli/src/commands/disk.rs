@@ -123,7 +123,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             show(&api.client().await?.disks().await?, output.output, |found| disks(found))?;
         }
         DiskCommand::Add { path, node, capacity, overwrite, take_over, api, output } => {
-            // The node has a working directory of its own.
+            // The path must be absolute, because the node has another working directory.
             let path = absolute(path)
                 .map_err(|error| format!("{} is not a valid path: {error}", path.display()))?;
             let Some(path) = path.to_str() else {
@@ -177,11 +177,12 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             let client = api.client().await?;
             let before = client.disks().await?.into_iter().find(|it| it.id == *disk);
             if unless_gone(client.remove_disk(disk).await, gone(disk))?.is_some() {
-                let place = before.map(|it| format!(" ({} on {})", printable(&it.path), it.node));
+                let location =
+                    before.map(|it| format!(" ({} on {})", printable(&it.path), it.node));
                 remark(&format!(
                     "removed disk {disk}{}; before its node restarts, set that node's --disk to \
                      the disks that remain",
-                    place.unwrap_or_default()
+                    location.unwrap_or_default()
                 ));
             }
         }
@@ -249,7 +250,7 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
     text
 }
 
-/// What follows from how full a disk is, and what would help.
+/// Returns a warning for a disk that is filling up, with the consequence and a remedy.
 fn warning(disk: &DiskStatus) -> Option<String> {
     let limits = disk.limits?;
     let help = "add disks or nodes, or delete volumes or discard unused blocks";

@@ -7,13 +7,13 @@ use holdfast_api::{
 };
 use std::time::{Duration, Instant};
 
-/// Between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// An obstacle has to last this long, so that an election or an engine handover does not end the wait.
 const STUCK_MAX: Duration = Duration::from_secs(8);
 /// The limit for a drain that makes no progress for an unknown reason; above the default `--replace-after`.
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
-/// Volumes that a line names.
+/// The most volumes that one line names.
 const NAMED_MAX: usize = 5;
 
 /// What is drained: a node by its name, or a disk by its id.
@@ -147,7 +147,7 @@ fn listed(what: &str, volumes: &[&VolumeStatus]) -> Option<String> {
     (!names.is_empty()).then(|| format!("{what} of {}{more}", names.join(", ")))
 }
 
-/// Clients that would be cut off if a node went.
+/// Describes the clients that would be disconnected if the node were removed.
 async fn clients_left(
     client: &Client,
     volumes: &[VolumeStatus],

@@ -9,10 +9,10 @@ use holdfast_api::types::Event;
 use holdfast_types::text::printable;
 use std::{process::ExitCode, time::Duration};
 
-/// Between two questions for what is new.
+/// The polling interval of `--follow`.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks for the last events, and for those that follow.
+/// Prints the last events. With `follow`, it then prints new ones as they occur.
 pub(crate) async fn run(
     last: usize,
     follow: bool,
@@ -30,7 +30,7 @@ pub(crate) async fn run(
             return Ok(ExitCode::SUCCESS);
         }
         skipped = 0;
-        // Others may have happened at the same time: those that are known are left out.
+        // Successive queries overlap, so events that were already printed are filtered out.
         seen.append(&mut events);
         // One event from a clock that was ahead must not hide all later ones.
         let now_ms = holdfast_trust::now_s() * 1000;
@@ -43,7 +43,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Clocks of nodes may differ, and answers come late: events that are older by so much are still news.
+/// The overlap between queries, which allows for clock skew between nodes and for late replies.
 const CLOCKS_MS: u64 = 10_000;
 
 fn line(event: &Event, output: Output) -> String {

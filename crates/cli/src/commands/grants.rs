@@ -55,7 +55,7 @@ pub(crate) async fn client(command: ClientCommand) -> Result<ExitCode, Failure> 
             let new =
                 client.create_client(&CreateClient { name, volumes, read_only, lasts_s }).await?;
             if let Err(error) = write_certificates(&out, &new) {
-                // Nobody has its key; so the name is free for the next try.
+                // The key was not saved, so the client is revoked to free its name for a retry.
                 let _ = client.revoke(GrantKind::Client, &new.grant.name).await;
                 return Err(format!("cannot write to {}: {error}", out.display()).into());
             }

@@ -187,7 +187,7 @@ pub(super) fn name_missing_tags(owner: &str, had: &[String], change: &ChangeTags
     }
 }
 
-/// Tags as the API takes them.
+/// Converts tags to the strings that the API takes.
 pub(super) fn words(tags: &[Tag]) -> Vec<String> {
     tags.iter().map(ToString::to_string).collect()
 }
@@ -229,7 +229,7 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
     text
 }
 
-/// How many voters of the metadata group do not work, if any.
+/// Returns a warning if any voter of the metadata group is not working.
 fn voters_missed(nodes: &[NodeStatus]) -> Option<String> {
     let voters = nodes.iter().filter(|n| matches!(n.role, NodeRole::Leader | NodeRole::Voter));
     let (all, work) = (voters.clone().count(), voters.filter(|node| works(node)).count());
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_do_not_work_are_missed() {
+    fn failed_voters_are_reported() {
         let works = node(NodeRole::Voter, true, None);
         let all = [node(NodeRole::Leader, true, None), works.clone(), works];
         assert_eq!(voters_missed(&all), None);
         let [leader, works, _] = all;
-        let ails = node(NodeRole::Voter, true, Some("no room"));
+        let faulty = node(NodeRole::Voter, true, Some("no room"));
         let gone = node(NodeRole::Learner, false, None);
-        let text = nodes(&[leader, works, ails, gone]);
+        let text = nodes(&[leader, works, faulty, gone]);
         assert!(text.contains("online, metadata fault") && text.contains("n: no room"), "{text}");
         assert!(text.contains("2 of 3 voters of the metadata group are working"), "{text}");
     }

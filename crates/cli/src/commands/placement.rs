@@ -3,7 +3,7 @@
 use crate::{print::remark, size, table::Table};
 use holdfast_api::types::MovePlan;
 
-/// What moves, or would, and what cannot.
+/// Formats the planned moves, and the replicas that cannot move.
 pub(super) fn moves(plan: &MovePlan) -> String {
     let mut text = String::new();
     if plan.moves.is_empty() {

@@ -5,7 +5,7 @@ use crate::{args::OutputArg, commands::volume::RecoverArgs, failure::Failure, ta
 use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica};
 use std::fmt::Write;
 
-/// Says what is left of a volume; or has it go on from one replica, and gives back the volume after that.
+/// Prints a volume's surviving replicas, or recovers the volume from one and returns its new state.
 pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> {
     let (client, name) = (args.api.client().await?, args.name.as_str());
     match (&args.from, args.accept_data_loss) {
@@ -69,7 +69,7 @@ fn table(recovery: &Recovery) -> String {
     out
 }
 
-/// What becomes of the volume with this replica.
+/// Describes the outcome of recovering from this replica.
 fn prospect(replica: &RemainingReplica, recovery: &Recovery) -> String {
     match (&replica.error, &replica.loss) {
         (Some(error), _) => format!("state unknown: {error}"),

@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 5;
 /// Follows a verdict that is not healthy.
 const EXPLAIN_HINT: &str = "Run `holdfast explain [VOLUME]` for the cause and what to do.";
 
-/// Asks for everything and shows it.
+/// Fetches and prints the cluster's status.
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
     let client = api.client().await?;
     let status = client.status().await?;

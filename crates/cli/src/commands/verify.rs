@@ -10,7 +10,7 @@ use holdfast_api::types::{Verdict, VerifyReport};
 use holdfast_meta::VolumeName;
 use std::{fmt::Write, process::ExitCode};
 
-/// Compares; the exit code says what came out.
+/// Compares a volume's replicas, and reports the result in the exit code.
 pub(crate) async fn run(
     name: &VolumeName,
     api: &ApiArgs,

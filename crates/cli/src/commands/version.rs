@@ -11,14 +11,14 @@ use std::process::ExitCode;
 
 #[derive(Serialize)]
 struct Versions {
-    /// This program.
+    /// The version of this program.
     version: &'static str,
-    /// The node that answers.
+    /// The version of the contacted node.
     node: Option<Version>,
 }
 
-/// Prints the program's version, and the node's if one answers. That none does is an error
-/// only when one was named.
+/// Prints the program's version, and the node's if one answers. A missing node is an error only if
+/// the user named one.
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
     let node = match api.client().await {
         Ok(client) => Some(client.version().await?),

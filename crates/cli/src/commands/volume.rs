@@ -434,7 +434,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Show { name, watch, wide, api, output } => {
             let client = api.client().await?;
-            // Home, and clear what is below (ECMA-48: CUP, ED).
+            // This moves the cursor home and clears the screen (ECMA-48: CUP, ED).
             let anew = *watch && output.output == Output::Table && io::stdout().is_terminal();
             let anew = if anew { "\x1b[H\x1b[J" } else { "" };
             loop {

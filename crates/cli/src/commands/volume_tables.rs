@@ -9,15 +9,15 @@ use holdfast_api::types::{
 use std::fmt::Write;
 
 /// A row for each orphaned volume.
-pub(super) fn orphans_table(strays: &[StrayVolume]) -> String {
+pub(super) fn orphans_table(orphans: &[StrayVolume]) -> String {
     let mut table = Table::new(&["VOLUME", "SIZE", "REPLICAS", "FOUND ON", "ID"], &[1, 2]);
-    for stray in strays {
+    for orphan in orphans {
         table.row([
-            stray.name.clone().unwrap_or_default(),
-            size::show(stray.size_bytes),
-            stray.replicas.map(|replicas| replicas.to_string()).unwrap_or_default(),
-            stray.nodes.join(", "),
-            stray.id.clone(),
+            orphan.name.clone().unwrap_or_default(),
+            size::show(orphan.size_bytes),
+            orphan.replicas.map(|replicas| replicas.to_string()).unwrap_or_default(),
+            orphan.nodes.join(", "),
+            orphan.id.clone(),
         ]);
     }
     table.to_string()
@@ -192,8 +192,8 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
         let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
     }
     out += &qos_lines(&volume.qos);
-    if let Some(places) = describe_placement(&volume.placement) {
-        let _ = writeln!(out, "placement  {places}");
+    if let Some(rules) = describe_placement(&volume.placement) {
+        let _ = writeln!(out, "placement  {rules}");
     }
     for (replica, to) in volume.replicas.iter().filter_map(|r| Some((r, r.moves_to.as_ref()?))) {
         let to = if *to == replica.node { "another disk of that node" } else { to };

@@ -23,7 +23,8 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
     }
 }
 
-/// No condition is a failure, which would mean that this host cannot run a node.
+/// Converts a condition. It never becomes a failure, which would mean that this host cannot run a
+/// node.
 fn finding(condition: Condition) -> Finding {
     let severity = if condition.is_problem() { Severity::Warning } else { Severity::Note };
     let subject = format!("{} {}", condition.subject.kind, condition.subject.name);

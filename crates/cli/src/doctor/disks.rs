@@ -28,7 +28,7 @@ const REMOTE: [&str; 9] =
     ["nfs", "cifs", "smb", "9p", "virtiofs", "fuse", "ceph", "lustre", "vboxsf"];
 
 /// A path at which a node stores data.
-pub(super) struct Place {
+pub(super) struct Location {
     path: PathBuf,
     role: Role,
 }
@@ -41,7 +41,7 @@ enum Role {
 }
 
 /// Lists the paths of the settings and of `disk add`, with a finding if the latter are unknown.
-pub(super) fn places(config: &Config) -> (Vec<Place>, Option<Finding>) {
+pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
     let added = added_disks(&config.data_dir);
     let unreadable = added.as_ref().err().map(|error| {
         let message = format!(
@@ -54,28 +54,28 @@ pub(super) fn places(config: &Config) -> (Vec<Place>, Option<Finding>) {
     let disks =
         configured.iter().chain(added.iter().flatten()).map(|disk| (&disk.path, Role::Disk));
     let log_disk = config.store.log_disk.iter().map(|log| (&log.path, Role::LogDisk));
-    let mut places: Vec<Place> = Vec::new();
+    let mut locations: Vec<Location> = Vec::new();
     for (path, role) in [(&config.data_dir, Role::DataDir)].into_iter().chain(disks).chain(log_disk)
     {
         let path = absolute(path).unwrap_or_else(|_| path.clone());
-        if !places.iter().any(|known| (&known.path, known.role) == (&path, role)) {
-            places.push(Place { path, role });
+        if !locations.iter().any(|known| (&known.path, known.role) == (&path, role)) {
+            locations.push(Location { path, role });
         }
     }
-    (places, unreadable)
+    (locations, unreadable)
 }
 
 /// The number of disks, each of which has its own ring.
-pub(super) fn count(places: &[Place]) -> usize {
-    places.iter().filter(|place| place.role == Role::Disk).count()
+pub(super) fn count(locations: &[Location]) -> usize {
+    locations.iter().filter(|location| location.role == Role::Disk).count()
 }
 
 /// Checks one path on a thread of its own, so that a file system that hangs becomes a finding.
-pub(super) async fn check(place: Place, config: &Config) -> Vec<Finding> {
+pub(super) async fn check(location: Location, config: &Config) -> Vec<Finding> {
     let (subject, may_overwrite) =
-        (place.path.display().to_string(), !config.store.overwrite.is_empty());
+        (location.path.display().to_string(), !config.store.overwrite.is_empty());
     let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || sender.send(verdicts(&place, may_overwrite)));
+    std::thread::spawn(move || sender.send(verdicts(&location, may_overwrite)));
     let verdicts =
         timeout(CHECK_MAX, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
             let message = format!("it did not respond within {} s", CHECK_MAX.as_secs());
@@ -91,19 +91,22 @@ pub(super) async fn check(place: Place, config: &Config) -> Vec<Finding> {
 /// Verdicts about one path, each with the name of its check.
 pub(super) type Verdicts = Vec<(&'static str, Verdict)>;
 
-fn verdicts(place: &Place, may_overwrite: bool) -> Verdicts {
-    let path = &place.path;
-    if place.role == Role::Disk && path.metadata().is_ok_and(|it| it.file_type().is_block_device())
+fn verdicts(location: &Location, may_overwrite: bool) -> Verdicts {
+    let path = &location.path;
+    if location.role == Role::Disk
+        && path.metadata().is_ok_and(|it| it.file_type().is_block_device())
     {
         return device::check(path, may_overwrite);
     }
-    usable_directory(place).and_then(|dir| Ok(directory(&dir)?)).unwrap_or_else(|error| {
+    usable_directory(location).and_then(|dir| Ok(directory(&dir)?)).unwrap_or_else(|error| {
         vec![("path", Verdict::of_error(Severity::Failure, &error, ACCESS_REMEDY))]
     })
 }
 
 /// Applies the node's own checks. Returns the directory, or the one in which it would be created.
-fn usable_directory(Place { path, role }: &Place) -> Result<PathBuf, Box<dyn std::error::Error>> {
+fn usable_directory(
+    Location { path, role }: &Location,
+) -> Result<PathBuf, Box<dyn std::error::Error>> {
     if path.try_exists()? && !path.is_dir() {
         return Err("it is not a directory; give a directory, or a block device as a disk".into());
     }

@@ -16,15 +16,15 @@ use holdfast_node::VolumeConfig;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Replicas, as far as there are nodes: what survives the loss of one.
+/// The number of replicas, if there are enough nodes. Three tolerate the loss of one.
 const REPLICAS: u8 = 3;
-/// Pause between looks at whether the nodes have come as far as is needed.
+/// The polling interval while the nodes start.
 const POLL: Duration = Duration::from_millis(100);
-/// How long something may take before the log says what is waited for, again and again.
+/// The interval at which a long wait logs its reason.
 const SAY_AFTER: Duration = Duration::from_secs(10);
 
-/// Waits for the cluster, makes the volume if there is none of its name, attaches it if it
-/// is attached nowhere, waits until it is served, and says so.
+/// Waits for the cluster, creates and attaches the volume if necessary, waits until it is served,
+/// and prints the banner.
 pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failure> {
     let mut nodes = NodeClients::new(args);
     let (volume, created) = nodes.find_or_create(args).await?;
@@ -36,7 +36,7 @@ pub(super) async fn run(args: &QuickStartArgs, ports: Ports) -> Result<(), Failu
     Ok(())
 }
 
-/// Asks the nodes, whichever answers.
+/// API clients for all nodes, so that any node that answers can be used.
 struct NodeClients {
     clients: Vec<Client>,
     waiting: WaitProgress,
@@ -49,7 +49,7 @@ impl NodeClients {
         Self { clients, waiting: WaitProgress::new() }
     }
 
-    /// A node that is part of the cluster; the first one, if it is.
+    /// Waits until a node is ready, and returns a client for the first one that is.
     async fn any(&mut self) -> Client {
         loop {
             let mut reason = String::new();
@@ -100,7 +100,7 @@ impl NodeClients {
                 Err(ClientError::Refused(error)) if error.code == ErrorCode::Invalid => {
                     return Err(error.to_string().into());
                 }
-                // Nodes and their disks come one after the other.
+                // Nodes and disks register one at a time, so a retry may succeed.
                 Err(error) => {
                     let what = format!("free space for {replicas} replicas of {name}");
                     self.waiting.pause(&what, &error.to_string()).await;
@@ -125,9 +125,9 @@ impl NodeClients {
         }
     }
 
-    /// The volume once it is served.
+    /// Waits until the volume is served, and returns its status.
     async fn served(&mut self, name: &str) -> Result<VolumeStatus, Failure> {
-        /// What [`VolumeStatus::state`] says then.
+        /// The [`VolumeStatus::state`] of a volume that is served.
         const SERVING: &str = "serving";
         loop {
             let reason = match self.any().await.volume(name).await {
@@ -140,7 +140,7 @@ impl NodeClients {
     }
 }
 
-/// Pauses, and says now and then what for.
+/// Paces a polling loop, and periodically logs what it is waiting for.
 struct WaitProgress {
     said: Instant,
 }
@@ -175,8 +175,7 @@ fn check_geometry(args: &QuickStartArgs, held: VolumeStatus) -> Result<VolumeSta
 fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created: bool) {
     let dir = &args.dir.data_dir;
     let attached = volume.attached.as_ref().map(|attached| attached.node.as_str());
-    // Served by a node that joined later, it is reached there; the first node's clients
-    // are told so by the commands below.
+    // The volume may be attached to a node that joined later, whose addresses are not known here.
     let index = (0..args.nodes).find(|&index| attached == Some(node_name(index).as_str()));
     let Some(index) = index else {
         let node = attached.unwrap_or("another node");

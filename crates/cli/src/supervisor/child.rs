@@ -1,4 +1,4 @@
-//! One child process and its lives.
+//! One child process, and its restarts.
 
 use super::lines::LogLines;
 use crate::failure::Failure;
@@ -15,26 +15,26 @@ use std::{
 };
 use tokio::{process::Command, time::Instant};
 
-/// This very program, also after its file was replaced: a node that is started again is
-/// of the version of the others.
+/// The running executable, even after its file has been replaced. A restarted node therefore has
+/// the same version as the others.
 const THIS_PROGRAM: &str = "/proc/self/exe";
-/// A node that ran for so long was well; its next start does not wait.
+/// A node that has run for this long counts as healthy, and is restarted without delay.
 const WELL_AFTER: Duration = Duration::from_secs(5);
-/// The same for one that someone killed, who is not likely to do it again at once.
+/// The shorter threshold for a node that got SIGKILL, which is unlikely to recur at once.
 const WELL_AFTER_IF_KILLED: Duration = Duration::from_secs(1);
-/// First pause before starting a node again that was not well; doubled each time.
+/// The initial backoff before a node that exited early is restarted. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// Longest pause: a port that is taken, a disk that is away, may come back.
+/// The maximum backoff. Retries continue, because a busy port or a missing disk may return.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How to start a node.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeCommand {
-    /// Its name, which stands before its log lines.
+    /// The node's name, which prefixes its log lines.
     pub(crate) name: String,
     /// Arguments of `holdfast`.
     pub(crate) args: Vec<OsString>,
-    /// Environment variables that it must not see.
+    /// The environment variables that the node must not inherit.
     pub(crate) without_env: Vec<OsString>,
 }
 
@@ -44,36 +44,36 @@ pub(crate) struct Child {
     command: NodeCommand,
     process: Option<tokio::process::Child>,
     started: Instant,
-    /// When to start it again, while it is down.
+    /// The time of the next restart, while the node is down.
     due: Option<Instant>,
-    /// Ends in a row without having been well.
+    /// The number of consecutive early exits.
     failures: u32,
     backoff: Backoff,
 }
 
 impl Child {
-    /// Not started yet.
+    /// Creates a child without starting its process.
     pub(crate) fn new(command: NodeCommand) -> Self {
         let backoff = Backoff::without_jitter(PAUSE_MIN, PAUSE_MAX);
         Self { command, process: None, started: Instant::now(), due: None, failures: 0, backoff }
     }
 
-    /// Its name.
     pub(crate) fn name(&self) -> &str {
         &self.command.name
     }
 
-    /// When it is to be started again; `None` while it runs.
+    /// Returns the time of the next restart, or `None` while the node runs.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// How often in a row it has ended soon after its start.
+    /// Returns the number of consecutive early exits.
     pub(crate) fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// Starts it. Only the main thread may: the child ends with the thread.
+    /// Starts the process. Only the main thread may call this, because the child dies with the
+    /// thread.
     pub(crate) fn start(&mut self, lines: &LogLines) -> Result<(), Failure> {
         self.started = Instant::now();
         let mut command = Command::new(THIS_PROGRAM);
@@ -85,7 +85,7 @@ impl Child {
         if std::env::var_os(crate::LOG_ENV).is_none() {
             command.env(crate::LOG_ENV, crate::LOG_QUICK_START);
         }
-        // A group of its own: Ctrl-C is for the parent, which stops its children itself.
+        // A separate process group keeps Ctrl-C from the child, which the parent stops itself.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut process = match command.spawn() {
             Ok(process) => process,
@@ -103,8 +103,8 @@ impl Child {
         Ok(())
     }
 
-    /// Resolves when the process has ended, and arranges for the next one; never while
-    /// none runs. Cancel-safe.
+    /// Resolves when the process exits, and schedules its restart. It stays pending while no
+    /// process runs. Cancel-safe.
     pub(crate) async fn ended(&mut self) {
         let Some(process) = &mut self.process else {
             return std::future::pending().await;
@@ -134,16 +134,16 @@ impl Child {
         }
     }
 
-    /// Sends a signal, if it runs.
+    /// Signals the process if it is running.
     pub(crate) fn signal(&mut self, signal: Signal) {
         let id = self.process.as_ref().and_then(|process| process.id());
         if let Some(pid) = id.and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It has not been waited for, so the number is still its own.
+            // The process has not been reaped, so its id cannot have been reused.
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Waits until it has ended; `None` when it did not run.
+    /// Waits for the process to exit. Returns `None` if it was not running.
     pub(crate) async fn wait(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut()?.wait().await;
         self.process = None;
@@ -151,13 +151,13 @@ impl Child {
     }
 }
 
-/// Ends this process when the thread that started it does, or at once when that has
-/// already happened. First thing that a child does.
+/// Arranges for this process to be killed when the thread that started it exits, and fails if the
+/// parent is already gone. A child calls this first.
 pub(crate) fn die_with(parent: i32) -> Result<(), Failure> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| {
         format!("cannot set the parent-death signal for process {parent}: {error}")
     })?;
-    // Started by a link, the program would be called after the link; only `ps` minds.
+    // The process would otherwise be named after `/proc/self/exe`. A failure affects only `ps`.
     let _ = set_name(c"holdfast");
     if getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(parent) {
         return Err(format!("parent process {parent} is gone").into());

@@ -1,7 +1,7 @@
-//! The children's logs, line by line, on this process's standard error.
+//! Forwards the children's logs to this process's standard error, line by line.
 //!
-//! A terminal that takes no more lines (Ctrl-S, a stopped pager) must not stop the nodes:
-//! their pipes are always emptied, and lines that find no room here are counted and left out.
+//! A blocked terminal (Ctrl-S, a stopped pager) must not block the nodes. Their pipes are therefore
+//! always drained, and lines that overflow the queue are counted and dropped.
 
 use std::{
     io::Write,
@@ -21,12 +21,12 @@ use tokio::{
 
 /// Lines that may wait for a slow standard error.
 const WAITING_MAX: usize = 1024;
-/// Longest line; what is longer becomes several.
+/// The maximum length of a line. Longer lines are split.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Longest wait for the last lines at the end.
+/// The longest wait for queued lines at shutdown.
 const FINISH_MAX: Duration = Duration::from_secs(1);
 
-/// Passes lines on.
+/// The queue of log lines, and the thread that writes them.
 #[derive(Debug)]
 pub(crate) struct LogLines {
     sender: SyncSender<Vec<u8>>,
@@ -46,14 +46,14 @@ impl LogLines {
             .name("log".to_owned())
             .spawn(move || {
                 write(&receiver, &counter);
-                // Nobody may wait any more.
+                // The receiver may have timed out already.
                 let _ = done.send(());
             })
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Self { sender, left_out, written, _writer: writer })
     }
 
-    /// Passes on what `log` says, with the node's name before each line, until it ends.
+    /// Forwards `log` until it ends, and prefixes each line with the node's name.
     pub(super) fn follow(&self, node: String, log: impl AsyncRead + Unpin + Send + 'static) {
         let (sender, left_out) = (self.sender.clone(), self.left_out.clone());
         tokio::spawn(async move {
@@ -64,14 +64,15 @@ impl LogLines {
                     Ok([]) | Err(_) => break,
                     Ok(chunk) => chunk,
                 };
-                let room = LINE_BYTES_MAX.saturating_sub(line.len()).max(1);
-                let (take, whole) = match chunk.iter().take(room).position(|&c| c == b'\n') {
-                    Some(end) => (end + 1, true),
-                    None => (chunk.len().min(room), chunk.len() >= room),
-                };
+                let remaining = LINE_BYTES_MAX.saturating_sub(line.len()).max(1);
+                let (take, is_complete) =
+                    match chunk.iter().take(remaining).position(|&c| c == b'\n') {
+                        Some(end) => (end + 1, true),
+                        None => (chunk.len().min(remaining), chunk.len() >= remaining),
+                    };
                 line.extend_from_slice(&chunk[..take]);
                 log.consume(take);
-                if whole {
+                if is_complete {
                     send(&sender, &left_out, std::mem::replace(&mut line, prefix(&node)));
                 }
             }
@@ -81,11 +82,11 @@ impl LogLines {
         });
     }
 
-    /// Waits until all is written, or for a moment.
+    /// Waits until all lines are written, for at most `FINISH_MAX`.
     pub(super) async fn finish(self) {
         let Self { sender, written, .. } = self;
         drop(sender);
-        // Late lines of a standard error that takes none are not worth more.
+        // A blocked standard error must not delay the exit any further.
         let _ = timeout(FINISH_MAX, written).await;
     }
 }
@@ -106,7 +107,7 @@ fn send(sender: &SyncSender<Vec<u8>>, left_out: &AtomicU64, mut line: Vec<u8>) {
 fn write(receiver: &Receiver<Vec<u8>>, left_out: &AtomicU64) {
     while let Ok(line) = receiver.recv() {
         let mut out = std::io::stderr().lock();
-        // Whoever closed our standard error does not want to be told.
+        // A closed standard error leaves nowhere to report the failure.
         let _ = out.write_all(&line);
         let missed = left_out.swap(0, Ordering::Relaxed);
         if missed > 0 {

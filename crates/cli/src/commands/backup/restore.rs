@@ -28,7 +28,7 @@ struct Outcome {
     reason: Option<String>,
 }
 
-/// Reads `--at`, and tells the user how.
+/// Resolves `--at`, and tells the user how it was interpreted.
 pub(super) fn resolve_time(
     at: &AtArgs,
     source: Option<&BackupRef>,

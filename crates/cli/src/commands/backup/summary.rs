@@ -39,7 +39,7 @@ fn age(at_ms: u64) -> String {
     duration(now_ms().saturating_sub(at_ms) / 1000)
 }
 
-/// A few words for a table.
+/// Returns a short summary of a volume's backup state for a table cell.
 pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
     let (backups, mut parts) = (&volume.backups, Vec::new());
     let with_lag = |word: &str, kind| match find(all, volume, kind).and_then(|it| it.lag_ms) {

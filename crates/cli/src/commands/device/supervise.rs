@@ -1,4 +1,4 @@
-//! `holdfast device attach --supervise`: a device as a service, from the machine's start to its end.
+//! `holdfast device attach --supervise`: runs a device as a service, from boot to shutdown.
 
 use super::{AttachFailure, free, have};
 use crate::{args::DeviceAttachArgs, failure::Failure, print::remark, stop::StopSignals};
@@ -22,11 +22,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Between two attempts, and two looks at the device.
+/// The interval between retries, and between checks of the device.
 const AGAIN: Duration = Duration::from_millis(500);
-/// A machine that stops waits so long for what is not written yet: the other nodes may be off already.
+/// The longest wait for pending writes at shutdown, when the other nodes may already be off.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(45);
-/// By then a node has dropped the connections of a machine that vanished: who is left is somebody else.
+/// A node drops the connections of a dead machine within this time, so any client that remains is a
+/// live one.
 const USED_MAX: Duration = Duration::from_secs(40);
 /// `EX_TEMPFAIL` of sysexits.h: the device is broken, and the same command makes a new one.
 const START_AGAIN: u8 = 75;
@@ -44,7 +45,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
         () = signals.next() => {}
     }
     if is_machine_stopping() {
-        // The volume stays this machine's, for its next start.
+        // The volume stays attached to this machine for its next start.
         leave(name).await?;
     } else if let Some(gone) = detach(name, false)? {
         free(&gone.device, &args.api.token).await?;
@@ -52,7 +53,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Has the device there, however long the nodes take to come up.
+/// Attaches the device, and retries for as long as the nodes take to start.
 async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
     let (mut said, mut used_since) = (String::new(), None);
     loop {
@@ -72,11 +73,11 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns when the device is of no more use.
+/// Monitors the device, and returns when it has failed or has been detached.
 async fn watch(name: &str) -> Result<ExitCode, Failure> {
     let (mut said, mut lived) = (String::new(), true);
     while let Some(device) = find(name) {
-        // Helpers that were killed are children of this process.
+        // This reaps killed helpers, which are children of this process.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
         let record = &device.record;
         match (&record.link, device.helper_lives, record.kind) {
@@ -85,7 +86,8 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             }
             (LinkState::Connected, true, _) => say(&mut said, "connected".to_owned()),
             (LinkState::Waiting { why, .. }, true, _) => say(&mut said, format!("waiting: {why}")),
-            // `device detach` forgets a device just after its process has ended.
+            // `device detach` removes the record just after the helper exits, so this waits one
+            // more interval.
             (_, false, _) if lived => {}
             (_, false, DeviceKind::Nbd | DeviceKind::Ublk) => {
                 if let Err(why) = attach(&record.order) {
@@ -103,11 +105,11 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Takes the device away in order, and by force when that takes too long.
+/// Detaches the device cleanly, or by force after a timeout.
 async fn leave(name: &str) -> Result<(), Failure> {
     let (left, leaving) = oneshot::channel();
     let volume = name.to_owned();
-    // An unmount that waits cannot be called off.
+    // A blocked unmount cannot be cancelled, so it runs on its own thread.
     thread::spawn(move || {
         while detach(&volume, false).is_err() {
             thread::sleep(AGAIN);
@@ -128,7 +130,7 @@ fn is_machine_stopping() -> bool {
     said.is_ok_and(|said| said.stdout == b"stopping\n")
 }
 
-/// Tells how it is, unless that was `said` last.
+/// Reports `state` to the user and the service manager, unless it repeats the previous report.
 fn say(said: &mut String, state: String) {
     if *said != state {
         remark(&state);
@@ -137,7 +139,7 @@ fn say(said: &mut String, state: String) {
     }
 }
 
-/// Tells the service manager, if there is one (sd_notify(3)).
+/// Notifies the service manager, if there is one (sd_notify(3)).
 fn notify(what: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let send = || -> io::Result<usize> {

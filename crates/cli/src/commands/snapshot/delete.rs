@@ -56,7 +56,7 @@ pub(super) async fn totals(client: &Client, listed: &[SnapshotStatus], are_all: 
             Some(oldest) => vec![format!("{}%", oldest.full_name())],
             None => snapshots.iter().map(SnapshotStatus::full_name).collect(),
         };
-        // The list stands without its totals, which an older node cannot measure.
+        // The list is still useful without its totals, which an older node cannot measure.
         let Ok(found) = preview(client, &names).await else { continue };
         let exclusive = snapshots.iter().filter_map(|it| it.exclusive_bytes).sum();
         text += &format!(
