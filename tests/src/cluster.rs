@@ -1,10 +1,9 @@
-//! Clusters of real node processes, each started by hand, so that a test can kill,
-//! stop, cut off and start again any of them.
+//! Clusters of real node processes. Each node is started separately, so that a test can kill, stop,
+//! partition and restart any of them.
 //!
-//! Each cluster has addresses of its own within 127.0.0.0/8, derived from the
-//! test's process id, so that tests run beside each other. With
-//! [`Setup::in_namespaces`] each node has a network namespace of its own instead;
-//! clients then reach it through its unix sockets, which namespaces do not divide.
+//! Each cluster has its own addresses within 127.0.0.0/8, derived from the test's process id, so
+//! tests can run in parallel. With [`Setup::in_namespaces`], each node has its own network
+//! namespace instead. Clients then use its Unix sockets, which work across network namespaces.
 
 pub(crate) mod api;
 mod commands;
@@ -28,13 +27,13 @@ use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Where nodes listen for each other.
+/// The TCP port of the peer protocol.
 pub const PEER_PORT: u16 = 7600;
-/// Where the API is on TCP.
+/// The TCP port of the management API.
 pub const API_PORT: u16 = 7610;
-/// Where NBD is on TCP.
+/// The TCP port of the NBD server.
 pub const NBD_PORT: u16 = 10809;
-/// A cluster that has not formed, or a volume that is not served, by then never will be.
+/// The timeout for a cluster to form, or for a volume to be served.
 pub const COME_UP_MAX: Duration = Duration::from_secs(60);
 /// The volume of [`Cluster::with_volume`].
 pub const VOLUME: &str = "demo";
@@ -48,8 +47,8 @@ pub struct Setup {
     pub args: Vec<OsString>,
     /// A network namespace for each node.
     pub in_namespaces: bool,
-    /// Number of the first node among this process's loopback addresses, so that clusters
-    /// of one process run beside each other.
+    /// The index of the first node among this process's loopback addresses. Different values let
+    /// one process run several clusters.
     pub first_address: usize,
     /// The first node founds a secure cluster, the others join with a token, and the volume is encrypted.
     pub secure: bool,
@@ -63,34 +62,34 @@ impl Setup {
         Setup::with_defaults().with(small)
     }
 
-    /// Three nodes as they come.
+    /// Three nodes with the default settings.
     #[must_use]
     pub fn with_defaults() -> Setup {
         Setup { nodes: 3, args: Vec::new(), in_namespaces: false, first_address: 0, secure: false }
     }
 
-    /// Five such nodes, where what is lost is replaced after seconds.
+    /// Five nodes with small logs, which replace a lost replica after two seconds.
     #[must_use]
     pub fn five_that_heal_soon() -> Setup {
         let soon = ["--replace-after", "2s", "--shrink-after-ms", "1000", "--rebalance", "asked"];
         Setup { nodes: 5, ..Setup::three().with(soon) }
     }
 
-    /// With further arguments.
+    /// Adds arguments for every node.
     #[must_use]
     pub fn with<A: Into<OsString>>(mut self, args: impl IntoIterator<Item = A>) -> Setup {
         self.args.extend(args.into_iter().map(Into::into));
         self
     }
 
-    /// With two shards on each node. Its first disk is then on the second shard, away from the
-    /// leases, and a further disk on the first.
+    /// Gives each node two shards. Its first disk is then on the second shard, away from the
+    /// leases, and a further disk is on the first.
     #[must_use]
     pub fn sharded(self) -> Setup {
         self.with(["--shards", "2"])
     }
 
-    /// With namespaces.
+    /// Runs each node in its own network namespace.
     #[must_use]
     pub fn in_namespaces(mut self) -> Setup {
         self.in_namespaces = true;
@@ -98,15 +97,14 @@ impl Setup {
     }
 }
 
-/// One node.
 #[derive(Debug)]
 struct Node {
     name: String,
     dir: PathBuf,
     address: Mutex<Ipv4Addr>,
-    /// Instead of the one in its directory.
+    /// A disk that replaces the one in the node's directory.
     disk: Mutex<Option<PathBuf>>,
-    /// Instead of the binary under test.
+    /// A program that replaces the binary under test.
     program: Mutex<Option<PathBuf>>,
     daemon: Mutex<Option<Daemon>>,
 }
@@ -117,7 +115,7 @@ impl Node {
     }
 }
 
-/// A cluster; its processes end with it.
+/// A test cluster. Dropping it kills its processes.
 #[derive(Debug)]
 pub struct Cluster {
     root: PathBuf,
@@ -130,7 +128,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes below `dir`, none started.
+    /// Prepares a cluster in `dir` without starting any node.
     ///
     /// # Errors
     /// When namespaces cannot be made.
@@ -161,7 +159,7 @@ impl Cluster {
     /// A formed cluster with the volume [`VOLUME`] of `bytes`, attached on the first node.
     ///
     /// # Errors
-    /// With the logs, when it does not come up.
+    /// The cluster or the volume does not start. The error includes the logs.
     pub fn with_volume(dir: &Path, setup: Setup, bytes: u64) -> Result<Cluster> {
         let cluster = Cluster::prepare(dir, setup)?;
         cluster.bootstrap(|index| cluster.start(index))?;
@@ -172,7 +170,7 @@ impl Cluster {
     /// Starts each node by `start`, and waits until they are a cluster.
     ///
     /// # Errors
-    /// With the logs, when they do not become one.
+    /// The nodes do not form a cluster. The error includes the logs.
     pub fn bootstrap(&self, start: impl Fn(usize) -> Result<()>) -> Result<()> {
         if self.setup.secure {
             self.found(&start)?;
@@ -181,20 +179,21 @@ impl Cluster {
         }
         (1..self.len()).try_for_each(start)?;
         self.wait_formed()?;
-        // A node shows its own disk before the catalogue has it, and there may be no other to ask.
+        // A node reports its own disk before the catalogue has it, and there may be no other node
+        // to query, so this also waits for its `ready` line.
         self.wait(0, &["status"], COME_UP_MAX, "a ready node", |_| {
             self.log(0).contains("ready node")
         })
         .map(drop)
     }
 
-    /// How many nodes.
+    /// Returns the number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the cluster has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
@@ -203,13 +202,13 @@ impl Cluster {
     /// The network, when nodes have namespaces.
     ///
     /// # Panics
-    /// When they have not.
+    /// The cluster was set up without namespaces.
     #[must_use]
     pub fn network(&self) -> &Network {
         self.network.as_ref().unwrap_or_else(|| panic!("set up without namespaces"))
     }
 
-    /// The directory that all of it is in.
+    /// Returns the directory that holds all of the cluster's files.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
@@ -273,8 +272,8 @@ impl Cluster {
         self.nodes[index].daemon.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives every node a new address from its next start on, and the others as its seeds. Each takes that
-    /// of `first_address` and its number, as at first that of [`Setup::first_address`].
+    /// Gives every node a new address from its next start on, with the others as its seeds.
+    /// `first_address` takes the role of [`Setup::first_address`].
     pub fn move_all(&self, first_address: usize) {
         for (index, node) in self.nodes.iter().enumerate() {
             let mut address = node.address.lock().unwrap_or_else(PoisonError::into_inner);
@@ -305,7 +304,7 @@ impl Cluster {
         self.start_with(index, &[])
     }
 
-    /// The same with further arguments, for this life of the node alone.
+    /// Starts a node with additional arguments that apply to this start only.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -313,7 +312,7 @@ impl Cluster {
         self.start_as(index, |command| command.args(args))
     }
 
-    /// The same with any change of its command.
+    /// Starts a node after `change` has modified its command.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -329,8 +328,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node a second time: `dir` is a copy of its data directory, and this process's address
-    /// number `address` that of the machine.
+    /// Starts a duplicate of a node from `dir`, a copy of its data directory. `address` is an index
+    /// into this process's loopback addresses.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -338,11 +337,11 @@ impl Cluster {
         Daemon::spawn_command(self.command_at(index, dir, loopback(address))?)
     }
 
-    /// Adds what the node's process said to a file beside its directory, which thus has
-    /// all of the earlier ones.
+    /// Appends the output of the node's latest process to a file beside its directory, which
+    /// collects the logs of all its processes.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// The file cannot be written.
     pub fn keep_log(&self, index: usize) -> Result<()> {
         let Some(log) = self.daemon(index).as_ref().map(Daemon::log) else { return Ok(()) };
         let path = self.log_path(index);
@@ -351,7 +350,7 @@ impl Cluster {
         written.map_err(Error::io("keep a log"))
     }
 
-    /// Where [`Cluster::keep_log`] keeps a node's.
+    /// Returns the file to which [`Cluster::keep_log`] appends a node's log.
     #[must_use]
     pub fn log_path(&self, index: usize) -> PathBuf {
         self.nodes[index].dir.with_extension("log")
@@ -360,23 +359,23 @@ impl Cluster {
     /// Whether a node's process has ended, by itself or not.
     ///
     /// # Errors
-    /// When it was never started.
+    /// The node was never started.
     pub fn has_ended(&self, index: usize) -> Result<bool> {
         self.with_daemon(index, Daemon::has_ended)
     }
 
-    /// Kills a node without warning; it is gone when this returns.
+    /// Sends a node SIGKILL, and waits until it has exited.
     ///
     /// # Errors
-    /// When it had ended by itself.
+    /// The node had already exited.
     pub fn kill(&self, index: usize) -> Result<()> {
         self.with_daemon(index, Daemon::kill)
     }
 
-    /// Stops a node the clean way.
+    /// Stops a node cleanly with SIGTERM.
     ///
     /// # Errors
-    /// When it does not end in time, or not well.
+    /// The node does not exit in time, or exits with an error.
     pub fn stop(&self, index: usize) -> Result<()> {
         self.with_daemon(index, Daemon::stop)
     }
@@ -384,7 +383,7 @@ impl Cluster {
     /// The nodes' process ids.
     ///
     /// # Errors
-    /// When one was never started.
+    /// A node was never started.
     pub fn pids(&self) -> Result<Vec<u32>> {
         (0..self.len()).map(|at| self.with_daemon(at, |daemon| Ok(daemon.id()))).collect()
     }
@@ -392,15 +391,15 @@ impl Cluster {
     /// Sends a node a signal.
     ///
     /// # Errors
-    /// When it has ended.
+    /// The node has exited.
     pub fn signal(&self, index: usize, signal: Signal) -> Result<()> {
         self.with_daemon(index, |daemon| daemon.signal(signal))
     }
 
-    /// Has a node stand still, and waits until all of its threads do.
+    /// Sends a node SIGSTOP, and waits until all its threads have stopped.
     ///
     /// # Errors
-    /// When it has ended.
+    /// The node has exited.
     pub fn freeze(&self, index: usize) -> Result<()> {
         self.signal(index, Signal::STOP)?;
         let tasks = format!("/proc/{}/task", self.with_daemon(index, |daemon| Ok(daemon.id()))?);
@@ -429,7 +428,7 @@ impl Cluster {
         act(daemon)
     }
 
-    /// All that a node's latest process has said.
+    /// Returns the output of a node's latest process.
     #[must_use]
     pub fn log(&self, index: usize) -> String {
         self.daemon(index).as_ref().map(Daemon::log).unwrap_or_default()
@@ -450,10 +449,10 @@ impl Cluster {
         out
     }
 
-    /// Waits until every node is online with a disk, and as many vote as should.
+    /// Waits until every node is online with a disk, and the metadata group has all its voters.
     ///
     /// # Errors
-    /// When that takes too long.
+    /// The wait times out.
     pub fn wait_formed(&self) -> Result<()> {
         let all = self.nodes.len();
         let voters = all.min(self.voters());
@@ -471,7 +470,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// How many nodes are to vote, if there are so many.
+    /// Returns the configured number of voters, which may exceed the number of nodes.
     fn voters(&self) -> usize {
         // The daemon's default.
         let default = if self.nodes.len() < 5 { 3 } else { 5 };
@@ -480,10 +479,10 @@ impl Cluster {
     }
 }
 
-/// Addresses of this process alone: 127, two bytes of the process id, the node's number.
+/// Returns a loopback address for this process: 127, two bytes of its id, and the node's number.
 pub(crate) fn loopback(index: usize) -> Ipv4Addr {
-    /// Process ids have 22 bits at most (proc_sys_kernel(5), pid_max); what two
-    /// bytes do not hold goes into the last one, above the nodes.
+    /// The addresses that each process has. A process id has at most 22 bits (`pid_max` in
+    /// proc(5)), and those above the lowest 16 select a range of this size in the last byte.
     const NODES_MAX: u32 = 32;
     let pid = std::process::id();
     let last = 1 + (pid >> 16) % 7 * NODES_MAX + index as u32;

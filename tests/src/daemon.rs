@@ -19,19 +19,18 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A start that takes longer has failed: 256 MiB of log are to be indexed in
-/// under 2 s, and this machine may be busy.
+/// The startup timeout. Indexing 256 MiB of log should take under 2 s, but the host may be busy.
 pub const START_MAX: Duration = Duration::from_secs(30);
 /// A clean stop that takes longer has failed.
 pub const STOP_MAX: Duration = Duration::from_secs(30);
-/// Begins the one line of standard output that is meant for programs.
+/// The prefix of the readiness line on standard output.
 const READY: &str = "ready ";
 
-/// The daemon's binary: `$HOLDFAST_BIN`, or built here by the cargo that runs
-/// this, in the profile that this was built in.
+/// Returns the daemon's binary. Unless `$HOLDFAST_BIN` names one, it is built with the same cargo
+/// and profile as the running program.
 ///
 /// # Errors
-/// When it does not build.
+/// The build fails.
 pub fn binary() -> Result<&'static Path> {
     static BINARY: OnceLock<std::result::Result<PathBuf, String>> = OnceLock::new();
     let binary = BINARY.get_or_init(|| match std::env::var_os("HOLDFAST_BIN") {
@@ -65,9 +64,9 @@ fn build() -> Result<PathBuf> {
 /// What the daemon runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Nodes {
-    /// One node in the very process, with this `--nbd`.
+    /// One node in the daemon's own process, with this `--nbd`.
     One(String),
-    /// The quick start's three, each a process, on this `--address`.
+    /// The quick start's three node processes, on this `--address`.
     Three(Ipv4Addr),
 }
 
@@ -89,34 +88,35 @@ impl Options {
         Options::at(data_dir, "127.0.0.1:0")
     }
 
-    /// One node with its `--nbd`.
+    /// One node with this `--nbd` address.
     #[must_use]
     pub fn at(data_dir: impl Into<PathBuf>, nbd: &str) -> Options {
         let nodes = Nodes::One(nbd.to_owned());
         Options { data_dir: data_dir.into(), nodes, args: Vec::new() }
     }
 
-    /// Three nodes on the address that is this process's own.
+    /// Three nodes on this process's own loopback address.
     #[must_use]
     pub fn three(data_dir: impl Into<PathBuf>) -> Options {
         let nodes = Nodes::Three(loopback(0));
         Options { data_dir: data_dir.into(), nodes, args: Vec::new() }
     }
 
-    /// With further arguments.
+    /// Adds arguments for the daemon.
     #[must_use]
     pub fn with<A: Into<OsString>>(mut self, args: impl IntoIterator<Item = A>) -> Options {
         self.args.extend(args.into_iter().map(Into::into));
         self
     }
 
-    /// With a log so small that a second of load wraps it, applies and checkpoints.
+    /// Selects a log so small that a second of load wraps it and causes apply passes and
+    /// checkpoints.
     #[must_use]
     pub fn with_small_log(self) -> Options {
         self.with(["--wal-segment-mib", "2", "--wal-segments", "8", "--unapplied-mib", "8"])
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the daemon.
     ///
     /// # Errors
     /// When the binary does not build.
@@ -151,7 +151,7 @@ pub struct Serving {
     pub tcp: Option<String>,
     /// The `nbd+unix://…` URI of the unix socket.
     pub unix: String,
-    /// The same as endpoints, the unix socket first.
+    /// The same addresses as endpoints, with the Unix socket first.
     pub target: Target,
 }
 
@@ -191,9 +191,9 @@ impl Serving {
 #[derive(Debug, Default)]
 struct Lines {
     all: Vec<String>,
-    /// What followed `ready`.
+    /// The rest of the `ready` line, once it has been printed.
     ready: Option<String>,
-    /// Streams that have ended.
+    /// The number of output streams that have closed.
     ended: u32,
 }
 
@@ -226,7 +226,7 @@ impl Log {
         });
     }
 
-    /// The `ready` line, or none when the streams end or the time is over before it.
+    /// Waits for the `ready` line. Returns `None` after a timeout, or if both streams close first.
     fn ready(&self, within: Duration) -> Option<String> {
         let waiting = |lines: &mut Lines| lines.ready.is_none() && lines.ended < 2;
         let waited = self.changed.wait_timeout_while(self.lock(), within, waiting);
@@ -243,7 +243,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts one and does not wait.
+    /// Starts a daemon without waiting for it.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -268,40 +268,40 @@ impl Daemon {
         Ok(Daemon { child, log, ended: None })
     }
 
-    /// Starts one and waits until it serves.
+    /// Starts a daemon, and waits until it serves.
     ///
     /// # Errors
-    /// With the log, when it does not.
+    /// The daemon does not become ready. The error includes its log.
     pub fn start(options: &Options) -> Result<(Daemon, Serving)> {
         let daemon = Daemon::spawn(options)?;
         let serving = daemon.wait_ready()?;
         Ok((daemon, serving))
     }
 
-    /// Waits until it serves.
+    /// Waits until the daemon serves.
     ///
     /// # Errors
-    /// With the log, when it does not in [`START_MAX`].
+    /// The daemon is not ready within [`START_MAX`]. The error includes its log.
     pub fn wait_ready(&self) -> Result<Serving> {
         ready(&self.log)
     }
 
-    /// Its process id.
+    /// Returns the daemon's process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// All that it printed so far.
+    /// Returns the daemon's output so far.
     #[must_use]
     pub fn log(&self) -> String {
         self.log.lock().all.join("\n")
     }
 
-    /// All that it printed, of a daemon that has ended.
+    /// Returns the complete output of a daemon that has exited.
     ///
     /// # Errors
-    /// When its streams stay open.
+    /// The daemon's output streams stay open.
     pub fn all_output(&self) -> Result<String> {
         let waiting = |lines: &mut Lines| lines.ended < 2;
         let waited = self.log.changed.wait_timeout_while(self.log.lock(), STOP_MAX, waiting);
@@ -311,10 +311,10 @@ impl Daemon {
         Ok(self.log())
     }
 
-    /// Whether it has ended, by itself or not.
+    /// Returns whether the daemon has exited, for any reason.
     ///
     /// # Errors
-    /// When the system does not say.
+    /// The process's status cannot be queried.
     pub fn has_ended(&mut self) -> Result<bool> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().map_err(Error::io("look after the daemon"))?;
@@ -322,10 +322,10 @@ impl Daemon {
         Ok(self.ended.is_some())
     }
 
-    /// Kills it without warning.
+    /// Sends the daemon SIGKILL, and waits until it has exited.
     ///
     /// # Errors
-    /// When it had ended by itself before.
+    /// The daemon had already exited.
     pub fn kill(&mut self) -> Result<()> {
         let ended = self.child.try_wait().map_err(Error::io("look after the daemon"))?;
         if let Some(status) = ended {
@@ -340,16 +340,16 @@ impl Daemon {
     /// Sends a signal.
     ///
     /// # Errors
-    /// When it has ended.
+    /// The daemon has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         kill_process(Pid::from_child(&self.child), signal)
             .map_err(|error| Error::io("signal the daemon")(error.into()))
     }
 
-    /// Waits until it has ended.
+    /// Waits until the daemon has exited.
     ///
     /// # Errors
-    /// With the log, when it does not in time.
+    /// The wait times out. The error includes the daemon's log.
     pub fn wait(&mut self, within: Duration) -> Result<ExitStatus> {
         if let Some(status) = self.ended {
             return Ok(status);
@@ -379,14 +379,14 @@ impl Daemon {
         Ok(status)
     }
 
-    /// Stops it with SIGTERM, as a service manager does.
+    /// Stops the daemon with SIGTERM, as a service manager does.
     ///
     /// # Errors
-    /// When it does not end with exit code 0 in [`STOP_MAX`].
+    /// The daemon does not exit with code 0 within [`STOP_MAX`].
     pub fn stop(&mut self) -> Result<()> {
         self.signal(Signal::TERM)?;
         let status = self.wait(STOP_MAX)?;
-        // One that has said nothing had hardly begun, and did not know the signal yet.
+        // A daemon that has printed nothing may not have installed its signal handler yet.
         let knew = status.signal() != Some(Signal::TERM.as_raw()) || !self.all_output()?.is_empty();
         if knew && !status.success() {
             return Err(Error::Server(format!("SIGTERM: {status}\n{}", self.log())));
@@ -427,7 +427,7 @@ pub struct DaemonServer {
 }
 
 impl DaemonServer {
-    /// Not started yet.
+    /// Creates the server without starting its daemon.
     #[must_use]
     pub fn new(options: Options) -> DaemonServer {
         DaemonServer { options, daemon: None }
@@ -463,7 +463,7 @@ impl Server for DaemonServer {
     async fn stop(&mut self) -> Result<()> {
         let mut daemon =
             self.daemon.take().ok_or_else(|| Error::Server("it was not started".to_owned()))?;
-        // The load goes on meanwhile.
+        // The stop runs on another thread, so that the load continues.
         let stopped = tokio::task::spawn_blocking(move || {
             let outcome = daemon.stop();
             (daemon, outcome)

@@ -1,4 +1,4 @@
-//! Volumes as block devices of this machine, for tests. They need root, and go however a test ends.
+//! Attaches volumes as local block devices, and removes them however a test ends. This needs root.
 
 use crate::cluster::Cluster;
 use crate::daemon::binary;
@@ -7,10 +7,9 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Between looks at whether something has come to be.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A volume's device, taken away when dropped.
+/// A volume's device, which is detached when dropped.
 #[derive(Debug)]
 pub struct Device<'a> {
     cluster: &'a Cluster,
@@ -18,10 +17,11 @@ pub struct Device<'a> {
 }
 
 impl<'a> Device<'a> {
-    /// That of `volume`, through the node `index`, with further arguments of `holdfast device attach`.
+    /// Attaches `volume` through node `index`, with additional arguments for
+    /// `holdfast device attach`.
     ///
     /// # Errors
-    /// With what the command said.
+    /// The command fails. The error includes its output.
     pub fn attach(
         cluster: &'a Cluster,
         index: usize,
@@ -33,25 +33,25 @@ impl<'a> Device<'a> {
         Ok(device)
     }
 
-    /// Runs the same command once more, or another one for the same device.
+    /// Runs `holdfast device attach` again for this volume, possibly with other arguments.
     ///
     /// # Errors
-    /// With what it said.
+    /// The command fails. The error includes its output.
     pub fn attach_again(&self, index: usize, args: &[&str]) -> Result<()> {
         let all = [&["device", "attach", &self.volume], args].concat();
         self.cluster.cli(index, &all).map(drop)
     }
 
-    /// Its name in `/dev`.
+    /// Returns the device's path in `/dev/holdfast`.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         Path::new("/dev/holdfast").join(&self.volume)
     }
 
-    /// What `holdfast device list` says of it.
+    /// Returns the device's entry in `holdfast device list`.
     ///
     /// # Errors
-    /// When it says nothing.
+    /// The device is not listed.
     pub fn listed(&self) -> Result<Value> {
         let all = self.cluster.json_here(&["device", "list"])?;
         let path = self.path();
@@ -60,7 +60,7 @@ impl<'a> Device<'a> {
         found.ok_or_else(|| Error::Server(format!("{} is not listed", path.display())))
     }
 
-    /// The process that owns it.
+    /// Returns the process id of the device's helper.
     ///
     /// # Errors
     /// When there is no such device.
@@ -72,7 +72,7 @@ impl<'a> Device<'a> {
     /// Waits until its link is in `state`.
     ///
     /// # Errors
-    /// With what it is instead.
+    /// The wait times out. The error includes the current state.
     pub fn wait(&self, state: &str, within: Duration) -> Result<Value> {
         let deadline = Instant::now() + within;
         loop {
@@ -87,10 +87,10 @@ impl<'a> Device<'a> {
         }
     }
 
-    /// Takes it away in the regular way.
+    /// Detaches the device without force.
     ///
     /// # Errors
-    /// With what the command said.
+    /// The command fails. The error includes its output.
     pub fn detach(self) -> Result<()> {
         self.cluster.here(&["device", "detach", &self.volume]).map(drop)
     }
@@ -118,11 +118,11 @@ impl Drop for Device<'_> {
     }
 }
 
-/// `holdfast device WORDS` through the node `index`, as another machine would run it: one that knows of no
-/// devices here.
+/// Runs `holdfast device WORDS` through node `index` as if on another machine, with an empty device
+/// registry.
 ///
 /// # Errors
-/// When it cannot be run.
+/// The command cannot be started.
 pub fn elsewhere(cluster: &Cluster, index: usize, words: &[&str]) -> Result<tools::ToolOutput> {
     let script = "mount -t tmpfs none /run/holdfast && exec \"$@\"";
     let mut command = crate::command!("unshare", "--mount", "sh", "-c", script, "sh");
@@ -130,15 +130,15 @@ pub fn elsewhere(cluster: &Cluster, index: usize, words: &[&str]) -> Result<tool
     tools::run(&mut command)
 }
 
-/// What the kernel says from now on of devices that fail.
+/// A reader of the kernel log, in which tests look for device errors.
 #[derive(Debug)]
 pub struct KernelLog(std::fs::File);
 
 impl KernelLog {
-    /// From here on.
+    /// Opens the kernel log at its current end.
     ///
     /// # Errors
-    /// Where only the machine's host may read it.
+    /// `/dev/kmsg` is not readable, as in many containers.
     pub fn from_now() -> Result<KernelLog> {
         use std::io::{Seek as _, SeekFrom};
         use std::os::unix::fs::OpenOptionsExt as _;
@@ -152,11 +152,11 @@ impl KernelLog {
     /// The lines that name `device`, such as `loop3`.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// The kernel log cannot be read.
     pub fn about(&mut self, device: &str) -> Result<Vec<String>> {
         use std::io::Read as _;
         let mut lines = Vec::new();
-        // One message a read.
+        // Each read returns one message.
         let mut line = [0; 8192];
         loop {
             match self.0.read(&mut line) {
@@ -175,7 +175,7 @@ impl KernelLog {
     }
 }
 
-/// Whether this machine has what devices are made of.
+/// Returns whether devices can be created, which needs root, FUSE and loop devices.
 #[must_use]
 pub fn is_possible() -> bool {
     let possible = ["/dev/fuse", "/dev/loop-control"].iter().all(|path| Path::new(path).exists());

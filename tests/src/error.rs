@@ -1,22 +1,22 @@
-//! What can go wrong in a test client or in starting a server.
+//! The errors of test clients and of the servers that tests start.
 
 use std::io;
 
 /// Result of the helpers in this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What went wrong.
+/// An error in a test's client, server or tools.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: String,
-        /// Why it failed.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The connection went away before the answer came.
+    /// The connection closed before the reply arrived.
     #[error("the connection is gone")]
     Lost,
     /// The server answered a request with an error.
@@ -24,7 +24,7 @@ pub enum Error {
     Refused {
         /// NBD error number (those of Linux).
         errno: u32,
-        /// The server's own words, if it sent any.
+        /// The server's error message, if it sent one.
         message: String,
     },
     /// The server broke the protocol.
@@ -39,7 +39,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// An error of the system, with what was being done.
+    /// Returns a closure for `map_err` that reports the failure of the operation `what`.
     pub fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
         let what = what.into();
         move |source| Error::Io { what, source }

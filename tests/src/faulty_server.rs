@@ -1,8 +1,8 @@
-//! An NBD server that lies on request, to prove that the verifier notices.
+//! An NBD server with selectable bugs, which proves that the verifier detects them.
 //!
-//! It lives in the test's own process and keeps the volume in memory. Honest,
-//! it is a correct server with random delays, so that what a kill leaves of the
-//! requests in flight is random too; and each [`ServerBug`] breaks one promise.
+//! It runs in the test's process and keeps the volume in memory. Without a bug, it is a correct
+//! server with random delays, so a kill applies a random subset of the requests in flight. Each
+//! [`ServerBug`] breaks one guarantee.
 
 use crate::nbd::{Endpoint, wire::*};
 use crate::verify::rounds::Server;
@@ -22,28 +22,28 @@ use tokio::task::JoinSet;
 /// Export name.
 const NAME: &str = "liar";
 const BLOCK: usize = holdfast_types::BLOCK_BYTES;
-/// A request waits for at most so many turns of the runtime before it takes
-/// effect, and as many before its answer.
+/// The most times that a request yields to the runtime before it takes effect, and again before its
+/// reply.
 const TURNS_MAX: u32 = 6;
-/// While it lies about single requests, one in so many.
-const LIE_ONE_IN: u32 = 50;
+/// A bug that concerns single requests affects one in this many.
+const BUG_ONE_IN: u32 = 50;
 
-/// The promise to break.
+/// The guarantee that the server breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerBug {
     /// The server keeps every guarantee.
     Honest,
-    /// A crash takes back the last acknowledged write.
+    /// A crash loses the last acknowledged write.
     LosesTheLastAcknowledgedWrite,
     /// A crash restores the image that the process started from.
     RestoresAnOldImage,
-    /// The second crash after a write takes it back, though it was read between.
+    /// The second crash after a write reverts it, although it was readable after the first.
     ChangesBackLater,
     /// Writes store half of their last sector.
     TearsSectors,
     /// Writes land one block further.
     Misplaces,
-    /// Reads return what a write of the past replaced.
+    /// Reads return data that has since been overwritten.
     ReadsTheOldValue,
     /// Discards zero the partial blocks at their ends.
     DiscardsTooMuch,
@@ -55,56 +55,56 @@ pub enum ServerBug {
     Hangs,
 }
 
-/// A change that a crash may take back.
+/// A change that a crash may revert.
 struct Undo {
     at: usize,
     before: Vec<u8>,
 }
 
 struct State {
-    lie: ServerBug,
+    bug: ServerBug,
     image: Vec<u8>,
     at_start: Vec<u8>,
     rng: ChaCha8Rng,
     last_acknowledged: Option<Undo>,
-    /// What the next crash but one takes back.
+    /// The write that a later crash reverts.
     pending_change_back: Option<Undo>,
     /// An old piece of the image, for stale reads.
     old: Option<Undo>,
 }
 
 impl State {
-    fn lies(&mut self, lie: ServerBug) -> bool {
-        self.lie == lie && self.rng.random_ratio(1, LIE_ONE_IN)
+    fn triggers(&mut self, bug: ServerBug) -> bool {
+        self.bug == bug && self.rng.random_ratio(1, BUG_ONE_IN)
     }
 
     fn replace(&mut self, at: usize, data: &[u8]) -> Undo {
-        let place = &mut self.image[at..at + data.len()];
-        let before = place.to_vec();
-        place.copy_from_slice(data);
+        let region = &mut self.image[at..at + data.len()];
+        let before = region.to_vec();
+        region.copy_from_slice(data);
         Undo { at, before }
     }
 
     fn write(&mut self, at: usize, data: &[u8]) -> Undo {
-        if self.lies(ServerBug::TearsSectors) {
+        if self.triggers(ServerBug::TearsSectors) {
             let kept = data.len() - SECTOR_BYTES / 2;
             return self.replace(at, &data[..kept]);
         }
-        if self.lies(ServerBug::Misplaces) && at + BLOCK + data.len() <= self.image.len() {
+        if self.triggers(ServerBug::Misplaces) && at + BLOCK + data.len() <= self.image.len() {
             return self.replace(at + BLOCK, data);
         }
         let undo = self.replace(at, data);
-        if self.lie == ServerBug::ReadsTheOldValue && self.old.is_none() {
+        if self.bug == ServerBug::ReadsTheOldValue && self.old.is_none() {
             self.old = Some(Undo { at, before: undo.before.clone() });
         }
         undo
     }
 
     fn discard(&mut self, at: usize, len: usize) -> Undo {
-        if self.lies(ServerBug::ForgetsZeroes) {
+        if self.triggers(ServerBug::ForgetsZeroes) {
             return Undo { at, before: Vec::new() };
         }
-        if self.lies(ServerBug::DiscardsTooMuch) {
+        if self.triggers(ServerBug::DiscardsTooMuch) {
             return self.replace(at, &vec![0; len]);
         }
         let first = at.next_multiple_of(BLOCK);
@@ -116,7 +116,7 @@ impl State {
     }
 
     fn zero(&mut self, at: usize, len: usize) -> Undo {
-        if self.lies(ServerBug::ForgetsZeroes) {
+        if self.triggers(ServerBug::ForgetsZeroes) {
             return Undo { at, before: Vec::new() };
         }
         self.replace(at, &vec![0; len])
@@ -134,7 +134,7 @@ impl State {
     }
 
     fn crash(&mut self) {
-        match self.lie {
+        match self.bug {
             ServerBug::LosesTheLastAcknowledgedWrite => {
                 if let Some(undo) = self.last_acknowledged.take() {
                     self.replace(undo.at, &undo.before);
@@ -153,7 +153,7 @@ impl State {
     }
 }
 
-/// The server.
+/// An in-memory NBD server with one selected bug.
 pub struct FaultyServer {
     state: Rc<RefCell<State>>,
     socket: PathBuf,
@@ -161,11 +161,11 @@ pub struct FaultyServer {
 }
 
 impl FaultyServer {
-    /// A server of `bytes` zeroes on a socket at `socket`.
+    /// Creates a server for a zeroed volume of `bytes`, which will listen at `socket`.
     #[must_use]
-    pub fn new(lie: ServerBug, bytes: usize, socket: PathBuf, seed: u64) -> FaultyServer {
+    pub fn new(bug: ServerBug, bytes: usize, socket: PathBuf, seed: u64) -> FaultyServer {
         let state = State {
-            lie,
+            bug,
             image: vec![0; bytes],
             at_start: vec![0; bytes],
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -177,7 +177,7 @@ impl FaultyServer {
     }
 
     fn end(&mut self) -> Result<()> {
-        // Dropping the tasks where they stand closes their sockets.
+        // Dropping the tasks aborts them and closes their sockets.
         self.tasks = JoinSet::new();
         self.state.borrow_mut().crash();
         std::fs::remove_file(&self.socket).map_err(Error::io("remove the liar's socket"))
@@ -215,7 +215,7 @@ impl Server for FaultyServer {
 async fn serve(stream: UnixStream, state: Rc<RefCell<State>>) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
-    // A client that goes away ends its connection; that is all there is to say.
+    // An error only means that the client has disconnected.
     if greet(&mut read, &mut write, &state).await.is_ok() {
         let write = Rc::new(Mutex::new(write));
         let mut requests = JoinSet::new();
@@ -306,10 +306,10 @@ async fn answer(request: Request, state: Rc<RefCell<State>>, write: Rc<Mutex<Own
     let mut undo = None;
     {
         let state = &mut *state.borrow_mut();
-        if state.lies(ServerBug::Hangs) {
+        if state.triggers(ServerBug::Hangs) {
             return;
         }
-        if state.lies(ServerBug::FailsRequests) {
+        if state.triggers(ServerBug::FailsRequests) {
             kind = REPLY_ERROR;
             body.extend(5u32.to_be_bytes());
             body.extend(0u16.to_be_bytes());

@@ -9,29 +9,29 @@ use std::process::Command;
 /// A running daemon and its directory.
 #[derive(Debug)]
 pub struct Fixture {
-    /// The daemon; killed before its directory goes.
+    /// The daemon, which is killed before its directory is removed.
     pub daemon: Daemon,
-    /// Where it serves.
+    /// The addresses at which the daemon serves.
     pub serving: Serving,
-    /// How it was started.
+    /// The options with which the daemon was started.
     pub options: Options,
     _released: FileReleaseGuard,
     dir: tempfile::TempDir,
 }
 
 impl Fixture {
-    /// Starts one with a small log and `args`.
+    /// Starts a daemon with a small log and `args`.
     ///
     /// # Errors
-    /// When it does not serve.
+    /// The daemon does not become ready.
     pub fn start<'a>(args: impl IntoIterator<Item = &'a str>) -> Result<Fixture> {
         Fixture::start_as(|data_dir| Options::new(data_dir).with_small_log().with(args))
     }
 
-    /// Starts one on a data directory that is given to `options`.
+    /// Starts a daemon with the options that `options` returns for a new data directory.
     ///
     /// # Errors
-    /// When it does not serve.
+    /// The daemon does not become ready.
     pub fn start_as(options: impl FnOnce(PathBuf) -> Options) -> Result<Fixture> {
         let dir = tempfile::Builder::new()
             .prefix("holdfast-")
@@ -51,7 +51,7 @@ impl Fixture {
     /// URI over TCP.
     ///
     /// # Panics
-    /// When it was started without.
+    /// The daemon was started without TCP.
     #[must_use]
     pub fn tcp(&self) -> &str {
         let Some(uri) = &self.serving.tcp else { panic!("the daemon was started without TCP") };
@@ -76,19 +76,19 @@ impl Fixture {
         &self.options.data_dir
     }
 
-    /// Starts it again on the same data, after a stop or a kill.
+    /// Starts the daemon again on the same data, after a stop or a kill.
     ///
     /// # Errors
-    /// When it does not serve.
+    /// The daemon does not become ready.
     pub fn start_again(&mut self) -> Result<()> {
         (self.daemon, self.serving) = Daemon::start(&self.options)?;
         Ok(())
     }
 
-    /// Stops it cleanly and starts it on the same data.
+    /// Stops the daemon cleanly, and starts it on the same data.
     ///
     /// # Errors
-    /// When it does not stop or does not serve.
+    /// The daemon does not stop, or does not become ready again.
     pub fn restart(&mut self) -> Result<()> {
         self.daemon.stop()?;
         self.start_again()
@@ -97,7 +97,7 @@ impl Fixture {
     /// `holdfast WORDS --data-dir DIR`, whatever its exit code.
     ///
     /// # Errors
-    /// When it cannot be run.
+    /// The command cannot be started.
     pub fn holdfast(&self, words: &[&str]) -> Result<tools::ToolOutput> {
         let mut command = Command::new(binary()?);
         command.args(words).arg("--data-dir").arg(self.data_dir());

@@ -1,4 +1,4 @@
-//! `iscsi-test-cu`, libiscsi's conformance tests: each in a process of its own, and what came of it.
+//! Runs libiscsi's conformance tests (`iscsi-test-cu`), one per process, and parses their results.
 
 use crate::{Error, Result, command, tools};
 use std::io::Read;
@@ -7,24 +7,25 @@ use std::time::{Duration, Instant};
 
 /// A test that takes longer has failed. A few wait for an answer that must not come, for 3 s.
 const TEST_MAX: Duration = Duration::from_secs(60);
-/// Between two looks at whether one has ended.
+/// The interval between checks of whether a test has exited.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// The family that has all tests once.
+/// The prefix of the test family that contains each test once.
 const ALL: &str = "ALL.";
-/// In libiscsi 1.19 this test ends before it has sent its reset, with every target: it asserts on a static variable
-/// that only the answer sets. So it runs twice in its process, and gets to its end the second time.
+/// In libiscsi 1.19, this test aborts with every target before it has sent its reset, because it
+/// asserts on a static variable that only the reply sets. It therefore runs twice in one process,
+/// and completes the second time.
 const RUNS_TWICE: &str = "iSCSITMF.LUNResetSimpleAsync";
-/// What the first of the two runs fails by.
+/// The assertion that fails in the first of those two runs.
 const PREMATURE: &str = "CU_ASSERT_EQUAL(reconnect_succeeded,1)";
 
 /// How a test ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// As it should.
+    /// The test ran and succeeded.
     Passed,
-    /// The target does not support what it is about.
+    /// The target does not support the tested feature.
     Skipped,
-    /// Otherwise; with all that it said.
+    /// The test failed, with this output.
     Failed(String),
 }
 
@@ -38,7 +39,7 @@ pub fn tests() -> Result<Vec<String>> {
     Ok(tests.filter(|test| test.contains('.')).map(str::to_owned).collect())
 }
 
-/// Runs one on a disk that may be written to, at these URLs.
+/// Runs a test on the disk at these URLs, whose data it may destroy.
 ///
 /// # Errors
 /// When the program cannot be run.
@@ -54,7 +55,7 @@ pub fn run(test: &str, urls: &[String]) -> Result<Verdict> {
     let readers = streams.map(|stream| {
         std::thread::spawn(move || {
             let mut bytes = Vec::new();
-            // What was not read is missing in a message.
+            // A read error only truncates the captured output.
             let _ = stream.map(|mut stream| stream.read_to_end(&mut bytes));
             String::from_utf8_lossy(&bytes).into_owned()
         })
@@ -76,14 +77,14 @@ pub fn run(test: &str, urls: &[String]) -> Result<Verdict> {
     Ok(judge(code, &said.concat()))
 }
 
-/// What the program says, once for each kind of thing that it counts: run, passed, failed.
+/// Derives the verdict from the exit code and the counts in the program's summary.
 fn judge(code: Option<i32>, said: &str) -> Verdict {
     let counts = |what: &str| -> Option<Vec<u32>> {
         let line = said.lines().find_map(|line| line.trim().strip_prefix(what))?;
         Some(line.split_whitespace().filter_map(|word| word.parse().ok()).collect())
     };
     let excused = u32::from(said.contains(PREMATURE));
-    // Total, ran, passed, failed.
+    // The columns are total, ran, passed and failed.
     let passed = |counts: Option<Vec<u32>>| match counts.as_deref() {
         Some(&[total, ran, passed, _, ..]) => {
             passed >= excused && total == ran && ran == passed + excused

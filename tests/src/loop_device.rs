@@ -10,7 +10,7 @@ pub struct LoopDevice {
 }
 
 impl LoopDevice {
-    /// A device of `bytes` over a new sparse file at `file`.
+    /// Creates a device of `bytes` that is backed by a new sparse file at `file`.
     ///
     /// # Errors
     /// Without root, or in a container without loop devices.
@@ -18,10 +18,10 @@ impl LoopDevice {
         LoopDevice::with(file, bytes, &[])
     }
 
-    /// One with further arguments of `losetup`.
+    /// Like `new`, with additional arguments for `losetup`.
     ///
     /// # Errors
-    /// The same, or when the kernel does not offer what they ask for.
+    /// Loop devices are unavailable, or the kernel does not support the arguments.
     pub fn with(file: &Path, bytes: u64, args: &[&str]) -> Result<LoopDevice> {
         tools::succeed(&mut command!("truncate", "--size", bytes.to_string(), file))?;
         let mut attach = command!("losetup", "--find", "--show");
@@ -29,7 +29,7 @@ impl LoopDevice {
         Ok(LoopDevice { device: device.trim().into() })
     }
 
-    /// Its node in `/dev`.
+    /// Returns the device's path in `/dev`.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.device

@@ -1,7 +1,7 @@
 //! Network namespaces: one for each node, joined by a bridge in a namespace of
 //! the test's own, with packet filters that cut nodes off from each other.
 //!
-//! Made with ip(8) and nft(8); everything goes with the [`Network`].
+//! They are created with ip(8) and nft(8), and removed when the [`Network`] is dropped.
 
 use crate::{Error, Result, command, tools};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 pub struct Network {
     prefix: String,
     nodes: usize,
-    /// By sender and receiver: how many cuts are in force, which may overlap.
+    /// The number of active cuts for each sender and receiver. Cuts may overlap.
     cuts: Mutex<BTreeMap<(usize, usize), u32>>,
 }
 
@@ -70,7 +70,7 @@ impl Network {
         Ipv4Addr::new(10, 77, 0, index as u8 + 1)
     }
 
-    /// A command that runs `program` in a node's namespace; the process is the program's own.
+    /// Returns a command that executes `program` in a node's namespace, without a wrapper process.
     #[must_use]
     pub fn command(&self, index: usize, program: impl AsRef<OsStr>) -> Command {
         // `ip netns exec` would keep a copy of all mounts, and with it the devices of other tests.
@@ -96,7 +96,7 @@ impl Network {
             .map_err(Error::io("listen in a namespace"))
     }
 
-    /// Nothing that `from` sends reaches `to` any more; the other way stays open.
+    /// Drops all packets from `from` to `to`. The reverse direction stays open.
     ///
     /// # Errors
     /// When nft fails.
@@ -104,7 +104,7 @@ impl Network {
         self.change(to, |cuts| *cuts.entry((from, to)).or_default() += 1)
     }
 
-    /// Nothing passes between `a` and `b` any more.
+    /// Drops all packets between `a` and `b`.
     ///
     /// # Errors
     /// When nft fails.
@@ -113,7 +113,7 @@ impl Network {
         self.cut_one_way(b, a)
     }
 
-    /// Undoes one [`Network::cut_one_way`]; others of the same two stay in force.
+    /// Undoes one [`Network::cut_one_way`]. Other cuts between these nodes stay active.
     ///
     /// # Errors
     /// When nft fails.
@@ -134,7 +134,7 @@ impl Network {
         self.join_one_way(b, a)
     }
 
-    /// Everything passes again.
+    /// Removes all cuts.
     ///
     /// # Errors
     /// When nft fails.
@@ -142,7 +142,7 @@ impl Network {
         (0..self.nodes).try_for_each(|index| self.change(index, BTreeMap::clear))
     }
 
-    /// Changes what is cut and has the filter of node `to` say so.
+    /// Changes the cuts, and updates the packet filter of node `to`.
     fn change(
         &self,
         to: usize,
@@ -165,7 +165,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for index in 0..self.nodes {
-            // Fails only when it was never made.
+            // This fails only if the namespace was never created.
             let _ = ip(&["netns", "delete", &self.space(index)]);
         }
         let _ = ip(&["netns", "delete", &self.hub()]);

@@ -1,10 +1,10 @@
-//! A file system whose power can be cut: whatever no fsync has covered is gone then.
+//! A file system that simulates a power cut by discarding all writes that were not synced.
 //!
-//! A FUSE file system of one flat directory, served by a thread of this process over files of a
-//! real directory. Before a write changes anything it keeps what was there; an fsync of the file
-//! lets go of that, and [`PowerCutFs::cut_power`] puts back what is left of it. Unlike a killed
-//! process' own memory this sees what reaches the kernel: a write that was to be durable and
-//! was never followed by a flush is taken back. Needs root and `/dev/fuse`.
+//! It is a FUSE file system with one flat directory, which a thread of this process serves from a
+//! backing directory. Each write first saves the data that it replaces. An fsync drops the file's
+//! saved data, and [`PowerCutFs::cut_power`] restores whatever remains. Unlike fault injection
+//! inside the daemon, this sees what really reaches the kernel, so it reverts a write that was
+//! meant to be durable but was never flushed. It needs root and `/dev/fuse`.
 
 mod wire;
 
@@ -43,7 +43,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The real directory below.
+    /// The backing directory.
     below: PathBuf,
     files: BTreeMap<String, Kept>,
     /// Files by node number, from [`FIRST_NODE`].
@@ -54,7 +54,7 @@ struct State {
     syncs: u64,
 }
 
-/// The root is 1.
+/// The node id of the first file. The root directory has id 1.
 const FIRST_NODE: u64 = 2;
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ struct Kept {
 }
 
 impl PowerCutFs {
-    /// Mounts one on `DIR/NAME`; its files are in `DIR/NAME.below`.
+    /// Mounts the file system on `DIR/NAME`, with the backing directory `DIR/NAME.below`.
     ///
     /// # Errors
     /// Without root, or where there is no FUSE.
@@ -79,7 +79,7 @@ impl PowerCutFs {
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
         let device = device.map_err(Error::io("open /dev/fuse"))?;
         let stdin = device.try_clone().map_err(Error::io("share /dev/fuse"))?;
-        // The kernel takes the descriptor from whoever mounts: there it is standard input.
+        // The kernel looks the descriptor up in the `mount` process, where it is standard input.
         let options = "fd=0,rootmode=40000,user_id=0,group_id=0,allow_other";
         let mut command = command!("mount", "-i", "-t", "fuse", "-o", options, "forgetful", &mount);
         tools::succeed(command.stdin(stdin))?;
@@ -90,24 +90,24 @@ impl PowerCutFs {
         Ok(PowerCutFs { mount, shared, server: Some(server) })
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// Writes and syncs that it has seen.
+    /// Returns the numbers of writes and of syncs so far.
     #[must_use]
     pub fn seen(&self) -> (u64, u64) {
         let state = self.shared.lock();
         (state.writes, state.syncs)
     }
 
-    /// Takes back all that no fsync covered. The process that used it was killed: what it had
-    /// under way arrives first, as far as it ever will.
+    /// Reverts all writes that were not synced. The caller has killed the file system's user, and
+    /// this first waits until its files are closed, so that no operation is in flight.
     ///
     /// # Errors
-    /// When files stay open, or those below cannot be written.
+    /// Files stay open, or the backing files cannot be written.
     pub fn cut_power(&self) -> Result<()> {
         let state = self.shared.lock();
         let is_open = |state: &mut State| state.open > 0;
@@ -150,7 +150,7 @@ fn serve(mut device: File, shared: &Shared) {
     loop {
         let bytes = match device.read(&mut buffer) {
             Ok(bytes) => bytes,
-            // A request was taken back, or the call interrupted.
+            // The request was aborted (ENOENT), or the read must be retried (EINTR, EAGAIN).
             Err(error) if matches!(error.raw_os_error(), Some(ENOENT | 4 | 11)) => continue,
             Err(_) => return,
         };
@@ -162,13 +162,13 @@ fn serve(mut device: File, shared: &Shared) {
         }
         drop(state);
         if let Some(reply) = reply {
-            // Fails for a request that was interrupted meanwhile: nobody waits for it.
+            // This fails if the request has been interrupted, and then needs no reply.
             let _ = device.write(&reply.encode(request.unique));
         }
     }
 }
 
-/// What the server knows of an error.
+/// Converts an I/O error to an error reply.
 fn errno(error: &io::Error) -> Reply {
     Reply::Error(error.raw_os_error().unwrap_or(EIO))
 }

@@ -1,4 +1,4 @@
-//! The daemon's children, as the kernel knows them.
+//! Finds the daemon's processes through `/proc`.
 
 use crate::{Error, Result};
 use rustix::process::{Pid, Signal, kill_process};
@@ -6,13 +6,12 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Between looks.
 const POLL: Duration = Duration::from_millis(10);
 
-/// A process.
+/// A process that was found in `/proc`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its number.
+    /// The process id.
     pub id: u32,
     /// Its command line.
     pub args: Vec<String>,
@@ -21,7 +20,7 @@ pub struct Process {
 /// The children of the main thread of process `parent`.
 ///
 /// # Errors
-/// When it is gone.
+/// The parent process does not exist.
 pub fn children(parent: u32) -> Result<Vec<Process>> {
     let path = format!("/proc/{parent}/task/{parent}/children");
     let ids = fs::read_to_string(&path).map_err(Error::io(path))?;
@@ -38,7 +37,7 @@ pub fn children(parent: u32) -> Result<Vec<Process>> {
 /// The child of `parent` that has `word` among its arguments, waiting until there is one.
 ///
 /// # Errors
-/// When there is none `within`.
+/// No such child appears in time.
 pub fn child(parent: u32, word: &str, within: Duration) -> Result<u32> {
     let deadline = Instant::now() + within;
     loop {
@@ -57,12 +56,12 @@ pub fn child(parent: u32, word: &str, within: Duration) -> Result<u32> {
 /// Processes, other than this one, with an argument that begins with the path `dir`.
 ///
 /// # Errors
-/// When the kernel does not say which there are.
+/// `/proc` cannot be read.
 pub fn about(dir: &Path) -> Result<Vec<u32>> {
     let all = fs::read_dir("/proc").map_err(Error::io("/proc"))?;
     let ids = all.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let is_about = |id: &u32| {
-        // One that has ended meanwhile has none.
+        // A process that has exited since the listing has no arguments.
         let args = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
         let below = |arg: &[u8]| arg.starts_with(dir.as_os_str().as_encoded_bytes());
         *id != std::process::id() && args.split(|&byte| byte == 0).any(below)
@@ -73,14 +72,14 @@ pub fn about(dir: &Path) -> Result<Vec<u32>> {
 /// Kills a process that is not our own child.
 ///
 /// # Errors
-/// When there is none.
+/// The process does not exist.
 pub fn kill(id: u32) -> Result<()> {
     let pid = Pid::from_raw(id.cast_signed())
         .ok_or_else(|| Error::Server("process 0 is nobody".to_owned()))?;
     kill_process(pid, Signal::KILL).map_err(|error| Error::io("kill a process")(error.into()))
 }
 
-/// Whether a process runs: one that has ended and that nobody has waited for does not.
+/// Returns whether a process is running. A zombie is not.
 #[must_use]
 pub fn runs(id: u32) -> bool {
     let Ok(stat) = fs::read_to_string(Path::new("/proc").join(id.to_string()).join("stat")) else {
@@ -94,7 +93,7 @@ pub fn runs(id: u32) -> bool {
 /// Waits until none of the processes runs.
 ///
 /// # Errors
-/// With those that still do.
+/// The wait times out. The error lists the remaining processes.
 pub fn wait_gone(ids: &[u32], within: Duration) -> Result<()> {
     let deadline = Instant::now() + within;
     loop {

@@ -1,21 +1,22 @@
-//! Waits until the kernel has let go of the files of daemons that were killed.
+//! Waits until the kernel has released the files of killed daemons.
 //!
-//! An operation under way keeps its file longer than its process lives, and one worker of the kernel may then close those of all
-//! processes in turn. A file that was deleted meanwhile is freed by that worker, which can take a minute where the disk discards.
-//! For so long every daemon that is killed so keeps its locks, and cannot start again.
+//! An operation in flight keeps its file open after its process has died, and a single kernel
+//! worker may close such files for all processes in turn. If a file was deleted in the meantime,
+//! that worker frees its blocks, which can take a minute on a disk that discards. Until then, every
+//! other killed daemon keeps its file locks and cannot restart.
 
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// After so long the files are taken to be those of a daemon that lives.
+/// After this time, the files are assumed to belong to a running daemon.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// Between looks.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Waits when it is dropped: after the daemons, and before their directory goes. It has a data directory, or
-/// one with those of `node1`, `node2` and so on.
+/// Waits for the files when it is dropped, which must happen after the daemons are killed and
+/// before their directory is removed. The path is a data directory, or the parent of `node1`,
+/// `node2` and so on.
 #[derive(Debug)]
 pub(crate) struct FileReleaseGuard(pub(crate) PathBuf);
 
@@ -34,7 +35,7 @@ impl Drop for FileReleaseGuard {
     }
 }
 
-/// All but the directory's own lock, which a daemon that starts does not wait for.
+/// Opens a disk's files, except for the directory lock, for which a starting daemon does not wait.
 fn disk_files(disk: &Path) -> impl Iterator<Item = File> + use<> {
     let entries = fs::read_dir(disk).into_iter().flatten().flatten();
     let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
@@ -49,7 +50,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn it_waits_for_whoever_has_a_file_of_a_disk() {
+    fn the_guard_waits_until_disk_files_are_released() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("node1/disk")).unwrap();
         let data = File::create(dir.path().join("node1/disk/data")).unwrap();

@@ -62,20 +62,20 @@ pub struct Faults {
     pub locked: bool,
 }
 
-/// What the server has seen.
+/// The server's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// All requests.
     pub requests: u64,
     /// The objects that were stored.
     pub puts: u64,
-    /// Their bytes.
+    /// The total size of the stored objects.
     pub put_bytes: u64,
     /// The successful reads and listings.
     pub gets: u64,
-    /// The bytes of their bodies.
+    /// The total size of the bodies of those reads and listings.
     pub get_bytes: u64,
-    /// The faults that a period has caused.
+    /// The number of periodic faults that were injected.
     pub injected: u64,
     /// The requests that have been held.
     pub held: u64,
@@ -105,7 +105,7 @@ impl S3Server {
         S3Server::listen(None)
     }
 
-    /// The same with TLS, and a self-signed certificate that is written to `authority`.
+    /// Starts a server with TLS, and writes its self-signed certificate to `authority`.
     ///
     /// # Errors
     /// There is no free port, or the certificate cannot be written.

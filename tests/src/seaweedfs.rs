@@ -31,7 +31,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
 #[derive(Debug)]
 pub struct SeaweedFs {
     daemon: Daemon,
-    /// It creates these unix sockets outside its directory, and leaves them.
+    /// The Unix sockets that the server creates outside its directory and does not remove.
     sockets: Vec<PathBuf>,
     /// The S3 address, `http://127.0.0.1:PORT`.
     pub endpoint: String,

@@ -1,7 +1,7 @@
-//! Small file systems of their own for disks, which can be filled up and get room again.
+//! Small file systems for disks, whose free space a test controls.
 //!
-//! A file system in a file, ext4 unless said otherwise, mounted through a loop device; a ballast file in it takes the space
-//! that others would take. Needs root and a machine that allows loop mounts.
+//! Each is an image file, ext4 by default, that is mounted through a loop device. A ballast file in
+//! it stands for the space that other users take. This needs root and permission for loop mounts.
 
 use crate::{Error, Result, command, tools};
 use rustix::fs::{FallocateFlags, fallocate, ftruncate, statvfs};
@@ -9,9 +9,9 @@ use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Times that unmounting is tried: the kernel may still be ending writes of a killed process.
+/// The number of unmount attempts. The kernel may still be completing a killed process's writes.
 const UNMOUNT_TRIES: u32 = 100;
-/// Between them.
+/// The interval between unmount attempts.
 const UNMOUNT_AGAIN: Duration = Duration::from_millis(50);
 
 /// A mounted file system, unmounted when dropped; its image stays.
@@ -19,14 +19,14 @@ const UNMOUNT_AGAIN: Duration = Duration::from_millis(50);
 pub struct SmallDisk {
     mount: PathBuf,
     ballast: File,
-    /// Bytes that it has for the ballast and the disk.
+    /// The space that the ballast and the disk share.
     usable_bytes: u64,
-    /// Length of the ballast that [`SmallDisk::set_ballast`] gave last, bytes.
+    /// The ballast's size in bytes, as last set by [`SmallDisk::set_ballast`].
     base: u64,
 }
 
 impl SmallDisk {
-    /// One of `bytes`, in `DIR/NAME.image`, mounted on `DIR/NAME`.
+    /// Creates an ext4 file system of `bytes` in `DIR/NAME.image`, and mounts it on `DIR/NAME`.
     ///
     /// # Errors
     /// Without root, or in a container without loop devices.
@@ -34,7 +34,7 @@ impl SmallDisk {
         SmallDisk::made_by(&["mkfs.ext4", "-q", "-m", "0"], dir, name, bytes)
     }
 
-    /// The same, with a file system that `mkfs` makes of an image.
+    /// Like `new`, but formats the image with the command `mkfs`.
     ///
     /// # Errors
     /// As [`SmallDisk::new`], or when that program is not installed.
@@ -49,7 +49,9 @@ impl SmallDisk {
         let ballast = OpenOptions::new().create_new(true).write(true).open(&path);
         let ballast = ballast.map_err(Error::io("make a ballast"));
         match ballast.and_then(|ballast| Ok((ballast, free(&mount)?))) {
-            Ok((ballast, room)) => Ok(SmallDisk { mount, ballast, usable_bytes: room, base: 0 }),
+            Ok((ballast, free_bytes)) => {
+                Ok(SmallDisk { mount, ballast, usable_bytes: free_bytes, base: 0 })
+            }
             Err(error) => {
                 unmount(&mount)?;
                 Err(error)
@@ -57,37 +59,37 @@ impl SmallDisk {
         }
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// Where a disk's directory can be made: beside the ballast.
+    /// Returns the path for a disk's directory, beside the ballast.
     #[must_use]
     pub fn disk(&self) -> PathBuf {
         self.mount.join("disk")
     }
 
-    /// Bytes that it has for the ballast and the disk together.
+    /// Returns the space that the ballast and the disk share.
     #[must_use]
     pub fn usable_bytes(&self) -> u64 {
         self.usable_bytes
     }
 
-    /// The ballast takes so many bytes from now on; whatever it took beyond that is free again.
+    /// Resizes the ballast to `bytes`, which frees any space beyond that.
     ///
     /// # Errors
-    /// When there is no room for it.
+    /// There is not enough free space.
     pub fn set_ballast(&mut self, bytes: u64) -> Result<()> {
         self.base = bytes;
         self.resize(bytes)
     }
 
-    /// The ballast takes all that is free but for `leave` bytes.
+    /// Grows the ballast until only `leave` bytes are free.
     ///
     /// # Errors
-    /// When the file system refuses. That others were faster is none.
+    /// The allocation fails. Losing the free space to another writer is not an error.
     pub fn fill(&self, leave: u64) -> Result<()> {
         let len = self.ballast.metadata().map_err(Error::io("look at the ballast"))?.len();
         let more = free(&self.mount)?.saturating_sub(leave);
@@ -99,7 +101,7 @@ impl SmallDisk {
         }
     }
 
-    /// What [`SmallDisk::fill`] took is free again.
+    /// Frees the space that [`SmallDisk::fill`] took.
     ///
     /// # Errors
     /// When the file system refuses.
@@ -107,7 +109,7 @@ impl SmallDisk {
         self.resize(self.base)
     }
 
-    /// Sets the ballast's length, with space for all of it.
+    /// Sets the ballast's length, and allocates all of it.
     fn resize(&self, bytes: u64) -> Result<()> {
         let failed = |error: rustix::io::Errno| Error::io("set the ballast")(error.into());
         if bytes > 0 {
@@ -119,7 +121,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The ballast is open in it.
+        // The ballast must be closed, or it would keep the file system busy.
         if let Ok(null) = File::open("/dev/null") {
             self.ballast = null;
         }
@@ -134,7 +136,7 @@ impl Drop for SmallDisk {
 pub struct Mounted(PathBuf);
 
 impl Mounted {
-    /// Mounts it on `mount`, which is made.
+    /// Creates the directory `mount`, and mounts `device` on it.
     ///
     /// # Errors
     /// Without root, or where the kernel does not have that file system.
@@ -153,7 +155,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Bytes that are free.
+/// Returns the free space in bytes.
 fn free(mount: &Path) -> Result<u64> {
     let stat = statvfs(mount).map_err(|error| Error::io("ask for space")(error.into()))?;
     Ok(stat.f_bavail * stat.f_frsize)

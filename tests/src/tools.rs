@@ -1,4 +1,4 @@
-//! Runs other people's programs and keeps what they said.
+//! Runs external programs, and captures their output.
 
 use crate::{Error, Result};
 use std::process::{Command, Output};
@@ -17,7 +17,7 @@ pub struct ToolOutput {
 /// Runs a program to its end, whatever its exit code.
 ///
 /// # Errors
-/// When it cannot be started, for one that is not installed.
+/// The program cannot be started, for example because it is not installed.
 pub fn run(command: &mut Command) -> Result<ToolOutput> {
     let shown = shown(command);
     let output = command.output().map_err(Error::io(format!("run {shown}")))?;
@@ -27,7 +27,7 @@ pub fn run(command: &mut Command) -> Result<ToolOutput> {
 /// Runs a program that must succeed; returns its standard output.
 ///
 /// # Errors
-/// With all that it printed, when it does not.
+/// The program fails. The error includes its output.
 pub fn succeed(command: &mut Command) -> Result<String> {
     let shown = shown(command);
     let ToolOutput { code, out, err } = run(command)?;

@@ -1,7 +1,7 @@
 //! A small server on loopback that answers as Vault's transit engine does, with one key.
 //!
-//! It remembers what it was given in place of encrypting it. `tests/tests/secure/vault.rs` puts the
-//! same questions to it and to the real one.
+//! It stores each plaintext instead of encrypting it. `tests/tests/secure/vault.rs` sends the same
+//! requests to this server and to the real Vault.
 
 use crate::{Error, Result};
 use rustls::pki_types::PrivateKeyDer;
@@ -13,23 +13,23 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The one token that it knows.
+/// The only token that the server accepts.
 pub const TOKEN: &str = "token-of-vault-that-nobody-may-see";
 
-/// Where one serves, until the process ends.
+/// The address and certificate of a server, which runs until the process ends.
 #[derive(Debug)]
 pub struct Vault {
     /// The server's address, `https://127.0.0.1:PORT`.
     pub url: String,
-    /// What `VAULT_CACERT` is to name.
+    /// The certificate file for `VAULT_CACERT`.
     pub authority: PathBuf,
 }
 
 impl Vault {
-    /// Starts one, and puts its certificate into `dir`.
+    /// Starts a server, and writes its certificate into `dir`.
     ///
     /// # Errors
-    /// When it has no port or certificate.
+    /// There is no free port, or the certificate cannot be created.
     pub fn start(dir: &Path) -> Result<Vault> {
         let authority = dir.join("vault-ca.pem");
         let tls = certify(&authority).map_err(|error| Error::Server(error.to_string()))?;
@@ -39,23 +39,23 @@ impl Vault {
             let mut transit = Transit::default();
             for stream in listener.incoming().flatten() {
                 let Ok(session) = ServerConnection::new(tls.clone()) else { continue };
-                // A client that does not trust it hangs up.
+                // A client that rejects the certificate closes the connection.
                 let _ = transit.serve(StreamOwned::new(session, stream));
             }
         });
         Ok(Vault { url, authority })
     }
 
-    /// Its key, for `--wrapping-key`.
+    /// Returns the `--wrapping-key` value that names the server's key.
     #[must_use]
     pub fn source(&self) -> String {
         format!("vault:{}/v1/transit/keys/holdfast", self.url)
     }
 
-    /// Does what its administrator would, by a path below `/v1/`.
+    /// Sends an administrative request to a path below `/v1/`.
     ///
     /// # Errors
-    /// When it refuses.
+    /// The server refuses the request.
     pub fn post(&self, path: &str, body: &str) -> Result<()> {
         let mut curl =
             crate::command!("curl", "-fsS", "--noproxy", "*", "--cacert", &self.authority);
@@ -80,19 +80,19 @@ pub(crate) fn certify(
 /// An HTTP request.
 #[derive(Debug)]
 pub struct Request {
-    /// From its first line.
+    /// The path from the request line.
     pub path: String,
-    /// By their names in small letters.
+    /// The headers, by lowercase name.
     pub headers: BTreeMap<String, String>,
-    /// Null unless it is JSON.
+    /// The parsed body, or null if it is not JSON.
     pub body: Value,
 }
 
 impl Request {
-    /// Reads one.
+    /// Reads a request from `stream`.
     ///
     /// # Errors
-    /// Those of the stream.
+    /// The stream fails, or the request is malformed.
     pub fn read(stream: &mut impl Read) -> io::Result<Request> {
         let mut stream = BufReader::new(stream);
         let mut lines = stream.by_ref().lines().map_while(io::Result::ok);
@@ -109,7 +109,7 @@ impl Request {
     }
 }
 
-/// An HTTP answer.
+/// Encodes an HTTP response.
 #[must_use]
 pub fn answer(status: u16, body: &Value) -> Vec<u8> {
     let body = body.to_string();
@@ -125,7 +125,7 @@ struct Transit {
     rotations: u64,
     version_min: u64,
     sealed: bool,
-    /// By ciphertext, the key's version and the plaintext.
+    /// The key version and the plaintext of each ciphertext.
     held: BTreeMap<String, (u64, Value)>,
 }
 

@@ -1,4 +1,4 @@
-//! What the documents name exists.
+//! Checks that the paths, links, crates and dependencies in the documentation match the repository.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -33,7 +33,7 @@ fn documents() -> Vec<PathBuf> {
     found
 }
 
-/// What stands between backquotes and looks like a path of this repository.
+/// Returns the texts in backticks that look like paths in this repository.
 fn paths_in(text: &str) -> Vec<String> {
     let mut in_fence = false;
     let prose = text.lines().filter(|line| {

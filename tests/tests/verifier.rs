@@ -1,5 +1,4 @@
-//! The verifying client against servers whose honesty is known: one that keeps
-//! its promises passes, and each lie is found.
+//! Tests the verifying client itself: a correct server passes, and each injected bug is detected.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -15,38 +14,38 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 const VOLUME_BYTES: usize = 8 << 20;
-/// Fewer operations than this are no test of a sound server.
+/// The minimum number of operations for a meaningful test of a correct server.
 const OPERATIONS_MIN: u64 = 1000;
 
-fn verify(lie: ServerBug, rounds: u64, seed: u64) -> Report {
+fn verify(bug: ServerBug, rounds: u64, seed: u64) -> Report {
     let dir = tempfile::tempdir().unwrap();
     let plan = Plan {
         rounds,
         operations_min: OPERATIONS_MIN,
         load: Load {
             seed,
-            // Long beside a turn of the runtime, short beside the test.
+            // This is much longer than the server's delays, but short enough for a test.
             hang: Duration::from_secs(2),
             ..Load::default()
         },
         round_max: Duration::from_millis(60),
         progress_every: 0,
     };
-    let mut server = FaultyServer::new(lie, VOLUME_BYTES, dir.path().join("nbd.sock"), seed);
+    let mut server = FaultyServer::new(bug, VOLUME_BYTES, dir.path().join("nbd.sock"), seed);
     let report = verify::run_alone(&mut server, plan).unwrap();
-    println!("{lie:?}, seed {seed}: {report}");
+    println!("{bug:?}, seed {seed}: {report}");
     report
 }
 
-/// A lie that needs luck gets three tries.
-fn finds(lie: ServerBug) -> Report {
+/// Tries up to three seeds, because some bugs show only by chance.
+fn finds(bug: ServerBug) -> Report {
     for seed in 1..=3 {
-        let report = verify(lie, 40, seed);
+        let report = verify(bug, 40, seed);
         if report.verdict(1).is_err() {
             return report;
         }
     }
-    panic!("{lie:?} was not found");
+    panic!("{bug:?} was not found");
 }
 
 #[test]
@@ -64,16 +63,16 @@ fn too_few_operations_are_a_failure() {
     assert!(report.verdict(u64::MAX).unwrap_err().contains("fewer than"));
 }
 
-macro_rules! lies {
-    ($($test:ident: $lie:ident, $count:ident;)*) => {$(
+macro_rules! bugs {
+    ($($test:ident: $bug:ident, $count:ident;)*) => {$(
         #[test]
         fn $test() {
-            assert!(finds(ServerBug::$lie).$count > 0);
+            assert!(finds(ServerBug::$bug).$count > 0);
         }
     )*};
 }
 
-lies! {
+bugs! {
     finds_a_lost_acknowledged_write: LosesTheLastAcknowledgedWrite, violations;
     finds_an_old_image: RestoresAnOldImage, violations;
     finds_a_value_that_changes_back_later: ChangesBackLater, violations;
@@ -97,7 +96,7 @@ impl Server for Nbdkit {
     fn start(&mut self) -> Result<()> {
         let _ = std::fs::remove_file(&self.socket);
         let mut nbdkit = command!("nbdkit", "--foreground", "--unix", &self.socket);
-        // Side by side, the kernel lets a read of a file see half of a write.
+        // Requests are serialised, because a concurrent read of a file can see half of a write.
         nbdkit.arg("--filter=noparallel").arg("file").arg(&self.file);
         nbdkit.arg("serialize=all-requests").stdin(Stdio::null());
         self.child = Some(nbdkit.spawn().map_err(Error::io("start nbdkit"))?);
@@ -128,7 +127,7 @@ impl Drop for Nbdkit {
     }
 }
 
-/// A server by other hands: the client reads the protocol as others do.
+/// An independent server shows that the client interprets the protocol as others do.
 #[test]
 fn a_foreign_server_passes() {
     let dir = tempfile::tempdir().unwrap();
@@ -148,10 +147,10 @@ fn a_foreign_server_passes() {
     report.verdict(OPERATIONS_MIN).unwrap();
 }
 
-/// A client that goes elsewhere in the middle of a message leaves nothing behind that a server could take for
-/// the rest of it.
+/// A client that changes servers in the middle of a message must send nothing that the old server
+/// could take for the rest of it.
 #[test]
-fn a_client_that_moves_all_the_time_accuses_nobody() {
+fn a_client_that_moves_constantly_reports_no_violation() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {

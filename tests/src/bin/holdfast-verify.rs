@@ -174,7 +174,7 @@ fn run(args: &Args) -> Result<(), String> {
     }
     let mut options = Options::new(dir.path().join("data"))
         .with_small_log()
-        // After a restart a node waits until whatever it granted before is over.
+        // Short leases speed up restarts, because a node waits for its earlier grants to expire.
         .with(["--lease-ms", "100"])
         .with(["--size", &format!("{}MiB", args.volume_mib)])
         .with(["--block-size", &args.block_size.to_string()]);
@@ -212,26 +212,27 @@ fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {
     let outcome = outcome.map(Arc::new).map_err(|error| error.to_string()).and_then(|cluster| {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let mut next = || Fault::ALL.choose(&mut rng).copied();
-        let blows: Vec<Fault> = (0..args.rounds).filter_map(|_| next()).collect();
-        let fought = faults::run_alone(&cluster, load, &blows);
-        let (report, _) = fought.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
+        let sequence: Vec<Fault> = (0..args.rounds).filter_map(|_| next()).collect();
+        let run_result = faults::run_alone(&cluster, load, &sequence);
+        let (report, _) = run_result.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
     });
     outcome.map_err(|message| format!("{message}\ndata kept in {}", dir.keep().display()))
 }
 
 fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(), String> {
-    let blow = match upkeep {
+    let fault = match upkeep {
         Upkeep::ReplaceNode => Fault::ReplaceNode,
         Upkeep::ExchangeDisk => Fault::ExchangeDisk,
         Upkeep::Service => Fault::Service,
     };
-    let (every, whole) = (Duration::from_secs(args.every), Duration::from_secs(60 * args.minutes));
+    let (every, duration) =
+        (Duration::from_secs(args.every), Duration::from_secs(60 * args.minutes));
     let setup = Setup::five_that_heal_soon().with(&args.daemon_args);
     let outcome = Cluster::with_volume(dir.path(), setup, args.volume_mib << 20);
     let outcome = outcome.map(Arc::new).map_err(|error| error.to_string()).and_then(|cluster| {
-        let fought = faults::repeat_alone(&cluster, load, blow, every, whole);
-        let (report, seen) = fought.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
+        let run_result = faults::repeat_alone(&cluster, load, fault, every, duration);
+        let (report, seen) = run_result.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{} nodes worked on", seen.len());
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
     });
@@ -246,15 +247,15 @@ fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
     let (mut totals, mut failed) = (Totals::default(), Vec::new());
     let mut number = args.campaign;
     loop {
-        let place = dir.path().join(format!("campaign{number}"));
-        std::fs::create_dir(&place).map_err(|error| error.to_string())?;
-        match operate::run(&place, &args.scenario(number), &mut totals) {
+        let campaign_dir = dir.path().join(format!("campaign{number}"));
+        std::fs::create_dir(&campaign_dir).map_err(|error| error.to_string())?;
+        match operate::run(&campaign_dir, &args.scenario(number), &mut totals) {
             Ok(outcome) => {
                 println!("{outcome}\n");
-                std::fs::remove_dir_all(&place).map_err(|error| error.to_string())?;
+                std::fs::remove_dir_all(&campaign_dir).map_err(|error| error.to_string())?;
             }
             Err(error) => {
-                eprintln!("{error}\ndata and logs kept in {}\n", place.display());
+                eprintln!("{error}\ndata and logs kept in {}\n", campaign_dir.display());
                 dir.disable_cleanup(true);
                 failed.push(number);
             }
@@ -291,7 +292,7 @@ impl Args {
         scenario
     }
 
-    /// Prints the report; says what is wrong with it.
+    /// Prints the report, and returns an error if the run has failed.
     fn conclude(&self, report: &Report) -> Result<(), String> {
         match self.output {
             Output::Text => println!("{report}"),

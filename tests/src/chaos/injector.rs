@@ -1,4 +1,4 @@
-//! Does to a cluster what a phase says.
+//! Injects the faults of a phase into a cluster.
 
 use super::plan::{Campaign, FaultKind, Phase};
 use super::{TIGHT_FREE_BYTES, TIGHT_STEP_BYTES};
@@ -15,42 +15,42 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// A full file system still has up to so many bytes.
+/// The most bytes that stay free when a file system is filled.
 const FULL_LEAVES_MAX: u64 = 2 << 20;
-/// Between looks at where the volume is served, while nothing is answered.
+/// The interval between lookups of the serving node while the client gets no replies.
 const FOLLOW_AGAIN: Duration = Duration::from_millis(500);
-/// Without an answer for so long, the client asks where the volume is served.
+/// After this long without a reply, the client looks up which node serves the volume.
 const SILENT: Duration = Duration::from_secs(3);
-/// Keys begin to change so long before a phase's first blow, which then meets them halfway.
+/// A key rotation starts this long before a phase's first fault, so that the fault interrupts it.
 const ROTATE_AHEAD_MS: u64 = 400;
 
-/// The part of a blow that begins it, or the one that ends it.
+/// The start or the end of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FaultEdge {
     Ends,
     Begins,
 }
 
-/// How a node is.
+/// The state of a node's process.
 #[derive(Clone, Copy, Debug, Default)]
 struct NodeCondition {
     running: bool,
     frozen: bool,
-    /// It was started on a disk that fails: it may end by itself.
+    /// The node was started with a failing disk, so it may exit by itself.
     failing: bool,
 }
 
-/// A cluster under attack. Acts from threads that may wait.
+/// A cluster and its injected faults. The synchronous methods block, so they need their own thread.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
     pub(crate) cluster: Cluster,
     pub(crate) campaign: Campaign,
-    /// None where the machine does not allow loop mounts.
+    /// Each node's file system, or `None` if the machine does not allow loop mounts.
     pub(crate) disks: Vec<Option<Mutex<SmallDisk>>>,
     lives: Mutex<Vec<NodeCondition>>,
-    /// Faults of the nodes' next starts differ by it.
+    /// The number of node starts, which varies the seed of each start's disk faults.
     starts: Mutex<u64>,
-    /// How often tight disks got room.
+    /// The number of times that tight disks have been given free space.
     steps: Mutex<u64>,
 }
 
@@ -75,7 +75,7 @@ impl FaultInjector {
         }
     }
 
-    /// Starts a node, with these faults beside the campaign's, unless it runs.
+    /// Starts a node unless it is running. `faults` adds to the campaign's disk faults.
     pub(crate) fn start(&self, index: usize, faults: Option<&str>) -> Result<()> {
         if lock(&self.lives)[index].running {
             return Ok(());
@@ -104,7 +104,7 @@ impl FaultInjector {
         }
         let killed = self.cluster.kill(index);
         if life.failing && self.cluster.has_ended(index)? {
-            // Nobody insists that it starts on such a disk.
+            // A node with a failing disk is allowed to have exited.
             return Ok(());
         }
         killed
@@ -139,7 +139,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Undoes everything.
+    /// Ends all faults.
     pub(crate) fn heal(&self) -> Result<()> {
         self.cluster.network().heal()?;
         for disk in self.disks.iter().flatten() {
@@ -208,7 +208,7 @@ impl FaultInjector {
         }
     }
 
-    /// Tight disks get a step more of room, the same on all nodes; or all that there is.
+    /// Gives every tight disk the same increment of free space, or its whole capacity with `all`.
     pub(crate) fn add_free_space(&self, all: bool) -> Result<()> {
         if !self.campaign.tight {
             return Ok(());
@@ -238,14 +238,15 @@ impl FaultInjector {
         Ok(said.out)
     }
 
-    /// Nodes that can be asked.
+    /// Returns the nodes that are running and not paused.
     pub(crate) fn awake(&self) -> Vec<usize> {
         let lives = lock(&self.lives);
         let awake = |index: &usize| lives[*index].running && !lives[*index].frozen;
         (0..lives.len()).filter(awake).collect()
     }
 
-    /// Asks for the volume, or only its engine, to go to a node: whether it was agreed to, if anyone says.
+    /// Requests that the volume, or only its engine, move to a node. Returns whether the request
+    /// was confirmed.
     fn bring(&self, what: &FaultKind, index: usize) -> Result<bool> {
         let awake = self.awake();
         let Some(via) = awake.iter().find(|awake| **awake == index).or(awake.first()) else {
@@ -259,7 +260,7 @@ impl FaultInjector {
         Ok(self.cluster.try_cli(*via, args)?.code == 0)
     }
 
-    /// Where the newest of the answers says that the volume is attached, and whether it is served.
+    /// Returns the volume's node and whether it is serving, according to the most up-to-date node.
     pub(crate) async fn attached(&self) -> Option<(usize, bool)> {
         let newest = |answer: &Value| {
             (answer["epoch"].as_u64(), answer["state"] == "serving", answer["generation"].as_u64())
@@ -274,11 +275,11 @@ impl FaultInjector {
     }
 }
 
-/// How often something was done.
+/// The number of occurrences of each kind of fault or event.
 pub(crate) type FaultCounts = BTreeMap<&'static str, u64>;
 
-/// Carries out a phase while the client's load goes on; undoes all of it.
-pub(crate) async fn fight(
+/// Injects a phase's faults under the client's load, and then ends all of them.
+pub(crate) async fn inject_phase(
     field: &Arc<FaultInjector>,
     client: &Client,
     phase: &Phase,
@@ -287,15 +288,15 @@ pub(crate) async fn fight(
     let started = Instant::now();
     let mut moves = JoinSet::new();
     let mut parts = Vec::new();
-    for (index, blow) in phase.faults.iter().enumerate() {
-        parts.push((blow.at_ms, FaultEdge::Begins, index));
-        if !matches!(blow.what, FaultKind::Move(_) | FaultKind::MoveEngine(_)) {
-            parts.push((blow.at_ms + blow.lasts_ms, FaultEdge::Ends, index));
+    for (index, fault) in phase.faults.iter().enumerate() {
+        parts.push((fault.at_ms, FaultEdge::Begins, index));
+        if !matches!(fault.what, FaultKind::Move(_) | FaultKind::MoveEngine(_)) {
+            parts.push((fault.at_ms + fault.lasts_ms, FaultEdge::Ends, index));
         }
     }
     parts.sort_unstable();
     if field.campaign.secure {
-        let first_ms = phase.faults.first().map_or(0, |blow| blow.at_ms);
+        let first_ms = phase.faults.first().map_or(0, |fault| fault.at_ms);
         let at = started + Duration::from_millis(first_ms.saturating_sub(ROTATE_AHEAD_MS));
         moves.spawn_local(rotate_keys(
             field.clone(),
@@ -337,7 +338,7 @@ pub(crate) async fn fight(
     Ok(counts)
 }
 
-/// Asks a node for new keys. A blow may keep it from beginning, or from answering.
+/// Requests a key rotation. A fault may prevent the rotation or its reply.
 async fn rotate_keys(field: Arc<FaultInjector>, at: Instant, node: usize) -> Result<()> {
     sleep_until(at).await;
     blocking(&field, move |field| {
@@ -346,7 +347,7 @@ async fn rotate_keys(field: Arc<FaultInjector>, at: Instant, node: usize) -> Res
     .await
 }
 
-/// While nothing is answered, asks where the volume is attached, and has the client go there.
+/// Redirects the client to the volume's current node whenever it stops getting replies.
 async fn follow(field: Arc<FaultInjector>, client: Client) {
     loop {
         sleep(FOLLOW_AGAIN).await;
@@ -359,7 +360,7 @@ async fn follow(field: Arc<FaultInjector>, client: Client) {
     }
 }
 
-/// Runs what blocks while the load goes on.
+/// Runs blocking work on another thread, so that the load continues.
 pub(crate) async fn blocking<T: Send + 'static>(
     field: &Arc<FaultInjector>,
     act: impl FnOnce(&FaultInjector) -> Result<T> + Send + 'static,

@@ -1,18 +1,18 @@
 //! Overlapping faults of nodes, disks and the network, under the verifying client.
 //!
-//! [`operate`](crate::operate) runs the campaigns, which are drawn from the run's seed
-//! ([`plan`]). A campaign alternates between phases of blows that overlap and
-//! calms, in which everything is undone and then must hold, within a bound:
+//! [`operate`](crate::operate) runs the campaigns, which are drawn from the run's seed ([`plan`]).
+//! A campaign alternates between phases of overlapping faults and quiescence. In quiescence all
+//! faults have ended, and these properties must hold within a time limit:
 //!
-//! - the volume is served where the catalogue says, and answers;
-//! - every replica is a member, level, and holds the same blocks (`replica verify`);
-//! - every sector of the volume holds what it may hold;
+//! - the node that the catalogue names serves the volume;
+//! - every replica votes, is in sync, and holds the same blocks (`replica verify`);
+//! - every sector of the volume holds a value that its history allows;
 //! - every snapshot and clone holds what the volume held at one instant of its creation;
-//! - keys that had begun to change have changed;
-//! - each node is the one process that was started last, and none ended by itself.
+//! - every key rotation that has started is complete;
+//! - each node has exactly the process that was started last, and none has exited by itself.
 //!
-//! Real processes are not deterministic: the same seed makes the same blows at the same times,
-//! not the same interleaving. What is deterministic is the simulator's.
+//! Real processes are not deterministic: a seed fixes the faults and their times, but not the
+//! interleaving. Deterministic testing is the simulator's job.
 
 pub(crate) mod injector;
 pub mod plan;
@@ -37,51 +37,49 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Size of the volume.
 const VOLUME_BYTES: u64 = 128 << 20;
 /// The volume of a paced campaign, the part of it that the client uses, and the client's pause.
 const PACED_VOLUME_BYTES: u64 = 4 << 20;
 const PACED_AREA_BYTES: u64 = 256 << 10;
 const PACED_REST: Duration = Duration::from_millis(250);
-/// Size of the file system of each disk: the log, the volume with room for maps and what is
-/// not applied yet, and what ext4 and the store keep for themselves.
+/// The size of each disk's file system. It holds the log, the volume with its maps and unapplied
+/// data, and the overhead of ext4 and the store.
 const DISK_BYTES: u64 = 288 << 20;
 /// The additional space for the snapshots, a deleted one that the clone keeps, one that is being
 /// reclaimed, and a replica that fetches a second copy while it catches up.
 const SNAPSHOT_BYTES: u64 = (SNAPSHOTS_MAX as u64 + 3) * VOLUME_BYTES;
-/// Of that, left free at first for a disk that is tight: the log, and less than half of the
-/// volume.
+/// The initial free space of a tight disk, which holds the log and less than half of the volume.
 const TIGHT_FREE_BYTES: u64 = (32 + 56) << 20;
-/// A tight disk gets so much room with each calm: full again soon in the next phase.
+/// The space that a tight disk gains in each quiescence. It fills up again early in the next phase.
 const TIGHT_STEP_BYTES: u64 = 12 << 20;
-/// An operation that waits longer is an error: longer than a phase, and then some.
+/// An operation that waits this long is an error. The limit is well above the length of a phase.
 const HANG: Duration = Duration::from_secs(120);
 
-/// Fewer operations than this in an average phase are no test.
+/// The minimum average number of operations per phase for a meaningful test.
 pub const OPERATIONS_MIN: u64 = 200;
 
-/// What a campaign did and saw.
+/// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct CampaignOutcome {
-    /// What the client saw.
+    /// The verifying client's report.
     pub report: Report,
-    /// Blows by their kind.
+    /// The injected faults, counted by kind.
     pub blows: FaultCounts,
-    /// What the nodes' logs tell of, by what it is.
+    /// The events in the nodes' logs, counted by kind.
     pub events: FaultCounts,
-    /// Blocks of every replica that were compared, and were the same.
+    /// The number of blocks that were compared and were identical on all replicas.
     pub blocks_compared: u64,
     /// The volume's last epoch: how often an engine started.
     pub epochs: u64,
-    /// Changes of its replica set.
+    /// The last generation of the volume's replica set.
     pub generations: u64,
-    /// How often the nodes got keys.
+    /// The last generation of the nodes' keys.
     pub key_generations: u64,
-    /// What was done with snapshots.
+    /// The counts of snapshot operations.
     pub snapshots: SnapshotCounts,
 }
 
-/// What is counted in the nodes' logs: its name, and what its lines contain.
+/// The events to count in the nodes' logs, each with its name and the text that identifies it.
 const EVENTS: [(&str, &str); 6] = [
     ("services begun", ": volume is served "),
     ("services ended", ": volume is no longer served "),
@@ -123,13 +121,13 @@ pub(crate) fn events(cluster: &Cluster) -> Result<FaultCounts> {
     Ok(counts)
 }
 
-/// The cluster, not started, and its disks.
+/// Prepares the cluster and its disks without starting any node.
 pub(crate) fn prepare(dir: &Path, campaign: &Campaign, setup: Setup) -> Result<FaultInjector> {
     std::fs::create_dir(dir).map_err(Error::io("create a cluster's directory"))?;
     let mut setup = setup
         .with(["--shrink-after-ms", &campaign.shrink_after_ms.to_string()])
         .with(["--backend", campaign.backend])
-        // Replicas that move would be there twice when they are counted.
+        // Automatic rebalancing is off, because a moving replica would be counted twice.
         .with(["--rebalance", "asked"])
         .with(["--voters", &campaign.nodes.to_string()])
         .in_namespaces();
@@ -205,7 +203,7 @@ impl Stress {
         client.allow_full(campaign.tight || (campaign.snapshots && fills_a_disk));
         let stop = Cell::new(!*with_snapshots);
         let faults = async {
-            let counts = injector::fight(field, client, phase).await;
+            let counts = injector::inject_phase(field, client, phase).await;
             stop.set(true);
             counts
         };
@@ -225,7 +223,8 @@ impl Stress {
             snapshots.verify().await?;
         }
         if last {
-            // Nothing was in flight when there was room for everything.
+            // No request was in flight when all space was freed, so ENOSPC is an error from here
+            // on.
             client.allow_full(false);
             seen.blocks_compared += quiescence::restore(field, client, last).await?;
         }
@@ -257,7 +256,7 @@ impl Stress {
     }
 }
 
-/// Has the cluster form and the volume be served by the first node.
+/// Forms the cluster, and creates the volume on the first node.
 fn come_up(field: &FaultInjector) -> Result<()> {
     field.add_free_space(false)?;
     field.cluster.bootstrap(|index| field.start(index, None))?;

@@ -1,33 +1,33 @@
-//! What is going to happen, drawn from a seed before any of it does: a *campaign* on a
-//! cluster of its own, in *phases* of blows that overlap, each with a calm after it.
+//! The fault plan, which is drawn from a seed in advance. A *campaign* runs on its own cluster, and
+//! consists of *phases* of overlapping faults, each followed by quiescence.
 
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::fmt;
 
-/// A phase lasts so long, milliseconds: long enough for elections, for leases and for
-/// a set to shrink and grow.
+/// The duration of a phase. It allows for elections, lease expiry, and a replica set that shrinks
+/// and grows.
 const PHASE_MS: std::ops::RangeInclusive<u64> = 7_000..=14_000;
-/// Blows in a phase: several at any time.
+/// The number of faults in a phase, which is enough for several to overlap.
 const FAULTS_PER_PHASE: std::ops::RangeInclusive<usize> = 4..=9;
-/// A blow lasts so long at least: shorter than anybody notices.
+/// The shortest fault, which ends before any node detects it.
 const FAULT_MS_MIN: u64 = 50;
-/// One that begins by starting a node lasts so long at least: it is to see some load.
+/// The shortest fault that begins with a restart, so that the node sees some load.
 const RESTART_MS_MIN: u64 = 4_000;
-/// And at most: longer than a shrink takes.
+/// The longest fault, which outlasts the shrinking of a replica set.
 const FAULT_MS_MAX: u64 = 9_000;
-/// Phases of a campaign, when nobody asks for another number.
+/// The default number of phases in a campaign.
 const PHASES: std::ops::RangeInclusive<u64> = 3..=6;
 
-/// What a campaign is fought on.
+/// The configuration of a campaign.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Campaign {
-    /// Seed of the run, and the campaign's number in it: all else follows from them.
+    /// The seed of the run. Together with `number`, it determines the whole plan.
     pub seed: u64,
-    /// See `seed`.
+    /// The campaign's number within the run.
     pub number: u64,
-    /// Nodes: three or five.
+    /// The number of nodes, three or five.
     pub nodes: usize,
     /// The number of phases in the campaign.
     pub phases: u64,
@@ -37,11 +37,11 @@ pub struct Campaign {
     pub withhold: bool,
     /// Logical block size of the volume.
     pub block_bytes: u32,
-    /// What carries disk I/O out.
+    /// The disk I/O backend.
     pub backend: &'static str,
     /// `--shrink-after-ms` of all nodes.
     pub shrink_after_ms: u64,
-    /// Nodes join with a token and speak TLS, the volume is encrypted, and keys change among the blows.
+    /// Nodes join with a token and use TLS, the volume is encrypted, and keys rotate during faults.
     pub secure: bool,
     /// Snapshots are created, cloned and deleted among the faults, and their contents are checked.
     pub snapshots: bool,
@@ -70,21 +70,21 @@ impl Campaign {
         }
     }
 
-    /// The blows of phase `number`, from 1, by time.
+    /// Draws phase `number`, counted from 1.
     #[must_use]
     pub fn phase(&self, number: u64) -> Phase {
         let mut rng = rng(self.seed, self.number, number);
         let lasts_ms = rng.random_range(PHASE_MS);
         let count = rng.random_range(FAULTS_PER_PHASE);
-        let mut blows: Vec<Fault> =
+        let mut drawn: Vec<Fault> =
             (0..count).map(|_| self.draw_fault(&mut rng, lasts_ms)).collect();
-        blows.sort_by_key(|blow| blow.at_ms);
-        Phase { number, lasts_ms, faults: blows }
+        drawn.sort_by_key(|fault| fault.at_ms);
+        Phase { number, lasts_ms, faults: drawn }
     }
 
     fn draw_fault(&self, rng: &mut ChaCha8Rng, phase_ms: u64) -> Fault {
         let at_ms = rng.random_range(0..phase_ms * 3 / 4);
-        // As many short ones as long ones, by order of magnitude.
+        // Durations are log-uniform, so each order of magnitude is equally likely.
         let span = (FAULT_MS_MAX as f64 / FAULT_MS_MIN as f64).ln();
         let lasts = (FAULT_MS_MIN as f64 * (rng.random::<f64>() * span).exp()) as u64;
         let mut nodes: Vec<usize> = (0..self.nodes).collect();
@@ -118,7 +118,7 @@ fn rng(seed: u64, campaign: u64, phase: u64) -> ChaCha8Rng {
     rng
 }
 
-/// Faults for a disk that fails, as the fault backend reads them.
+/// Draws a `--fault` specification for a failing disk.
 fn failure(rng: &mut ChaCha8Rng) -> String {
     let seed: u32 = rng.random();
     match rng.random_range(0..4) {
@@ -129,7 +129,7 @@ fn failure(rng: &mut ChaCha8Rng) -> String {
     }
 }
 
-/// Faults for a disk that is slow, some from when it has run for a while.
+/// Draws a `--fault` specification for a slow disk, which may become slow only after a while.
 fn slowness(rng: &mut ChaCha8Rng) -> String {
     let seed: u32 = rng.random();
     let hold = *[5, 40, 300, 1500].choose(rng).unwrap_or(&40);
@@ -144,59 +144,59 @@ fn slowness(rng: &mut ChaCha8Rng) -> String {
     format!("seed={seed},hold={hold},{faults}")
 }
 
-/// What happens, between one calm and the next.
+/// The faults between two periods of quiescence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Phase {
-    /// From 1.
+    /// The phase's number, counted from 1.
     pub number: u64,
-    /// How long until all is undone, milliseconds.
+    /// The time after which all faults end, in milliseconds.
     pub lasts_ms: u64,
-    /// By time.
+    /// The faults, sorted by start time.
     pub faults: Vec<Fault>,
 }
 
-/// One thing that happens.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// From the phase's start.
+    /// The start time, relative to the start of the phase.
     pub at_ms: u64,
-    /// Until it is undone, where it can be.
+    /// The time until the fault is undone, if it can be undone.
     pub lasts_ms: u64,
     /// The fault to inject.
     pub what: FaultKind,
 }
 
-/// What happens. Nodes are counted from 0.
+/// A fault and the nodes that it affects, which are counted from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// SIGKILL; later it is started again.
+    /// Sends the node SIGKILL, and restarts it later.
     Kill(usize),
-    /// SIGTERM; later it is started again.
+    /// Sends the node SIGTERM, and restarts it later.
     Stop(usize),
-    /// SIGKILL to all; later all are started again.
+    /// Sends all nodes SIGKILL, and restarts them later.
     KillAll,
-    /// SIGSTOP; later SIGCONT.
+    /// Sends the node SIGSTOP, and later SIGCONT.
     Pause(usize),
-    /// No packet passes between the two.
+    /// Drops all packets between two nodes.
     Cut(usize, usize),
-    /// No packet of the first reaches the second.
+    /// Drops the packets from the first node to the second.
     CutOneWay(usize, usize),
-    /// No packet passes between it and any other.
+    /// Drops all packets between the node and the others.
     Isolate(usize),
-    /// The volume is attached there.
+    /// Attaches the volume to the node.
     Move(usize),
-    /// Its engine goes there, and clients stay where they are.
+    /// Moves the engine to the node, while clients keep their connections.
     MoveEngine(usize),
-    /// The file system of its disk has no room left.
+    /// Fills the file system of the node's disk.
     Full(usize),
-    /// It is killed and started on a disk that fails; later, on one that does not.
+    /// Kills the node and restarts it with disk errors, and later without them.
     Fail(usize, String),
-    /// It is killed and started on a disk that is slow; later, on one that is not.
+    /// Kills the node and restarts it with disk delays, and later without them.
     Slow(usize, String),
 }
 
 impl FaultKind {
-    /// Names of all kinds, as [`FaultKind::kind`] counts them.
+    /// The names of all kinds, indexed by [`FaultKind::kind`].
     pub const KINDS: [&str; 12] = [
         "kill",
         "stop",
@@ -212,7 +212,7 @@ impl FaultKind {
         "move-engine",
     ];
 
-    /// Its kind's place in [`FaultKind::KINDS`].
+    /// Returns this fault's index in [`FaultKind::KINDS`].
     #[must_use]
     pub fn kind(&self) -> usize {
         match self {
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_draws_the_same() {
+    fn the_same_seed_draws_the_same_plan() {
         for number in 0..20 {
             let campaign = Campaign::draw(7, number);
             assert_eq!(campaign, Campaign::draw(7, number));
@@ -307,10 +307,10 @@ mod tests {
                     assert!(pair[0].at_ms <= pair[1].at_ms);
                     overlaps += u32::from(pair[0].at_ms + pair[0].lasts_ms > pair[1].at_ms);
                 }
-                for blow in &phase.faults {
-                    assert!(blow.at_ms + blow.lasts_ms <= phase.lasts_ms, "{blow}");
-                    kinds[blow.what.kind()] += 1;
-                    if let FaultKind::Fail(node, _) | FaultKind::Slow(node, _) = blow.what {
+                for fault in &phase.faults {
+                    assert!(fault.at_ms + fault.lasts_ms <= phase.lasts_ms, "{fault}");
+                    kinds[fault.what.kind()] += 1;
+                    if let FaultKind::Fail(node, _) | FaultKind::Slow(node, _) = fault.what {
                         assert!(node < campaign.nodes);
                     }
                 }

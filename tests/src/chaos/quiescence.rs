@@ -1,4 +1,4 @@
-//! What must hold when nothing is wrong any more.
+//! Checks the properties that must hold after all faults have ended.
 
 use super::OPERATIONS_MIN;
 use super::injector::{FaultInjector, blocking};
@@ -10,23 +10,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// Load in a calm, and how long a slow machine gets for [`OPERATIONS_MIN`].
+/// The duration of the load in quiescence, and the time limit for [`OPERATIONS_MIN`] operations.
 const LOAD: Duration = Duration::from_millis(1500);
 const LOAD_MAX: Duration = Duration::from_secs(30);
-/// Between looks at where the volume is served.
+/// The interval between lookups of the serving node.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// An answer from where it is served comes within this, or it is served elsewhere by now.
+/// If the serving node does not reply within this time, the volume is assumed to have moved.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Waits until the volume is served and, without load, its set is whole; then compares
-/// everything. Blocks of every replica that are the same. Tight disks get room first (`all`
-/// that there is): one that is full cannot hold what a quorum of others had room for.
-/// Leaves the load running.
+/// Waits until the volume is served and, with the load paused, all replicas are in sync. It then
+/// compares them, resumes the load, and returns the number of blocks compared. Tight disks first
+/// get free space (their whole capacity with `all`), because a full disk cannot catch up with the
+/// quorum.
 pub(super) async fn restore(field: &Arc<FaultInjector>, client: &Client, all: bool) -> Result<u64> {
     blocking(field, keys).await?;
     let engine = served(field, client).await?;
     sleep(LOAD).await;
-    // Who asked for the campaign judges how many there were in all.
+    // The campaign's caller checks the total number of operations.
     if !field.campaign.paced {
         client.answers(OPERATIONS_MIN, LOAD_MAX).await;
     }
@@ -45,7 +45,7 @@ pub(super) async fn restore(field: &Arc<FaultInjector>, client: &Client, all: bo
     Ok(blocks)
 }
 
-/// Waits until no change of keys is under way; their generation.
+/// Waits until no key rotation is in progress, and returns the key generation.
 pub(super) fn keys(field: &FaultInjector) -> Result<u64> {
     if !field.campaign.secure {
         return Ok(0);
@@ -58,7 +58,7 @@ pub(super) fn keys(field: &FaultInjector) -> Result<u64> {
     Ok(status["security"]["generation"].as_u64().unwrap_or(0))
 }
 
-/// Has the client go to where the volume is served, until it has an answer.
+/// Points the client at the serving node until it gets a reply, and returns that node.
 async fn served(field: &Arc<FaultInjector>, client: &Client) -> Result<usize> {
     let deadline = Instant::now() + COME_UP_MAX;
     while Instant::now() < deadline {
@@ -73,7 +73,7 @@ async fn served(field: &Arc<FaultInjector>, client: &Client) -> Result<usize> {
     Err(Error::Server(format!("the volume is not served after {COME_UP_MAX:?} of calm")))
 }
 
-/// Insists that each node is the process that was started last, and that there is no other.
+/// Checks that each node's latest process is running, and that the cluster has no other process.
 pub(crate) fn no_others(field: &FaultInjector) -> Result<()> {
     for index in 0..field.cluster.len() {
         if field.cluster.has_ended(index)? {
@@ -91,7 +91,7 @@ pub(crate) fn no_others(field: &FaultInjector) -> Result<()> {
     Ok(())
 }
 
-/// Stops all nodes the clean way, and checks what they left on their disks.
+/// Stops all nodes cleanly, and inspects their disks.
 pub(crate) fn inspect(field: &FaultInjector) -> Result<Vec<String>> {
     let all = 0..field.cluster.len();
     all.clone().try_for_each(|index| field.stop(index))?;

@@ -60,7 +60,7 @@ pub(super) struct Snapshots {
     client: Client,
     rng: ChaCha8Rng,
     serial: u64,
-    /// By `VOLUME@NAME`.
+    /// The expected contents of each snapshot, by `VOLUME@NAME`.
     snapshots: BTreeMap<String, Expected>,
     clone: Option<(String, Expected)>,
     pub(super) counts: SnapshotCounts,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// The command line waits as long for a change.
+/// The request timeout, which equals the command line's timeout for a change.
 const REQUEST_MAX: Duration = Duration::from_secs(90);
 
 /// A request that did not succeed.

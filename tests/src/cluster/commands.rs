@@ -1,4 +1,4 @@
-//! Commands of the program against a cluster's nodes, and waiting for what they answer.
+//! Runs `holdfast` commands against a cluster's nodes, and polls their output.
 
 use super::Cluster;
 use crate::daemon::binary;
@@ -8,22 +8,22 @@ use std::ffi::OsString;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Between looks at whether something has come to be.
+/// The default polling interval.
 pub(super) const POLL: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Runs a client command against a node; its standard output.
+    /// Runs a client command against a node, and returns its standard output.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// The command fails. The error includes its output.
     pub fn cli(&self, index: usize, args: &[&str]) -> Result<String> {
         tools::succeed(&mut self.cli_command(index, args)?)
     }
 
-    /// The same, whatever the exit code.
+    /// Runs a client command against a node, and returns its output whatever the exit code.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// The command cannot be started.
     pub fn try_cli(&self, index: usize, args: &[&str]) -> Result<tools::ToolOutput> {
         tools::run(&mut self.cli_command(index, args)?)
     }
@@ -31,24 +31,24 @@ impl Cluster {
     /// Runs a command on a stopped node's data, whatever its exit code.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// The command cannot be started.
     pub fn offline(&self, index: usize, args: &[OsString]) -> Result<tools::ToolOutput> {
         let mut command = Command::new(binary()?);
         tools::run(command.args(args).arg("--data-dir").arg(&self.nodes[index].dir))
     }
 
-    /// Runs a command that concerns no node; its standard output.
+    /// Runs a command that contacts no node, and returns its standard output.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// The command fails. The error includes its output.
     pub fn here(&self, args: &[&str]) -> Result<String> {
         tools::succeed(Command::new(binary()?).args(args))
     }
 
-    /// The same for one that answers with JSON.
+    /// Runs a command that contacts no node, and parses its JSON output.
     ///
     /// # Errors
-    /// When it fails, or says something else.
+    /// The command fails, or its output is not JSON.
     pub fn json_here(&self, args: &[&str]) -> Result<Value> {
         let out = self.here(&[args, &["-o", "json"]].concat())?;
         serde_json::from_str(&out).map_err(|error| Error::Tool(format!("{error} in:\n{out}")))
@@ -63,7 +63,7 @@ impl Cluster {
     /// A client command's answer as JSON.
     ///
     /// # Errors
-    /// When it fails, or says something else.
+    /// The command fails, or its output is not JSON.
     pub fn json(&self, index: usize, args: &[&str]) -> Result<Value> {
         let mut all = args.to_vec();
         all.extend(["-o", "json"]);
@@ -71,10 +71,10 @@ impl Cluster {
         serde_json::from_str(&out).map_err(|error| Error::Tool(format!("{error} in:\n{out}")))
     }
 
-    /// Waits until `done` says so of what the node answers to `args`.
+    /// Repeats a command until its JSON output satisfies `done`.
     ///
     /// # Errors
-    /// With the last answer and the logs, when it does not in `within`.
+    /// The wait exceeds `within`. The error includes the last output and the logs.
     pub fn wait(
         &self,
         index: usize,

@@ -1,4 +1,4 @@
-//! Clusters that are secure from their first moment.
+//! Clusters that are secure from their creation.
 
 use super::{COME_UP_MAX, Cluster};
 use crate::{Error, Result};
@@ -33,10 +33,10 @@ impl Cluster {
         (0..self.len()).try_for_each(give).map_err(Error::io("write wrapping keys"))
     }
 
-    /// Starts the first node by `start`, and has it make the token for the others.
+    /// Starts the first node with `start`, and creates the join token for the others.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// The node does not start.
     pub fn found(&self, start: impl FnOnce(usize) -> Result<()>) -> Result<()> {
         self.give_wrapping_keys(&[&wrapping_key()])?;
         start(0)?;

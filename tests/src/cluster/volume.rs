@@ -1,4 +1,4 @@
-//! The cluster's volume [`VOLUME`]: where it is served, and how its replicas are.
+//! Creates, attaches and checks the cluster's volume, [`VOLUME`].
 
 use super::{COME_UP_MAX, Cluster, VOLUME};
 use crate::nbd::Endpoint;
@@ -11,7 +11,7 @@ impl Cluster {
     /// Creates [`VOLUME`] with these further arguments, and attaches it on the first node.
     ///
     /// # Errors
-    /// When it is not served.
+    /// A command fails, or the volume is not served in time.
     pub fn create_volume(&self, args: &[&str]) -> Result<()> {
         let replicas = self.len().min(3).to_string();
         let mut create = [&["volume", "create", VOLUME, "--replicas", &replicas], args].concat();
@@ -23,7 +23,7 @@ impl Cluster {
     /// Attaches the volume on a node, through that node, and waits until it is served there.
     ///
     /// # Errors
-    /// When it is not.
+    /// The command fails, or the volume is not served in time.
     pub fn attach(&self, index: usize) -> Result<()> {
         self.cli(index, &["volume", "attach", VOLUME, "--node", self.name(index)])?;
         self.wait_served(index)
@@ -32,7 +32,7 @@ impl Cluster {
     /// Waits until the volume is served on that node.
     ///
     /// # Errors
-    /// When it is not.
+    /// The wait times out.
     pub fn wait_served(&self, index: usize) -> Result<()> {
         let name = self.name(index).to_owned();
         let served = |volume: &Value| {
@@ -42,10 +42,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// The nodes that have a replica of the volume, as another one says.
+    /// Returns the nodes that hold a replica of the volume, according to node `index`.
     ///
     /// # Errors
-    /// When it does not say.
+    /// The node does not answer.
     pub fn holders(&self, index: usize) -> Result<Vec<usize>> {
         let volume = self.json(index, &["volume", "show", VOLUME])?;
         let replicas = volume["replicas"].as_array().cloned().unwrap_or_default();
@@ -58,7 +58,7 @@ impl Cluster {
     /// Waits until no replica has anything left to apply.
     ///
     /// # Errors
-    /// When that takes too long.
+    /// The wait times out.
     pub fn wait_applied(&self, index: usize, within: Duration) -> Result<()> {
         let applied = |volume: &Value| {
             let done = |replica: &Value| replica["applied_lsn"] == volume["commit_lsn"];
@@ -68,19 +68,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every replica is a member again and level with the engine.
+    /// Waits until every replica votes and is in sync.
     ///
     /// # Errors
-    /// When that takes too long.
+    /// The wait times out.
     pub fn wait_healthy(&self, index: usize) -> Result<()> {
-        let whole = |volume: &Value| {
+        let is_healthy = |volume: &Value| {
             let level = |replica: &Value| {
                 replica["voter"] == true && replica["state"] == "streaming" && replica["lag"] == 0
             };
             let all = volume["replicas"].as_array();
             volume["state"] == "serving" && all.is_some_and(|all| all.iter().all(level))
         };
-        self.wait(index, &["volume", "show", VOLUME], COME_UP_MAX, "all replicas level", whole)?;
+        self.wait(
+            index,
+            &["volume", "show", VOLUME],
+            COME_UP_MAX,
+            "all replicas level",
+            is_healthy,
+        )?;
         Ok(())
     }
 
@@ -94,7 +100,7 @@ impl Cluster {
     /// `holdfast replica verify`: exit code and report.
     ///
     /// # Errors
-    /// When it says nothing that can be understood.
+    /// The command's output is not JSON.
     pub fn verify(&self, index: usize) -> Result<(i32, Value)> {
         let said = self.try_cli(index, &["replica", "verify", VOLUME, "-o", "json"])?;
         let report = serde_json::from_str(&said.out)
@@ -102,10 +108,10 @@ impl Cluster {
         Ok((said.code, report))
     }
 
-    /// Insists that all replicas are level, present and the same; the blocks compared.
+    /// Checks that all replicas exist, are in sync and are identical. Returns the blocks compared.
     ///
     /// # Errors
-    /// With the report, when they are not.
+    /// A replica is missing, lags or differs.
     pub fn identical(&self, index: usize) -> Result<u64> {
         self.wait_healthy(index)?;
         let (code, report) = self.verify(index)?;

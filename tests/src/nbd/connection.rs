@@ -1,4 +1,4 @@
-//! Transmission: requests out, replies matched by cookie.
+//! The transmission phase, which sends requests and matches replies by their cookie.
 
 use super::handshake::{self, Export};
 use super::wire::*;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
 
-/// Largest chunk that is believed: the largest request (32 MiB) and its header.
+/// The largest accepted chunk: the largest request (32 MiB) plus its header.
 const CHUNK_BYTES_MAX: u32 = (32 << 20) + 64;
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
@@ -22,7 +22,7 @@ pub struct Request<'a> {
     pub command: u16,
     /// A combination of the `CMD_FLAG_*` constants.
     pub flags: u16,
-    /// First byte.
+    /// The start of the range in bytes.
     pub offset: u64,
     /// Length of the range in bytes.
     pub len: u32,
@@ -139,8 +139,8 @@ impl Connection {
         answer.await.unwrap_or_else(|_| Err(self.loss()))
     }
 
-    /// Sends a message whole, or nothing ever again: what came behind a part of one would be taken for the
-    /// rest of it. Whether it was sent.
+    /// Sends a message, and returns whether that succeeded. A partial or cancelled send marks the
+    /// connection as lost, because the server would take later bytes for the rest of the message.
     async fn send(&self, message: &[u8]) -> bool {
         struct Unsent<'a>(&'a Shared);
         impl Drop for Unsent<'_> {
@@ -173,7 +173,7 @@ impl Connection {
             .map(drop)
     }
 
-    /// Says goodbye and waits until the server closes.
+    /// Sends `NBD_CMD_DISC`, and waits until the server closes the connection.
     pub async fn disconnect(mut self) {
         let mut message = Vec::with_capacity(28);
         message.extend(REQUEST_MAGIC.to_be_bytes());
@@ -181,7 +181,8 @@ impl Connection {
         message.extend(CMD_DISC.to_be_bytes());
         message.extend([0; 20]);
         if self.send(&message).await {
-            // Ends when the server closes; a panic there has been printed already.
+            // The reader ends when the server closes. If it panicked, that has already been
+            // printed.
             let _ = (&mut self.reader).await;
         }
     }
@@ -210,7 +211,7 @@ async fn receive(mut read: BufReader<ReadHalf>, shared: Rc<Shared>) {
         *shared.broken.borrow_mut() = Some(error.to_string());
     }
     shared.lost.set(true);
-    // Dropping the senders tells every waiting call.
+    // Dropping the senders fails every waiting call.
     shared.pending.borrow_mut().clear();
 }
 
@@ -269,15 +270,15 @@ async fn chunk(
         REPLY_NONE if len == 0 => Ok(()),
         REPLY_OFFSET_DATA if len > 8 => {
             let at = read.read_u64().await.map_err(lost)?;
-            let place =
+            let range =
                 buffer_range(pending, at, len - 8).ok_or_else(|| bad("outside the request"))?;
-            read.read_exact(&mut pending.data[place]).await.map_err(lost)?;
+            read.read_exact(&mut pending.data[range]).await.map_err(lost)?;
             Ok(())
         }
         REPLY_OFFSET_HOLE if len == 12 => {
             let at = read.read_u64().await.map_err(lost)?;
             let bytes = read.read_u32().await.map_err(lost)? as usize;
-            // The buffer is zeroes already; chunks that overlap run out of missing bytes.
+            // The buffer is already zeroed. Overlapping chunks fail by exceeding the missing bytes.
             buffer_range(pending, at, bytes).ok_or_else(|| bad("outside the request"))?;
             Ok(())
         }

@@ -6,7 +6,7 @@ use crate::{Error, Result};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
-/// Longest option reply that is believed; a longer one is a broken server.
+/// The longest accepted option reply. A longer one is a protocol error.
 const OPTION_REPLY_BYTES_MAX: u32 = 64 << 10;
 
 /// What the server said about the export.
@@ -16,13 +16,13 @@ pub struct Export {
     pub bytes: u64,
     /// Transmission flags.
     pub flags: u16,
-    /// Smallest request, bytes; 1 when the server did not say.
+    /// The minimum request size in bytes, or 1 if the server advertised none.
     pub block_bytes_min: u32,
     /// Whether replies are structured.
     pub structured: bool,
 }
 
-/// What the handshake saw of the server going away.
+/// Converts an I/O error during the handshake.
 pub(super) fn lost(error: io::Error) -> Error {
     Error::Io { what: "NBD handshake".to_owned(), source: error }
 }

@@ -2,9 +2,8 @@
 //! of requests in flight on a connection.
 //!
 //! It is written against the protocol's specification
-//! (<https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md>) and
-//! shares no code with the server, so that a misreading there does not agree
-//! with itself here.
+//! (<https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md>) and shares no code with
+//! the server, so that a shared misreading cannot hide a bug.
 
 mod connection;
 mod handshake;
@@ -74,7 +73,7 @@ impl Endpoint {
     }
 }
 
-/// RFC 3986, §2.1.
+/// Percent-decodes a path (RFC 3986, §2.1).
 fn unescaped(text: &str) -> Option<PathBuf> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();

@@ -1,9 +1,9 @@
-//! The part of the FUSE protocol that [`PowerCutFs`](super::PowerCutFs) speaks: version 7.31 of
-//! the kernel's `include/uapi/linux/fuse.h`, whose structures these offsets are of.
+//! The subset of the FUSE protocol that [`PowerCutFs`](super::PowerCutFs) implements. The offsets
+//! refer to the structures of version 7.31 in the kernel's `include/uapi/linux/fuse.h`.
 
-/// Bytes of data in one write at most.
+/// The largest payload of a write.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// A request's header, its fields and its data.
+/// The largest request, including its header, fields and payload.
 pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
 
 /// Bytes of `fuse_in_header`.
@@ -36,7 +36,7 @@ pub(super) enum Opcode {
     ReadDir,
     Create,
     Fallocate,
-    /// Answered, and nothing is done.
+    /// A request that succeeds without any effect.
     Nothing,
     Other,
 }
@@ -75,7 +75,7 @@ impl<'a> Request<'a> {
             28 => Opcode::ReadDir,
             35 => Opcode::Create,
             43 => Opcode::Fallocate,
-            // Flush, close and sync of the directory, end.
+            // FLUSH, RELEASEDIR, FSYNCDIR and DESTROY.
             25 | 29 | 30 | 38 => Opcode::Nothing,
             _ => Opcode::Other,
         };
@@ -89,7 +89,7 @@ impl<'a> Request<'a> {
         String::from_utf8_lossy(name).into_owned()
     }
 
-    /// Of a read, a write or the listing of a directory.
+    /// Returns the offset of a read, a write or a directory listing.
     pub(super) fn offset(&self) -> u64 {
         u64_at(self.body, 8)
     }
@@ -99,12 +99,12 @@ impl<'a> Request<'a> {
         u32_at(self.body, 16) as usize
     }
 
-    /// What a write writes.
+    /// Returns the payload of a write.
     pub(super) fn data(&self) -> &'a [u8] {
         self.body.get(WRITE_FIELDS..).unwrap_or_default()
     }
 
-    /// The length that a file is to have, if it is to change.
+    /// Returns the new file size, if this `setattr` request changes it.
     pub(super) fn new_len(&self) -> Option<u64> {
         (u32_at(self.body, 0) & SETS_SIZE != 0).then(|| u64_at(self.body, 16))
     }
@@ -151,7 +151,7 @@ impl Reply {
         Reply::Bytes(out.to_vec())
     }
 
-    /// `fuse_attr_out`. Nothing is cached: attributes are valid for no time.
+    /// Encodes the `fuse_attr_out` reply, with a zero timeout so that the kernel caches nothing.
     pub(super) fn attr(node: u64, len: Option<u64>) -> Self {
         let mut out = vec![0; 16];
         out.extend(attributes(node, len));
@@ -171,7 +171,7 @@ impl Reply {
         Reply::Bytes(vec![0; 16])
     }
 
-    /// An empty file, and open.
+    /// Encodes the reply to a create request, which describes an empty, open file.
     pub(super) fn created(node: u64) -> Self {
         match Self::entry(node, Some(0)) {
             Reply::Bytes(mut out) => {
@@ -201,7 +201,7 @@ impl Reply {
         Reply::Bytes(out)
     }
 
-    /// `fuse_dirent` of each name from number `from` on.
+    /// Encodes a `fuse_dirent` for each name from index `from` on.
     pub(super) fn names(names: &[String], from: u64) -> Self {
         let mut out = Vec::new();
         for (at, name) in names.iter().enumerate().skip(from as usize) {

@@ -8,7 +8,7 @@ pub(super) struct Request {
     pub(super) method: String,
     pub(super) path: String,
     pub(super) query: BTreeMap<String, String>,
-    /// By their names in lower case.
+    /// The headers, by lowercase name.
     headers: BTreeMap<String, String>,
     pub(super) body: Vec<u8>,
 }
@@ -51,7 +51,7 @@ impl Request {
     }
 }
 
-/// RFC 3986, §2.1.
+/// Percent-decodes `text` (RFC 3986, §2.1).
 fn decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
@@ -64,7 +64,7 @@ fn decode(text: &str) -> Option<String> {
 
 pub(super) struct Response {
     pub(super) status: u16,
-    /// Complete lines.
+    /// The header lines, including their line endings.
     pub(super) headers: String,
     pub(super) body: Vec<u8>,
 }

@@ -1,8 +1,8 @@
 //! Connections that carry the workload and check its answers.
 //!
-//! One thread, one `LocalSet`: a task for each connection, `depth` workers on
-//! each, all sharing the history. When the server goes away the workers end,
-//! and the connections wait until they are told where it serves again.
+//! The client runs on one thread, in a `LocalSet`. Each connection has a task with `depth` workers,
+//! and all share the history. When the server goes away, the workers end, and the tasks wait for a
+//! new target.
 
 mod operation;
 
@@ -21,19 +21,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Pause between attempts to connect to a server that is said to serve.
+/// The pause between attempts to connect to the current target.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
-/// Reads of a sweep in flight.
+/// The number of reads that a sweep keeps in flight.
 const SWEEP_DEPTH: u64 = 4;
 
-/// What to put on the server.
+/// The parameters of the workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Seed of data and operations.
     pub seed: u64,
     /// The number of concurrent connections.
     pub connections: usize,
-    /// Operations in flight on each.
+    /// The number of operations in flight on each connection.
     pub depth: usize,
     /// Whether discards are sent: not every server zeroes what it discards.
     pub discard: bool,
@@ -45,11 +45,11 @@ pub struct Load {
     /// Each connection is a client with an identity of its own, as a device is. Its abandoned writes
     /// must then be fenced on whichever node it reconnects. Only Holdfast understands this.
     pub identifies: bool,
-    /// All operations lie within so many bytes from the start; 0: the whole volume.
+    /// All operations lie within this many bytes from the start. Zero means the whole volume.
     pub area: u64,
     /// Only whole blocks of 4 KiB are written and read, one at a time.
     pub single_blocks: bool,
-    /// Between an answer and the next request in its place.
+    /// A worker's pause between a reply and its next request.
     pub rest: Duration,
 }
 
@@ -97,22 +97,21 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    /// Known from the first connection on.
+    /// The volume's limits and history, which the first connection initialises.
     volume: Option<(WorkloadLimits, History)>,
     rng: ChaCha8Rng,
     report: Report,
     down_since: Option<Instant>,
-    /// When the request was sent that was answered last, and when that was. Forgotten
-    /// when the load pauses.
+    /// The send time and the reply time of the last answered request. A pause clears them.
     answered: Option<(Instant, Instant)>,
-    /// When the server was last said to be somewhere.
+    /// The time at which the target was last set.
     told: Instant,
-    /// The server may say that it is full.
+    /// Whether `ENOSPC` is an acceptable reply.
     may_be_full: bool,
 }
 
 impl Client {
-    /// A client that waits to be told where the server is.
+    /// Creates a client, which is idle until it is given a target.
     #[must_use]
     pub fn new(load: Load) -> Client {
         let state = State {
@@ -139,13 +138,13 @@ impl Client {
         client
     }
 
-    /// The server serves at `target`; the load begins.
+    /// Starts the load on `target`, or redirects it there.
     pub fn serve(&self, target: Target) {
         self.shared.state.borrow_mut().told = Instant::now();
         self.shared.target.send_replace(Some(target));
     }
 
-    /// The load pauses; returns when every operation in flight has its answer.
+    /// Pauses the load, and waits for the operations in flight.
     pub async fn pause(&self) {
         self.shared.target.send_replace(None);
         let mut active = self.shared.active.subscribe();
@@ -163,8 +162,8 @@ impl Client {
         }
     }
 
-    /// The server is dead, or was told to die at `since`: what is in flight has
-    /// happened or never will. Returns when all connections have noticed.
+    /// Records that the server, signalled at `since`, is dead, so each operation in flight has
+    /// either taken effect or never will. Returns when all connections have closed.
     pub async fn crashed(&self, since: Instant) {
         self.pause().await;
         let mut state = self.shared.state.borrow_mut();
@@ -174,8 +173,8 @@ impl Client {
         state.down_since.get_or_insert(since);
     }
 
-    /// Waits until so many more operations are answered, one of them sent from now on.
-    /// False: they were not within `limit`.
+    /// Waits for `operations` more replies, at least one of them to a request sent after this call.
+    /// Returns false if they do not arrive within `limit`.
     pub async fn answers(&self, operations: u64, limit: Duration) -> bool {
         let from = Instant::now();
         let enough = self.report().operations() + operations;
@@ -193,14 +192,14 @@ impl Client {
         true
     }
 
-    /// For how long nothing was answered, since the load began or it was told where to go.
+    /// Returns the time since the last reply or the last change of target, whichever is later.
     #[must_use]
     pub fn silence(&self) -> Duration {
         let state = self.shared.state.borrow();
         state.answered.map_or(state.told, |(_, at)| at.max(state.told)).elapsed()
     }
 
-    /// Whether the server may say from now on that it is full, to whatever needs space.
+    /// Sets whether requests that need space may fail with `ENOSPC`.
     pub fn allow_full(&self, may_be_full: bool) {
         self.shared.state.borrow_mut().may_be_full = may_be_full;
     }
@@ -230,8 +229,8 @@ impl Client {
         (created, point)
     }
 
-    /// Reads the whole volume over a connection of its own and checks every
-    /// sector, beside the load if there is one. False: the server went away.
+    /// Reads and checks the whole volume on a separate connection, concurrently with any load.
+    /// Returns false if the server went away.
     pub async fn sweep(&self, target: &Target) -> bool {
         let Some(endpoint) = target.endpoints.first() else {
             unreachable!("a target has an endpoint");
@@ -305,7 +304,7 @@ async fn keep_connected(shared: Rc<Shared>, index: usize) {
         let opening = async {
             tokio::select! {
                 answer = opening => answer.unwrap_or_else(|_| Err(Error::Lost)),
-                // A server that does not answer is not waited for once it serves elsewhere.
+                // A change of target cancels the wait for an unresponsive server.
                 () = shared.moved(&current) => Err(Error::Lost),
             }
         };
@@ -331,7 +330,8 @@ async fn keep_connected(shared: Rc<Shared>, index: usize) {
                     && !connection.is_lost()
                     && let Some(connection) = Rc::into_inner(connection)
                 {
-                    // A server that does not close is told by the socket's end.
+                    // If the server does not close the connection in time, dropping the socket
+                    // does.
                     let _ = tokio::time::timeout(shared.load.hang, connection.disconnect()).await;
                 }
             }
@@ -344,14 +344,14 @@ async fn keep_connected(shared: Rc<Shared>, index: usize) {
             }
         }
         shared.active.send_modify(|count| *count -= 1);
-        // Either the server is gone, which whoever drives this will say shortly,
-        // or it refused; not to be asked again in a tight loop.
+        // The server has refused, or it is gone and the test will report that shortly. The pause
+        // prevents a busy loop.
         tokio::time::sleep(RECONNECT_PAUSE).await;
     }
 }
 
 impl Shared {
-    /// Takes the volume's size and abilities from the first connection.
+    /// Takes the volume's size and capabilities from the first connection.
     fn learn(&self, connection: &Connection) {
         let export = connection.export();
         let mut state = self.state.borrow_mut();
@@ -382,7 +382,7 @@ impl Shared {
         }
     }
 
-    /// Resolves when the server is no longer said to be at `serving`.
+    /// Resolves when the target changes to another one than `serving`.
     async fn moved(&self, serving: &Target) {
         let mut target = self.target.subscribe();
         // Fails only when the sender is gone, and `self` holds it.
@@ -404,7 +404,8 @@ impl Shared {
                 Ok(()) if self.load.rest.is_zero() => {}
                 Ok(()) => tokio::time::sleep(self.load.rest).await,
                 Err(error) if error.is_loss() => {
-                    // Who goes elsewhere may leave a half-sent message behind, and the connection with it.
+                    // A change of target may cancel a send halfway and so lose the connection,
+                    // which is not counted.
                     let leaves = |now: &Target| now != serving;
                     if !self.target.borrow().as_ref().is_some_and(leaves) {
                         self.state.borrow_mut().report.unanswered += 1;

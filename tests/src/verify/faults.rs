@@ -1,5 +1,5 @@
-//! What can happen to a cluster, done to a real one under the verifying client;
-//! after each blow the volume is read whole, and the replicas are compared.
+//! Injects single faults into a real cluster under the verifying client. After each fault, the
+//! whole volume is read and its replicas are compared.
 
 use super::client::{Client, Load};
 use super::maintenance::{self, MaintenanceTask};
@@ -11,18 +11,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Load before a blow, and between a node's end and its return.
+/// The duration of the load before a fault, and while a node is down.
 const LOAD: Duration = Duration::from_millis(1500);
-/// The fewest operations answered after every blow: however slow the machine is, the
-/// load goes on until then.
+/// The minimum number of operations after each fault. On a slow machine, the load runs longer.
 pub const OPERATIONS_MIN: u64 = 1000;
 
-/// What happens.
+/// A fault, together with the steps that undo it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL to a node with a replica and without the engine; it comes back.
+    /// SIGKILL to a node that has a replica but not the engine, followed by a restart.
     KillReplica,
-    /// The same, and it stays away until it is taken out of the set.
+    /// Like `KillReplica`, but the node stays down until its replica has left the replica set.
     KillReplicaForLong,
     /// SIGSTOP to a node with a replica, for 3 seconds.
     PauseReplica,
@@ -36,29 +35,30 @@ pub enum Fault {
     KillAll,
     /// SIGTERM to the engine's node, which is started again.
     RestartEngine,
-    /// SIGKILL to a node with a replica and without the engine; another node gets one in its place, and
-    /// then it comes back. Needs a node to spare.
+    /// SIGKILL to a node that has a replica but not the engine. It restarts after the replica has
+    /// been rebuilt elsewhere, which needs a spare node.
     ReplaceReplica,
-    /// The engine goes to the next node, and clients stay where they are.
+    /// The engine moves to the next node, while clients keep their connections.
     MoveEngine,
-    /// SIGKILL to the node that the engine went to, which is started again; clients stay where they are.
+    /// SIGKILL to the node to which the engine has moved, and a restart. Clients keep their
+    /// connections.
     KillMovedEngine,
-    /// SIGTERM to the node that the engine went to: it sends it on, and is started again.
+    /// SIGTERM to the node to which the engine has moved, which hands the engine over and restarts.
     StopMovedEngine,
-    /// SIGKILL to the node that the engine went to, which stays away until another has taken the engine
-    /// over; clients stay where they are.
+    /// SIGKILL to the node to which the engine has moved. It stays down until the engine has failed
+    /// over, while clients keep their connections.
     LoseMovedEngine,
-    /// SIGKILL to the next node in turn, which never comes back: an empty one takes its place. This and
-    /// what follows needs nodes to spare.
+    /// SIGKILL to the next node in turn, which is replaced with an empty one. This and the
+    /// following faults need spare nodes.
     ReplaceNode,
-    /// The next node in turn gets an empty disk for its own.
+    /// The disk of the next node in turn is replaced with an empty one.
     ExchangeDisk,
     /// The next node in turn is drained, restarted and used again.
     Service,
 }
 
 impl Fault {
-    /// Every one that three nodes can take.
+    /// All faults that need no more than three nodes.
     pub const ALL: &'static [Self] = &[
         Self::KillReplica,
         Self::KillReplicaForLong,
@@ -71,14 +71,14 @@ impl Fault {
     ];
 }
 
-/// What the client saw of a blow.
+/// The effect of a fault, as the client observed it.
 #[derive(Clone, Debug)]
 pub struct FaultImpact {
     /// The fault that was injected.
     pub fault: Fault,
-    /// The node that was hit, or where the volume went.
+    /// The node that was affected, or to which the volume moved.
     pub node: String,
-    /// Operations answered between the blow and the comparison.
+    /// The operations that were answered between the fault and the comparison.
     pub operations: u64,
     /// The longest time in which nothing was answered.
     pub silence: Duration,
@@ -88,7 +88,7 @@ pub struct FaultImpact {
     pub errors: u64,
     /// Operations that lost their connection.
     pub unanswered: u64,
-    /// Blocks of every replica that were compared afterwards, and were the same.
+    /// The number of blocks that were compared afterwards and were identical on all replicas.
     pub blocks_compared: u64,
 }
 
@@ -110,51 +110,52 @@ impl fmt::Display for FaultImpact {
     }
 }
 
-/// Carries out the blows on a cluster whose volume is attached on its first node.
+/// Injects the faults in order into a cluster whose volume is attached to its first node.
 ///
 /// # Errors
-/// When the cluster does not recover, or its replicas differ. What the volume
-/// answered wrong is in the report.
+/// The cluster does not recover, or its replicas differ. Wrong replies appear in the report
+/// instead.
 pub fn run_alone(
     cluster: &Arc<Cluster>,
     load: Load,
-    blows: &[Fault],
+    sequence: &[Fault],
 ) -> Result<(Report, Vec<FaultImpact>)> {
-    fight(cluster, load, async |fight| {
+    run(cluster, load, async |run| {
         let mut seen = Vec::new();
-        for blow in blows {
-            seen.push(fight.take(*blow).await?);
+        for kind in sequence {
+            seen.push(run.take(*kind).await?);
         }
         Ok(seen)
     })
 }
 
-/// Repeats a blow, each `every` after the one before or as soon as that is over, until `whole` has passed.
+/// Repeats a fault at the interval `every`, or back to back if it takes longer, until `duration`
+/// has passed.
 ///
 /// # Errors
 /// See [`run_alone`].
 pub fn repeat_alone(
     cluster: &Arc<Cluster>,
     load: Load,
-    blow: Fault,
+    kind: Fault,
     every: Duration,
-    whole: Duration,
+    duration: Duration,
 ) -> Result<(Report, Vec<FaultImpact>)> {
-    fight(cluster, load, async |fight| {
+    run(cluster, load, async |run| {
         let began = Instant::now();
         let mut seen = Vec::new();
-        while began.elapsed() < whole {
+        while began.elapsed() < duration {
             let next = Instant::now() + every;
-            seen.push(fight.take(blow).await?);
-            fight.client.serve(fight.cluster.target(fight.door));
+            seen.push(run.take(kind).await?);
+            run.client.serve(run.cluster.target(run.client_node));
             tokio::time::sleep_until(next.into()).await;
         }
-        fight.client.pause().await;
+        run.client.pause().await;
         Ok(seen)
     })
 }
 
-fn fight(
+fn run(
     cluster: &Arc<Cluster>,
     load: Load,
     act: impl AsyncFnOnce(&mut FaultRun) -> Result<Vec<FaultImpact>>,
@@ -166,9 +167,10 @@ fn fight(
     let load = Load { moves: true, ..load };
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let client = Client::new(load);
-        let mut fight = FaultRun { cluster: cluster.clone(), client, engine: 0, door: 0, turn: 0 };
-        let seen = act(&mut fight).await?;
-        Ok((fight.client.report(), seen))
+        let mut run =
+            FaultRun { cluster: cluster.clone(), client, engine: 0, client_node: 0, turn: 0 };
+        let seen = act(&mut run).await?;
+        Ok((run.client.report(), seen))
     })
 }
 
@@ -178,37 +180,37 @@ struct FaultRun {
     /// The node that the volume is attached on.
     engine: usize,
     /// The node that clients connect to.
-    door: usize,
-    /// The node that is worked on next.
+    client_node: usize,
+    /// The node that gets the next maintenance task.
     turn: usize,
 }
 
 impl FaultRun {
-    async fn take(&mut self, blow: Fault) -> Result<FaultImpact> {
+    async fn take(&mut self, kind: Fault) -> Result<FaultImpact> {
         let before = self.client.report();
         self.client.note(|report| {
             (report.longest_operation, report.longest_silence) = Default::default();
         });
-        self.client.serve(self.cluster.target(self.door));
+        self.client.serve(self.cluster.target(self.client_node));
         tokio::time::sleep(LOAD).await;
-        let node = self.strike(blow).await?;
+        let node = self.inject(kind).await?;
         if !self.client.answers(OPERATIONS_MIN, COME_UP_MAX).await {
             let logs = self.cluster.logs();
             return Err(Error::Server(format!(
-                "{blow:?}: fewer than {OPERATIONS_MIN} answers in {COME_UP_MAX:?}\n{logs}"
+                "{kind:?}: fewer than {OPERATIONS_MIN} answers in {COME_UP_MAX:?}\n{logs}"
             )));
         }
         tokio::time::sleep(LOAD).await;
         self.client.pause().await;
         let engine = self.engine;
         let blocks_compared = self.blocking(move |cluster| cluster.identical(engine)).await?;
-        if !self.client.sweep(&self.cluster.target(self.door)).await {
-            return Err(Error::Server(format!("{blow:?}: the volume went away while it was read")));
+        if !self.client.sweep(&self.cluster.target(self.client_node)).await {
+            return Err(Error::Server(format!("{kind:?}: the volume went away while it was read")));
         }
         let after = self.client.report();
         let wrong = |report: &Report| report.errors + report.violations;
         let seen = FaultImpact {
-            fault: blow,
+            fault: kind,
             node: self.cluster.name(node).to_owned(),
             operations: after.operations() - before.operations(),
             silence: after.longest_silence,
@@ -221,14 +223,14 @@ impl FaultRun {
         Ok(seen)
     }
 
-    /// Does it; returns when what was hit is back. The node that it was about.
-    async fn strike(&mut self, blow: Fault) -> Result<usize> {
+    /// Injects a fault, waits until it is undone, and returns the affected node.
+    async fn inject(&mut self, kind: Fault) -> Result<usize> {
         let engine = self.engine;
         let other = (engine + 1) % self.cluster.len();
-        match blow {
+        match kind {
             Fault::KillReplica | Fault::KillReplicaForLong => {
                 self.blocking(move |cluster| cluster.kill(other)).await?;
-                if blow == Fault::KillReplicaForLong {
+                if kind == Fault::KillReplicaForLong {
                     self.blocking(move |cluster| {
                         let shrunk = |volume: &serde_json::Value| {
                             let voter = |r: &&serde_json::Value| r["voter"] == true;
@@ -271,7 +273,7 @@ impl FaultRun {
                 Ok(other)
             }
             Fault::KillEngine | Fault::RestartEngine => {
-                let kill = blow == Fault::KillEngine;
+                let kill = kind == Fault::KillEngine;
                 self.blocking(
                     move |cluster| {
                         if kill { cluster.kill(engine) } else { cluster.stop(engine) }
@@ -282,13 +284,13 @@ impl FaultRun {
                 Ok(engine)
             }
             Fault::LoseEngine | Fault::Move => {
-                if blow == Fault::LoseEngine {
+                if kind == Fault::LoseEngine {
                     self.blocking(move |cluster| cluster.kill(engine)).await?;
                 }
                 self.blocking(move |cluster| cluster.attach(other)).await?;
-                (self.engine, self.door) = (other, other);
+                (self.engine, self.client_node) = (other, other);
                 self.client.serve(self.cluster.target(other));
-                if blow == Fault::LoseEngine {
+                if kind == Fault::LoseEngine {
                     self.blocking(move |cluster| cluster.start(engine)).await?;
                 }
                 Ok(other)
@@ -303,7 +305,7 @@ impl FaultRun {
                 Ok(other)
             }
             Fault::KillMovedEngine => {
-                assert_ne!(engine, self.door, "the engine was moved before");
+                assert_ne!(engine, self.client_node, "the engine was moved before");
                 self.blocking(move |cluster| {
                     cluster.kill(engine)?;
                     cluster.start(engine)
@@ -312,11 +314,11 @@ impl FaultRun {
                 Ok(engine)
             }
             Fault::LoseMovedEngine | Fault::StopMovedEngine => {
-                let door = self.door;
-                assert_ne!(engine, door, "the engine was moved before");
+                let client_node = self.client_node;
+                assert_ne!(engine, client_node, "the engine was moved before");
                 let now = self
                     .blocking(move |cluster| {
-                        if blow == Fault::LoseMovedEngine {
+                        if kind == Fault::LoseMovedEngine {
                             cluster.kill(engine)?;
                         } else {
                             cluster.stop(engine)?;
@@ -326,8 +328,14 @@ impl FaultRun {
                             volume["state"] == "serving" && at != Some(cluster.name(engine))
                         };
                         let show = ["volume", "show", crate::cluster::VOLUME];
-                        cluster.wait(door, &show, COME_UP_MAX, "another engine", elsewhere)?;
-                        let volume = cluster.json(door, &show)?;
+                        cluster.wait(
+                            client_node,
+                            &show,
+                            COME_UP_MAX,
+                            "another engine",
+                            elsewhere,
+                        )?;
+                        let volume = cluster.json(client_node, &show)?;
                         cluster.start(engine)?;
                         let at = |index: &usize| volume["attached"]["node"] == cluster.name(*index);
                         (0..cluster.len())
@@ -352,29 +360,30 @@ impl FaultRun {
         }
     }
 
-    /// Works on the next node in turn. Clients that are connected to it find the volume on the one behind.
+    /// Runs a maintenance task on the next node in turn. Its clients move to the following node.
     async fn work(&mut self, work: MaintenanceTask) -> Result<usize> {
         let (node, asked) = (self.turn, (self.turn + 1) % self.cluster.len());
         self.turn = asked;
-        self.blocking(move |cluster| maintenance::open_doors(cluster, asked)).await?;
-        let leave = |fight: &mut Self| {
-            if fight.door == node {
-                fight.door = asked;
-                fight.client.serve(fight.cluster.target(asked));
+        self.blocking(move |cluster| maintenance::relay_everywhere(cluster, asked)).await?;
+        let leave = |run: &mut Self| {
+            if run.client_node == node {
+                run.client_node = asked;
+                run.client.serve(run.cluster.target(asked));
             }
         };
-        if work != MaintenanceTask::ReplaceNode && self.door == node {
+        if work != MaintenanceTask::ReplaceNode && self.client_node == node {
             self.client.prepare_to_move().await;
             leave(self);
         }
         self.blocking(move |cluster| work.begin(cluster, node)).await?;
         leave(self);
         self.blocking(move |cluster| work.finish(cluster, node)).await?;
-        self.engine = self.blocking(move |cluster| maintenance::open_doors(cluster, asked)).await?;
+        self.engine =
+            self.blocking(move |cluster| maintenance::relay_everywhere(cluster, asked)).await?;
         Ok(node)
     }
 
-    /// Runs what blocks while the load goes on.
+    /// Runs blocking work on another thread, so that the load continues.
     async fn blocking<T: Send + 'static>(
         &self,
         act: impl FnOnce(&Cluster) -> Result<T> + Send + 'static,

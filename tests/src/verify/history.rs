@@ -1,4 +1,4 @@
-//! For every sector, the values it may hold; the rules that narrow them.
+//! Tracks the values that each sector may hold, and the rules that eliminate them.
 //!
 //! A sector is a register. A write that was issued but not answered may have
 //! happened or not; two that overlapped in time may have happened in either
@@ -17,9 +17,9 @@
 //! while it ran. What rule 2 leaves can only be read again: a sector never
 //! changes back, also not after the next crash.
 //!
-//! Times are ticks of the history's own counter. Issue is counted before the
-//! request leaves and the bound after the answer came, so an interval is never
-//! shorter than the truth, and no correct server is ever accused.
+//! Times are ticks of the history's own counter. The issue time is taken before a request is sent,
+//! and the bound after its reply has arrived. A recorded interval therefore contains the real one,
+//! and a correct server never causes a violation.
 
 use super::instant::{Candidate, PointInTime};
 use super::pattern::SectorContent;
@@ -34,7 +34,7 @@ const NEVER: Tick = Tick::MAX;
 /// What a sector holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Zeroes: never written, discarded, or written so.
+    /// Zeroes, because the sector was never written, was discarded, or was zeroed.
     Zero,
     /// What operation `.0` wrote.
     Written(u64),
@@ -60,14 +60,14 @@ impl Value {
 
 type Sector = SmallVec<[Value; 2]>;
 
-/// A read that returned what it must not.
+/// A read that returned a value that the history does not allow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The sector's number.
     pub sector: u64,
-    /// What it held.
+    /// The content that was read.
     pub found: SectorContent,
-    /// What it could have held.
+    /// The contents that the history allows.
     pub allowed: Vec<Content>,
 }
 
@@ -78,7 +78,7 @@ pub struct History {
     clock: Tick,
     /// Writes that are not answered, with their sectors.
     open: HashMap<u64, Range<u64>>,
-    /// Those of them whose connection was lost, when, and by which client.
+    /// The open writes whose connection was lost, each with the time of the loss and its client.
     lost: Vec<(u64, Tick, u64)>,
     /// Issue times of the reads that are not answered, and how many have each.
     reads: BTreeMap<Tick, u32>,
@@ -105,19 +105,19 @@ impl History {
         }
     }
 
-    /// Sectors of the volume.
+    /// Returns the number of sectors.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.sectors.len() as u64
     }
 
-    /// Whether there are none.
+    /// Returns whether the volume has no sectors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sectors.is_empty()
     }
 
-    /// Writes without an answer.
+    /// Returns the number of unanswered writes.
     #[must_use]
     pub fn open_writes(&self) -> usize {
         self.open.len()
@@ -128,7 +128,7 @@ impl History {
         self.clock
     }
 
-    /// Operation `op` is about to be sent. Ops are numbered from 1 and never twice.
+    /// Records that write `op` is about to be sent. Operations have unique numbers, starting at 1.
     pub fn begin_write(&mut self, op: u64, range: Range<u64>, content: Content) {
         let issued = self.tick();
         let oldest_read = self.oldest_read();
@@ -174,8 +174,8 @@ impl History {
         issued
     }
 
-    /// The read issued at `issued` was answered with `found`, from `first` on.
-    /// Without an answer: pass nothing.
+    /// Checks the reply to the read issued at `issued`. `found` holds the sectors from `first` on,
+    /// and is empty if the read got no reply.
     pub fn end_read(
         &mut self,
         issued: Tick,
@@ -238,9 +238,9 @@ impl History {
         }
     }
 
-    /// A write was acknowledged on a connection that was opened at `opened`: of
-    /// the connections that `client` lost before that, whatever was not in order ahead of this
-    /// write was dropped, so it has happened by now or never will.
+    /// Records that a write was acknowledged on a connection that was opened at `opened`. Each
+    /// write on a connection that `client` lost before then was either sequenced earlier or
+    /// dropped, so it has taken effect by now or never will.
     pub fn settled(&mut self, opened: Tick, client: u64) {
         let now = self.tick();
         let over: Vec<_> =
@@ -261,7 +261,7 @@ impl History {
     }
 
     fn oldest_read(&self) -> Tick {
-        // Without reads, whatever died is of no more use.
+        // With no read in flight, all dead values can be dropped.
         self.reads.first_key_value().map_or(NEVER - 1, |(tick, _)| *tick)
     }
 
@@ -278,7 +278,7 @@ fn kill(sector: &mut Sector, now: Tick, dead: impl Fn(&Value) -> bool) {
     }
 }
 
-/// Applies rule 2, or says what would have been allowed.
+/// Applies rule 2, or returns the allowed contents if `found` is not among them.
 fn observe(
     sector: &mut Sector,
     issued: Tick,
@@ -290,7 +290,7 @@ fn observe(
         SectorContent::Written(op) => Some(Content::Written(op)),
         SectorContent::Misplaced { .. } | SectorContent::Torn(_) | SectorContent::Foreign => None,
     };
-    // Alive at some time while the read ran.
+    // A value is allowed if it was alive at any time during the read.
     let matches = |value: &Value| value.died > issued && Some(value.content) == content;
     let mut matching = sector.iter().enumerate().filter(|(_, value)| matches(value));
     let Some((index, _)) = matching.next() else {
@@ -300,7 +300,8 @@ fn observe(
     let only = matching.next().is_none();
     kill(sector, now, |other| Some(other.content) != content && other.bound < issued);
     if only {
-        // Several operations may have left zeroes; one of them alone is known.
+        // Several operations may have left zeroes, so only a unique match is known to have
+        // happened.
         let value = &mut sector[index];
         value.happened = true;
         value.bound = value.bound.min(now);

@@ -32,7 +32,7 @@ fn the_last_acknowledged_value_is_the_only_one() {
 }
 
 #[test]
-fn one_in_flight_may_be_read_and_then_stays() {
+fn a_write_in_flight_may_be_read_and_is_then_final() {
     let mut history = History::new(1);
     write(&mut history, 1);
     history.begin_write(2, AT, Content::Written(2));
@@ -73,7 +73,7 @@ fn a_read_that_began_before_the_acknowledgement_may_see_the_old_value() {
 }
 
 #[test]
-fn a_crash_leaves_the_acknowledged_or_one_in_flight_for_good() {
+fn a_crash_settles_on_the_acknowledged_or_an_in_flight_write() {
     for survivor in [
         SectorContent::Written(1),
         SectorContent::Written(2),
@@ -105,7 +105,7 @@ fn a_crash_leaves_the_acknowledged_or_one_in_flight_for_good() {
 }
 
 #[test]
-fn what_a_crash_left_open_is_dead_after_a_new_write() {
+fn a_new_write_eliminates_writes_in_flight_at_a_crash() {
     let mut history = History::new(1);
     write(&mut history, 1);
     history.begin_write(2, AT, Content::Written(2));
@@ -142,7 +142,7 @@ fn zeroes_of_several_operations_are_told_apart_only_when_one_is_left() {
 }
 
 #[test]
-fn forgets_what_no_read_can_ask_for() {
+fn values_that_no_read_can_return_are_dropped() {
     let mut history = History::new(1);
     for op in 1..1000 {
         write(&mut history, op);
@@ -153,7 +153,7 @@ fn forgets_what_no_read_can_ask_for() {
 /// Every schedule of a correct register passes: operations take effect at a
 /// random instant between issue and answer, or never when the server dies first.
 #[test]
-fn never_accuses_a_correct_register() {
+fn a_correct_register_causes_no_violation() {
     use rand::{Rng, SeedableRng};
     struct Pending {
         op: u64,

@@ -1,30 +1,30 @@
-//! What people do to a cluster over the years, in the order in which the manual has them do it: a node that
-//! is gone for good makes way for an empty one, a disk for another, a node is emptied and restarted.
+//! Routine maintenance, with the steps in the manual's order: replacing a lost node, replacing a
+//! disk, and draining and restarting a node.
 //!
-//! Every node serves the volume, so that clients whose own node goes find it on any other.
+//! Every node serves the volume, so the clients of a stopped node can use any other.
 
 use crate::cluster::{Cluster, VOLUME};
 use crate::{Error, Result};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// A replica that is not built, or a node that is not emptied, by then never will be.
+/// The timeout for a rebuild or a drain.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(300);
 const SHOW: [&str; 3] = ["volume", "show", VOLUME];
 
-/// Someone's work on one node.
+/// An operator's task on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MaintenanceTask {
-    /// It is killed, and never comes back; an empty node gets its name and address.
+    /// The node is killed permanently, and an empty node takes its name and address.
     ReplaceNode,
-    /// Its disk is exchanged for an empty one.
+    /// The node's disk is replaced with an empty one.
     ExchangeDisk,
-    /// It is drained, restarted and used again.
+    /// The node is drained, restarted and uncordoned.
     Service,
 }
 
 impl MaintenanceTask {
-    /// Does it to `node`, and returns when the cluster is whole again. `asked` is another node.
+    /// Starts the task by taking `node` out of service.
     pub(crate) fn begin(self, cluster: &Cluster, node: usize) -> Result<()> {
         match self {
             Self::ReplaceNode => cluster.kill(node),
@@ -37,7 +37,8 @@ impl MaintenanceTask {
         }
     }
 
-    /// What follows once the node's process is gone, until the cluster is whole again.
+    /// Completes the task after the node's process has exited, and waits until the cluster is
+    /// healthy.
     pub(crate) fn finish(self, cluster: &Cluster, node: usize) -> Result<()> {
         let asked = (node + 1) % cluster.len();
         match self {
@@ -56,7 +57,7 @@ impl MaintenanceTask {
                 let old = disks_of(cluster, asked, node)?;
                 replace_disk(cluster, node)?;
                 cluster.start(node)?;
-                // Until it is known, all may look well.
+                // Until the new disk is registered, the volume may still appear healthy.
                 let new = |disks: &Value| {
                     let here = |disk: &Value| {
                         disk["node"] == cluster.name(node)
@@ -86,8 +87,8 @@ impl MaintenanceTask {
     }
 }
 
-/// Has every node serve the volume, wherever its engine is. The node that has the engine.
-pub(super) fn open_doors(cluster: &Cluster, asked: usize) -> Result<usize> {
+/// Makes all other nodes relay the volume, and returns the engine's node.
+pub(super) fn relay_everywhere(cluster: &Cluster, asked: usize) -> Result<usize> {
     let volume = cluster.json(asked, &SHOW)?;
     let engine = (0..cluster.len()).find(|at| volume["attached"]["node"] == cluster.name(*at));
     let engine = engine.ok_or_else(|| Error::Server(format!("served nowhere: {volume}")))?;
@@ -137,10 +138,10 @@ fn disks_of(cluster: &Cluster, asked: usize, node: usize) -> Result<Vec<String>>
 /// Gives a stopped node an empty disk, on the file system of its present one.
 pub(crate) fn replace_disk(cluster: &Cluster, node: usize) -> Result<()> {
     let beside = cluster.disk(node).unwrap_or_else(|| cluster.dir(node).to_owned());
-    let place =
+    let disk_path =
         |number: usize| beside.with_file_name(format!("{}-disk{number}", cluster.name(node)));
     let free =
-        (1..).map(place).find(|path| !path.exists() && !path.with_extension("lost").exists());
+        (1..).map(disk_path).find(|path| !path.exists() && !path.with_extension("lost").exists());
     let Some(path) = free else { unreachable!("numbers do not end") };
     std::fs::create_dir(&path).map_err(Error::io("a disk"))?;
     // A node opens a disk that it has taken over even if its arguments no longer name it.

@@ -1,6 +1,5 @@
-//! The verifying client: writes data that says where it came from, remembers
-//! for every sector what a server may answer, and checks every read against it,
-//! across any number of crashes.
+//! The verifying client. It writes self-identifying data, tracks the values that each sector may
+//! hold, and checks every read against them, across any number of crashes.
 //!
 //! - [`pattern`]: sectors whose contents name the operation that wrote them;
 //! - [`history`]: the values each sector may hold, and the rules that narrow them;
@@ -8,9 +7,9 @@
 //! - [`workload`]: random operations;
 //! - [`client`]: connections that carry the workload and check its answers;
 //! - [`rounds`]: starts a server, kills it, starts it again, many times;
-//! - [`faults`]: what can happen to a cluster, done to one;
-//! - `maintenance`: what people do to one over the years;
-//! - [`report`]: what was done and what was found.
+//! - [`faults`]: injects single faults into a cluster;
+//! - `maintenance`: replaces, drains and restarts nodes and disks;
+//! - [`report`]: the counters and findings of a run.
 
 pub mod client;
 pub mod faults;

@@ -1,9 +1,8 @@
 //! Sectors whose contents name the operation that wrote them.
 //!
-//! A sector written by operation `op` at sector `s` under `seed` is a header
-//! (magic, op, s) followed by numbers generated from (seed, op, s). So any
-//! sector read back says which write it came from, and a torn, misplaced or
-//! foreign one is told from a merely old one.
+//! A sector that operation `op` writes at sector `s` under `seed` is a header (magic, op, s),
+//! followed by numbers generated from (seed, op, s). Each sector therefore identifies its write,
+//! and a torn, misplaced or foreign sector can be distinguished from a stale one.
 
 use super::SECTOR_BYTES;
 
@@ -11,7 +10,7 @@ const MAGIC: u64 = 0x9d1f_6a2c_83e4_b057;
 const WORDS: usize = SECTOR_BYTES / 8;
 const HEADER_WORDS: usize = 3;
 
-/// What a sector's bytes turn out to be.
+/// The classification of a sector's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SectorContent {
     /// All zero.
@@ -20,18 +19,18 @@ pub enum SectorContent {
     Written(u64),
     /// What operation `op` wrote at another sector.
     Misplaced {
-        /// The operation.
+        /// The number of the operation that wrote the data.
         op: u64,
-        /// Where it was written.
+        /// The sector for which the data was meant.
         sector: u64,
     },
-    /// Begins as operation `.0` wrote it and goes on otherwise.
+    /// The header is that of operation `.0`, but the rest differs.
     Torn(u64),
-    /// None of these: another seed's data, or no data of ours.
+    /// Data of another seed, or data that this client did not write.
     Foreign,
 }
 
-/// splitmix64: enough to make every sector differ; nothing more is asked of it.
+/// The splitmix64 finaliser. It only has to make all sectors differ.
 fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -43,7 +42,7 @@ fn start(seed: u64, op: u64, sector: u64) -> u64 {
 }
 
 fn body_word(start: u64, index: usize) -> u64 {
-    // The golden ratio's fraction walks through all 64-bit numbers.
+    // The golden ratio increment is odd, so it visits every 64-bit number.
     mix(start.wrapping_add((index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
 }
 
@@ -64,7 +63,7 @@ pub fn fill(seed: u64, op: u64, first_sector: u64, data: &mut [u8]) {
     }
 }
 
-/// Tells what `bytes`, read from `sector`, are.
+/// Classifies the `bytes` that were read from `sector`.
 #[must_use]
 pub fn identify(seed: u64, sector: u64, bytes: &[u8]) -> SectorContent {
     assert_eq!(bytes.len(), SECTOR_BYTES, "one sector");
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_it_reads() {
+    fn sector_contents_are_classified() {
         let mut data = vec![0; 3 * SECTOR_BYTES];
         assert_eq!(identify(1, 0, &data[..SECTOR_BYTES]), SectorContent::Zero);
         fill(1, 77, 10, &mut data);

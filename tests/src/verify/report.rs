@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
-/// Findings that are kept word for word; all are counted.
+/// The most findings whose text is kept. All findings are counted.
 const KEPT_MAX: usize = 20;
 
 /// Counters and findings of a run.
@@ -36,7 +36,7 @@ pub struct Report {
     pub crashes: u64,
     /// Times the server was killed before it served.
     pub crashes_starting: u64,
-    /// Times the server was stopped by a signal it obeys.
+    /// Times the server was stopped cleanly.
     pub stops: u64,
     /// Longest time an operation waited for its answer.
     pub longest_operation: Duration,
@@ -44,11 +44,11 @@ pub struct Report {
     pub longest_outage: Duration,
     /// Longest time under load in which nothing was answered, since it was last set to zero.
     pub longest_silence: Duration,
-    /// Reads that returned what they must not, in sectors.
+    /// The number of sectors that were read with a value that the history does not allow.
     pub violations: u64,
     /// Error replies, broken protocol, operations without an answer.
     pub errors: u64,
-    /// The first of both kinds, in words.
+    /// The descriptions of the first violations and errors.
     pub findings: Vec<String>,
 }
 
@@ -102,7 +102,7 @@ impl Report {
     /// Whether nothing wrong was found and at least `operations` were verified.
     ///
     /// # Errors
-    /// The report in words, with the reason first.
+    /// The run has failed. The error states the reason, followed by the report.
     pub fn verdict(&self, operations: u64) -> Result<(), String> {
         if self.violations > 0 || self.errors > 0 {
             return Err(format!("FAILED\n{self}"));
@@ -113,7 +113,7 @@ impl Report {
         Ok(())
     }
 
-    /// The report for programs.
+    /// Returns the report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({

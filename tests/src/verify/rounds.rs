@@ -12,38 +12,37 @@ use std::time::{Duration, Instant};
 const KILL_STARTING_ONE_IN: u32 = 8;
 /// One round in this many stops the server by SIGTERM, under load.
 const STOP_ONE_IN: u32 = 12;
-/// One round in this many lets the sweep finish before the clock starts.
+/// One round in this many completes the sweep before its timer starts.
 const SWEEP_FIRST_ONE_IN: u32 = 3;
-/// Most of a server's start that is seen before it is killed starting.
+/// The longest delay before a server is killed during startup.
 const KILL_STARTING_WITHIN_MS: u64 = 60;
 /// On a slow machine there are up to this many times the rounds that were asked for.
 const MORE_ROUNDS_MAX: u64 = 10;
 
 /// A server that can be killed. All methods act on the same data.
 pub trait Server {
-    /// Begins to start.
+    /// Starts the server without waiting for it.
     fn start(&mut self) -> Result<()>;
-    /// Waits until it serves.
+    /// Waits until the server is ready, and returns its address.
     fn ready(&mut self) -> impl Future<Output = Result<Target>>;
-    /// Kills it without warning; it is gone when this returns.
+    /// Kills the server, and waits until it has exited.
     fn kill(&mut self) -> Result<()>;
-    /// Stops it the clean way; it is gone when this returns.
+    /// Stops the server cleanly, and waits until it has exited.
     fn stop(&mut self) -> impl Future<Output = Result<()>>;
 }
 
-/// How to run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Rounds, each of which ends the server.
+    /// The number of rounds, each of which ends by killing or stopping the server.
     pub rounds: u64,
-    /// The fewest operations to verify in all: while they are missing, more rounds
-    /// follow, up to ten times as many.
+    /// The minimum total of verified operations. To reach it, up to ten times the rounds are run.
     pub operations_min: u64,
-    /// The load between.
+    /// The workload during each round.
     pub load: Load,
     /// A round lasts up to this long after the server serves.
     pub round_max: Duration,
-    /// Print a line every so many rounds; 0 for none.
+    /// The number of rounds between progress lines, or 0 for none.
     pub progress_every: u64,
 }
 
@@ -62,7 +61,7 @@ pub fn run_alone(server: &mut impl Server, plan: Plan) -> Result<Report> {
 /// Carries out the plan. Must run inside a `LocalSet`.
 ///
 /// # Errors
-/// When the server does not start or stop; what it served wrong is in the report.
+/// The server does not start or stop. Wrong replies appear in the report instead.
 pub async fn run(server: &mut impl Server, plan: Plan) -> Result<Report> {
     let mut rng = ChaCha8Rng::seed_from_u64(plan.load.seed ^ 0x726f_756e_6473);
     let client = Client::new(plan.load);
@@ -73,7 +72,7 @@ pub async fn run(server: &mut impl Server, plan: Plan) -> Result<Report> {
         server.start()?;
         if round > 1 && rng.random_ratio(1, KILL_STARTING_ONE_IN) {
             let wait = Duration::from_millis(rng.random_range(0..=KILL_STARTING_WITHIN_MS));
-            // It may serve before that; no client connects in this round.
+            // The server may become ready before the kill, but no client connects in this round.
             tokio::time::sleep(wait).await;
             server.kill()?;
             client.note(|report| report.crashes_starting += 1);
@@ -91,7 +90,7 @@ pub async fn run(server: &mut impl Server, plan: Plan) -> Result<Report> {
         } else {
             Some(sweep)
         };
-        // Short rounds are the common ones: the square leans to the start.
+        // Squaring the random fraction favours short rounds.
         let part: f64 = rng.random();
         tokio::time::sleep(plan.round_max.mul_f64(part * part)).await;
         let since = Instant::now();
@@ -114,7 +113,7 @@ pub async fn run(server: &mut impl Server, plan: Plan) -> Result<Report> {
             println!("round {round}: {} operations verified", report.operations());
         }
     }
-    // Twice, with a clean stop between: what a crash left must also outlive that.
+    // The sweep runs twice, because the recovered state must also survive a clean restart.
     for _ in 0..2 {
         server.start()?;
         let target = server.ready().await?;

@@ -4,7 +4,7 @@ use super::SECTOR_BYTES;
 use crate::nbd::wire;
 use rand::Rng;
 
-/// The server's unit of allocation; whole ones take another path than parts.
+/// The server's unit of allocation. Writes of whole slots take another path than partial ones.
 const SLOT_BYTES: u64 = 64 << 10;
 /// Largest read or write of the workload.
 pub const LEN_MAX: u64 = 1 << 20;
@@ -15,16 +15,16 @@ const HOT_ONE_IN: u32 = 3;
 /// The hot part is this fraction of the volume.
 const HOT_PART: u64 = 32;
 
-/// What the server may be asked.
+/// The limits on the requests that the workload generates.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkloadLimits {
-    /// Bytes of the volume.
+    /// The size of the volume.
     pub bytes: u64,
-    /// Operations lie within so many bytes from its start.
+    /// Operations lie within this many bytes from the start of the volume.
     pub area: u64,
     /// Only single whole blocks of 4 KiB are written and read.
     pub single_blocks: bool,
-    /// Requests are multiples of this, bytes: 512 or 4096.
+    /// The alignment of requests in bytes: 512 or 4096.
     pub unit: u64,
     /// Discard is understood, and zeroes whole blocks.
     pub discard: bool,
@@ -41,7 +41,7 @@ pub struct Operation {
     pub command: u16,
     /// A combination of the `wire::CMD_FLAG_*` constants.
     pub flags: u16,
-    /// First byte.
+    /// The start of the range in bytes.
     pub offset: u64,
     /// Length of the range in bytes.
     pub len: u64,
@@ -78,7 +78,7 @@ impl WorkloadLimits {
         };
         let len = len.min(self.area);
         let area = if rng.random_ratio(1, HOT_ONE_IN) { self.area / HOT_PART } else { self.area };
-        // The last start that leaves room, so that the area's end is met too.
+        // The range includes the last offset at which the request fits, to cover the area's end.
         let starts = area.clamp(1, self.area - len + 1).div_ceil(align);
         let offset = rng.random_range(0..starts) * align;
         let mut flags = 0;
@@ -118,7 +118,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn stays_inside_and_reaches_the_ends() {
+    fn operations_stay_in_the_area_and_reach_its_ends() {
         for unit in [512, 4096] {
             let bytes = 8 << 20;
             let shape = WorkloadLimits {

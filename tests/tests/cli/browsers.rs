@@ -1,4 +1,4 @@
-//! A web page cannot use the API of a plain cluster, and programs can by any name.
+//! A foreign web page cannot use a plain cluster's API, but a program can under any host name.
 
 use holdfast_tests::cluster::{API_PORT, Cluster, Setup};
 use holdfast_tests::{command, tools};

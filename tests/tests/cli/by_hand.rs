@@ -1,4 +1,4 @@
-//! `holdfast node`, three of them started by hand.
+//! Clusters of three nodes that are started separately with `holdfast node`.
 
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn the_third_joins_late_and_order_does_not_matter() {
             let status = cluster.json(index, &["status"]).unwrap();
             assert_eq!(status["cluster"]["id"], formed["cluster"]["id"], "one cluster");
         }
-        // Restarted in any order, all at once.
+        // All nodes restart at once, in any order.
         for index in 0..3 {
             cluster.kill(index).unwrap();
         }
@@ -52,9 +52,9 @@ fn the_third_joins_late_and_order_does_not_matter() {
     }
 }
 
-/// A node's id lives with its data.
+/// A node's id is stored in its data directory.
 #[test]
-fn a_wiped_node_comes_back_as_another() {
+fn a_wiped_node_rejoins_with_a_new_id() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::with_volume(dir.path(), Setup::three(), BYTES).unwrap();
     let id = |status: &Value, name: &str| {
@@ -70,7 +70,7 @@ fn a_wiped_node_comes_back_as_another() {
     cluster.kill(2).unwrap();
     fs::remove_dir_all(cluster.dir(2)).unwrap();
     cluster.start(2).unwrap();
-    // It learns first; the vote of the node that it replaced is its own soon after.
+    // The new node joins as a learner, and soon replaces the old one as a voter.
     let votes = |status: &Value| {
         let new = id(status, "node3").filter(|now| *now != before);
         let role = |id: &str| nodes(status).iter().find(|n| n["id"] == id).map(|n| &n["role"]);
@@ -83,7 +83,7 @@ fn a_wiped_node_comes_back_as_another() {
 }
 
 #[test]
-fn nodes_come_and_go() {
+fn a_node_is_removed_only_once_it_holds_no_replica() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::with_volume(dir.path(), Setup::three(), BYTES).unwrap();
     cluster.wait_healthy(0).unwrap();

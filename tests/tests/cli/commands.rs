@@ -1,4 +1,4 @@
-//! Each command that asks a node: as a table and as JSON, and with wrong input.
+//! Tests each client command with table output, JSON output and invalid input.
 
 use holdfast_tests::fixture::Fixture;
 use holdfast_tests::tools::ToolOutput;
@@ -23,7 +23,7 @@ fn json(fixture: &Fixture, words: &[&str]) -> Value {
     serde_json::from_str(&ok(fixture, &all)).unwrap()
 }
 
-/// One line, exit code 1.
+/// Asserts that a command fails with exit code 1 and one line, and returns that line.
 fn refused(fixture: &Fixture, words: &[&str]) -> String {
     let said = fixture.holdfast(words).unwrap();
     println!("$ {}\n{}{}", words.join(" "), said.out, said.err);
@@ -76,7 +76,7 @@ fn the_life_of_a_volume() {
         1
     );
 
-    // Growth keeps what is there, and clients see it when they connect again.
+    // A resize keeps the data, and clients see the new size when they reconnect.
     let grown = fixture.holdfast(&["volume", "resize", "db-1", "--size", "48MiB"]).unwrap();
     assert!(grown.code == 0 && grown.out.contains("48MiB"), "{grown:?}");
     assert!(grown.err.contains("connect again"), "what is to be done yet: {grown:?}");
@@ -121,7 +121,7 @@ fn an_attachment_outlives_the_node() {
 }
 
 #[test]
-fn what_is_not_there_or_does_not_fit() {
+fn missing_objects_and_invalid_requests_are_refused() {
     let fixture = one();
     for words in [
         &["volume", "show", "nothing"][..],
@@ -133,7 +133,7 @@ fn what_is_not_there_or_does_not_fit() {
     }
     let again = refused(&fixture, &["volume", "create", "demo", "--size", "1GiB"]);
     assert!(again.contains("demo"), "{again}");
-    // Refused as it is read, like all that is no size.
+    // Like every invalid size, this one is a usage error.
     let odd = fixture.holdfast(&["volume", "create", "odd", "--size", "1000001"]).unwrap();
     assert!(odd.code == 2 && odd.err.contains("a multiple of 4096"), "{odd:?}");
     let nodes =
@@ -143,7 +143,7 @@ fn what_is_not_there_or_does_not_fit() {
     assert!(where_to.contains("nowhere"), "{where_to}");
     refused(&fixture, &["disk", "remove", "nothing"]);
     refused(&fixture, &["disk", "add", "/dev/holdfast-no-such-device"]);
-    // Nothing of this changed anything.
+    // The failed commands have changed nothing.
     assert_eq!(json(&fixture, &["volume", "list"]).as_array().unwrap().len(), 1);
 }
 
@@ -158,7 +158,7 @@ fn disks_are_added_and_removed() {
     let table = ok(&fixture, &["disk", "list"]);
     assert!(table.contains(path) && table.contains("healthy"), "{table}");
     assert_eq!(json(&fixture, &["disk", "list"]).as_array().unwrap().len(), 2);
-    // It was given by a command and is there after a restart.
+    // A disk that a command has added persists across a restart.
     let mut fixture = fixture;
     fixture.restart().unwrap();
     assert_eq!(json(&fixture, &["disk", "list"]).as_array().unwrap().len(), 2);
@@ -188,9 +188,9 @@ fn nodes_and_versions() {
     refused(&fixture, &["node", "join", "127.0.0.1:1"]);
 }
 
-/// The API is asked where `--api` says, else where the environment says, else in the directory.
+/// `--api` takes precedence over the environment, and that over the data directory's socket.
 #[test]
-fn whom_to_ask() {
+fn the_api_endpoint_is_chosen_by_precedence() {
     let fixture = one();
     let socket = fixture.data_dir().join("api.sock");
     let socket = socket.to_str().unwrap();
@@ -212,7 +212,7 @@ fn whom_to_ask() {
 }
 
 #[test]
-fn exit_code_2_is_for_what_cannot_be_understood() {
+fn usage_errors_exit_with_code_2() {
     for words in [
         &["volume", "create", "Demo", "--size", "1GiB"][..],
         &["volume", "create", "demo", "--size", "large"],
@@ -244,10 +244,10 @@ fn shells_complete_its_commands() {
             assert!(hidden || said.out.contains(word), "{shell}: {word}");
         }
     }
-    // As bash does at `holdfast volume at<TAB>`.
+    // This repeats what bash does for `holdfast volume at<TAB>`.
     let script = program(&["completions", "bash"]).out;
     let ask = "COMP_WORDS=(holdfast volume at); COMP_CWORD=2; _holdfast holdfast at volume; echo \"${COMPREPLY[@]}\"";
-    // One argument has 128 KiB at most.
+    // The script goes into a file, because an argument is limited to 128 KiB.
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("complete");
     std::fs::write(&file, format!("{script}\n{ask}")).unwrap();

@@ -1,4 +1,4 @@
-//! The same change, asked of all nodes at once, has the effect of one.
+//! A change that is sent to all nodes concurrently takes effect once.
 
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::tools::ToolOutput;
@@ -6,7 +6,7 @@ use std::thread;
 
 const CALLERS: usize = 6;
 
-/// What each caller is told, who runs `holdfast volume` with the `words` for its number.
+/// Runs `holdfast volume` concurrently with each caller's `words`, and returns the outputs.
 fn at_once(cluster: &Cluster, words: impl Fn(usize) -> String + Sync) -> Vec<ToolOutput> {
     let call = &|caller: usize| {
         let line = format!("volume {}", words(caller));

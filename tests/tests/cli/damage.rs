@@ -20,7 +20,7 @@ fn a_flipped_bit_is_an_error_and_never_data() {
     let mut fixture = applied();
     let data = fixture.data_dir().join("disk/data");
     let mut bytes = fs::read(&data).unwrap();
-    // A whole slot is written aligned, so a block of the pattern is one of ours.
+    // Whole slots are written aligned, so an aligned block of the pattern is volume data.
     let at = bytes
         .chunks_exact(4096)
         .position(|block| block.iter().all(|byte| *byte == PATTERN))
@@ -37,11 +37,11 @@ fn a_flipped_bit_is_an_error_and_never_data() {
     let copy = fixture.path("copy");
     let copied = tools::run(&mut command!("nbdcopy", fixture.unix(), &copy)).unwrap();
     assert_ne!(copied.code, 0, "a read of it must fail");
-    // What is whole is still served.
+    // Intact blocks are still served.
     let read = ["-f", "raw", "-c", "read -P 0 0 4M", "-c", "read -P 0 5M 4M"];
     let said = tools::succeed(command!("qemu-io").args(read).arg(fixture.unix())).unwrap();
     assert!(!said.contains("failed"), "{said}");
-    // A new write heals it.
+    // Overwriting the corrupt block repairs it.
     let write = ["-f", "raw", "-c", "write -P 1 4M 1M", "-c", "read -P 1 4M 1M"];
     let said = tools::succeed(command!("qemu-io").args(write).arg(fixture.unix())).unwrap();
     assert!(!said.contains("failed"), "{said}");

@@ -1,5 +1,5 @@
-//! Raw devices as disks: what they hold is not lost unasked, and nothing of it is left when it
-//! was asked for. They are loop devices; where there are none, the tests say so and pass.
+//! Raw devices as disks. Existing contents are overwritten only on request, and then leave no
+//! signature behind. The tests use loop devices, and are skipped where those are unavailable.
 
 use crate::refusals::refused;
 use holdfast_tests::daemon::{Daemon, Options};
@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 /// Enough for the small log and some data.
 const BYTES: u64 = 64 * MIB;
 
-/// A device that can be had here.
+/// Returns the loop device, or reports that the test is skipped.
 fn had(device: Result<LoopDevice>) -> Option<LoopDevice> {
     device.map_err(|error| println!("skipped, no such loop device here: {error}")).ok()
 }
@@ -36,7 +36,7 @@ fn fingerprint(said: &str) -> &str {
     &rest[..36]
 }
 
-/// What others see on a device: nothing.
+/// Asserts that `wipefs` and `blkid` find no signature on the device.
 fn nothing_foreign_is_on(device: &Path) {
     let seen = tools::succeed(&mut command!("wipefs", "--no-act", device)).unwrap();
     assert_eq!(seen, "");
@@ -45,9 +45,9 @@ fn nothing_foreign_is_on(device: &Path) {
 }
 
 #[test]
-fn what_a_device_holds_is_named_and_left_alone() {
+fn existing_contents_are_reported_and_preserved() {
     let dir = tempfile::tempdir().unwrap();
-    // Each is where its own tools put it, and the first 8 KiB are zero.
+    // Each signature is at its real offset, and the first 8 KiB are zero.
     let held: [(&str, u64, &[u8]); 7] = [
         ("btrfs", 65600, b"_BHRfS_M"),
         ("zfs_member", (256 << 10) + (132 << 10), &[0x0c, 0xb1, 0xba, 0, 0, 0, 0, 0]),
@@ -68,7 +68,7 @@ fn what_a_device_holds_is_named_and_left_alone() {
     }
 }
 
-/// What `mkfs` makes, or the least of it where that tool is missing.
+/// Creates a device with btrfs, or with only its signatures if `mkfs.btrfs` is missing.
 fn btrfs(dir: &Path, name: &str) -> Option<(LoopDevice, PathBuf)> {
     let file = dir.join(name);
     let device = had(LoopDevice::new(&file, 256 * MIB + 512))?;
@@ -85,13 +85,14 @@ fn a_device_is_overwritten_by_the_fingerprint_of_what_it_holds() {
     let dir = tempfile::tempdir().unwrap();
     let Some((one, file)) = btrfs(dir.path(), "one") else { return };
     let Some((other, other_file)) = btrfs(dir.path(), "other") else { return };
-    // The last sector, which is no whole block.
+    // This signature is in the last sector, which is not part of a whole block.
     put(&file, 256 * MIB, b"EFI PART");
     let data = dir.path().join("data");
     let line = refused(&on(one.path(), &data));
     assert!(line.contains("btrfs") && line.contains("gpt"), "{line}");
     let leave = ["--overwrite", fingerprint(&line)];
-    // Leave for one disk is none for another, whatever name it has after the next boot.
+    // Permission to overwrite one disk does not extend to another, which may have its name after a
+    // reboot.
     let before = read(&other_file).unwrap();
     let line = refused(&on(other.path(), &data).with(leave));
     assert!(line.contains("btrfs") && fingerprint(&line) != leave[1], "{line}");
@@ -105,7 +106,7 @@ fn a_device_is_overwritten_by_the_fingerprint_of_what_it_holds() {
     nothing_foreign_is_on(one.path());
     let copy = &read(&file).unwrap()[64 * MIB as usize..][..4096];
     assert!(!copy.windows(8).any(|bytes| bytes == b"_BHRfS_M"), "a copy is left");
-    // Left in place, it does nothing any more.
+    // The flag has no effect at later starts.
     let (mut daemon, serving) = Daemon::start(&options).unwrap();
     let look = ["-f", "raw", "-c", "read -P 9 0 1M"];
     let said = tools::succeed(command!("qemu-io").args(look).arg(&serving.unix)).unwrap();
@@ -114,10 +115,10 @@ fn a_device_is_overwritten_by_the_fingerprint_of_what_it_holds() {
 }
 
 #[test]
-fn partitions_go_with_their_table() {
+fn overwriting_a_partition_table_removes_its_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("device");
-    // One of the type of Linux' file systems, from 1 MiB on, in a table as `fdisk` writes it.
+    // This is an MBR as `fdisk` writes it, with one Linux partition that starts at 1 MiB.
     std::fs::write(&file, b"").unwrap();
     put(&file, 446, &[0, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 0x40, 0, 0]);
     put(&file, 510, &[0x55, 0xaa]);
@@ -125,7 +126,7 @@ fn partitions_go_with_their_table() {
     let name = device.path().file_name().unwrap().to_str().unwrap();
     let partition = Path::new("/sys/block").join(name).join(format!("{name}p1"));
     if !partition.exists() {
-        // A kernel that reads no such table takes partitions from others all the same.
+        // A kernel that cannot parse the table still accepts a partition from `addpart`.
         tools::succeed(&mut command!("addpart", device.path(), "1", "2048", "16384")).unwrap();
         assert!(partition.exists());
     }
@@ -140,7 +141,7 @@ fn partitions_go_with_their_table() {
 }
 
 #[test]
-fn a_disk_is_added_over_what_it_holds() {
+fn disk_add_overwrites_existing_contents_on_request() {
     let mut fixture = Fixture::start(["--size", "8MiB"]).unwrap();
     let file = fixture.path("device");
     let Some(device) = had(LoopDevice::new(&file, BYTES)) else { return };
@@ -187,7 +188,7 @@ fn sectors_larger_than_a_block_are_refused_with_a_remedy() {
     };
     let line = refused(&on(device.path(), &data));
     assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
-    // A file system on it writes no less.
+    // A file system on the device has the same minimum write size.
     let mut make = command!("mkfs.xfs", "-q", "-b", "size=8192", device.path());
     let mount = dir.path().join("mount");
     match tools::succeed(&mut make).and_then(|_| Mounted::new(device.path(), &mount)) {

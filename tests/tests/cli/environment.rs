@@ -1,5 +1,4 @@
-//! Commands in the environment of a node, as another user than the node's, and into a pipe that
-//! nobody reads to the end.
+//! Commands that run in a node's environment, as another user, or with a closed output pipe.
 
 use holdfast_testkit::Wait;
 use holdfast_tests::daemon::{Daemon, Options, START_MAX, STOP_MAX, binary};
@@ -9,7 +8,7 @@ use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-/// What a node may be told, and those who ask it in the same shell see too.
+/// Client commands in the same shell also see a node's variables.
 #[test]
 fn variables_of_a_node_are_no_obstacle() {
     let fixture = Fixture::start(["--size", "1MiB"]).unwrap();
@@ -40,7 +39,7 @@ fn variables_of_a_node_are_no_obstacle() {
 }
 
 #[test]
-fn a_wrong_value_is_said_to_be_the_variables() {
+fn an_invalid_value_names_its_variable() {
     let dir = tempfile::tempdir().unwrap();
     let ask = |name: &str, value: &str, words: &[&str]| {
         let mut ask = command!(binary().unwrap());
@@ -57,9 +56,9 @@ fn a_wrong_value_is_said_to_be_the_variables() {
 }
 
 #[test]
-fn another_user_is_told_whom_to_be() {
+fn a_user_without_access_gets_a_remedy() {
     let fixture = Fixture::start(["--size", "1MiB"]).unwrap();
-    // A place for the program that everybody may enter.
+    // The program is copied to a directory that every user can access.
     let open = tempfile::tempdir().unwrap();
     fs::set_permissions(open.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let program = open.path().join("holdfast");
@@ -70,7 +69,7 @@ fn another_user_is_told_whom_to_be() {
         tools::run(ask.arg(&program).args(["status", "--data-dir"]).arg(data).current_dir("/"))
             .unwrap()
     };
-    // Not even the way there is open; then the socket alone is not.
+    // First the socket's directories are inaccessible, and then only the socket is.
     for way in [0o700, 0o755] {
         fs::set_permissions(data.parent().unwrap(), fs::Permissions::from_mode(way)).unwrap();
         fs::set_permissions(data, fs::Permissions::from_mode(way)).unwrap();
@@ -81,13 +80,13 @@ fn another_user_is_told_whom_to_be() {
     }
 }
 
-/// `holdfast … | head`: it ends, and says nothing of it.
+/// As in `holdfast … | head`, the command exits silently.
 #[test]
 fn a_reader_that_leaves_early_is_no_failure() {
     let mut fixture = Fixture::start(["--size", "16MiB"]).unwrap();
     let write = ["-f", "raw", "-c", "write 0 8M"];
     tools::succeed(command!("qemu-io").args(write).arg(fixture.unix())).unwrap();
-    // `true` has left before anything is written, to either stream.
+    // `true` exits before anything is written to either stream.
     let script = "exec 4> >(true); sleep 0.1; \"$@\" >&4 2>&4; echo $?";
     let code = |fixture: &Fixture, words: &str| {
         let mut shell = command!("bash", "-c", script, "bash", binary().unwrap());
@@ -109,9 +108,8 @@ fn a_reader_that_leaves_early_is_no_failure() {
     assert_eq!(code(&fixture, "status"), "1");
 }
 
-/// Whoever reads a node's log may leave; the node stays.
 #[test]
-fn a_node_goes_on_without_readers() {
+fn a_node_survives_the_loss_of_its_log_reader() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new(dir.path()).with_small_log().with(["--size", "1MiB"]);
     let daemon = options.command().unwrap();

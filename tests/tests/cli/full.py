@@ -8,7 +8,7 @@ import time
 import nbd
 
 MIB = 1 << 20
-# Freed space comes back with a checkpoint, soon but not at once.
+# Freed space becomes available only after the next checkpoint.
 FREED_WITHIN_S = 20
 
 
@@ -30,23 +30,23 @@ def fill(h):
     print("ENOSPC after %d MiB" % written)
     assert written >= 32, "the disk took less than a quarter of its capacity"
 
-    # The piece that was refused is old, new or a mixture by records: not read here.
+    # The refused write may be partly applied, so its range is not checked.
     for index in range(written):
         assert h.pread(MIB, index * MIB) == piece(index, 0), index
-    # What has its place can be written again, as often as one likes.
+    # Allocated blocks can be overwritten any number of times.
     for version in range(1, 4):
         for index in range(0, 16):
             h.pwrite(piece(index, version), index * MIB)
     for index in range(0, 16):
         assert h.pread(MIB, index * MIB) == piece(index, 3), index
-    # Still full.
+    # The disk is still full.
     try:
         for index in range(written + 1, written + 65):
             h.pwrite(piece(index, 0), index * MIB)
         raise AssertionError("64 MiB more were taken")
     except nbd.Error as error:
         assert error.errnum == errno.ENOSPC, error
-    # Room again.
+    # Writes succeed again once space is freed.
     h.trim(32 * MIB, 0)
     deadline = time.monotonic() + FREED_WITHIN_S
     done = 0
@@ -68,7 +68,7 @@ def check(h):
 
 
 def after(h):
-    """After a restart."""
+    """Checks the volume after a restart."""
     check(h)
     h.pwrite(piece(0, 10), 0)
     assert h.pread(MIB, 0) == piece(0, 10)

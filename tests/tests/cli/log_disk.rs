@@ -40,7 +40,7 @@ fn a_log_moves_to_a_faster_disk_and_back() {
     fixture.daemon.kill().unwrap();
     let written = ["read -P 0x11 0 64k", "read -P 0x22 64k 8k", "read -P 0x11 72k 952k"];
 
-    // Without its log the disk lacks what was acknowledged last.
+    // Without its log, the disk lacks the most recently acknowledged writes.
     let mut without = Options::new(fixture.data_dir()).with(LOG).command().unwrap();
     let refused = tools::run(&mut without).unwrap();
     assert!(refused.code != 0 && refused.err.contains("--wal-disk"), "{refused:?}");

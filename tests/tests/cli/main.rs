@@ -1,5 +1,4 @@
-//! What the program `holdfast` does for whoever types it: refusals, reports, abuse, a
-//! full disk, a long log.
+//! Tests the `holdfast` command line: errors, reports, hostile clients, a full disk and a long log.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

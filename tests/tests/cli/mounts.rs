@@ -1,11 +1,11 @@
-//! A disk that is mounted late, or not at all: its bare mount point becomes no new node.
+//! If a disk is mounted late or not at all, its empty mount point must not become a new node.
 
 use holdfast_tests::daemon::{Daemon, Options, STOP_MAX};
 use holdfast_tests::{command, tools};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Room for a small log and some data.
+/// Enough space for a small log and some data.
 const BYTES: &str = "256M";
 
 /// A file system in a file, which is mounted and unmounted. Unmounted when dropped.
@@ -33,7 +33,7 @@ impl Disk {
         tools::succeed(&mut command!("umount", &self.mount)).unwrap();
     }
 
-    /// What a node leaves beside the mount that its data is on.
+    /// Returns the marker file that a node writes beside the mount point of its data.
     fn mark(&self) -> PathBuf {
         self.mount.with_file_name(".a disk.holdfast")
     }
@@ -70,7 +70,7 @@ fn still_has_its_bytes(options: &Options) {
     daemon.stop().unwrap();
 }
 
-/// The one line that names cause and remedy.
+/// Starts a daemon that must fail, and returns its error line with the cause and the remedy.
 fn refused(options: &Options) -> String {
     let mut daemon = Daemon::spawn(options).unwrap();
     let status = daemon.wait(STOP_MAX).unwrap();
@@ -81,7 +81,7 @@ fn refused(options: &Options) -> String {
 }
 
 #[test]
-fn a_data_directory_whose_disk_is_away() {
+fn an_unmounted_data_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::new(dir.path());
     let data = disk.mount.join("deep/data");
@@ -98,22 +98,23 @@ fn a_data_directory_whose_disk_is_away() {
     assert_eq!(disk.names().len(), 0, "nothing was made");
     disk.mount();
     still_has_its_bytes(&options);
-    // It is gone for good.
+    // If the disk is permanently lost, removing the marker allows a fresh start.
     disk.unmount();
     fs::remove_file(disk.mark()).unwrap();
     write(&options);
 }
 
 #[test]
-fn a_disk_for_data_that_is_away() {
+fn an_unmounted_data_disk_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::new(dir.path());
-    let place = disk.mount.join("disk");
-    let options = options(&dir.path().join("data")).with(["--disk".as_ref(), place.as_os_str()]);
+    let disk_dir = disk.mount.join("disk");
+    let options = options(&dir.path().join("data")).with(["--disk".as_ref(), disk_dir.as_os_str()]);
     write(&options);
     disk.unmount();
     assert!(refused(&options).contains("nothing is mounted on"));
-    // A node that may not write there leaves no mark: its data directory knows what was there.
+    // A node may lack permission to write the marker, but its data directory still records the
+    // disk.
     fs::remove_file(disk.mark()).unwrap();
     assert!(refused(&options).contains("is blank, and disk"));
     assert_eq!(disk.names().len(), 0, "nothing was made");
@@ -121,15 +122,15 @@ fn a_disk_for_data_that_is_away() {
     still_has_its_bytes(&options);
 }
 
-/// As at the first boot after an installation, when nothing was there yet.
+/// This is the case of the first boot after an installation, when no marker exists yet.
 #[test]
-fn what_fstab_names_is_waited_for() {
+fn a_mount_point_in_fstab_must_be_mounted() {
     let dir = tempfile::tempdir().unwrap();
     let (table, mount) = (dir.path().join("fstab"), dir.path().join("disk"));
     fs::create_dir(&mount).unwrap();
     fs::write(&table, format!("UUID=1 {} ext4 nofail 0 2\n", mount.display())).unwrap();
     let holdfast = options(&mount.join("data")).command().unwrap();
-    // A mount namespace of its own, where /etc/fstab is this one.
+    // The daemon gets its own mount namespace, in which this file is /etc/fstab.
     let script = "mount --bind \"$0\" /etc/fstab && exec \"$@\"";
     let mut command = command!("unshare", "--mount", "sh", "-c", script, &table);
     command.arg(holdfast.get_program()).args(holdfast.get_args());

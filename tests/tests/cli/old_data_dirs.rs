@@ -7,7 +7,7 @@ use holdfast_tests::{command, daemon::Options, fixture::Fixture, tools};
 use std::{path::Path, thread::sleep, time::Duration};
 
 const LOG: [&str; 4] = ["--wal-segment-mib", "1", "--wal-segments", "4"];
-/// What both hold: patterns, where they begin, and how long they are.
+/// Reads that check the patterns that both directories hold.
 const BOTH: [&str; 6] = [
     "read -P 0x33 4k 4k",
     "read -P 0x11 16k 496k",
@@ -16,7 +16,7 @@ const BOTH: [&str; 6] = [
     "read -P 0x22 1M 64k",
     "read -P 0x44 8000k 12k",
 ];
-/// What was written last, before the kill.
+/// Reads that check the last writes before the kill.
 const KILLED: [&str; 2] = ["read -P 0x77 12k 4k", "read -P 0x66 2M 256k"];
 
 fn holds(fixture: &Fixture, patterns: &[&str]) {
@@ -28,7 +28,7 @@ fn holds(fixture: &Fixture, patterns: &[&str]) {
     assert!(!said.contains("verification failed"), "{said}");
 }
 
-/// Opens the data, has the log take its new form, and opens it again.
+/// Opens the data, lets the log migrate to the new format, and opens the data again.
 fn is_carried_over(name: &str, patterns: &[&str]) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(name);
     let mut fixture = Fixture::start_as(|data_dir| {
@@ -56,11 +56,11 @@ fn is_carried_over(name: &str, patterns: &[&str]) {
 }
 
 #[test]
-fn what_the_first_release_stopped_with_is_there() {
+fn data_of_the_first_release_is_readable_after_a_stop() {
     is_carried_over("c0634a7-stopped.tar.gz", &BOTH);
 }
 
 #[test]
-fn what_the_first_release_was_killed_with_is_there() {
+fn data_of_the_first_release_is_readable_after_a_kill() {
     is_carried_over("c0634a7-killed.tar.gz", &[&BOTH[..], &KILLED].concat());
 }

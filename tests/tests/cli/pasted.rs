@@ -1,11 +1,11 @@
-//! The lines that the quick start prints, pasted into a shell: whatever the directory is called,
-//! and whatever the volume's block size is.
+//! The commands that the quick start prints must work in a shell, with any directory name and any
+//! block size.
 
 use holdfast_tests::daemon::{Daemon, Options, binary};
 use holdfast_tests::{command, tools};
 use std::path::Path;
 
-/// What shells and URIs have a meaning of their own for.
+/// A directory name with characters that are special in shells and URIs.
 const ODD: &str = "it's 100% \"a\" ?b#&c=d+e;f ä";
 
 /// The printed line that begins with `program`.
@@ -14,7 +14,7 @@ fn line<'a>(log: &'a str, program: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no line for {program}\n{log}"))
 }
 
-/// Runs `script` in `dir` as somebody who has `holdfast` in the search path.
+/// Runs `script` in `dir`, with `holdfast` in the search path.
 fn paste(dir: &Path, script: &str) -> String {
     println!("$ {script}");
     let bin = dir.join("bin");
@@ -27,7 +27,7 @@ fn paste(dir: &Path, script: &str) -> String {
     tools::succeed(shell.current_dir(dir).env("PATH", path)).unwrap()
 }
 
-/// What nbd-client is given, word by word: a test machine's kernel may know no NBD.
+/// Returns the arguments that nbd-client would get. It is not run, because the kernel may lack NBD.
 fn nbd_client(dir: &Path, line: &str) -> Vec<String> {
     let words = line.strip_prefix("nbd-client ").unwrap();
     let said = paste(dir, &format!("printf '%s\\n' {words}"));
@@ -44,7 +44,7 @@ fn each_line_works(dir: &Path, log: &str) {
 }
 
 #[test]
-fn of_one_node_in_an_odd_directory() {
+fn commands_of_one_node_work_in_an_odd_directory() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join(ODD);
     for (block, nbd) in [("512", "none"), ("4096", "127.0.0.1:0")] {
@@ -67,7 +67,7 @@ fn of_one_node_in_an_odd_directory() {
             }
         };
         assert_eq!(words, expected);
-        // What the line for programs names is one word, and the socket.
+        // The URI in the `ready` line is a single word, and leads to the socket.
         let info = tools::succeed(&mut command!("nbdinfo", "--size", &serving.unix)).unwrap();
         assert_eq!(info.trim(), (32 << 20).to_string());
         daemon.stop().unwrap();
@@ -75,7 +75,7 @@ fn of_one_node_in_an_odd_directory() {
 }
 
 #[test]
-fn of_three_nodes_in_an_odd_directory() {
+fn commands_of_three_nodes_work_in_an_odd_directory() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::three(dir.path().join(ODD)).with(["--size", "32MiB"]);
     let (mut daemon, serving) = Daemon::start(&options).unwrap();

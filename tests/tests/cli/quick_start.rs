@@ -1,4 +1,4 @@
-//! The first command of the README on one node, and its end.
+//! Starts and stops the README's first command with one node.
 
 use holdfast_tests::daemon::{Daemon, Options, STOP_MAX, binary};
 use holdfast_tests::fixture::Fixture;
@@ -34,7 +34,7 @@ fn prints_lines_that_work_when_pasted() {
     paste(line("nbdcopy "));
     let copied = std::fs::metadata(dir.path().join("backup.img")).unwrap().len();
     assert_eq!(copied, 1 << 30);
-    // The kernel of a test machine may know no NBD; the line is there.
+    // The kernel may lack NBD, so this only checks that the line is printed.
     assert!(line("nbd-client ").contains("/dev/nbd0"));
     assert!(serving.tcp.unwrap().starts_with("nbd://127.0.0.1:"), "loopback");
     daemon.stop().unwrap();

@@ -1,4 +1,4 @@
-//! What cannot be done: one line that says what to do, exit code 1, nothing damaged.
+//! A refused start prints one line with a remedy, exits with code 1, and damages nothing.
 
 use holdfast_tests::daemon::{Daemon, Options};
 use holdfast_tests::fixture::Fixture;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const LOCK_FILE: &str = "lock";
 
-/// Refusing takes no time; a daemon that runs longer serves what it must not.
+/// A daemon that is still running after this time has failed to refuse.
 const REFUSES_WITHIN: Duration = Duration::from_secs(20);
 
 /// Starts a daemon that must refuse; returns its line.
@@ -24,10 +24,10 @@ pub(crate) fn refused(options: &Options) -> String {
     let said = daemon.all_output().unwrap();
     println!("{said}");
     assert_eq!(status.code(), Some(1));
-    // Beside it the log may say what was found on the way.
+    // Log lines may precede the error.
     let lines: Vec<&str> = said.lines().filter(|line| line.starts_with("holdfast: ")).collect();
     assert_eq!(lines.len(), 1);
-    // What it does goes to its other stream, and those two come in any order.
+    // Progress messages go to standard output, and the two streams interleave in any order.
     let mut errors = said.lines().filter(|line| !line.ends_with('…'));
     assert_eq!(errors.next_back(), Some(lines[0]), "the last word");
     lines[0].to_owned()
@@ -41,8 +41,7 @@ fn options_at(data_dir: &Path, nbd: &str) -> Options {
     Options::at(data_dir, nbd).with_small_log().with(["--size", "16MiB"])
 }
 
-/// Every file below `dir` with a digest of its contents, but for lock files, which
-/// say who was there last.
+/// Returns a digest of every file below `dir`, except for lock files, which name their last holder.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -92,7 +91,7 @@ fn a_directory_in_use() {
     let line = refused(&fixture.options);
     assert!(line.contains("in use") && line.contains("--data-dir"), "{line}");
     tools::succeed(&mut command!("nbdinfo", fixture.unix())).unwrap();
-    // Tools on a stopped node's files refuse a running one's.
+    // The offline tools refuse the files of a running node.
     for words in [["wal", "dump"], ["replica", "inspect"]] {
         let said = fixture.holdfast(&words).unwrap();
         assert_eq!(said.code, 1, "{said:?}");
@@ -113,7 +112,7 @@ fn a_disk_in_use() {
     let line = refused(&on_disk("two"));
     assert!(line.contains(disk.to_str().unwrap()), "{line}");
     first.stop().unwrap();
-    // Free now, but another node's, which finds it as it was.
+    // The disk is unlocked now, but still belongs to the first node, which finds it unchanged.
     let line = refused(&on_disk("three"));
     assert!(line.contains(disk.to_str().unwrap()) && line.contains("--disk"), "{line}");
     let (mut first, _) = Daemon::start(&on_disk("one")).unwrap();
@@ -125,7 +124,7 @@ fn a_directory_that_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "mine").unwrap();
-    // Below a file, and in a file system that root cannot write to either.
+    // One path is below a file, and the other is on a file system that even root cannot write.
     for path in [file.join("data"), "/sys/holdfast-data".into()] {
         let line = refused(&options(&path));
         assert!(line.contains("--data-dir"), "{line}");
@@ -134,7 +133,7 @@ fn a_directory_that_cannot_be_written() {
 }
 
 #[test]
-fn a_directory_of_something_else() {
+fn a_foreign_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("notes.txt"), "mine").unwrap();
     fs::create_dir(dir.path().join("disk")).unwrap();
@@ -145,7 +144,7 @@ fn a_directory_of_something_else() {
 }
 
 #[test]
-fn a_disk_of_something_else() {
+fn a_foreign_disk_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("photos");
     fs::create_dir(&disk).unwrap();
@@ -191,7 +190,7 @@ fn status_of_a_node_that_does_not_run() {
 }
 
 #[test]
-fn tools_on_no_directory() {
+fn offline_tools_refuse_a_missing_directory() {
     let dir = tempfile::tempdir().unwrap();
     for words in [["wal", "dump"], ["replica", "inspect"]] {
         let mut command = std::process::Command::new(holdfast_tests::daemon::binary().unwrap());

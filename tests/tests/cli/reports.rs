@@ -26,7 +26,7 @@ fn status_says_what_runs() {
     assert_eq!(volume["size_bytes"], 64 << 20);
     assert_eq!(volume["state"], "serving");
     assert!(volume["epoch"].as_u64().unwrap() >= 1);
-    // 1 MiB is four records, a discard one, and the epoch began with one.
+    // The 1 MiB write takes four records, the discard one, and the start of the epoch one.
     assert!(volume["commit_lsn"].as_u64().unwrap() >= 6);
     assert_eq!(volume["counters"]["write_bytes"], 1 << 20);
     assert_eq!(volume["counters"]["errors"], 0);
@@ -73,7 +73,7 @@ fn dump_and_inspect_read_a_stopped_node() {
             }
         }
     }
-    // Looking changes nothing.
+    // The offline tools have changed nothing.
     fixture.start_again().unwrap();
     io(&fixture, &["read -P 0 0 64k"]);
     fixture.daemon.stop().unwrap();

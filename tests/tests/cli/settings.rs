@@ -1,4 +1,4 @@
-//! Where a node's settings come from: its flags, else the environment, else the file.
+//! The precedence of a node's settings: flags, then the environment, then the file.
 
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::COME_UP_MAX;
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-/// `holdfast node` without anything of this process's environment.
+/// Returns a `holdfast node` command that inherits no settings from the environment.
 fn node() -> Command {
     let mut command = Options::new("unused").command().unwrap();
     let mut clean = Command::new(command.get_program());
@@ -58,7 +58,7 @@ fn a_flag_beats_the_environment_beats_the_file() {
     assert_eq!(node["name"], "of-flag");
     assert_eq!(node["zone"], "zone-of-file");
     assert_eq!(node["nbd"], "", "the environment turned it off: {node}");
-    // Its line for programs names it.
+    // The `ready` line has the node's name.
     let ready = || daemon.log().contains("ready node of-flag ");
     Wait::new(COME_UP_MAX, 50).until_or(ready, || daemon.log());
     daemon.stop().unwrap();

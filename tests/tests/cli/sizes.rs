@@ -41,7 +41,7 @@ fn sizes_as_people_type_them() {
         assert_eq!(bytes(&said), expected, "{size}");
         let explained = size.ends_with(['M', 'G', 'T']);
         assert_eq!(said.err.contains("for 1024^"), explained, "{size}: {}", said.err);
-        // It is thin, and this node has one GiB.
+        // Volumes are thinly provisioned, so a size above this node's 1 GiB only causes a warning.
         assert_eq!(
             said.err.contains("writes will fail"),
             expected > 1 << 30,
@@ -52,7 +52,7 @@ fn sizes_as_people_type_them() {
 }
 
 #[test]
-fn what_is_no_size_is_refused_with_one_that_is() {
+fn an_invalid_size_is_refused_with_an_example() {
     let fixture = one();
     for (size, code, words) in [
         ("0", 2, "10GiB"),

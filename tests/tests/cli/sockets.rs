@@ -7,12 +7,12 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Nobody on any system, and groups that have no name.
+/// The id of the user `nobody`, and two group ids that have no name.
 const NOBODY: &str = "65534";
 const GROUP: u32 = 47_110;
 const OTHER: u32 = 47_111;
 
-/// Whether a user who is in that group alone can use the volume.
+/// Returns whether a user whose only group is `group` can use the volume.
 fn may_use(fixture: &Fixture, group: u32) -> bool {
     let group = group.to_string();
     let user = ["--reuid", NOBODY, "--regid", &group, "--clear-groups", "nbdinfo", "--size"];

@@ -21,8 +21,7 @@ fn a_full_disk_says_so_and_recovers() {
     assert_eq!(said.code, 0, "{said:?}");
 }
 
-/// Killed under load with a log that is nearly full: a restart reads what it holds, but not the
-/// payload, and serves.
+/// The node is killed with a nearly full log. Its restart indexes the log without reading payloads.
 #[test]
 fn serves_soon_with_a_long_log() {
     // The target is 2 s on a machine that does nothing else.
@@ -35,7 +34,7 @@ fn serves_soon_with_a_long_log() {
         fio.args(["--output-format=terse", &format!("--uri={uri}")]).args(args);
         tools::succeed(&mut fio).unwrap();
     };
-    // The disk begins with a small log and takes the other when that is laid out.
+    // The disk starts with a small log, and switches to the full-size one once that is formatted.
     Wait::new(Duration::from_secs(120), 100).until("the full-size log", || {
         !fixture.status().unwrap()["disks"][0]["backend"].to_string().contains("new log")
     });

@@ -15,11 +15,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// A child is started again in no time; this machine may be busy.
+/// The timeout for a child's restart, which is immediate unless the host is busy.
 const RESPAWN_MAX: Duration = Duration::from_secs(10);
-/// The kernel ends the children at once; what they had under way takes a moment.
+/// The kernel kills the children at once, but their I/O in flight takes a moment to finish.
 const DIE_MAX: Duration = Duration::from_secs(10);
-/// A second signal waits for nothing.
+/// The timeout for the exit after a second signal, which skips the clean shutdown.
 const KILLED_WITHIN: Duration = Duration::from_secs(5);
 
 fn three() -> Fixture {
@@ -69,7 +69,7 @@ fn three_voters_and_three_replicas() {
     let volume = json(&fixture, &["volume", "show", "demo"]);
     assert_eq!(volume["replicas"].as_array().unwrap().len(), 3);
     assert_eq!(volume["attached"]["node"], "node1");
-    // The usual port, on our address; the ready line names the node that serves.
+    // The volume is on the default port of this test's address. The `ready` line names its node.
     let Nodes::Three(address) = fixture.options.nodes else { unreachable!("see three()") };
     assert_eq!(fixture.tcp(), format!("nbd://{address}:10809/demo"));
     assert!(fixture.unix().contains("node1/nbd.sock"), "{}", fixture.unix());
@@ -93,14 +93,14 @@ fn three_voters_and_three_replicas() {
     assert!(!ids.iter().any(|&id| runs(id)), "they stop before their parent does");
 }
 
-/// Bytes that files take, holes not counted.
+/// Returns the allocated bytes at and below `path`.
 fn taken(path: &Path) -> u64 {
     let found = fs::symlink_metadata(path).unwrap();
     let below = if found.is_dir() { fs::read_dir(path).unwrap().collect() } else { Vec::new() };
     found.blocks() * 512 + below.iter().flatten().map(|entry| taken(&entry.path())).sum::<u64>()
 }
 
-/// With the program's own defaults.
+/// This test uses the program's default settings.
 #[test]
 fn a_demo_says_what_it_does_and_takes_less_than_its_volume() {
     let dir = tempfile::tempdir().unwrap();
@@ -155,7 +155,7 @@ fn no_child_outlives_its_parent() {
         assert_eq!(ids.len(), 3);
         fixture.daemon.kill().unwrap();
         wait_gone(&ids, DIE_MAX).unwrap();
-        // Started at once: the ports of the dead may still be on their way out.
+        // The restart is immediate, so the killed nodes may still hold their ports.
         fixture.start_again().unwrap();
         qemu_io(&fixture, &["read -P 2 0 8M"]);
     }
@@ -164,9 +164,9 @@ fn no_child_outlives_its_parent() {
     assert!(fixture.daemon.log().contains("opened"), "{}", fixture.daemon.log());
 }
 
-/// Also one whose parent dies before it could ask to die with it.
+/// The parent may die before the child has set its parent-death signal.
 #[test]
-fn a_child_of_nobody_ends_at_once() {
+fn an_orphaned_child_exits_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let binary = holdfast_tests::daemon::binary().unwrap();
     let mut node = command!(binary, "node", "--parent", "1", "--data-dir", dir.path().join("x"));
@@ -177,7 +177,7 @@ fn a_child_of_nobody_ends_at_once() {
 }
 
 #[test]
-fn a_second_signal_ends_what_does_not_stop() {
+fn a_second_signal_kills_nodes_that_do_not_stop() {
     let mut fixture = three();
     let stuck = child(fixture.daemon.id(), "node3", RESPAWN_MAX).unwrap();
     let ids: Vec<u32> = children(fixture.daemon.id()).unwrap().iter().map(|c| c.id).collect();
@@ -194,7 +194,7 @@ fn a_second_signal_ends_what_does_not_stop() {
 }
 
 #[test]
-fn it_stays_where_it_was_attached() {
+fn the_volume_keeps_its_node_across_a_restart() {
     let mut fixture = three();
     let said = fixture.holdfast(&["volume", "attach", "demo", "--node", "node3"]).unwrap();
     assert_eq!(said.code, 0, "{said:?}");
@@ -204,7 +204,7 @@ fn it_stays_where_it_was_attached() {
     qemu_io(&fixture, &["write -P 3 0 1M", "read -P 3 0 1M"]);
 }
 
-/// One line that names the cause and the remedy.
+/// Starts a daemon that must fail, and returns its error line with the cause and the remedy.
 fn refused(options: &Options) -> String {
     let mut command = options.command().unwrap();
     command.env("HOLDFAST_LOG", "error");
@@ -213,7 +213,7 @@ fn refused(options: &Options) -> String {
     let said = daemon.all_output().unwrap();
     println!("{said}");
     assert_eq!(status.code(), Some(1));
-    // Beside it the nodes' logs may stand.
+    // The output may also contain the nodes' log lines.
     let lines: Vec<&str> = said.lines().filter(|line| line.starts_with("holdfast: ")).collect();
     assert_eq!(lines.len(), 1);
     lines[0].to_owned()
@@ -234,7 +234,7 @@ fn a_taken_port_is_named_before_anything_is_written() {
 }
 
 #[test]
-fn a_directory_of_another_shape() {
+fn a_directory_for_another_node_count_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (one, three) = (dir.path().join("one"), dir.path().join("three"));
     let small = ["--size", "16MiB"];
@@ -252,7 +252,7 @@ fn a_directory_of_another_shape() {
     assert!(line.contains("--nodes 3") && line.contains("--data-dir"), "{line}");
     let line = refused(&as_three(&three).with(["--block-size", "4096"]));
     assert!(line.contains("--block-size"), "{line}");
-    // Tools want to know which of the nodes.
+    // The offline tools need the directory of a single node.
     let binary = holdfast_tests::daemon::binary().unwrap();
     for words in [["wal", "dump"], ["replica", "inspect"]] {
         let mut whole = command!(binary);
@@ -271,7 +271,7 @@ fn a_directory_of_another_shape() {
     assert_eq!(fs::read_dir(&foreign).unwrap().count(), 1);
 }
 
-/// Nodes that cannot start end the quick start, with what they said.
+/// If its nodes cannot start, the quick start fails and shows their errors.
 #[test]
 fn nodes_that_cannot_start() {
     let dir = tempfile::tempdir().unwrap();

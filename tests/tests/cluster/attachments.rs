@@ -1,4 +1,5 @@
-//! A client that names an attachment reaches the volume as long as that lasts, on every node; nothing of it comes later.
+//! A client that names an attachment can use the volume through any node while that attachment
+//! lasts. None of its writes takes effect afterwards.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 const LEN: u32 = 4096;
 const SHOW: [&str; 3] = ["volume", "show", VOLUME];
-/// `NBD_REP_ERR_UNKNOWN`, without the bit that says that it is an error.
+/// `NBD_REP_ERR_UNKNOWN` without the error bit.
 const UNKNOWN: u32 = 6;
 
 fn number(cluster: &Cluster, node: usize) -> u64 {
@@ -24,7 +25,7 @@ async fn open(cluster: &Cluster, node: usize, number: u64) -> Result<Connection>
     Connection::open(&cluster.target(node).endpoints[0], &format!("{VOLUME}@{number}")).await
 }
 
-/// Once the node has heard that it relays.
+/// Connects, and retries until the node has learned that it relays the volume.
 async fn open_soon(cluster: &Cluster, node: usize, number: u64) -> Connection {
     let deadline = Instant::now() + COME_UP_MAX;
     loop {
@@ -75,7 +76,7 @@ fn an_attachment_lasts_until_the_volume_is_taken() {
             cluster.kill(0).unwrap();
             cluster.start(0).unwrap();
             let deadline = Instant::now() + COME_UP_MAX;
-            // From when it listens, it waits in the handshake.
+            // Once the node listens, it delays the handshake until the volume is served.
             let again = loop {
                 match open(cluster, 0, first).await {
                     Ok(again) => break again,
@@ -89,7 +90,7 @@ fn an_attachment_lasts_until_the_volume_is_taken() {
             assert_eq!(read(&again).await, 2);
             drop(there);
 
-            // The same node, and yet another attachment.
+            // Attaching to the same node again creates a new attachment.
             cluster.cli(1, &["volume", "detach", VOLUME]).unwrap();
             let over = format!("attachment {first} of volume {VOLUME} is over: ");
             let message = refused(cluster, 0, first).await;
@@ -107,25 +108,24 @@ fn an_attachment_lasts_until_the_volume_is_taken() {
             }
             let now = open(cluster, 0, second).await.unwrap();
             assert_eq!(read(&now).await, 2);
-            // There never was such a one.
+            // This attachment number has never existed.
             let message = refused(cluster, 0, second + 9).await;
             assert!(message.contains(" is over: "), "{message}");
-            // It is served elsewhere.
+            // This node does not serve the volume.
             let message = refused(cluster, 2, second).await;
             assert!(message.contains("is served by node node1"), "{message}");
         });
     });
 }
 
-/// Has the catalogue detach the volume from the node that it is attached to, and attach it there again, whether that
-/// node hears of it or not.
+/// Detaches the volume and attaches it to the same node again, even if that node is unresponsive.
 fn take_again(cluster: &Arc<Cluster>, asked: usize, before: u64) {
     let ask = |args: &'static [&'static str]| {
         let cluster = cluster.clone();
-        // Both wait for the node.
+        // Both commands wait for that node, so they run in the background.
         std::thread::spawn(move || cluster.try_cli(asked, args).map(drop))
     };
-    // One volume alone is shown with more that a node has to say which stands still.
+    // This uses `volume list`, because `volume show` would query the paused node.
     let wait = |what: &str, test: &dyn Fn(&Value) -> bool| {
         let of_all = |all: &Value| test(&all[0]);
         cluster.wait(asked, &["volume", "list"], COME_UP_MAX, what, of_all).unwrap();
@@ -140,12 +140,13 @@ fn take_again(cluster: &Arc<Cluster>, asked: usize, before: u64) {
 }
 
 #[test]
-fn what_an_attachment_left_unsaid_comes_before_the_next_or_never() {
+fn a_pending_write_never_takes_effect_in_the_next_attachment() {
     on_cluster(Setup::three(), |cluster, _| {
         run(async || {
             let first = number(cluster, 0);
             let old = open(cluster, 0, first).await.unwrap();
-            // The node of the engine stands still with a write in its socket, and hears of nothing.
+            // The engine's node is paused with a write in its socket, and misses the new
+            // attachment.
             cluster.freeze(0).unwrap();
             assert!(timeout(Duration::from_millis(10), write(&old, 1)).await.is_err());
             take_again(cluster, 1, first);
@@ -154,7 +155,8 @@ fn what_an_attachment_left_unsaid_comes_before_the_next_or_never() {
             write(&now, 2).await.unwrap();
             assert!(write(&old, 3).await.is_err(), "it is let through");
 
-            // The same on a node that relays: before and after, as far as it can tell.
+            // The test repeats with a relay, which sees itself relaying both before and after the
+            // change.
             let relay = ["volume", "relay", VOLUME, "node2"];
             cluster.cli(0, &relay).unwrap();
             let old = open_soon(cluster, 1, second).await;

@@ -1,4 +1,4 @@
-//! What clients meet whose volume cannot be served, and what becomes of those that vanish.
+//! Tests clients of an unavailable volume, and the cleanup of clients that vanish.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Setup, VOLUME};
@@ -28,11 +28,11 @@ fn a_volume_without_a_majority_is_refused_by_name_and_served_when_it_is_back() {
         assert_ne!(said.code, 0);
         let reason = "is waiting for a majority of its replicas: node2, node3 are unavailable";
         assert!(said.err.contains(reason), "{said:?}\n{}", cluster.logs());
-        // It is shown before clients ask, too.
+        // The volume's state also shows the reason, without any client.
         let shows = |volume: &Value| volume["state"].as_str().is_some_and(|s| s.contains(reason));
         cluster.wait(0, &["volume", "show", VOLUME], COME_UP_MAX, "the reason", shows).unwrap();
 
-        // Who asks when a majority is about to come back is answered as soon as it is there.
+        // A client that connects just before the quorum returns is served as soon as it does.
         let deadline = Instant::now() + COME_UP_MAX;
         cluster.start(1).unwrap();
         loop {
@@ -96,7 +96,7 @@ fn a_client_that_vanishes_is_gone_in_half_a_minute_and_an_interruption_costs_not
         };
         let (mut stays, mut vanishes, mut idle) = (client(1), client(2), client(2));
         assert_eq!(sessions(), 3);
-        // Two machines have the volume, and whoever looks learns which.
+        // The volume's status lists both client machines.
         let volume = cluster.json(0, &["volume", "show", VOLUME]).unwrap();
         let machines: Vec<_> = volume["clients"].as_array().unwrap().iter().collect();
         let has = |space, connections: u64| {
@@ -107,7 +107,8 @@ fn a_client_that_vanishes_is_gone_in_half_a_minute_and_an_interruption_costs_not
         assert!(cluster.logs().contains("clients on several machines can write to this volume"));
 
         network.cut(0, 2).unwrap();
-        // One asks into the void; the other, from the same machine, says nothing.
+        // One client sends a request during the partition. The other, on the same machine, stays
+        // idle.
         vanishes.ask();
         std::thread::sleep(Duration::from_secs(10));
         network.join(0, 2).unwrap();

@@ -40,7 +40,8 @@ fn a_flipped_byte_is_found_and_healed() {
             connection.call(write).await.unwrap();
         });
         cluster.identical(0).unwrap();
-        // What is only in the log would be written to its place from memory, and be right again.
+        // An unapplied block would be written to its slot from memory, which would undo the
+        // corruption.
         cluster.wait_applied(0, COME_UP_MAX).unwrap();
         let disk = cluster.dir(1).join("disk");
         let files = [disk.join("wal"), disk.join("data")];

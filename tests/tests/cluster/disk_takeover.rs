@@ -1,4 +1,4 @@
-//! A disk whose node is gone is brought to another one, and its replicas count again.
+//! The disk of a lost node moves to another node, where its replicas vote again.
 
 use crate::on_cluster;
 use crate::recover::{read, refused, wait_healthy, write};
@@ -8,10 +8,10 @@ use holdfast_tests::tools;
 use serde_json::Value;
 use std::process::Command;
 
-/// Two of three replicas are on nodes that are gone. The disk of one is put into a machine that had none of
-/// the volume, which is whole again without a word of data loss.
+/// Two of three replicas are on lost nodes. One of their disks moves to a node without a replica,
+/// and the volume becomes healthy without the operator accepting data loss.
 #[test]
-fn the_replicas_of_a_disk_count_again_on_another_node() {
+fn the_replicas_of_a_disk_vote_again_on_another_node() {
     let setup = Setup::three().sharded().with(["--voters", "5"]);
     on_cluster(Setup { nodes: 5, ..setup }, |cluster, dir| {
         let holders = cluster.holders(0).unwrap();
@@ -20,7 +20,7 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
         cluster.attach(spare[0]).unwrap();
         write(cluster, spare[0], 0..8, 1);
         cluster.wait_healthy(spare[0]).unwrap();
-        // At once, so that the set cannot follow.
+        // Both nodes die at once, so that the replica set cannot shrink.
         for node in [lost, other] {
             cluster.kill(node).unwrap();
         }
@@ -43,7 +43,7 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
         assert_eq!(read(cluster, spare[0], 0..8), [1; 8]);
         write(cluster, spare[0], 4..8, 2);
 
-        // Its node comes back with a copy of the disk, which is older by now.
+        // The disk's old node returns with a copy of the disk, which is stale by now.
         cluster.start(lost).unwrap();
         let rejected = || cluster.logs().contains("the cluster rejected a disk");
         Wait::new(COME_UP_MAX, 100).until_or(rejected, || cluster.logs());
@@ -53,7 +53,7 @@ fn the_replicas_of_a_disk_count_again_on_another_node() {
         assert!(code == 0 && report["verdict"] == "identical", "{report:#}");
         cluster.attach(here).unwrap();
         assert_eq!(read(cluster, here, 0..8), [1, 1, 1, 1, 2, 2, 2, 2]);
-        // And at the next start of its new node it is there.
+        // The new node still has the disk after a restart.
         cluster.stop(here).unwrap();
         cluster.start(here).unwrap();
         cluster.wait_served(here).unwrap();

@@ -1,5 +1,4 @@
-//! Replicas that are gone are built anew, and nodes are emptied, while the volume is in use and while it
-//! is not.
+//! Rebuilds of lost replicas and drains of nodes, for both attached and detached volumes.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
@@ -15,7 +14,7 @@ fn quick(nodes: usize) -> Setup {
     Setup { nodes, ..Setup::five_that_heal_soon() }
 }
 
-/// Three whole replicas, none of them on that node.
+/// Returns whether the volume is healthy with three replicas, none of them on `node`.
 fn healthy_without(volume: &Value, node: &str) -> bool {
     let all = volume["replicas"].as_array();
     let good = |replica: &Value| replica["voter"] == true && replica["node"] != node;
@@ -25,11 +24,11 @@ fn healthy_without(volume: &Value, node: &str) -> bool {
 
 fn wait_without(cluster: &Cluster, asked: usize, node: &str) {
     let show = ["volume", "show", VOLUME];
-    let whole = |volume: &Value| healthy_without(volume, node);
-    cluster.wait(asked, &show, COME_UP_MAX, "three replicas elsewhere", whole).unwrap();
+    let is_healthy = |volume: &Value| healthy_without(volume, node);
+    cluster.wait(asked, &show, COME_UP_MAX, "three replicas elsewhere", is_healthy).unwrap();
 }
 
-/// Fills so many MiB of the volume.
+/// Writes the first `mib` MiB of the volume.
 fn write(cluster: &Cluster, mib: u64) {
     const LEN: u32 = 1 << 20;
     let target = cluster.target(0);
@@ -46,20 +45,20 @@ fn write(cluster: &Cluster, mib: u64) {
 }
 
 #[test]
-fn a_replica_whose_node_is_gone_is_built_anew_elsewhere() {
+fn the_replica_of_a_lost_node_is_rebuilt_elsewhere() {
     on_cluster(quick(4), |cluster, dir| {
-        let blows = [Fault::ReplaceReplica, Fault::ReplaceReplica];
-        let outcome = faults::run_alone(cluster, Load { seed: 15, ..Load::default() }, &blows);
+        let sequence = [Fault::ReplaceReplica, Fault::ReplaceReplica];
+        let outcome = faults::run_alone(cluster, Load { seed: 15, ..Load::default() }, &sequence);
         let (report, seen) = outcome
             .unwrap_or_else(|error| panic!("{error}\nin {}\n{}", dir.display(), cluster.logs()));
-        let verdict = report.verdict(OPERATIONS_MIN * blows.len() as u64);
+        let verdict = report.verdict(OPERATIONS_MIN * sequence.len() as u64);
         assert!(verdict.is_ok(), "{verdict:?}\nin {}\n{}", dir.display(), cluster.logs());
         assert!(seen.iter().all(|one| one.errors == 0 && one.blocks_compared > 0), "{seen:?}");
     });
 }
 
 #[test]
-fn a_volume_that_nobody_uses_heals_too() {
+fn a_detached_volume_is_rebuilt_too() {
     on_cluster(quick(4), |cluster, _| {
         cluster.cli(0, &["volume", "detach", VOLUME]).unwrap();
         let lost = cluster.holders(0).unwrap().into_iter().find(|holder| *holder != 0).unwrap();
@@ -73,7 +72,7 @@ fn a_volume_that_nobody_uses_heals_too() {
     });
 }
 
-/// With as many nodes as replicas, the new one comes to the very node whose disk is gone.
+/// With as many nodes as replicas, the replica is rebuilt on the node that lost its disk.
 #[test]
 fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
     on_cluster(quick(3), |cluster, dir| {
@@ -82,7 +81,7 @@ fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
         std::fs::create_dir(&empty).unwrap();
         cluster.stop(2).unwrap();
         let other: &Path = &empty;
-        // So slow that it can be watched.
+        // The new disk is slow, so that the test can observe the rebuild.
         let slow = "slow-write=1/1,hold=200";
         let args = ["--disk".into(), other.into(), "--fault".into(), slow.into()];
         cluster.start_with(2, &args).unwrap();
@@ -111,7 +110,7 @@ fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
 }
 
 #[test]
-fn a_node_is_drained_and_goes() {
+fn a_node_is_drained_and_removed() {
     on_cluster(quick(4), |cluster, _| {
         let leaves = cluster.holders(0).unwrap().into_iter().find(|holder| *holder != 0).unwrap();
         let name = cluster.name(leaves);
@@ -129,7 +128,7 @@ fn a_node_is_drained_and_goes() {
                 .clone();
         assert_eq!(duty, "draining");
         cluster.identical(0).unwrap();
-        // Any node tells what all have done.
+        // Any node reports the events of all nodes.
         let events = cluster.cli(leaves, &["events"]).unwrap();
         for what in [
             "volume demo: building a new replica on node",
@@ -170,7 +169,7 @@ fn an_engine_leaves_a_node_that_is_drained_and_its_clients_may_stay() {
             }
             let found = connection.read(0, 8192).await.unwrap();
             assert!(found[..4096].iter().all(|b| *b == 1) && found[4096..].iter().all(|b| *b == 2));
-            // Who waits for the node to be empty hears that someone still uses it, and waits.
+            // The drain reports that the node still has clients, and waits for them.
             let asks = cluster.clone();
             let drain = tokio::task::spawn_blocking(move || {
                 asks.try_cli(1, &["node", "drain", asks.name(0)]).unwrap()
@@ -207,7 +206,7 @@ fn a_volume_gets_more_replicas_and_fewer_while_it_is_used() {
     });
 }
 
-/// Nobody who uses the volume notices, but for the node that was killed, if they were connected to it.
+/// Clients notice nothing, unless they were connected to the node that is killed.
 #[test]
 fn nodes_and_disks_are_replaced_and_restarted_in_turn() {
     on_cluster(Setup::five_that_heal_soon(), |cluster, dir| {
@@ -223,16 +222,16 @@ fn nodes_and_disks_are_replaced_and_restarted_in_turn() {
     });
 }
 
-/// A disk that works, but much slower than the others, is taken out of the way of writes.
+/// A replica whose disk is much slower than the others is demoted, so that it cannot delay writes.
 #[test]
-fn a_slow_disk_does_not_count() {
+fn a_replica_on_a_slow_disk_is_demoted() {
     let soon = ["--replace-after", "2s", "--shrink-after-ms", "500", "--rebalance", "asked"];
     let setup = Setup { nodes: 4, ..Setup::three().with(soon) };
     on_cluster(setup, |cluster, dir| {
         let slow = cluster.holders(0).unwrap().into_iter().find(|holder| *holder != 0).unwrap();
         let name = cluster.name(slow);
         cluster.stop(slow).unwrap();
-        // Nearly each takes longer than a tenth of what makes a node count as away.
+        // Nearly every write takes longer than a tenth of --shrink-after-ms.
         let fault = "slow-write=1/1,hold=1000";
         cluster.start_with(slow, &["--fault".into(), fault.into()]).unwrap();
         let done = AtomicBool::new(false);
@@ -264,7 +263,7 @@ fn write_until(cluster: &Cluster, done: &AtomicBool) {
             let (command, data) = (wire::CMD_WRITE, vec![1; 4096]);
             let write = Request { command, flags: 0, offset: 0, len: 4096, data: &data };
             connection.call(write).await.unwrap();
-            // Faster, and the slow one would fall behind altogether.
+            // At a higher rate, the slow replica would fall behind altogether.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });

@@ -19,7 +19,7 @@ fn request(data: &[u8]) -> Request<'_> {
 }
 
 #[test]
-fn a_write_of_a_closed_connection_comes_before_the_next_ones_or_never() {
+fn a_write_of_a_closed_connection_never_overwrites_a_newer_one() {
     on_cluster(Setup::three(), |cluster, _| {
         let target = cluster.target(0);
         let endpoint = &target.endpoints[0];
@@ -27,7 +27,7 @@ fn a_write_of_a_closed_connection_comes_before_the_next_ones_or_never() {
         LocalSet::new().block_on(&runtime, async {
             for round in 1..=ROUNDS {
                 let old = Connection::open(endpoint, VOLUME).await.unwrap();
-                // The node stands still while the write arrives and its connection closes.
+                // The node is paused while the write arrives and its connection closes.
                 cluster.freeze(0).unwrap();
                 let (early, later) = (vec![round; LEN], vec![round + 100; LEN]);
                 let sent = timeout(Duration::from_millis(10), old.call(request(&early))).await;

@@ -1,5 +1,4 @@
-//! A page of a replica's map is damaged: another replica is built in its place, and nobody notices. The volume
-//! is not in use, which does not keep it from being looked after.
+//! A replica with a corrupt map page is rebuilt automatically, even if its volume is detached.
 
 use crate::on_cluster;
 use crate::recover::{read, wait_healthy, write};
@@ -10,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const PAGE: usize = 4096;
-/// What a page begins with (docs/format/store.md), of the leaves of a map.
+/// The first bytes of a map's leaf page (docs/format/store.md).
 const MAP_LEAF: [u8; 8] = *b"HFPG\x01\0\x03\0";
 
-/// Flips a bit of every map page in a data file, old versions of it included; how many there were.
+/// Flips a bit in every map leaf of a data file, including old versions, and returns their number.
 fn damage_maps(file: &Path) -> usize {
     let bytes = std::fs::read(file).unwrap();
     let pages = bytes.chunks_exact(PAGE).enumerate();
@@ -26,12 +25,12 @@ fn damage_maps(file: &Path) -> usize {
 }
 
 #[test]
-fn a_replica_with_a_damaged_map_is_made_anew_though_nobody_uses_the_volume() {
+fn a_replica_with_a_damaged_map_is_rebuilt_while_detached() {
     on_cluster(Setup::three(), |cluster, _| {
         write(cluster, 0, 0..40, 7);
         let before = wait_healthy(cluster, 0, 3);
         cluster.cli(0, &["volume", "detach", VOLUME]).unwrap();
-        // What was written is in the map when it has stopped.
+        // After a clean stop, the map on disk includes all writes.
         cluster.stop(1).unwrap();
         assert!(damage_maps(&cluster.dir(1).join("disk/data")) > 0, "there are no map pages");
         cluster.start(1).unwrap();

@@ -1,5 +1,5 @@
-//! Clusters of three real processes under the verifying client, while nodes are
-//! killed, stopped, cut off from each other, and the volume is taken elsewhere.
+//! Clusters of real processes under the verifying client, while nodes are killed, stopped or
+//! partitioned, and the volume moves.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,4 @@
-//! The metadata group loses voters: for a while, for long, for good.
+//! The metadata group loses voters briefly, for a long time, or permanently.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
@@ -17,7 +17,7 @@ fn role_of<'a>(nodes: &'a Value, name: &str) -> Option<&'a Value> {
     nodes.as_array()?.iter().find(|node| node["name"] == name)
 }
 
-/// The voters, and the one that does not vote.
+/// Returns the three voters, and the node that does not vote.
 fn voters_and_spare(cluster: &Cluster) -> (Vec<usize>, usize) {
     let three = |nodes: &Value| {
         nodes.as_array().is_some_and(|nodes| nodes.iter().filter(|node| votes(node)).count() == 3)
@@ -62,7 +62,7 @@ fn recover(cluster: &Cluster, index: usize, further: &[&str]) -> ToolOutput {
 }
 
 #[test]
-fn a_group_that_lost_its_majority_goes_on_from_one_node() {
+fn a_group_that_lost_its_majority_is_recovered_from_one_node() {
     on_cluster(four("10m"), |cluster, dir| {
         let (voters, spare) = voters_and_spare(cluster);
         let [left, second, third] = voters[..] else { panic!("{voters:?}") };
@@ -73,7 +73,7 @@ fn a_group_that_lost_its_majority_goes_on_from_one_node() {
         assert_eq!(export["cluster"], before["cluster"]["id"]);
         assert_eq!(export["volumes"].as_array().unwrap().len(), 1);
 
-        // While the others are there, it is no use.
+        // Recovery is refused while the node or the rest of its group is running.
         let running = recover(cluster, left, &["--majority-is-lost"]);
         assert!(running.code == 1 && running.err.contains("in use"), "{running:?}");
         cluster.stop(left).unwrap();
@@ -92,7 +92,7 @@ fn a_group_that_lost_its_majority_goes_on_from_one_node() {
         let done = recover(cluster, left, &["--majority-is-lost"]);
         assert_eq!(done.code, 0, "{done:?}");
 
-        // The one that runs joins by itself, in the same process.
+        // The spare node joins the new group automatically, without a restart.
         cluster.start(left).unwrap();
         let name = cluster.name(spare);
         let both = |nodes: &Value| {
@@ -102,7 +102,7 @@ fn a_group_that_lost_its_majority_goes_on_from_one_node() {
         cluster.wait(left, &["node", "list"], COME_UP_MAX, "it joins", both).unwrap();
         assert!(!cluster.has_ended(spare).unwrap());
 
-        // The old majority turns up, and changes nothing.
+        // The old majority returns, and changes nothing.
         cluster.start(second).unwrap();
         cluster.start(third).unwrap();
         cluster.wait_formed().unwrap();

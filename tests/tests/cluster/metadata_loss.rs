@@ -1,4 +1,4 @@
-//! The metadata of all nodes are gone, with every export: what the replicas remember brings the cluster back.
+//! All nodes lose their metadata and every export. The cluster is recovered from replica labels.
 
 use crate::on_cluster;
 use crate::recover::{read, wait_healthy, write};
@@ -30,7 +30,7 @@ fn a_cluster_without_any_metadata_comes_back_from_its_disks() {
         (0..3).for_each(|node| cluster.stop(node).unwrap());
         (0..3).for_each(|node| forget(cluster, node));
 
-        // Two that are started now could form a new cluster, and wait for theirs instead.
+        // These two nodes could form a new cluster, but must wait for their old one.
         cluster.start(1).unwrap();
         cluster.start(2).unwrap();
 
@@ -63,10 +63,10 @@ fn a_cluster_without_any_metadata_comes_back_from_its_disks() {
     });
 }
 
-/// After an export was made, one replica left and another came, and more was acknowledged. The export names a
-/// majority that lacks it: the volume waits for one that has it.
+/// After the export, a replica was replaced and more writes were acknowledged. The export names a
+/// majority that lacks those writes, so the volume must wait for a replica that has them.
 #[test]
-fn what_was_acknowledged_after_an_old_export_is_not_forgotten() {
+fn writes_acknowledged_after_an_old_export_are_not_lost() {
     let setup = Setup::three().with(["--replace-after", "2s", "--shrink-after-ms", "1000"]);
     on_cluster(Setup { nodes: 4, ..setup }, |cluster, dir| {
         let [left, _, gone] = cluster.holders(0).unwrap()[..] else { panic!("three replicas") };
@@ -95,7 +95,8 @@ fn what_was_acknowledged_after_an_old_export_is_not_forgotten() {
         let done = recover(cluster, left, &from);
         assert!(done.code == 0 && done.out.contains("has a newer replica set than"), "{done:?}");
 
-        // Two of three that the export names, and one of them knows nothing.
+        // These hold two of the three replicas in the export, and one of them is unaware of the
+        // change.
         cluster.start(left).unwrap();
         cluster.start(gone).unwrap();
         let here = |nodes: &Value| {

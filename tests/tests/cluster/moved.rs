@@ -1,4 +1,4 @@
-//! Nodes whose machines got new addresses, and a machine that was copied with its node.
+//! Nodes that change their addresses, and a node whose machine was cloned.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
@@ -9,7 +9,7 @@ use tokio::task::LocalSet;
 
 const LEN: usize = 4096;
 
-/// Writes `fill` to a block of its own, and reads those of all before it.
+/// Writes `fill` to its own block, and checks the blocks of all earlier values.
 fn write_on(cluster: &Cluster, node: usize, fill: u8) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
@@ -42,7 +42,7 @@ fn every_node_comes_back_at_a_new_address_and_serves_its_data() {
             cluster.wait_served(0).unwrap();
             write_on(cluster, 0, 1 + round as u8);
         }
-        // Every stream between engine and replicas found its way, from either side.
+        // The streams between the engine and the replicas reconnect, wherever the engine runs.
         cluster.identical(0).unwrap();
         cluster.attach(1).unwrap();
         write_on(cluster, 1, 4);
@@ -66,7 +66,7 @@ fn a_copy_of_a_running_node_ends_and_says_why() {
         let names_all =
             ["is already running", "copy of its data directory", copy.to_str().unwrap()];
         assert!(names_all.iter().all(|words| said.contains(words)), "{said}");
-        // The first one goes on as if nothing had been.
+        // The original node is unaffected.
         assert!(!cluster.has_ended(1).unwrap());
         write_on(cluster, 0, 2);
         cluster.identical(0).unwrap();

@@ -7,15 +7,15 @@ use holdfast_tests::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Load before, during and after a cut.
+/// The duration of the load before, during and after a partition.
 const LOAD: Duration = Duration::from_secs(2);
-/// Long enough for leases, for the failure detector and for elections.
+/// The duration of a partition, which outlasts leases, failure detection and elections.
 const CUT: Duration = Duration::from_secs(8);
-/// Fewer operations than this are no load; a slow machine gets more time for them.
+/// The minimum number of operations for a meaningful load. A slow machine gets more time.
 const OPERATIONS_MIN: u64 = 250;
 
-/// Load on the volume while `act` does something to the network; then everything
-/// is read and compared. `act` says where the volume is served at the end.
+/// Runs the load while `act` disturbs the network, and then checks the volume and its replicas.
+/// `act` returns the node that serves the volume at the end.
 fn under_load(setup: Setup, act: impl AsyncFn(&Arc<Cluster>, &Client) -> Result<usize>) {
     on_cluster(setup, |cluster, dir| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -52,7 +52,7 @@ fn three() -> Setup {
     Setup::three().in_namespaces()
 }
 
-/// Load for so long, at the end of which operations must still be answered.
+/// Lets the load run for `during`, and asserts that operations are still answered afterwards.
 async fn goes_on(client: &Client, during: Duration) {
     tokio::time::sleep(during).await;
     let before = client.report().operations();
@@ -67,7 +67,7 @@ fn an_engine_cut_off_from_the_quorum_writes_nothing_and_is_replaced() {
         let network = cluster.network();
         network.cut(0, 1)?;
         network.cut(0, 2)?;
-        // Whatever was under way may still be answered; then nothing is.
+        // Requests in flight may still complete, but no later one may.
         tokio::time::sleep(LOAD).await;
         let before = client.report().operations();
         tokio::time::sleep(LOAD).await;
@@ -85,7 +85,7 @@ fn an_engine_cut_off_from_the_quorum_writes_nothing_and_is_replaced() {
 }
 
 #[test]
-fn a_replica_that_hears_and_is_not_heard_stops_nothing() {
+fn a_replica_that_cannot_send_does_not_block_io() {
     under_load(three(), async |cluster, client| {
         cluster.network().cut_one_way(2, 0)?;
         goes_on(client, CUT).await;
@@ -95,7 +95,7 @@ fn a_replica_that_hears_and_is_not_heard_stops_nothing() {
 }
 
 #[test]
-fn a_replica_that_is_heard_and_hears_nothing_stops_nothing() {
+fn a_replica_that_cannot_receive_does_not_block_io() {
     under_load(three(), async |cluster, client| {
         cluster.network().cut_one_way(0, 2)?;
         goes_on(client, CUT).await;
@@ -108,7 +108,7 @@ fn a_replica_that_is_heard_and_hears_nothing_stops_nothing() {
 fn the_metadata_group_is_cut_in_two() {
     under_load(three(), async |cluster, client| {
         let network = cluster.network();
-        // First two that both see the third, then one from both others.
+        // First two nodes lose each other but still reach the third. Then one node is isolated.
         network.cut(1, 2)?;
         goes_on(client, CUT).await;
         network.heal()?;
@@ -121,7 +121,7 @@ fn the_metadata_group_is_cut_in_two() {
 }
 
 #[test]
-fn without_a_metadata_group_attached_volumes_go_on() {
+fn attached_volumes_are_served_without_a_metadata_quorum() {
     let mut setup = Setup::three().with(["--voters", "5"]);
     setup.nodes = 5;
     on_cluster(setup, |cluster, _| {
@@ -133,7 +133,7 @@ fn without_a_metadata_group_attached_volumes_go_on() {
         let (with, without): (Vec<usize>, Vec<usize>) = (0..5).partition(|index| holds(*index));
         let engine = with[0];
         cluster.attach(engine).unwrap();
-        // Three of five voters, one of three replicas.
+        // This kills three of five voters, but only one of three replicas.
         let killed = [without[0], without[1], with[1]];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {

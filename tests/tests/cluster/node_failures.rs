@@ -48,7 +48,7 @@ fn an_engine_that_is_gone_is_replaced_while_clients_wait() {
     }
 }
 
-/// Clients are connected to a node that passes their I/O on, wherever the engine goes, and back.
+/// Clients stay connected to one node, which relays their I/O while the engine moves away and back.
 #[test]
 fn the_engine_moves_and_clients_stay() {
     let moves = [

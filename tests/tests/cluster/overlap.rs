@@ -1,5 +1,4 @@
-//! Many writers on the same few blocks: a mirror without a common order leaves
-//! replicas that differ.
+//! Many writers overlap on a few blocks. Without a common write order, the replicas would diverge.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::Setup;
@@ -9,11 +8,11 @@ use std::time::Duration;
 
 fn overlap(load: Load) {
     on_cluster(Setup::three(), |cluster, dir| {
-        let blows = [Fault::KillReplica, Fault::KillEngine];
-        let (report, _) = faults::run_alone(cluster, load, &blows)
+        let sequence = [Fault::KillReplica, Fault::KillEngine];
+        let (report, _) = faults::run_alone(cluster, load, &sequence)
             .unwrap_or_else(|error| panic!("{error}\nin {}", dir.display()));
         println!("{report}");
-        let verdict = report.verdict(OPERATIONS_MIN * blows.len() as u64);
+        let verdict = report.verdict(OPERATIONS_MIN * sequence.len() as u64);
         assert!(verdict.is_ok(), "{verdict:?}\nin {}\n{}", dir.display(), cluster.logs());
     });
 }

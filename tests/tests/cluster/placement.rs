@@ -1,4 +1,4 @@
-//! Where replicas are: tags, zones, and how full disks are.
+//! Replica placement by tags, zones and disk usage.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
@@ -6,7 +6,7 @@ use holdfast_tests::nbd::{Connection, Request, wire};
 use serde_json::Value;
 use std::ffi::OsString;
 
-/// What each volume is filled with: with three volumes, half of a disk of 128 MiB.
+/// The data in each volume. Three volumes fill about half of a 128 MiB disk.
 const FILLED_MIB: u64 = 20;
 
 fn replicas(volume: &Value) -> Vec<&str> {
@@ -33,7 +33,7 @@ fn fill(cluster: &Cluster, name: &str) {
 }
 
 #[test]
-fn replicas_are_where_tags_and_zones_want_them() {
+fn placement_follows_tags_and_zones() {
     let dir = tempfile::Builder::new().prefix("holdfast-cluster-").tempdir().unwrap();
     let setup = Setup { nodes: 4, ..Setup::three() };
     let cluster = Cluster::prepare(dir.path(), setup).unwrap();
@@ -80,7 +80,7 @@ fn replicas_are_where_tags_and_zones_want_them() {
 }
 
 #[test]
-fn a_new_node_takes_its_part_and_a_full_disk_is_relieved() {
+fn rebalancing_fills_a_new_node_and_relieves_a_full_disk() {
     let setup = Setup::three().with(["--capacity", "128MiB"]);
     on_cluster(Setup { nodes: 4, ..setup }, |cluster, _| {
         let holds = |volume: &Value| replicas(volume).contains(&"node4");
@@ -94,14 +94,14 @@ fn a_new_node_takes_its_part_and_a_full_disk_is_relieved() {
             fill(cluster, name);
         }
         assert!(!all().as_array().unwrap().iter().any(holds));
-        // It counts as new from here on, and nobody asks for anything.
+        // The uncordoned node acts as a new one, and rebalancing starts without a request.
         cluster.cli(0, &["node", "uncordon", "node4"]).unwrap();
         let evened = |volumes: &Value| {
             let volumes = volumes.as_array().unwrap();
-            let whole = |volume: &Value| {
+            let is_healthy = |volume: &Value| {
                 volume["health"]["state"] == "healthy" && replicas(volume).len() == 3
             };
-            volumes.iter().all(whole) && volumes.iter().any(holds)
+            volumes.iter().all(is_healthy) && volumes.iter().any(holds)
         };
         cluster.wait(0, &["volume", "list"], COME_UP_MAX, "a replica on node4", evened).unwrap();
         let preview = cluster.cli(0, &["node", "drain", "node4", "--preview"]).unwrap();

@@ -1,5 +1,5 @@
-//! Most replicas of a volume are gone for good: it goes on from one that is left, and what turns up later
-//! of the others does not mix in.
+//! A volume permanently loses a majority of its replicas, and is recovered from a survivor. Old
+//! replicas that return later must not affect it.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
@@ -32,7 +32,7 @@ pub(crate) fn write(cluster: &Cluster, node: usize, blocks: std::ops::Range<u64>
     });
 }
 
-/// What each of these blocks is filled with.
+/// Returns the fill byte of each of these blocks.
 pub(crate) fn read(cluster: &Cluster, node: usize, blocks: std::ops::Range<u64>) -> Vec<u8> {
     on_runtime(async {
         let target = cluster.target(node);
@@ -51,7 +51,7 @@ fn replicas(volume: &Value) -> &[Value] {
     volume["replicas"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Waits until so many replicas hold everything.
+/// Waits until the volume is healthy with `count` voting replicas.
 pub(crate) fn wait_healthy(cluster: &Cluster, asked: usize, count: usize) -> Value {
     let healthy = |volume: &Value| {
         let voter = |replica: &Value| replica["voter"] == true;
@@ -62,16 +62,16 @@ pub(crate) fn wait_healthy(cluster: &Cluster, asked: usize, count: usize) -> Val
     cluster.wait(asked, &SHOW, COME_UP_MAX, "all replicas", healthy).unwrap()
 }
 
-/// Refused, with these words.
+/// Asserts that recovery from `from` is refused with an error that contains `words`.
 pub(crate) fn refused(cluster: &Cluster, asked: usize, from: &str, words: &str) {
     let args = [&RECOVER[..], &["--accept-data-loss", "--from", from]].concat();
     let said = cluster.try_cli(asked, &args).unwrap();
     assert!(said.code != 0 && said.err.contains(words), "{}: {} {}", said.code, said.out, said.err);
 }
 
-/// The disks of two of three nodes are gone, and with them the majority; the third has everything.
+/// Two of three nodes lose their disks, and so the quorum. The third has every write.
 #[test]
-fn a_volume_goes_on_from_the_only_disk_that_is_left() {
+fn a_volume_is_recovered_from_its_last_disk() {
     on_cluster(Setup::three(), |cluster, dir| {
         on_runtime(async {
             let client = Client::new(Load { seed: 31, moves: true, ..Load::default() });
@@ -95,7 +95,7 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
             assert!(said.code == 0, "{} {}\n{}", said.out, said.err, cluster.logs());
             assert!(said.err.contains("continues from the replica on node1"), "{}", said.err);
 
-            // All that was acknowledged is there, and the volume is as good as new.
+            // Every acknowledged write has survived, and the volume is fully usable.
             cluster.wait_served(0).unwrap();
             assert!(client.sweep(&cluster.target(0)).await);
             client.serve(cluster.target(0));
@@ -103,7 +103,8 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
             client.pause().await;
             let now = wait_healthy(cluster, 0, 3);
 
-            // A lost disk turns up, beside the new one that has a replica of the same volume by now.
+            // A lost disk returns beside its replacement, which has a replica of the same volume by
+            // now.
             cluster.stop(1).unwrap();
             let both = [cluster.dir(1).join("disk"), dir.join("empty1")];
             cluster.start_with(1, &disks(&both)).unwrap();
@@ -130,7 +131,7 @@ fn a_volume_goes_on_from_the_only_disk_that_is_left() {
             events.contains("volume demo: recovered with possible data loss; the volume continues"),
             "{events}"
         );
-        // Its node has deleted what it held.
+        // The node has deleted the old replica.
         cluster.stop(1).unwrap();
         let said = cluster.offline(1, &["replica".into(), "inspect".into()]).unwrap();
         assert!(said.code == 0 && !said.out.contains("history"), "{} {}", said.out, said.err);
@@ -153,10 +154,10 @@ fn lose_disks(cluster: &Cluster, dir: &Path) {
     }
 }
 
-/// The replica that is left was away when the others acknowledged more. That is lost, and stays lost when
-/// a node comes back that has it.
+/// The surviving replica was down while the others acknowledged more writes. Those writes are lost,
+/// and must not reappear when a node that has them returns.
 #[test]
-fn what_only_lost_nodes_had_does_not_come_back_with_them() {
+fn writes_lost_in_a_recovery_do_not_return_with_their_nodes() {
     let setup = Setup::three().sharded().with(["--voters", "5", "--shrink-after-ms", "1000"]);
     on_cluster(Setup { nodes: 5, ..setup }, |cluster, _| {
         let holders = cluster.holders(0).unwrap();
@@ -194,7 +195,7 @@ fn what_only_lost_nodes_had_does_not_come_back_with_them() {
         wait_healthy(cluster, asked, 3);
         write(cluster, asked, 6..10, 3);
 
-        // One comes back with all that it had, and gets a new replica in place of the old one.
+        // A lost node returns with its data, and a new replica replaces its old one.
         cluster.start(lost).unwrap();
         cluster.cli(asked, &["volume", "replicas", VOLUME, "4"]).unwrap();
         wait_healthy(cluster, asked, 4);
@@ -205,9 +206,9 @@ fn what_only_lost_nodes_had_does_not_come_back_with_them() {
     });
 }
 
-/// The only replica of a volume has a damaged log: what the log is sure of is left, and goes on.
+/// A volume's only replica has a damaged log. Recovery keeps the intact part.
 #[test]
-fn the_only_replica_goes_on_without_the_damaged_part_of_its_log() {
+fn the_only_replica_is_recovered_without_the_damaged_part_of_its_log() {
     on_cluster(Setup::three(), |cluster, _| {
         cluster.cli(0, &["volume", "replicas", VOLUME, "1"]).unwrap();
         wait_healthy(cluster, 0, 1);

@@ -22,7 +22,7 @@ async fn write(connection: &Connection, fill: u8) {
     connection.call(write).await.unwrap();
 }
 
-/// Once the node lets clients in.
+/// Connects, and retries until the node admits clients.
 async fn connect(cluster: &Cluster, node: usize) -> Connection {
     let deadline = Instant::now() + COME_UP_MAX;
     loop {
@@ -38,14 +38,14 @@ fn uri(cluster: &Cluster, node: usize) -> String {
 }
 
 #[test]
-fn a_node_relays_a_volume_when_it_is_told_to_and_until_it_is_told_not_to() {
+fn a_relay_starts_and_ends_on_request() {
     on_cluster(Setup::three(), |cluster, _| {
         let info = || tools::run(&mut command!("qemu-img", "info", uri(cluster, 2))).unwrap();
         assert_ne!(info().code, 0);
         cluster.cli(0, &["volume", "relay", VOLUME, "node3"]).unwrap();
         let relays = |volume: &Value| volume["relays"][0] == "node3";
         cluster.wait(2, &SHOW, COME_UP_MAX, "a relay", relays).unwrap();
-        // It begins soon after it has heard of it.
+        // The node starts to relay shortly after it learns of the change.
         let deadline = Instant::now() + COME_UP_MAX;
         while info().code != 0 {
             assert!(Instant::now() < deadline, "{:?}\n{}", info(), cluster.logs());
@@ -58,8 +58,8 @@ fn a_node_relays_a_volume_when_it_is_told_to_and_until_it_is_told_not_to() {
     });
 }
 
-/// The engine's node stands still for so long that another takes over. When it goes on, it answers nothing from
-/// the past, and whoever connects to it again is served by the new engine.
+/// The engine's node is paused until another takes over. After it resumes, it must return no stale
+/// data, and must relay new clients to the new engine.
 #[test]
 fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
     let soon = ["--shrink-after-ms", "1000"];
@@ -73,7 +73,7 @@ fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
             write(&old, 1).await;
             let other = connect(cluster, 1).await;
             cluster.freeze(0).unwrap();
-            // Waits until there is an engine again.
+            // This write waits for the failover.
             write(&other, 2).await;
             let volume = cluster.json(1, &SHOW).unwrap();
             assert!(!attached_to("node1")(&volume), "{volume}");
@@ -89,8 +89,8 @@ fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
     });
 }
 
-/// A host with two paths keeps an optimized one, and the engine there waits for no lease: it serves before the
-/// other's node has ended.
+/// A host with two paths keeps an optimized one. The new engine waits for no lease, so it serves
+/// before the old engine's node has exited.
 #[test]
 fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
     on_cluster(Setup::three(), |cluster, _| {

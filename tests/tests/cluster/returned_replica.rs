@@ -1,4 +1,4 @@
-//! A replica that was deleted is on its disk again, where a new one of its volume is wanted.
+//! A deleted replica reappears on a disk on which its volume needs a new replica.
 
 use crate::on_cluster;
 use crate::recover::{read, wait_healthy, write};
@@ -13,7 +13,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_deleted_replica_that_is_back_makes_room_for_a_new_one() {
+fn a_deleted_replica_that_reappears_is_replaced() {
     on_cluster(Setup::three().sharded(), |cluster, _| {
         write(cluster, 0, 0..40, 7);
         wait_healthy(cluster, 0, 3);
@@ -22,7 +22,7 @@ fn a_deleted_replica_that_is_back_makes_room_for_a_new_one() {
         copy(&disk, &before);
         cluster.start(2).unwrap();
         cluster.wait_formed().unwrap();
-        // The one that stays is the engine's own.
+        // The replica on the engine's node is the one that stays.
         cluster.cli(0, &["volume", "replicas", VOLUME, "1"]).unwrap();
         let empty = |disks: &Value| {
             disks.as_array().unwrap().iter().filter(|disk| disk["replicas"] == 0).count() == 2

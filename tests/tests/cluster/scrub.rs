@@ -1,4 +1,4 @@
-//! Scrubs come by themselves, read every replica, and leave no bad block behind.
+//! Scrubs start automatically, read every replica, and repair every bad block.
 
 use crate::on_cluster;
 use crate::recover::{read, write};
@@ -12,12 +12,12 @@ const SHOW: [&str; 3] = ["volume", "show", VOLUME];
 const BLOCKS: u64 = 40;
 const BLOCK: [u8; 4096] = [7; 4096];
 
-/// Leaves the volume detached, and a node stopped on whose disk every block is bad. Which node.
+/// Detaches the volume, stops a node, and corrupts every block of its replica. Returns that node.
 fn spoil_a_replica(cluster: &Cluster) -> usize {
     write(cluster, 0, 0..BLOCKS, BLOCK[0]);
     cluster.wait_applied(0, COME_UP_MAX).unwrap();
     cluster.cli(0, &["volume", "detach", VOLUME]).unwrap();
-    // The first one's node scrubs.
+    // The node of the first replica runs the scrub, so another one is chosen.
     let node = cluster.holders(0).unwrap().into_iter().rfind(|node| *node != 0).unwrap();
     cluster.stop(node).unwrap();
     let path = cluster.dir(node).join("disk/data");
@@ -36,7 +36,7 @@ fn wait_for_event(cluster: &Cluster, words: &str) {
 }
 
 #[test]
-fn a_scrub_waits_for_a_replica_that_is_away_and_mends_all_of_it() {
+fn a_scrub_waits_for_an_offline_replica_and_repairs_all_of_it() {
     on_cluster(Setup::three(), |cluster, _| {
         let node = spoil_a_replica(cluster);
         cluster.cli(0, &["volume", "scrub", VOLUME]).unwrap();
@@ -57,7 +57,7 @@ fn a_scrub_waits_for_a_replica_that_is_away_and_mends_all_of_it() {
 }
 
 #[test]
-fn a_volume_that_nobody_uses_is_mended_by_one_scrub_that_nobody_asks_for() {
+fn one_automatic_scrub_repairs_a_detached_volume() {
     on_cluster(Setup::three().with(["--scrub-every", "2s"]), |cluster, _| {
         let node = spoil_a_replica(cluster);
         cluster.start(node).unwrap();
@@ -67,11 +67,11 @@ fn a_volume_that_nobody_uses_is_mended_by_one_scrub_that_nobody_asks_for() {
     });
 }
 
-/// Or a node that is restarted every week would never begin.
+/// Otherwise a node that restarts every week would never scrub.
 #[test]
 fn the_time_until_the_first_scrub_outlasts_a_restart() {
     on_cluster(Setup::three().with(["--scrub-every", "2m"]), |cluster, _| {
-        // Not the engine's node: the volume may come here any time.
+        // A node without the engine also records the time, because the volume may move there.
         let noted = || std::fs::read_to_string(cluster.dir(1).join("scrubs")).ok();
         cluster.wait(0, &SHOW, COME_UP_MAX, "a note of the volume", |_| noted().is_some()).unwrap();
         let first = noted();

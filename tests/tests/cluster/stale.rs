@@ -1,5 +1,5 @@
-//! An engine that was stopped and replaced neither writes nor answers reads from
-//! the past when it goes on, on whatever connection it is asked.
+//! An engine that was paused and replaced must neither write nor serve stale reads after it
+//! resumes, on any connection.
 
 use crate::on_cluster;
 use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
@@ -12,7 +12,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 const LEN: usize = 4096;
-/// Enough for an engine that goes on to answer what had piled up.
+/// The time that a resumed engine gets to answer its queued requests.
 const ANSWER: Duration = Duration::from_secs(3);
 
 async fn write(connection: &Connection, block: u64, fill: u8) -> Result<()> {
@@ -39,7 +39,7 @@ async fn take_over(cluster: &Cluster, old: usize, new: usize, round: u8) {
     write(&before, 1, round).await.unwrap();
     assert_eq!(read(&before, 1).await.unwrap(), round);
     cluster.freeze(old).unwrap();
-    // What arrives while it is stopped: it finds these first when it goes on.
+    // These requests arrive while the engine is paused, so it sees them first when it resumes.
     let asked: Vec<_> = (0..8)
         .map(|_| {
             let before = before.clone();
@@ -89,7 +89,7 @@ async fn take_over(cluster: &Cluster, old: usize, new: usize, round: u8) {
 }
 
 #[test]
-fn a_stopped_engine_that_goes_on_is_silent() {
+fn a_replaced_engine_serves_nothing_stale_after_it_resumes() {
     on_cluster(Setup::three(), |cluster, _| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         LocalSet::new().block_on(&runtime, async {

@@ -1,4 +1,4 @@
-//! Whoever watches a volume, or follows events, sees what happens without asking again.
+//! Commands that watch a volume or follow events print changes as they happen.
 
 use crate::on_cluster;
 use crate::recover::{wait_healthy, write};
@@ -10,7 +10,7 @@ use std::process::{Child, Command};
 
 const SHOW: [&str; 3] = ["volume", "show", VOLUME];
 
-/// A command that goes on printing.
+/// A running command whose output goes to a file.
 struct Watcher {
     child: Child,
     out: PathBuf,
@@ -38,7 +38,7 @@ impl Drop for Watcher {
 }
 
 #[test]
-fn changes_and_losses_show_up_for_those_who_watch() {
+fn watching_commands_show_changes_and_failures() {
     on_cluster(Setup::three(), |cluster, _| {
         let volume = Watcher::start(cluster, &["volume", "show", VOLUME, "--watch"]);
         let events = Watcher::start(cluster, &["events", "--follow"]);

@@ -4,12 +4,12 @@ use crate::in_scratch;
 use holdfast_tests::chaos::{Campaign, FaultKind, OPERATIONS_MIN};
 use holdfast_tests::operate::{self, Event, Scenario, Totals};
 
-/// What the plan has of each kind of blow.
+/// Counts the campaign's planned faults by kind.
 fn planned(campaign: &Campaign) -> [u64; FaultKind::KINDS.len()] {
     let mut counts = [0; FaultKind::KINDS.len()];
     for phase in (1..=campaign.phases).map(|number| campaign.phase(number)) {
-        for blow in phase.faults {
-            counts[blow.what.kind()] += 1;
+        for fault in phase.faults {
+            counts[fault.what.kind()] += 1;
         }
     }
     counts
@@ -49,7 +49,7 @@ fn on_three() -> Campaign {
     }
 }
 
-/// Two nodes more than the volume has replicas, and voters that survive two.
+/// Five nodes: two more than the volume has replicas, with voters that tolerate two failures.
 fn on_five() -> Campaign {
     let (nodes, phases) = (5, 2);
     Campaign { nodes, phases, tight: false, block_bytes: 4096, ..Campaign::draw(52, 1) }
@@ -77,7 +77,7 @@ fn two_clusters_and_a_bucket_match_the_model() {
 }
 
 #[test]
-fn the_two_campaigns_have_every_kind_of_blow() {
+fn the_two_campaigns_have_every_kind_of_fault() {
     let (three, five) = (planned(&on_three()), planned(&on_five()));
     for ((kind, three), five) in FaultKind::KINDS.iter().zip(three).zip(five) {
         println!("{kind:<12} {three:>3} {five:>3}");

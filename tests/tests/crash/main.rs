@@ -9,7 +9,7 @@ mod power;
 
 use std::path::Path;
 
-/// Keeps the data of a failed run.
+/// Runs `test` in a temporary directory, which is kept if the test fails.
 fn in_scratch<T>(test: impl FnOnce(&Path) -> T) -> T {
     let dir = tempfile::Builder::new().prefix("holdfast-crash-").tempdir().unwrap().keep();
     let result = test(&dir);

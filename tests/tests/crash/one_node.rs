@@ -1,7 +1,7 @@
 //! One node killed at random instants under the verifying client.
 //!
-//! `--fault withhold` keeps what was not flushed in the process's memory, so that
-//! a kill loses it: what a power cut does.
+//! `--fault withhold` keeps unflushed writes in the process's memory, so that a kill loses them as
+//! a power cut would.
 
 use crate::in_scratch;
 use holdfast_tests::daemon::{DaemonServer, Options};
@@ -10,9 +10,9 @@ use holdfast_tests::verify::{self, Load, Plan, Report};
 use std::path::Path;
 use std::time::Duration;
 
-/// Fewer operations than this in an average round are no test.
+/// The minimum average number of operations per round for a meaningful test.
 const OPERATIONS_PER_ROUND: u64 = 50;
-/// After a restart a node waits until whatever it granted before is over.
+/// Short leases speed up restarts, because a node waits for its earlier grants to expire.
 const SHORT_LEASES: [&str; 2] = ["--lease-ms", "100"];
 const VOLUME: [&str; 2] = ["--size", "64MiB"];
 

@@ -1,7 +1,7 @@
-//! Cuts of power on a file system that does not sync a write because the write asks for it.
+//! Power cuts on a file system that ignores the sync flag of an individual write.
 //!
-//! On FUSE (and virtiofs, which is the same in the kernel) a write that io_uring has under way
-//! with `RWF_DSYNC` is answered when it is written, not when it is synced.
+//! On FUSE, and on virtiofs which shares its kernel code, an `io_uring` write with `RWF_DSYNC`
+//! completes before it has been synced.
 
 use crate::in_scratch;
 use holdfast_tests::Result;
@@ -11,10 +11,10 @@ use holdfast_tests::verify::{self, Load, Plan, Server, client::Target};
 use std::time::Duration;
 
 const ROUNDS: u64 = 10;
-/// Fewer operations than this are no test.
+/// The minimum number of operations for a meaningful test.
 const OPERATIONS_MIN: u64 = 50 * ROUNDS;
 
-/// A daemon with its disk on such a file system. Whoever ends it also cuts the power.
+/// A daemon whose disk is on such a file system. Ending the daemon also cuts the power.
 struct PowerCutDaemon {
     daemon: DaemonServer,
     file_system: PowerCutFs,
@@ -72,11 +72,11 @@ fn survives_on(backend: &str, seed: u64) {
 }
 
 #[test]
-fn cuts_of_power_lose_nothing_on_fuse_with_io_uring() {
+fn power_loss_loses_nothing_on_fuse_with_io_uring() {
     survives_on("uring", 11);
 }
 
 #[test]
-fn cuts_of_power_lose_nothing_on_fuse_with_threads() {
+fn power_loss_loses_nothing_on_fuse_with_threads() {
     survives_on("threads", 12);
 }

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-/// The rows that are inserted before the second that is restored, at least.
+/// The minimum number of rows that are inserted before the restore point.
 const ROWS: u64 = 50;
 
 /// Starts a cluster in `dir/name` that has the store as its target.

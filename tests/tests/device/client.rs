@@ -10,28 +10,28 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A server or client answers by then, also on a busy machine, or never.
+/// The timeout for a server or a client, which allows for a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// How one kind of database is used.
 pub(crate) struct Kind {
-    /// Its name, which is its directory's, too.
+    /// The name of the database and of its directory.
     pub(crate) name: &'static str,
-    /// Runs as this user.
+    /// The user that runs the server.
     pub(crate) user: Option<&'static str>,
-    /// Makes a database in the directory.
+    /// Returns the command that initialises a database in the directory.
     pub(crate) make: fn(&Path) -> Option<Command>,
-    /// Serves it.
+    /// Returns the command that runs the server.
     pub(crate) serve: fn(&Path) -> Option<Command>,
-    /// Asks it: a statement for each line of standard input.
+    /// Returns a client that executes one statement for each line of standard input.
     pub(crate) client: fn(&Path) -> Command,
-    /// The answer is 0, once it serves.
+    /// A statement that prints 0 once the server is ready.
     pub(crate) zero: &'static str,
-    /// Makes what the numbers go to, if that has to be made.
+    /// The statement that creates the table of numbers, or empty if none is needed.
     pub(crate) table: &'static str,
-    /// Stores a number; the answer is the number.
+    /// Returns a statement that stores a number and prints it.
     pub(crate) store: fn(u64) -> String,
-    /// The answers: how many numbers there are, and the last one.
+    /// Statements that print the count of stored numbers, and then the last one.
     pub(crate) count: &'static str,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Kind {
 #[derive(Default)]
 pub(crate) struct Progress {
     pub(crate) acknowledged: AtomicU64,
-    /// The longest wait for that, since somebody set it to 0.
+    /// The longest wait for an acknowledgement since this field was last reset.
     pub(crate) longest_ms: AtomicU64,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Database {
     server: Option<Process>,
 }
 
-/// The program under the user's name, in a session of its own.
+/// Wraps `command` so that it runs as `user`.
 pub(crate) fn as_user(user: Option<&str>, command: Command) -> Command {
     let Some(user) = user else { return command };
     let mut other = Command::new("setpriv");
@@ -61,12 +61,12 @@ pub(crate) fn as_user(user: Option<&str>, command: Command) -> Command {
 }
 
 impl Database {
-    /// One that is already on `mount`.
+    /// Refers to an existing database on `mount`.
     pub(crate) fn existing(kind: &'static Kind, mount: &Path) -> Database {
         Database { kind, dir: mount.join(kind.name), server: None }
     }
 
-    /// Makes one on `mount`.
+    /// Creates a database on `mount`.
     pub(crate) fn make(kind: &'static Kind, mount: &Path) -> Database {
         let database = Database::existing(kind, mount);
         std::fs::create_dir(&database.dir).unwrap();
@@ -80,7 +80,7 @@ impl Database {
         database
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the server, and waits until it answers.
     pub(crate) fn start(&mut self) {
         if let Some(serve) = (self.kind.serve)(&self.dir) {
             let mut serve = as_user(self.kind.user, serve);
@@ -92,10 +92,10 @@ impl Database {
         Wait::new(ANSWER_MAX, 100).until(&format!("an answer from {}", self.kind.name), answers);
     }
 
-    /// Kills the server: what it has in memory is gone.
+    /// Kills the server, which loses its in-memory state.
     pub(crate) fn kill(&mut self) {
         if let Some(mut server) = self.server.take() {
-            // Its children, too.
+            // Signalling the process group also kills the server's children.
             let group = rustix::process::Pid::from_child(&server.0);
             let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
             let _ = server.0.wait();
@@ -138,7 +138,8 @@ impl Database {
         count.parse().unwrap()
     }
 
-    /// Insists that it holds all that was acknowledged, and at most one number more. How many it holds.
+    /// Asserts that the database has every acknowledged number and at most one more. Returns the
+    /// count.
     pub(crate) fn check(&self, acknowledged: u64) -> u64 {
         let count = self.count();
         let name = self.kind.name;
@@ -165,10 +166,11 @@ struct Client {
 
 impl Client {
     fn new(command: Command) -> Client {
-        // What is meant for a file comes in blocks otherwise.
+        // Without `stdbuf`, output to a pipe would be block-buffered.
         let mut lines = Command::new("stdbuf");
         lines.arg("-oL").arg(command.get_program()).args(command.get_args());
-        // An error is an answer, too: some clients say nothing else, and wait for the next statement.
+        // Errors go into the same pipe, because some clients print nothing else and then wait for
+        // the next statement.
         let (stdout, answers) = std::io::pipe().unwrap();
         lines.stdin(Stdio::piped()).stderr(answers.try_clone().unwrap()).stdout(answers);
         let mut process = lines.spawn().unwrap();

@@ -1,4 +1,4 @@
-//! What the commands make of repetitions, of processes that were killed, and of volumes that hold something.
+//! Tests device commands with retries, killed helpers, and volumes that already hold data.
 
 use crate::{on_nodes, volume};
 use holdfast_tests::daemon::binary;
@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 #[test]
-fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
+fn devices_are_recovered_and_volumes_with_data_are_never_formatted() {
     on_nodes(|cluster| {
         let name = volume(cluster, "again", "64MiB");
         let device = Device::attach(cluster, 0, &name, &["--kind", "fuse"]).unwrap();
@@ -24,7 +24,7 @@ fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
         device.attach_again(0, &[]).unwrap();
         assert_eq!((size(), device.helper().unwrap()), (96 << 20, helper));
 
-        // Data that no program knows, and far from both ends.
+        // This data has no known signature, and is far from both ends of the volume.
         let raw = File::options().write(true).open(device.path()).unwrap();
         raw.write_all_at(b"something", 32 << 20).unwrap();
         raw.sync_all().unwrap();
@@ -33,14 +33,14 @@ fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
         let mount = ["--mount", mount.to_str().unwrap()];
         let refused = device.attach_again(0, &mount).unwrap_err().to_string();
         assert!(refused.contains("never formats a volume that holds data"), "{refused}");
-        // What it recommends does.
+        // The remedy in the error message works.
         tools::succeed(Command::new("blkdiscard").arg(device.path())).unwrap();
         device.attach_again(0, &mount).unwrap();
         let file = cluster.root().join("mount/file");
         std::fs::write(&file, "holdfast").unwrap();
         File::open(&file).unwrap().sync_all().unwrap();
 
-        // The process dies, and with it what it served.
+        // The helper dies, and its device stops serving.
         processes::kill(helper).unwrap();
         processes::wait_gone(&[helper], std::time::Duration::from_secs(5)).unwrap();
         assert_eq!(device.listed().unwrap()["helper_lives"], false);
@@ -48,7 +48,7 @@ fn devices_are_taken_up_again_and_nothing_is_formatted_that_holds_data() {
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "holdfast");
         assert_ne!(device.helper().unwrap(), helper);
 
-        // One that is in use stays.
+        // A device that is in use is not detached.
         let held = File::open(&file).unwrap();
         let refused = cluster.here(&["device", "detach", &name]).unwrap_err().to_string();
         assert!(refused.contains("is in use"), "{refused}");
@@ -102,9 +102,9 @@ fn new_file_systems_have_no_features_after_linux_5_8() {
 }
 
 #[test]
-fn who_is_not_root_is_told_what_needs_it() {
+fn an_unprivileged_user_is_told_that_devices_need_root() {
     let mut command = Command::new(binary().unwrap());
-    // "nobody"; where this is not run by root, it is somebody else anyway.
+    // Root switches to the user `nobody`. Any other user is already unprivileged.
     if tools::succeed(Command::new("id").arg("-u")).unwrap() == "0\n" {
         command.uid(65534);
     }
@@ -112,7 +112,7 @@ fn who_is_not_root_is_told_what_needs_it() {
         Ok(said) => {
             assert!(said.code == 1 && said.err.contains("a block device needs root"), "{said:?}");
         }
-        // Its directory is closed to others.
+        // That user may be unable to access the binary's directory.
         Err(error) => println!("skipped: {error}"),
     }
 }

@@ -1,5 +1,5 @@
-//! Databases on devices: no client hears of an error whatever [`node_faults`] do, and after a crash another node has
-//! every transaction that was acknowledged.
+//! Databases on devices. No client sees an error during any of the [`node_faults`], and after a
+//! crash another node has every acknowledged transaction.
 
 use crate::client::{Database, Kind, Process, Progress, as_user};
 use crate::kinds::{MARIADB, POSTGRES, REDIS, SQLITE, pgbench, postgres};
@@ -17,15 +17,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
-/// Room for all that is written, until a blow takes it.
+/// Enough space for all writes, until a fault fills the disk.
 const DISK_BYTES: u64 = 4 << 30;
-/// So many more transactions of each database show that it goes on.
+/// The number of further transactions that prove that a database makes progress.
 const FURTHER: u64 = 5;
 
 #[test]
 fn every_acknowledged_transaction_outlives_nodes_networks_disks_and_a_crash() {
     let kinds = [[&POSTGRES, &SQLITE], [&MARIADB, &REDIS]];
-    // Longer than a lease.
+    // The partitions outlast a lease.
     in_scratch(|dir| prove(dir, Setup::three(), kinds, Duration::from_millis(1200)));
 }
 
@@ -33,13 +33,13 @@ fn every_acknowledged_transaction_outlives_nodes_networks_disks_and_a_crash() {
 #[ignore = "takes minutes; makes the table in docs/hosts.md"]
 fn every_database_on_every_file_system() {
     let kinds = [[&POSTGRES, &MARIADB, &REDIS, &SQLITE]; 2];
-    // So long that replicas are left out, and engines taken over.
+    // The partitions last until replicas leave their sets and engines fail over.
     in_scratch(|dir| prove(dir, Setup::with_defaults(), kinds, Duration::from_secs(15)));
 }
 
-/// With these `kinds` on each of the file systems, and networks that stay `cut` for so long.
+/// Runs the test with these `kinds` on each file system, and partitions that last for `cut`.
 fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2], cut: Duration) {
-    // Whoever runs a database has to get there.
+    // The database users must be able to reach their directories.
     tools::succeed(&mut command!("chmod", "a+x", dir)).unwrap();
     let disk = SmallDisk::new(dir, "small", DISK_BYTES).unwrap();
     let cluster = Cluster::prepare(dir, setup.in_namespaces()).unwrap();
@@ -59,7 +59,7 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
     let stop = &AtomicBool::new(false);
     row("longest wait, ms", databases.iter().map(|db| db.dir.strip_prefix(dir).unwrap().display()));
     let devices = thread::scope(|scope| {
-        // After a panic they go first, and so end the clients with errors.
+        // After a panic, the devices are dropped first, which ends the clients with errors.
         let devices = devices;
         let all = databases.iter().zip(&progress);
         let clients: Vec<_> = all.map(|(db, own)| scope.spawn(|| db.store(stop, own))).collect();
@@ -91,13 +91,13 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
     for (device, log) in devices.iter().zip(logs) {
         let is = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
         let lines = log.map_or(Vec::new(), |mut log| log.about(&is).unwrap());
-        // `loop1` is in `loop10`, too.
+        // This compares whole words, because `loop10` contains `loop1`.
         let names_it =
             |line: &&String| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == is);
         assert!(!lines.iter().filter(names_it).any(|line| line.contains("rror")), "{lines:#?}");
     }
 
-    // The machine with the databases is gone, with its node and what it had in memory.
+    // The databases' machine crashes, which loses its node and everything in its memory.
     databases.iter_mut().for_each(Database::kill);
     for device in &devices {
         let helper = Pid::from_raw(device.helper().unwrap().cast_signed()).unwrap();
@@ -128,7 +128,8 @@ fn attach<'a>(cluster: &'a Cluster, node: usize, mounts: &[(String, PathBuf)]) -
     FILE_SYSTEMS.into_iter().zip(mounts).map(attach).collect()
 }
 
-/// Also in the mount namespaces of nodes that were started meanwhile: their copies go with the directory.
+/// Unmounts and removes the mount points. The removal also drops the copies of the mounts in the
+/// namespaces of nodes that were started later.
 fn unmount(mounts: &[(String, PathBuf)]) {
     for (_, mount) in mounts {
         until("an unmount", || {
@@ -142,7 +143,7 @@ fn postgres_dirs(databases: &[Database]) -> impl Iterator<Item = &Path> {
     databases.iter().filter(|db| db.kind.name == POSTGRES.name).map(|db| db.dir.as_path())
 }
 
-/// One client of pgbench: its first error is the program's end.
+/// Starts pgbench with one client, so that the first error ends the program.
 pub(crate) fn load(dir: &Path) -> Process {
     tools::succeed(&mut pgbench(dir, &["-i", "-q", "-s", "2"])).unwrap();
     Process(
@@ -154,7 +155,7 @@ pub(crate) fn load(dir: &Path) -> Process {
     )
 }
 
-/// Its tables and indexes, then the checksums of all pages, for which it is shut down.
+/// Checks the tables and indexes, and then stops the server to check all page checksums.
 pub(crate) fn check_postgres(dir: &Path) {
     let mut check = command!(postgres("pg_amcheck"), "--install-missing", "--heapallindexed");
     tools::succeed(check.args(["-U", "postgres", "postgres", "-h"]).arg(dir)).unwrap();

@@ -1,4 +1,4 @@
-//! A file system whose node is killed and whose engine moves: it waits, and nobody hears of an error.
+//! A file system waits without errors while its node is killed and its engine moves.
 
 use crate::{on_nodes, until, volume};
 use holdfast_tests::device::{Device, KernelLog};
@@ -15,8 +15,7 @@ fn record(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(RECORD / 8)
 }
 
-/// Appends records, each on stable storage before the next, until told to stop. How many, and the longest
-/// wait for one.
+/// Appends and syncs records until `stop` is set. Returns their number and the longest latency.
 fn append(file: &Path, stop: &AtomicBool) -> (u64, Duration) {
     let file = File::create(file).unwrap();
     let (mut count, mut longest) = (0, Duration::ZERO);
@@ -61,7 +60,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
             }
             cluster.cli(0, &["volume", "move", &name, "node2"]).unwrap();
             thread::sleep(Duration::from_millis(500));
-            // Its node relays by now, and goes once more.
+            // The device's node is a relay by now, and restarts once more.
             cluster.stop(0).unwrap();
             cluster.start(0).unwrap();
             device.wait("connected", Duration::from_secs(30)).unwrap();
@@ -78,7 +77,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
             assert!(errors.is_empty(), "{errors:#?}");
         }
         device.detach().unwrap();
-        // From the volume alone, and through another node.
+        // A new device on another node has no cache, so it reads from the volume itself.
         let device = Device::attach(cluster, 2, &name, &args).unwrap();
         check(&file, count);
         device.detach().unwrap();
@@ -87,7 +86,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
 }
 
 #[test]
-fn max_wait_runs_out_also_where_a_node_stays_and_has_no_majority() {
+fn the_io_timeout_also_expires_on_a_running_node_without_a_quorum() {
     on_nodes(|cluster| {
         let name = volume(cluster, "patience", "64MiB");
         let device = Device::attach(cluster, 0, &name, &["--fail-after", "1s"]).unwrap();

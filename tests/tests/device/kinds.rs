@@ -1,11 +1,11 @@
-//! How each of the databases is made, served and asked.
+//! The commands that create, run and query each kind of database.
 
 use crate::client::Kind;
 use holdfast_tests::command;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Debian's place for PostgreSQL's programs.
+/// Returns the path of a PostgreSQL program on Debian.
 pub(crate) fn postgres(program: &str) -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql").unwrap().flatten();
     let programs = versions.map(|version| version.path().join("bin").join(program));
@@ -38,8 +38,9 @@ pub(crate) static POSTGRES: Kind = Kind {
     count: "select count(*) from numbers; select max(n) from numbers;",
 };
 
-/// `extra`, because with `full` the last transaction may be undone after a loss of power: the directory is not
-/// synced when the journal is deleted (sqlite.org/pragma.html#pragma_synchronous).
+/// This uses `synchronous = extra`. With `full`, a power loss may undo the last transaction,
+/// because the directory is not synced when the journal is deleted
+/// (sqlite.org/pragma.html#pragma_synchronous).
 pub(crate) static SQLITE: Kind = Kind {
     name: "sqlite",
     user: None,
@@ -99,7 +100,7 @@ pub(crate) static MARIADB: Kind = Kind {
     count: "select count(*) from numbers; select max(n) from numbers;",
 };
 
-/// Its own load, beside the numbers.
+/// Returns a pgbench command, which adds load besides the counting client.
 pub(crate) fn pgbench(dir: &Path, args: &[&str]) -> Command {
     let mut command = command!(postgres("pgbench"), "-h", dir, "-U", "postgres");
     command.args(args).arg("postgres");

@@ -1,4 +1,4 @@
-//! Volumes as block devices of this machine, while what is behind them goes and comes back.
+//! Tests local block devices while their nodes fail and recover.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -22,12 +22,12 @@ use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::device::is_possible;
 use std::path::Path;
 
-/// Runs `test` on three nodes, where this machine has what devices are made of; keeps the data of a failed run.
+/// Runs `test` on three nodes if this machine supports devices. A failed run keeps its data.
 fn on_nodes(test: impl FnOnce(&Cluster)) {
     in_scratch(|dir| test(&started(Cluster::prepare(dir, Setup::three()).unwrap())));
 }
 
-/// The same for a test that makes its own nodes.
+/// Like `on_nodes`, for a test that starts its own nodes.
 fn in_scratch(test: impl FnOnce(&Path)) {
     if !is_possible() {
         return;
@@ -43,7 +43,7 @@ fn started(cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Waits for something that comes on the busiest machine, or never.
+/// Waits for a condition, with a timeout that allows for a very busy machine.
 fn until(what: &str, has_come: impl FnMut() -> bool) {
     Wait::new(COME_UP_MAX, 20).until(what, has_come);
 }

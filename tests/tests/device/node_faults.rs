@@ -1,4 +1,4 @@
-//! What is done to three nodes while the first one's machine has applications on devices.
+//! The faults that three nodes suffer while applications use devices on the first one.
 
 use crate::until;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster};
@@ -11,28 +11,28 @@ use std::time::Duration;
 
 /// The node that the devices are connected to.
 pub(crate) const OWN: usize = 0;
-/// The one that engines move to.
+/// The node to which engines move.
 const OTHER: usize = 1;
-/// The one whose disk can be filled.
+/// The node whose disk can be filled.
 pub(crate) const SMALL: usize = 2;
 
-/// Where it happens.
+/// The cluster and the devices that a fault acts on.
 pub(crate) struct FaultContext<'a> {
     pub(crate) cluster: &'a Cluster,
-    /// That of the node [`SMALL`].
+    /// The file system of the node [`SMALL`].
     pub(crate) disk: &'a SmallDisk,
     /// Each volume, and where it is mounted.
     pub(crate) mounts: &'a [(String, PathBuf)],
-    /// How long a network stays cut, at least.
+    /// The minimum duration of a partition.
     pub(crate) cut: Duration,
-    /// Returns when every application has had further answers.
+    /// Waits until every application has made further progress.
     pub(crate) go_on: &'a dyn Fn(),
 }
 
-/// What it is called, and how it is done and undone.
+/// A fault's name, and the function that injects and undoes it.
 pub(crate) type Fault = (&'static str, fn(&FaultContext<'_>));
 
-/// In the order in which they are dealt: the last ones find the engines on another node.
+/// All faults, in the order of injection. The last ones expect the engines on another node.
 pub(crate) const ALL: [Fault; 9] = [
     ("nothing", |scene| sleep(scene.cut / 4)),
     ("its node is killed and started", |scene| {
@@ -60,12 +60,13 @@ pub(crate) const ALL: [Fault; 9] = [
 ];
 
 impl FaultContext<'_> {
-    /// Waits until every replica counts and follows again: the next blow may take any.
+    /// Waits until every replica votes and is streaming, because the next fault may hit any of
+    /// them.
     pub(crate) fn recover(&self) {
         for (name, _) in self.mounts {
-            let is_whole = |volume: &Value| following(volume) == self.cluster.len();
+            let is_healthy = |volume: &Value| following(volume) == self.cluster.len();
             let show = ["volume", "show", name];
-            self.cluster.wait(OWN, &show, COME_UP_MAX, "all replicas", is_whole).unwrap();
+            self.cluster.wait(OWN, &show, COME_UP_MAX, "all replicas", is_healthy).unwrap();
         }
     }
 
@@ -79,8 +80,8 @@ impl FaultContext<'_> {
         network.heal().unwrap();
     }
 
-    /// Others take what is free below it, and a file on a volume what it had in reserve, until its replica is left
-    /// behind.
+    /// Fills the small file system with ballast, and writes to a volume until the disk's reserve is
+    /// used up and its replica falls behind.
     fn fill_disk(&self) {
         let (name, mount) = &self.mounts[0];
         let to = format!("of={}", mount.join("bulk").display());
@@ -98,7 +99,7 @@ impl FaultContext<'_> {
     }
 }
 
-/// How many of a volume's replicas count, and get what is written.
+/// Returns the number of replicas that vote and are streaming.
 fn following(volume: &Value) -> usize {
     let replicas = volume["replicas"].as_array().into_iter().flatten();
     replicas.filter(|replica| replica["voter"] == true && replica["state"] == "streaming").count()

@@ -36,7 +36,7 @@ fn a_service_waits_for_its_node_and_leaves_alone_what_was_taken_over() {
         let holder =
             || cluster.json(0, &["volume", "show", &name]).unwrap()["attached"]["node"].take();
 
-        // A machine starts both at once.
+        // At boot, the service and its node start concurrently.
         cluster.stop(0).unwrap();
         let service = start();
         hear("STATUS=waiting: no node runs");

@@ -1,4 +1,4 @@
-//! A volume that is attached elsewhere: its old device fails at once, and nothing late gets through.
+//! When a volume is attached elsewhere, its old device fails at once, and no late write arrives.
 
 use crate::{on_nodes, volume};
 use holdfast_tests::cluster::Cluster;
@@ -16,12 +16,12 @@ const BLOCK: usize = 4096;
 const BLOCKS: u64 = 64;
 const WRITERS: u64 = 8;
 
-/// What direct I/O wants.
+/// A block with the alignment that direct I/O requires.
 #[repr(align(4096))]
 struct Aligned([u8; BLOCK]);
 
-/// Writes over and over to the blocks of a writer, past all caches. When the first error came, and after how many
-/// writes.
+/// Rewrites a writer's blocks with direct I/O until a write fails. Returns the time of the failure
+/// and the number of successful writes.
 fn write_until_it_fails(device: &Path, writer: u64) -> (Instant, u64) {
     let flags = OFlags::DIRECT.bits().cast_signed();
     let device = File::options().write(true).custom_flags(flags).open(device).unwrap();
@@ -36,11 +36,11 @@ fn write_until_it_fails(device: &Path, writer: u64) -> (Instant, u64) {
 }
 
 #[test]
-fn what_was_taken_over_fails_at_once_and_nothing_late_arrives() {
+fn a_takeover_fails_the_old_device_and_fences_its_writes() {
     on_nodes(|cluster| {
         let name = volume(cluster, "taken", "64MiB");
         let device = Device::attach(cluster, 0, &name, &["--kind", "fuse"]).unwrap();
-        // Not by another machine, whatever node it asks.
+        // Another machine cannot attach the volume without --take-over, through any node.
         for node in [0, 1] {
             let refused = elsewhere(cluster, node, &["attach", &name]).unwrap();
             assert!(refused.code == 1 && refused.err.contains("--take-over"), "{refused:?}");
@@ -57,7 +57,7 @@ fn what_was_taken_over_fails_at_once_and_nothing_late_arrives() {
             thread::sleep(Duration::from_millis(500));
             cluster.cli(1, &["volume", "attach", &name]).unwrap();
             let taken = Instant::now();
-            // While the old ones may still be at it.
+            // The old writers may still be running during these writes.
             fill(cluster, &name, b'n');
             (taken, writers.into_iter().map(|writer| writer.join().unwrap()).collect::<Vec<_>>())
         });
@@ -68,7 +68,7 @@ fn what_was_taken_over_fails_at_once_and_nothing_late_arrives() {
         }
         let listed = device.wait("over", Duration::from_secs(5)).unwrap();
         assert!(listed["link"]["why"].as_str().unwrap().contains("is over"), "{listed:#}");
-        // It never recovers, and no flush pretends anything.
+        // The old device never recovers: both reads and writes fail.
         assert!(File::open(&path).unwrap().read_exact_at(&mut [0; BLOCK], 1 << 20).is_err());
         assert_eq!(write_until_it_fails(&path, 0).1, 0);
         only(cluster, &name, b'n');
@@ -97,7 +97,7 @@ fn fill(cluster: &Cluster, name: &str, fill: u8) {
     });
 }
 
-/// Insists that they hold that.
+/// Asserts that all blocks contain only `fill`.
 fn only(cluster: &Cluster, name: &str, fill: u8) {
     on_second(cluster, name, async |connection| {
         let found = connection.read(0, BLOCKS as u32 * BLOCK as u32).await.unwrap();

@@ -1,5 +1,5 @@
-//! A btrfs that others fill up. It copies what is overwritten, once a snapshot holds it too:
-//! then even a write to what is allocated finds no space.
+//! Other users fill up a node's btrfs. It copies data on write once a snapshot shares it, so even
+//! an overwrite of allocated space can fail.
 
 use crate::{client::Client, in_scratch};
 use holdfast_tests::daemon::{Daemon, Options};
@@ -10,10 +10,10 @@ use tokio::task::LocalSet;
 
 const BYTES: u64 = 1 << 30;
 const VOLUME_MIB: usize = 96;
-/// Rounds of writes in which a full file system must have shown.
+/// The most rounds of writes before the full file system must cause a failure.
 const ROUNDS_MAX: usize = 30;
 
-/// `data_dir` says where the node keeps its own files, given the disk and a place beside it.
+/// `data_dir` chooses the node's data directory, given the disk and a directory outside it.
 fn fills_up(data_dir: impl Fn(&SmallDisk, &Path) -> std::path::PathBuf) {
     in_scratch(|dir| {
         let made = SmallDisk::made_by(&["mkfs.btrfs", "-q"], dir, "root", BYTES);
@@ -33,7 +33,7 @@ fn fills_up(data_dir: impl Fn(&SmallDisk, &Path) -> std::path::PathBuf) {
         LocalSet::new().block_on(&runtime, async {
             let mut client = Client::open(&serving.target, VOLUME_MIB).await;
             assert_eq!(client.write_all().await, VOLUME_MIB);
-            // Whatever is written from here on takes space of its own.
+            // After this snapshot, every write needs new space.
             let snapshot = disk.path().join("snapshot");
             let mut btrfs = command!("btrfs", "subvolume", "snapshot", disk.path(), &snapshot);
             tools::succeed(&mut btrfs).unwrap();
@@ -68,11 +68,11 @@ fn fills_up(data_dir: impl Fn(&SmallDisk, &Path) -> std::path::PathBuf) {
 }
 
 #[test]
-fn a_disk_on_a_full_btrfs_goes_on_when_there_is_room() {
+fn a_disk_on_a_full_btrfs_resumes_when_space_is_freed() {
     fills_up(|_, dir| dir.join("data"));
 }
 
 #[test]
-fn a_node_on_a_full_btrfs_goes_on_when_there_is_room() {
+fn a_node_on_a_full_btrfs_resumes_when_space_is_freed() {
     fills_up(|disk, _| disk.path().join("data"));
 }

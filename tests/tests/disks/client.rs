@@ -1,5 +1,4 @@
-//! A client that writes a volume over and over, a MiB at a time, and knows what each of
-//! them may hold.
+//! A client that repeatedly overwrites a volume in 1 MiB writes, and tracks what each MiB may hold.
 
 use holdfast_tests::Error;
 use holdfast_tests::nbd::{Connection, Request, wire};
@@ -11,15 +10,15 @@ const MIB: usize = 1 << 20;
 const BLOCK: usize = 4096;
 /// The NBD error code for `ENOSPC`.
 const NO_SPACE: u32 = 28;
-/// A write that takes longer waits for space.
+/// A write that takes longer than this is assumed to be waiting for space.
 const WAITS: Duration = Duration::from_secs(4);
-/// Space that is there again is found within this time.
+/// The node must notice freed space within this time.
 const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Client {
     target: Target,
     connection: Connection,
-    /// Of each MiB: what was acknowledged last, and what was sent since.
+    /// For each MiB: the last acknowledged version, and the versions that were sent since.
     written: Vec<(u8, Vec<u8>)>,
     version: u8,
 }
@@ -35,13 +34,13 @@ impl Client {
         }
     }
 
-    /// After a restart.
+    /// Reconnects after a restart.
     pub(crate) async fn reopen(&mut self, target: &Target) {
         self.target = target.clone();
         self.connection = Connection::open(&target.endpoints[0], &target.name).await.unwrap();
     }
 
-    /// Writes one MiB; whether there was space for it.
+    /// Writes one MiB, and returns whether there was space for it.
     async fn write(&mut self, at: usize) -> bool {
         let data = vec![self.version; MIB];
         let request = Request {
@@ -60,7 +59,8 @@ impl Client {
             Ok(Err(Error::Refused { errno: NO_SPACE, .. })) => false,
             Ok(Err(error)) => panic!("MiB {at}: {error}"),
             Err(_) => {
-                // It may still be written, by whoever has it now: the next comes after it.
+                // The abandoned write may still take effect, but only before those of the new
+                // connection.
                 let Target { endpoints, name } = &self.target;
                 self.connection = Connection::open(&endpoints[0], name).await.unwrap();
                 false
@@ -68,7 +68,7 @@ impl Client {
         }
     }
 
-    /// Writes everything anew; how many MiB there was space for.
+    /// Overwrites the volume until it runs out of space, and returns the MiB written.
     pub(crate) async fn write_all(&mut self) -> usize {
         self.version += 1;
         let mut took = 0;
@@ -81,7 +81,7 @@ impl Client {
         took
     }
 
-    /// Writes until everything is taken again.
+    /// Retries until the whole volume can be written.
     pub(crate) async fn write_all_soon(&mut self) {
         let since = Instant::now();
         while self.write_all().await < self.written.len() {
@@ -90,7 +90,7 @@ impl Client {
         }
     }
 
-    /// Reads everything: what was acknowledged is there, or what was written over it.
+    /// Checks that each block holds its last acknowledged version or one that was sent later.
     pub(crate) async fn check(&self) {
         for (at, (last, since)) in self.written.iter().enumerate() {
             let found = self.connection.read((at * MIB) as u64, MIB as u32).await.unwrap();

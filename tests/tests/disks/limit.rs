@@ -1,4 +1,4 @@
-//! A limit to the size of files: ext4's is 16 TiB, a process' own may be anything.
+//! Tests file size limits. That of ext4 is 16 TiB, and `RLIMIT_FSIZE` can have any value.
 
 use crate::{client::Client, in_scratch};
 use holdfast_tests::daemon::{Daemon, Options, Serving};
@@ -45,7 +45,7 @@ fn a_disk_holds_more_than_one_file_can() {
             client.check().await;
             assert!(longest(&dir.join("data/disk")) <= LIMIT_BYTES);
             daemon.kill().unwrap();
-            // Whether there still is a limit makes no difference.
+            // The disk also works after the limit is lifted.
             let (mut daemon, serving) = Daemon::start(&options).unwrap();
             client.reopen(&serving.target).await;
             client.check().await;

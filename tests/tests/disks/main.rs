@@ -1,4 +1,4 @@
-//! Nodes on file systems that are not what one would wish for: full, small, with limits.
+//! Nodes on file systems that are full or small, or that limit the file size.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -23,7 +23,7 @@ fn qemu_io(fixture: &Fixture, command: &str) {
     assert!(!said.contains("failed"), "{said}");
 }
 
-/// Keeps the data of a failed run.
+/// Runs `test` in a temporary directory, which is kept if the test fails.
 fn in_scratch<T>(test: impl FnOnce(&Path) -> T) -> T {
     let dir = tempfile::Builder::new().prefix("holdfast-disks-").tempdir().unwrap().keep();
     let result = test(&dir);

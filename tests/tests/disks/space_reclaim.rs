@@ -1,5 +1,4 @@
-//! What clients discard and volumes that are deleted take no space any more: in the file system
-//! that a node's data is on, and on a device.
+//! Discarded blocks and deleted volumes return their space to the file system or the raw device.
 
 use holdfast_tests::daemon::{Daemon, Options};
 use holdfast_tests::fixture::Fixture;
@@ -11,18 +10,18 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
-/// Written and not discarded.
+/// The data that is written and kept.
 const KEPT_MIB: u64 = 64;
-/// Written and discarded.
+/// The data that is written and then discarded.
 const GONE_MIB: u64 = 640;
-/// What may stay of it: what a node keeps ready for checkpoints.
+/// The space that may stay allocated as the node's reserve for checkpoints.
 const SLACK_MIB: u64 = 48;
-/// A raw device has all its slots from the start. So many that were written once stay.
+/// A raw device has all its slots from the start. This much of the freed space is not discarded.
 const READY_MIB: u64 = 192;
-/// It goes back within this time, also on a busy machine.
+/// The timeout for space to be returned, which allows for a busy machine.
 const BACK_MAX: Duration = Duration::from_secs(90);
 
-/// MiB that a file takes.
+/// Returns a file's allocated size in MiB.
 fn taken(file: &Path) -> u64 {
     std::fs::metadata(file).unwrap().blocks() * 512 / MIB
 }
@@ -37,7 +36,7 @@ fn shrinks_to(file: &Path, mib: u64) {
     println!("{} MiB after {:?}", taken(file), began.elapsed());
 }
 
-/// `what` for each piece of the volume's MiB.
+/// Runs the `qemu-io` command `what` over the range `mib`, piece by piece.
 fn all_of(uri: &str, what: &str, mib: std::ops::Range<u64>) {
     const PIECE_MIB: u64 = 32;
     let mut qemu_io = command!("qemu-io", "-f", "raw", "--discard=unmap");
@@ -59,20 +58,20 @@ fn check(uri: &str) {
 }
 
 #[test]
-fn the_file_system_has_what_was_discarded() {
+fn discarded_space_returns_to_the_file_system() {
     let mut fixture = Fixture::start(["--size", "1GiB"]).unwrap();
     let data = fixture.data_dir().join("disk/data");
     let before = taken(&data);
     write_all(fixture.unix());
     assert!(taken(&data) >= KEPT_MIB + GONE_MIB);
-    // In pieces that free something only together.
+    // Each discard is smaller than a slot, so only several together free any space.
     let mut fio = command!("fio", "--name=trim", "--ioengine=nbd", "--rw=trim", "--bs=16k");
     fio.args(["--iodepth=16", "--output-format=terse"]);
     fio.args([format!("--offset={KEPT_MIB}m"), format!("--size={GONE_MIB}m")]);
     tools::succeed(fio.arg(format!("--uri={}", fixture.unix()))).unwrap();
     shrinks_to(&data, before + KEPT_MIB + SLACK_MIB);
     check(fixture.unix());
-    // A restart finds what is missing, and there is room for as much again.
+    // After a restart, the holes remain, and the same amount can be written again.
     fixture.daemon.kill().unwrap();
     fixture.start_again().unwrap();
     check(fixture.unix());
@@ -88,7 +87,7 @@ fn the_file_system_has_what_was_discarded() {
 }
 
 #[test]
-fn the_file_system_has_what_a_deleted_volume_held() {
+fn a_deleted_volume_returns_its_space_to_the_file_system() {
     let mut fixture = Fixture::start(["--size", "64MiB"]).unwrap();
     let data = fixture.data_dir().join("disk/data");
     all_of(fixture.unix(), "write -P 17", 0..KEPT_MIB);
@@ -104,7 +103,7 @@ fn the_file_system_has_what_a_deleted_volume_held() {
     assert!(taken(&data) >= KEPT_MIB + GONE_MIB);
     ok(&fixture, &["volume", "detach", "gone"]);
     ok(&fixture, &["volume", "delete", "gone"]);
-    // Whatever it is at: the next start goes on with it.
+    // Wherever the kill interrupts the reclamation, the next start resumes it.
     fixture.daemon.kill().unwrap();
     fixture.start_again().unwrap();
     shrinks_to(&data, before + SLACK_MIB);
@@ -115,7 +114,7 @@ fn the_file_system_has_what_a_deleted_volume_held() {
 }
 
 #[test]
-fn a_device_hears_of_discards() {
+fn discards_reach_a_raw_device() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("device");
     let device = match LoopDevice::new(&file, 1 << 30) {

@@ -1,4 +1,4 @@
-//! Who may ask the management API for what.
+//! Authentication and authorisation in the management API.
 
 use crate::rig::{Rig, done, has, mistyped, refused, run, secure, soon};
 use holdfast_tests::cluster::API_PORT;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// Prints the status behind the body.
+/// Returns a curl command that prints the HTTP status after the body.
 pub(crate) fn curl(rig: &Rig, authority: &str, token: &str, path: &str) -> Command {
     let mut curl =
         command!("curl", "-sS", "--noproxy", "*", "--cacert", authority, "-w", "%{http_code}");
@@ -25,7 +25,7 @@ pub(crate) fn status(curl: &mut Command) -> u16 {
 }
 
 #[test]
-fn each_role_may_do_its_own_and_no_more() {
+fn each_role_has_exactly_its_permissions() {
     let rig = Rig::serving(secure(1));
     rig.does("volume create other --size 1MiB --replicas 1");
     let token = |role| rig.does(&format!("token create --role {role}"));
@@ -64,7 +64,7 @@ fn each_role_may_do_its_own_and_no_more() {
     refused(rig.with_token(user, "volume show demo"), "was deleted");
 }
 
-/// By the API's own list, so that a new route is tried, too.
+/// The routes come from the API's own list, so new ones are tested too.
 #[test]
 fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
     let rig = Rig::founded(secure(1));
@@ -99,7 +99,7 @@ fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
 }
 
 #[test]
-fn bad_tokens_are_told_why_until_they_are_too_many() {
+fn bad_tokens_get_a_reason_until_they_are_rate_limited() {
     let rig = Rig::founded(secure(1));
     let token = |further| rig.does(&format!("token create --role viewer {further}"));
     let [brief, gone, used, unused] = ["brief --expires 1s", "gone", "used", "unused"].map(token);
@@ -120,7 +120,7 @@ fn bad_tokens_are_told_why_until_they_are_too_many() {
 }
 
 #[test]
-fn the_socket_goes_by_its_group_and_the_keys_stay_the_nodes_own() {
+fn the_socket_group_can_use_the_api_but_not_read_the_keys() {
     let rig = Rig::founded(secure(1).with(["--socket-group", "47110"]));
     for dir in [rig.root(), rig.dir(0)] {
         std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();

@@ -1,4 +1,4 @@
-//! Who did what, when, and from where.
+//! The audit log, which records the caller, the time and the origin of each action.
 
 use crate::api::{curl, status};
 use crate::rig::{Rig, done, refused, run, secure, soon};
@@ -11,7 +11,7 @@ fn now_ms() -> u64 {
 }
 
 #[test]
-fn deeds_and_refusals_of_all_nodes_outlast_a_kill() {
+fn audit_events_and_refusals_of_all_nodes_survive_a_kill() {
     let began_ms = now_ms();
     let rig = Rig::serving(secure(2));
     let anna = done(rig.ask(1, "token create anna --role operator"));

@@ -1,4 +1,4 @@
-//! Scripts repeat their clean-up, and people save files on Windows.
+//! Clean-up commands are idempotent, and files that were saved on Windows are accepted.
 
 use crate::rig::{Rig, done, has, holdfast, refused, run, secure};
 use holdfast_tests::cluster::API_PORT;
@@ -34,7 +34,7 @@ fn clean_up_commands_succeed_when_their_object_is_gone() {
         let answer = rig.ask(0, line);
         assert!(answer.code == 0 && answer.err.contains(said), "{line}: {answer:?}");
     }
-    // These leave in place what the user wanted gone.
+    // These commands must fail, because what the user wanted to remove may still exist.
     refused(rig.ask(0, "volume detach demo --if-node gone"), "no node gone");
     refused(rig.ask(0, "disk remove /dev/sdz"), "no disk");
     assert_eq!(rig.shows("volume show demo")["state"], "serving");

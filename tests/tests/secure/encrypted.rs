@@ -1,4 +1,4 @@
-//! Encrypted volumes, and the keys that wrap theirs.
+//! Encrypted volumes, and the wrapping keys that protect their volume keys.
 
 use crate::rig::{
     BLOCKS, PLAINTEXT, Rig, done, files_with, has, plain, refused, run, secure, soon,
@@ -32,7 +32,7 @@ fn nodes_without_the_key_hold_rebuild_and_scrub_what_they_cannot_read() {
             && ids.len() == 3
             && ids.any(|id| !before.contains(&id))
     });
-    // Until then another node may be the one that reads.
+    // Until the maintenance attachment ends, another node may run the scrub.
     soon("its engine ends", || {
         rig.does("events").contains("volume demo: maintenance attachment ended")
     });
@@ -63,7 +63,8 @@ fn the_wrapping_key_changes_under_a_client_once_every_node_has_the_new_one() {
     });
 }
 
-/// The engine has to `leave` the second node, while the first relays for a client; where it serves then.
+/// Forces the engine off the second node with `leave`, while the first node relays for a client.
+/// Returns the engine's new node.
 fn next_home(relay_has_key: bool, leave: impl Fn(&Rig) + Sync) -> String {
     let rig = Rig::serving(secure(3).with(["--shrink-after-ms", "1000"]));
     let mut home = String::new();
@@ -96,7 +97,7 @@ fn a_drain_sends_the_engine_to_a_relay_if_that_has_the_key() {
 }
 
 #[test]
-fn a_key_goes_from_a_variable_to_vault_and_a_node_waits_for_that() {
+fn a_key_moves_from_a_variable_to_vault_and_a_node_waits_for_vault() {
     let rig = Rig::prepare(plain(1));
     let (vault, key) = (Vault::start(rig.root()).unwrap(), wrapping_key());
     let start = |sources: &[&str]| {

@@ -1,4 +1,4 @@
-//! Clients that dawdle, or ask for too much, keep nobody else out.
+//! Stalled clients and oversized requests must not lock out other clients.
 
 use crate::api::{curl, status};
 use crate::rig::{Rig, done, refused, run, secure, soon};
@@ -9,10 +9,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 
-/// On each port: more than have a place.
-const DAWDLERS: usize = 300;
+/// The number of stalled connections on each port, which exceeds the node's limit.
+const STALLED_CLIENTS: usize = 300;
 
-/// The first words of a real client of TLS.
+/// Captures the `ClientHello` of a real TLS client.
 fn client_hello() -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
@@ -23,11 +23,11 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-fn dawdle(rig: &Rig, port: u16, said: &[u8]) -> TcpStream {
+fn stall(rig: &Rig, port: u16, said: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(rig.at(0, port)).unwrap();
     stream.set_read_timeout(Some(COME_UP_MAX)).unwrap();
     if port == NBD_PORT {
-        // NBD_OPT_STARTTLS; the greeting, and NBD_REP_ACK.
+        // This sends NBD_OPT_STARTTLS, and reads the greeting and NBD_REP_ACK.
         stream.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x05\0\0\0\0").unwrap();
         let mut heard = [0; 38];
         stream.read_exact(&mut heard).unwrap();
@@ -55,26 +55,26 @@ fn hundreds_of_half_finished_handshakes_are_ended_and_hold_nobody_up() {
     half_a_body
         .write_all(b"POST /v1/volumes HTTP/1.1\r\nhost: h\r\ncontent-length: 9\r\n\r\n{")
         .unwrap();
-    let mut dawdlers = Vec::new();
+    let mut stalled = Vec::new();
     rig.under_load(|| {
-        for len in [0, 3, 100, hello.len()].into_iter().cycle().take(DAWDLERS) {
-            dawdlers.extend(
-                [PEER_PORT, API_PORT, NBD_PORT].map(|port| dawdle(&rig, port, &hello[..len])),
+        for len in [0, 3, 100, hello.len()].into_iter().cycle().take(STALLED_CLIENTS) {
+            stalled.extend(
+                [PEER_PORT, API_PORT, NBD_PORT].map(|port| stall(&rig, port, &hello[..len])),
             );
         }
-        dawdlers.push(dawdle(&rig, API_PORT, b"GET /healthz HTTP/1.1\r\nhost:"));
+        stalled.push(stall(&rig, API_PORT, b"GET /healthz HTTP/1.1\r\nhost:"));
         done(rig.with_token(&viewer, "status"));
         done(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
         rig.kill(2).unwrap();
         rig.start(2).unwrap();
         rig.wait_formed().unwrap();
     });
-    // NBD waits for half a minute, unless their places are needed.
+    // NBD keeps a stalled handshake for 30 s, unless a new connection needs its slot.
     let (nbd, others): (Vec<_>, Vec<_>) =
-        dawdlers.into_iter().partition(|it| it.peer_addr().is_ok_and(|at| at.port() == NBD_PORT));
+        stalled.into_iter().partition(|it| it.peer_addr().is_ok_and(|at| at.port() == NBD_PORT));
     others.into_iter().chain(nbd.into_iter().take(1)).for_each(is_ended);
     is_ended(half_a_body);
-    assert!(rig.log(0).lines().count() < DAWDLERS, "strangers fill the log");
+    assert!(rig.log(0).lines().count() < STALLED_CLIENTS, "strangers fill the log");
 }
 
 #[test]

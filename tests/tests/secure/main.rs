@@ -1,4 +1,4 @@
-//! Nobody gets in who does not belong: real processes and real clients, with keys and without.
+//! Tests access control with real processes and real clients, with and without credentials.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,4 @@
-//! Keys come and go with members of the metadata group, which has to go on.
+//! The metadata group keeps working while its members and their keys change.
 
 use crate::rig::{Rig, done, secure, soon};
 
@@ -15,10 +15,10 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     joins(&rig, away);
     rig.kill(away).unwrap();
     joins(&rig, new);
-    // Returns when the witness has heard of everything.
+    // This change commits only when the witness has all earlier entries.
     rig.does("token create --role viewer");
     rig.kill(witness).unwrap();
-    // The only voter stays until the only other node that runs has its vote.
+    // The only voter stays until the other running node has become a voter.
     done(rig.ask(new, "node remove node1"));
     soon("the new one leads", || rig.ask(new, "status").out.contains("led by node4"));
     soon("the old one ends", || rig.has_ended(0).unwrap());

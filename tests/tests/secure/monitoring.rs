@@ -1,4 +1,4 @@
-//! Failures and expiring credentials are announced before anybody has to ask for them.
+//! Failures and expiring credentials appear in the status, events and metrics.
 
 use crate::rig::{Rig, done, has, holdfast, plain, run, shifted, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT};

@@ -15,7 +15,7 @@ fn qemu(rig: &Rig, certificates: &str, volume: &str, request: &str) -> Command {
     command!("qemu-io", "--object", credentials, "--image-opts", image, "-c", request)
 }
 
-/// Python with the connection `h`, which sends whatever it is told to.
+/// Runs a Python script with the connection `h`, whose client-side checks are disabled.
 fn libnbd(uri: &str, script: &str) -> Command {
     let connect =
         format!("h.set_uri_allow_local_file(True); h.set_strict_mode(0); h.connect_uri({uri:?})");
@@ -23,7 +23,7 @@ fn libnbd(uri: &str, script: &str) -> Command {
 }
 
 #[test]
-fn a_certificate_opens_its_volume_in_its_way() {
+fn a_certificate_grants_only_its_volume_and_access_mode() {
     let rig = Rig::serving(secure(1));
     rig.does("volume create other --size 1MiB --replicas 1");
     rig.does("volume attach other");
@@ -49,7 +49,7 @@ fn a_certificate_opens_its_volume_in_its_way() {
 }
 
 #[test]
-fn wrong_expired_revoked_and_missing_certificates_are_told_so() {
+fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
     let rig = Rig::serving(secure(1));
     let brief = rig.client("brief", "--expires 1s");
     let [good, revoked, missing] = ["good", "revoked", "missing"].map(|name| rig.client(name, ""));

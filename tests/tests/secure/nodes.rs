@@ -1,4 +1,4 @@
-//! Which nodes are let in, and what both sides say of those that are not.
+//! The admission of nodes, and the errors on both sides when a node is refused.
 
 use crate::rig::{Rig, done, has, holdfast, mistyped, plain, refused, run, secure, shifted, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT, Setup};
@@ -9,7 +9,7 @@ fn online(rig: &Rig) -> usize {
     rig.shows("node list").as_array().unwrap().iter().filter(|node| node["online"] == true).count()
 }
 
-/// Two, of which the first goes on alone.
+/// Starts two nodes. The first is the only voter, so it works without the second.
 fn pair() -> Rig {
     let rig = Rig::founded(secure(2).with(["--voters", "1"]));
     rig.start(1).unwrap();
@@ -65,7 +65,7 @@ fn a_node_needs_its_token_only_once() {
 #[test]
 fn a_removed_node_is_cut_off_at_once_and_stays_out() {
     let rig = pair();
-    // Whoever has it does not leave when asked to.
+    // A compromised node would not leave voluntarily, so this one is paused.
     rig.freeze(1).unwrap();
     let stolen = rig.root().join("stolen");
     done(run(&mut command!("cp", "-a", rig.dir(1), &stolen)));
@@ -97,7 +97,7 @@ fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
         assert_eq!(online(&rig), 1);
     }
 
-    // Without any, it is open to nobody, from its first answer on.
+    // A node that has lost its keys refuses access from its first response on.
     rig.kill(1).unwrap();
     fs::remove_file(rig.dir(1).join("keys")).unwrap();
     rig.start(1).unwrap();

@@ -1,4 +1,4 @@
-//! A cluster in a directory of its own, and what these tests do to one.
+//! A cluster in its own directory, and the operations that these tests share.
 
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, Cluster, NBD_PORT, Setup};
@@ -15,7 +15,7 @@ use tokio::task::LocalSet;
 
 /// What [`Rig::fill`] writes over and over.
 pub(crate) const PLAINTEXT: &str = "what only the client may read...";
-/// So many blocks of 4 KiB of it: whole slots, and a part of one.
+/// The number of 4 KiB blocks of plaintext, which cover several whole slots and part of another.
 pub(crate) const BLOCKS: usize = 67;
 
 pub(crate) fn plain(nodes: usize) -> Setup {
@@ -27,27 +27,27 @@ pub(crate) fn secure(nodes: usize) -> Setup {
     Setup { secure: true, ..plain(nodes) }
 }
 
-/// Commands are lines of words without quotes.
+/// A test cluster. Its commands are given as space-separated words, without quoting.
 pub(crate) struct Rig {
     cluster: Cluster,
     _dir: tempfile::TempDir,
 }
 
 impl Rig {
-    /// With no node started.
+    /// Prepares a cluster without starting any node.
     pub(crate) fn prepare(setup: Setup) -> Rig {
         let dir = tempfile::Builder::new().prefix("holdfast-secure-").tempdir().unwrap();
         Rig { cluster: Cluster::prepare(dir.path(), setup).unwrap(), _dir: dir }
     }
 
-    /// With the first node of a secure cluster, and no volume.
+    /// Starts the first node of a secure cluster, without a volume.
     pub(crate) fn founded(setup: Setup) -> Rig {
         let rig = Rig::prepare(setup);
         rig.found(|node| rig.start(node)).unwrap();
         rig
     }
 
-    /// With all nodes, and the volume `demo` on the first.
+    /// Starts all nodes, and serves the volume `demo` on the first.
     pub(crate) fn serving(setup: Setup) -> Rig {
         let rig = Rig::prepare(setup);
         rig.bootstrap(|node| rig.start(node)).unwrap();
@@ -59,12 +59,12 @@ impl Rig {
         self.root().join(name).display().to_string()
     }
 
-    /// By a node's unix socket.
+    /// Runs a command through a node's Unix socket.
     pub(crate) fn ask(&self, node: usize, line: &str) -> ToolOutput {
         run(holdfast(line).arg("--data-dir").arg(self.dir(node)))
     }
 
-    /// The first node does it.
+    /// Runs a command that must succeed on the first node, and returns its output.
     #[track_caller]
     pub(crate) fn does(&self, line: &str) -> String {
         done(self.ask(0, line))
@@ -92,7 +92,7 @@ impl Rig {
         path
     }
 
-    /// The directory of a new client of `demo`.
+    /// Creates a client certificate for `demo`, and returns its directory.
     pub(crate) fn client(&self, name: &str, further: &str) -> String {
         self.does(&format!(
             "client create {name} --volume demo --out {} {further}",
@@ -101,7 +101,7 @@ impl Rig {
         self.path(name)
     }
 
-    /// libnbd's name for a volume on the first node, by TLS.
+    /// Returns the libnbd URI of a volume on the first node, with TLS.
     pub(crate) fn uri(&self, certificates: &str, volume: &str) -> String {
         format!("nbds://{}/{volume}?tls-certificates={certificates}", self.at(0, NBD_PORT))
     }
@@ -172,13 +172,13 @@ pub(crate) fn holdfast(line: &str) -> Command {
     command
 }
 
-/// With a date that is off by so much, such as `+1d`.
+/// Offsets the command's wall clock by an amount such as `+1d`.
 pub(crate) fn shifted<'a>(command: &'a mut Command, by: &str) -> &'a mut Command {
     command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
     command.envs([("FAKETIME", by), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")])
 }
 
-/// The same but for one character of its secret.
+/// Returns the token with one character of its secret changed.
 pub(crate) fn mistyped(token: &str) -> String {
     let (front, back) = token.split_at(70);
     format!("{front}{}{}", if back.starts_with('A') { 'B' } else { 'A' }, &back[1..])

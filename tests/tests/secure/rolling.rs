@@ -12,7 +12,7 @@ fn a_client_notices_neither_securing_nor_rotating() {
     assert_eq!(rig.shows("status")["security"]["warnings"], json!([]), "all is on loopback");
     refused(rig.ask(0, "token create"), "holdfast cluster secure");
     done(run(&mut rig.remote("status")));
-    // So that its requests cross between nodes, too.
+    // The engine moves, so that the client's requests also pass between nodes.
     rig.does("volume move demo node2");
     rig.under_load(|| {
         let admin = rig.does("cluster secure");
@@ -55,7 +55,8 @@ fn a_change_of_keys_waits_for_a_node_that_is_down() {
     rig.identical(0).unwrap();
 }
 
-/// Whether the second node's network shows what a client writes, and the name of a new volume.
+/// Captures the second node's traffic. Returns whether it reveals a client's data, and whether it
+/// reveals the name of a new volume.
 fn overheard(rig: &Rig, name: &str) -> [bool; 2] {
     const END: &str = "the-end-of-the-recording";
     let file = rig.path(name);

@@ -1,4 +1,4 @@
-//! Secrets are planted, used and misused, and then looked for in all that others get to see.
+//! Uses and misuses known secrets, and then searches all visible output for them.
 
 use crate::rig::{PLAINTEXT, Rig, done, has, holdfast, mistyped, run, secure, soon};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
@@ -9,7 +9,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::fs;
 use std::path::Path;
 
-/// Spellings of secrets, a line each.
+/// The encodings of the secrets to search for, one on each line.
 #[derive(Default)]
 struct Planted(Vec<u8>);
 
@@ -25,7 +25,7 @@ impl Planted {
         self.text(secret.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
         self.text(listed.replace(' ', ""));
         self.text(listed);
-        // Wherever it stands in something longer.
+        // The three alignments find the secret at any offset within longer Base64 text.
         (0..3).for_each(|from| self.text(BASE64_STANDARD.encode(&secret[from..from + 24])));
     }
 
@@ -34,7 +34,7 @@ impl Planted {
         self.bytes(&BASE64_URL_SAFE_NO_PAD.decode(&token.trim()[4..]).unwrap()[32..]);
     }
 
-    /// Those of all `ECPrivateKey`s in it (RFC 5915).
+    /// Adds the secret of every `ECPrivateKey` in `der` (RFC 5915).
     fn private_keys(&mut self, der: &[u8]) {
         let keys: Vec<_> =
             der.windows(37).filter_map(|at| at.strip_prefix(&[2, 1, 1, 4])?.get(1..)).collect();
@@ -42,7 +42,7 @@ impl Planted {
         keys.into_iter().for_each(|key| self.bytes(key));
     }
 
-    /// Below `dir`, the names of the files that hold any.
+    /// Returns the names of the files below `dir` that contain any secret.
     fn found(&self, dir: &Path) -> Vec<String> {
         let list = tempfile::NamedTempFile::new().unwrap();
         fs::write(&list, &self.0).unwrap();
@@ -54,7 +54,7 @@ impl Planted {
     }
 }
 
-/// As whoever has the catalogue and the wrapping key gets it.
+/// Unwraps the volume's key, as anyone with the catalogue and the wrapping key could.
 async fn volume_key(rig: &Rig) -> [u8; 32] {
     let wrapped = done(run(&mut command!("grep", "-rahoE", "hf1:key:.{97}", rig.dir(0))));
     let id = rig.shows("volume show demo")["id"].as_str().unwrap().replace('-', "");
@@ -157,7 +157,7 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
     assert_eq!(planted.found(rig.root()), meant);
 }
 
-/// Two nodes that log all they can, and would leave a core in the cluster's directory.
+/// Starts two nodes with trace logging, whose core dumps would go to the cluster's directory.
 fn talkative() -> Rig {
     let maximum = getrlimit(Resource::Core).maximum;
     setrlimit(Resource::Core, Rlimit { current: maximum, maximum }).unwrap();
@@ -174,7 +174,7 @@ fn talkative() -> Rig {
 
 fn abort(rig: &Rig) {
     for (node, pid) in rig.pids().unwrap().into_iter().enumerate() {
-        // For machines that send cores elsewhere.
+        // This check covers machines that store core dumps elsewhere.
         has(&fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(), "00000000");
         rig.signal(node, Signal::ABORT).unwrap();
         soon("its end", || rig.has_ended(node).unwrap());

@@ -1,4 +1,4 @@
-//! A keyring before the tests' Vault, the real one, and servers that misbehave.
+//! Tests a keyring against the mock Vault, the real one, and servers that misbehave.
 
 use crate::rig::{has, soon};
 use holdfast_keys::{KeyError, Keyring, wrapped_by};
@@ -58,14 +58,14 @@ async fn wraps_rotates_and_refuses(vault: &Vault, dir: &Path) {
 }
 
 #[tokio::test]
-async fn the_small_one_wraps_rotates_and_refuses() {
+async fn the_mock_vault_wraps_rotates_and_refuses() {
     let dir = tempfile::tempdir().unwrap();
     wraps_rotates_and_refuses(&Vault::start(dir.path()).unwrap(), dir.path()).await;
 }
 
 #[tokio::test]
 #[ignore = "needs the program vault"]
-async fn the_real_one_wraps_rotates_and_refuses() {
+async fn the_real_vault_wraps_rotates_and_refuses() {
     let dir = tempfile::tempdir().unwrap();
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let mut server = command!("vault", "server", "-dev-tls", "-dev-tls-cert-dir", dir.path());
@@ -84,7 +84,7 @@ async fn the_real_one_wraps_rotates_and_refuses() {
     wraps_rotates_and_refuses(&vault, dir.path()).await;
 }
 
-/// What is said of a server that answers so, and then waits.
+/// Returns the error for a server that sends this reply and then stalls.
 async fn said_of(reply: fn(Request) -> Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let source = format!("vault:http://{}/v1/transit/keys/a", listener.local_addr().unwrap());

@@ -62,7 +62,7 @@ fn snapshots_clones_and_reverts_keep_their_contents() {
 }
 
 #[test]
-fn so_do_those_of_an_encrypted_volume() {
+fn encrypted_snapshots_clones_and_reverts_keep_their_contents() {
     life_cycle(Setup { secure: true, ..nodes(3) });
 }
 

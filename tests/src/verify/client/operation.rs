@@ -54,7 +54,7 @@ impl Shared {
                 if !self.says_full(command, &error) {
                     return Err(error);
                 }
-                // Part of it may have been done, and no more of it will be.
+                // The write may be partly applied, but nothing more of it can take effect.
                 self.history(|history| history.refused(op));
                 under_way.over = true;
                 let mut state = self.state.borrow_mut();
@@ -100,7 +100,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether an error is the answer of a server that may be full, to what needs space.
+    /// Returns whether the error is an allowed `ENOSPC` for a command that needs space.
     fn says_full(&self, command: u16, error: &Error) -> bool {
         let takes_space = command == wire::CMD_WRITE || command == wire::CMD_WRITE_ZEROES;
         let full = matches!(error, Error::Refused { errno: wire::ENOSPC, .. });
@@ -108,7 +108,7 @@ impl Shared {
     }
 }
 
-/// An operation that was sent. Given up before its answer, it is noted as lost.
+/// An operation in flight. If it is dropped before its reply, the history records it as lost.
 struct InFlightOp<'a> {
     shared: &'a Shared,
     op: u64,
