@@ -84,8 +84,8 @@ impl ReplicaServer {
                 let replica_key = (stream.disk, stream.volume);
                 assert_eq!(stream.disk, disk_store.disk_id(), "the connection is of another disk");
                 self.call_in(disk_store, &stream.line);
-                if self.owners.get(&place) == Some(&conn) {
-                    self.owners.remove(&place);
+                if self.owners.get(&replica_key) == Some(&conn) {
+                    self.owners.remove(&replica_key);
                     // The engine that reserved this space is gone.
                     disk_store.unreserve_all(stream.volume);
                     self.abort_pull_of(replica_key, conn, now_ms);

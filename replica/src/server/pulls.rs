@@ -93,10 +93,10 @@ impl ReplicaServer {
         catch_up.sources.truncate(SOURCES_MAX);
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
-        let (earlier, _) = self.pulls.ended.remove(&place).unwrap_or_default();
+        let (earlier, _) = self.pulls.ended.remove(&replica_key).unwrap_or_default();
         let (mut puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
         self.pulls.scans_paused_ms.retain(|_, until_ms| *until_ms > now_ms);
-        if !self.pulls.scans_paused_ms.contains_key(&place) {
+        if !self.pulls.scans_paused_ms.contains_key(&replica_key) {
             puller.allow_discard_scan();
         }
         let pull = Pull { puller, number, by, links: BTreeMap::new(), runs: false };
@@ -161,9 +161,9 @@ impl ReplicaServer {
         }
         self.pulls
             .scans_paused_ms
-            .extend(pull.puller.next_discard_scan_ms(now_ms).map(|ms| (place, ms)));
-        self.tell(pull.by, place, pull.puller.job().catch_up.session, result);
-        self.start_waiting(place.0, now_ms);
+            .extend(pull.puller.next_discard_scan_ms(now_ms).map(|ms| (replica_key, ms)));
+        self.tell(pull.by, replica_key, pull.puller.job().catch_up.session, result);
+        self.start_waiting(replica_key.0, now_ms);
     }
 
     fn tell(
@@ -361,7 +361,7 @@ impl ReplicaServer {
                 PullerAction::Done(result) => {
                     let by = self.pulls.pulls.get(&replica_key).and_then(|pull| pull.by);
                     let level = result.as_ref().ok().copied();
-                    self.end_pull(place, result, now_ms);
+                    self.end_pull(replica_key, result, now_ms);
                     if let (Some(conn), Some(level), Some(disk_store)) =
                         (by, level, &mut disk_store)
                     {

@@ -22,6 +22,7 @@ const TWO: Bounds = Bounds {
     applies: false,
     chooses_again: false,
     colocated: false,
+    collapses: false,
     mutant: None,
 };
 const THREE: Bounds = Bounds { engines: 3, ..TWO };

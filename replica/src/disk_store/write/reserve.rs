@@ -81,7 +81,7 @@ impl ReserveHandler<'_> {
                         MapLookup::Absent => false,
                         MapLookup::Record(map) => self.storage.store.is_writable(volume.id, &map),
                     };
-            if !has_place && self.storage.unclaimed() == 0 {
+            if !has_phys && self.storage.unclaimed() == 0 {
                 self.note_granted(number, granted);
                 if self.may_find_space(number) {
                     return self.storage.reserves.short.push(number);
