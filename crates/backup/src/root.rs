@@ -38,6 +38,10 @@ pub struct Root {
     /// The total size of each group of log objects that a check has found complete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) log_sizes: BTreeMap<u64, u64>,
+    /// The epoch of an engine that serves clients while it waits for an earlier engine's log. No
+    /// earlier stop mark is the volume's final state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) waiting: Option<u64>,
     /// The last promotion of a standby. Release 0.5 drops this field when it commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,

@@ -96,7 +96,11 @@ impl Repository {
         let (repository, holes) = (self.clone(), root.damage.holes.clone());
         let listed =
             Timeline { repository, root, runs, next_free, head_epoch, holes, unreadable_end };
-        listed.extend_to(seen).await
+        let mut timeline = listed.extend_to(seen).await?;
+        if let Some(run) = timeline.runs.last_mut() {
+            run.head.stopped &= timeline.root.waiting <= Some(timeline.head_epoch);
+        }
+        Ok(timeline)
     }
 
     /// The first position in `run` that satisfies `is_past`, which must hold at its head and from

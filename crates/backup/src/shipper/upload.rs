@@ -190,7 +190,7 @@ impl Uploader<'_> {
             if continues(&head, summary) {
                 break (timeline, Some((run, head)));
             }
-            if waited_for.replace(head) != Some(head) {
+            if waited_for.replace(head.next) != Some(head.next) {
                 deadline_ms = host.now_ms() + HANDOVER_MS;
             }
             if self.last_run.is_some()
@@ -198,6 +198,12 @@ impl Uploader<'_> {
                 || host.now_ms() >= deadline_ms
             {
                 break (timeline, None);
+            }
+            if timeline.root.waiting < Some(*epoch) {
+                let announce = |root: &mut Root| {
+                    check(root).map(|()| root.waiting = root.waiting.max(Some(*epoch)))
+                };
+                repository.update(announce).await?;
             }
             host.sleep(HANDOVER_POLL).await;
         };
@@ -227,10 +233,13 @@ impl Uploader<'_> {
             }
             // Appending does not read the root, so no earlier engine may close the run from now on.
             root.epoch = *epoch;
+            root.waiting.take_if(|waiting| *waiting <= *epoch);
             if continued.is_some() {
                 return Ok(true);
             }
             root.claim(*owner)?;
+            // The epochs of an earlier owner mean nothing, and an engine that still waits says so again.
+            root.waiting = None;
             timeline.runs.last().into_iter().for_each(|run| root.close_run(run));
             if root.runs.len() >= RUNS_MAX {
                 let useless = root

@@ -139,3 +139,24 @@ async fn a_wrong_key_is_named_as_such() {
     assert!(matches!(target.check().await, Err(Error::WrongKey { .. })));
     assert!(matches!(target.repository(OWNER.volume).root().await, Err(Error::WrongKey { .. })));
 }
+
+#[tokio::test]
+async fn an_engine_that_waits_for_its_predecessor_revokes_the_last_stop_mark() {
+    let temporary = tempfile::tempdir().unwrap();
+    super::damage::copy(&directory(), temporary.path(), "");
+    let rig = Rig::new(temporary.path());
+    let volume = Volume(rig.repository());
+    let shipment = Shipment::new(OWNER, HISTORY, 3, rig, ShippingBudget::new(1 << 30, 1 << 30));
+    let (batches, feed) = tokio::sync::mpsc::channel(1);
+    // The engine of epoch 2 never ships LSN 7, and the rig's clock never ends the wait for it.
+    let last =
+        Batch { after_lsn: 7, last_lsn: 8, until_ms: 8000, stopped: true, ..Batch::default() };
+    batches.send(last).await.unwrap();
+    let revoked = tokio::time::timeout(Duration::from_secs(60), async {
+        while volume.0.timeline().await.unwrap().stopped().is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+    future::select(Box::pin(ship(&shipment, &volume, feed)), Box::pin(revoked)).await;
+    assert!(!volume.0.timeline().await.unwrap().latest().await.unwrap().stopped);
+}
