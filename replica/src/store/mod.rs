@@ -421,7 +421,7 @@ impl SlotStore {
             (StoreIoPurpose::LoadInterior, result) => {
                 self.interior_loaded(detail as usize, result, events)
             }
-            (StoreIoPurpose::Grow, result) => self.grown(result),
+            (StoreIoPurpose::Grow, result) => self.grown(detail as usize, result),
             (StoreIoPurpose::Reclaim, result) => self.on_reclaimed(result),
             (StoreIoPurpose::Nudge, _) => {}
             (_, Err(error)) => self.fail(error),

@@ -46,6 +46,9 @@ const GROWTH_DIVISOR: u64 = 8;
 const STEPS_AHEAD: u64 = 2;
 /// The smaller step to try when a full one does not fit (4 MiB).
 const GROWTH_SLOTS_LAST: u64 = 64;
+/// The punched runs that one step reallocates together. `fallocate` first waits for the file's direct
+/// I/O, so short runs that followed each other would each wait for a new queue of writes.
+const GROWTH_RUNS_MAX: usize = 32;
 
 /// A run of consecutive physical slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +75,10 @@ pub(super) struct Growth {
     capacity: u64,
     /// Minimum growth step in slots.
     step_min: u64,
-    running: Option<GrowthStep>,
+    /// The ranges of the running step. Those that have completed are `None`.
+    running: Vec<Option<GrowthStep>>,
+    /// A range of the running step did not fit.
+    is_partial: bool,
     /// The last full step did not fit: try small ones.
     tight: bool,
     /// Even a small step failed for lack of space.
@@ -101,7 +107,8 @@ impl Growth {
         Self {
             capacity,
             step_min,
-            running: None,
+            running: Vec::new(),
+            is_partial: false,
             tight: false,
             no_space: false,
             exhausted: false,
@@ -111,7 +118,21 @@ impl Growth {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.running.is_some()
+        !self.running.is_empty()
+    }
+
+    /// Takes a range that has completed. If a step did not fit, the next one is small or waits.
+    fn complete(&mut self, nth: usize, fits: bool) -> GrowthStep {
+        let Some(step) = self.running[nth].take() else { unreachable!("a range completed twice") };
+        self.is_partial |= !fits;
+        if self.running.iter().all(Option::is_none) {
+            self.running.clear();
+            self.exhausted = self.tight || self.is_partial;
+            if std::mem::take(&mut self.is_partial) {
+                (self.no_space, self.tight) = (self.tight, !self.tight);
+            }
+        }
+        step
     }
 
     fn step(&self, slots: u64) -> u64 {
@@ -309,7 +330,7 @@ impl SlotStore {
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
     /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
-        self.growth_slots() > 0 && !self.growth.no_space
+        self.growth_slots() > 0 && !self.growth.no_space || self.growth.is_running()
     }
 
     /// Whether growth cannot be relied on to supply more slots.
@@ -364,31 +385,31 @@ impl SlotStore {
         }
         self.growth.wanted = false;
         let step = if self.growth.tight { GROWTH_SLOTS_LAST } else { step };
-        let slots = self.slots.count();
-        let (step, run) = match self.punched.take_lowest(step as u32) {
-            Some(run) => (GrowthStep::Punched(run), run),
-            None => {
-                let to = (slots + step).min(self.growth.capacity);
-                (
-                    GrowthStep::End(to),
-                    PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 },
-                )
-            }
-        };
-        self.growth.running = Some(step);
-        queue.push(
-            token(StoreIoPurpose::Grow, 0),
-            Op::Allocate {
-                file: self.files.data,
-                offset: self.superblock.slot_offset(run.start),
-                len: run.bytes(),
-            },
-        );
+        let mut left = step as u32;
+        while left > 0
+            && self.growth.running.len() < GROWTH_RUNS_MAX
+            && let Some(run) = self.punched.take_lowest(left)
+        {
+            left -= run.count;
+            self.allocate(GrowthStep::Punched(run), run, queue);
+        }
+        if !self.growth.is_running() {
+            let slots = self.slots.count();
+            let to = (slots + step).min(self.growth.capacity);
+            let run = PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 };
+            self.allocate(GrowthStep::End(to), run, queue);
+        }
     }
 
-    pub(super) fn grown(&mut self, result: Result<OpResult, DiskError>) {
-        let Some(step) = self.growth.running.take() else { unreachable!("a step nobody began") };
-        self.growth.exhausted = self.growth.tight || result.is_err();
+    fn allocate(&mut self, step: GrowthStep, run: PhysRun, queue: &mut IoQueue) {
+        let (file, offset) = self.location(run.start);
+        let token = token(StoreIoPurpose::Grow, self.growth.running.len() as u64);
+        queue.push(token, Op::Allocate { file, offset, len: run.bytes() });
+        self.growth.running.push(Some(step));
+    }
+
+    pub(super) fn grown(&mut self, nth: usize, result: Result<OpResult, DiskError>) {
+        let step = self.growth.complete(nth, result.is_ok());
         match (result, step) {
             (Ok(_), GrowthStep::End(to)) => {
                 self.slots.grow(to);
@@ -400,11 +421,8 @@ impl SlotStore {
                     self.punched.add(run);
                 }
                 if error.kind != DiskErrorKind::NoSpace {
-                    return self.fail(error);
+                    self.fail(error);
                 }
-                // Running out of space only stops growth, and does not fail the disk.
-                self.growth.no_space = self.growth.tight;
-                self.growth.tight = !self.growth.tight;
             }
         }
     }
