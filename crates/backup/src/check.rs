@@ -104,7 +104,7 @@ struct Findings {
 /// The store fails. Damage is not an error.
 pub async fn check(repository: &Repository, check: &Check) -> Result<Checked> {
     // A cached root would hide the damage of its object.
-    let repository = &repository.target.repository(repository.id());
+    let repository = &repository.reopen().await?;
     let mut timeline = repository.timeline().await?;
     let mut found = examine(&timeline, check.reading, &check.suspects, &Damage::default()).await?;
     let (data_bytes, cursor, mut is_recorded) = (found.data_bytes, found.cursor, false);

@@ -52,7 +52,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     // The clock is read first, so that a slow response cannot make the log look older than it is.
     let (target, now_ms) = (&repository.target, repository.target.host.now_ms());
     let mut timeline = repository.timeline().await?;
-    if timeline.root.owner.is_none() {
+    // Without an owner, there is garbage only after the loss of all roots has been accepted.
+    if timeline.root.owner.is_none() && timeline.root.garbage == 0 {
         return Ok(Collected::default());
     }
     let expired = |root: &mut Root| {

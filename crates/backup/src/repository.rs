@@ -24,11 +24,27 @@ pub struct Repository {
     id: VolumeId,
     /// The newest root seen, and its number. Numbers start at 1.
     cached: Arc<Mutex<(u64, Arc<Root>)>>,
+    /// The number of a root that must have existed, or 0.
+    implied_root: u64,
 }
 
 impl Repository {
     pub(crate) fn new(target: Target, id: VolumeId) -> Self {
-        Self { target, id, cached: Arc::default() }
+        Self { target, id, cached: Arc::default(), implied_root: 0 }
+    }
+
+    /// The same repository without a cached root. If it has data but no root, its roots count as
+    /// lost, because a writer commits one before any other object.
+    pub(crate) async fn reopen(&self) -> Result<Self> {
+        let mut fresh = Self::new(self.target.clone(), self.id);
+        if fresh.numbered_root().await?.0 == 0 {
+            for kind in ["packs", "log"] {
+                if !self.target.list(&self.directory(kind), "").await?.is_empty() {
+                    fresh.implied_root = 1;
+                }
+            }
+        }
+        Ok(fresh)
     }
 
     /// The id of the volume that first wrote the repository.
@@ -76,7 +92,7 @@ impl Repository {
             if listed.is_none() {
                 self.target.check().await?;
             }
-            let number = listed.unwrap_or(cached.0).max(seen.root);
+            let number = listed.unwrap_or(cached.0).max(seen.root).max(self.implied_root);
             if number == cached.0 && (listed.is_some() || number == 0) {
                 break cached;
             }

@@ -240,6 +240,16 @@ impl<'a> World<'a> {
             .await?;
         }
         eventually(async || {
+            // A shipper can append to a stored volume that has just lost all of its roots.
+            let site = &self.sites[0];
+            let checked =
+                site.if_offered("verify_stored", &[TARGET], json!({"quick": true})).await?;
+            for it in items(&checked.unwrap_or_default()) {
+                if it["volume"]["owner"] == "" {
+                    let accept = json!({"volume": it["volume"]["id"], "accept_data_loss": true});
+                    site.attempt("verify_stored", &[TARGET], accept).await;
+                }
+            }
             self.run_daily_work().await?;
             let left = [self.bucket.objects("/packs/"), self.bucket.objects("/log/")].concat();
             require!(

@@ -124,3 +124,16 @@ async fn a_run_that_the_collector_has_trimmed_is_not_closed_before_its_start() {
     };
     repository.update(trim_and_close).await.unwrap();
 }
+
+#[tokio::test]
+async fn objects_without_any_root_are_reported_and_collected_once_that_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    witnessed(directory.path()).await;
+    let unaware = Rig::new(directory.path()).repository();
+    fs::remove_dir_all(directory.path().join(unaware.directory("roots"))).unwrap();
+    assert!(checked(&unaware, Reading::Suspects).await.uncertainty().is_some());
+    assert_eq!(collect(&unaware, SWEEP).await.unwrap().objects, 0);
+    accept(&unaware).await;
+    assert!(collect(&unaware, SWEEP).await.unwrap().objects > 0);
+    assert_eq!(unaware.list_numbered("log", 0).await.unwrap(), []);
+}

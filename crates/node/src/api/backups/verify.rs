@@ -35,7 +35,10 @@ pub(super) async fn stored(
     let ids = match &volume {
         Some(volume) => vec![find(opened, volume).await?],
         None if accept_loss => return Err(invalid("name the volume whose loss you accept")),
-        None => opened.read_all(None).await?.into_iter().map(|(id, _)| id).collect(),
+        None => {
+            opened.target.check().await.map_err(failed)?;
+            member.backups.repositories(target).await.map_err(failed)?
+        }
     };
     let (reading, mut all) = (if quick { Reading::Suspects } else { Reading::All }, Vec::new());
     for id in ids {
@@ -52,6 +55,11 @@ pub(super) async fn stored(
                     "volume {volume}: the loss of what is damaged in {target} is accepted"
                 ));
             }
+        } else if checked
+            .as_ref()
+            .is_ok_and(|it| it.timeline.root.is_empty() && it.timeline.uncertainty().is_none())
+        {
+            continue;
         }
         all.push(StoredVerified {
             volume: stored_volume(target.as_str(), id, checked.as_ref().map(|it| &it.timeline)),

@@ -95,7 +95,13 @@ async fn collection(
     grace_s: u64,
     all: bool,
 ) -> Result<Option<Collection>> {
-    let Some(owner) = repository.root().await?.owner else { return Ok(None) };
+    let Some(owner) = repository.root().await?.owner else {
+        return Ok(Some(Collection {
+            grace_ms: grace_s.saturating_mul(1000),
+            protected: true,
+            force: false,
+        }));
+    };
     let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
     let reads = |volume: &&holdfast_meta::Volume| {
         !volume.is_standby() && volume.inflow().is_some_and(|it| it.repository == repository.id())
