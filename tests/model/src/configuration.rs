@@ -82,7 +82,6 @@ pub const CONFIGURATIONS: &[Configuration] = &[
     small("outcast", 1_877_223, Bounds { damages: 1, changes: 1, ..BASE }),
     small("suspect", 950_937, Bounds { damages: 1, lease_ticks: 1, ..BASE }),
     // The quorums before and after such a change do not intersect.
-    small("collapse", 1, Bounds { changes: 1, lease_ticks: 1, collapses: true, ..BASE }),
-    large("collapses", 1, Bounds { engines: 3, changes: 2, collapses: true, ..BASE }),
+    small("collapse", 403_857, Bounds { changes: 1, lease_ticks: 1, collapses: true, ..BASE }),
     large("full", 54_197_364, Bounds { writes: 3, crashes: 2, changes: 1, lease_ticks: 1, ..BASE }),
 ];

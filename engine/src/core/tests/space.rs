@@ -293,6 +293,8 @@ fn a_member_that_has_not_answered_is_not_asked_again() {
     let said = rig.turn();
     assert!(!said.iter().any(|said| said.contains("NoSpace")), "{said:?}");
     rig.reserved(true);
+    // Member 2 had no slot for the first edge when that was sequenced.
+    rig.ack(2, 13);
     let said = rig.turn();
     assert!(said.iter().any(|said| said.contains("write 256+1")), "{said:?}");
 }

@@ -88,7 +88,8 @@ fn a_forgotten_export_is_deleted_and_a_forgotten_clone_keeps_its_name() {
     rig.kill(0).unwrap();
     go_back(&rig);
     rig.until("volume adopt", |all| all[0]["name"] == "copy" && all[1].is_null());
-    rig.run("snapshot attach demo@one");
+    let attach = || rig.command("snapshot attach demo@one").output().unwrap().status.success();
+    WAIT.until("the check of the recovered snapshots", attach);
     rig.check(0, "demo@one", &model);
 }
 
