@@ -30,6 +30,10 @@ pub struct ClientIdentity {
 }
 
 impl ClientIdentity {
+    /// The generation that replaces any other, including itself. It is for clients whose
+    /// connections have no order, such as the controllers of an NVMe host (ADR 0076).
+    pub const TAKEOVER: u64 = u64::MAX;
+
     /// Returns the identity of a new client, before its first connection.
     #[must_use]
     pub fn random() -> Self {
@@ -57,7 +61,8 @@ impl SessionGenerations {
         self.newest.retain(|_, (_, held)| held.upgrade().is_some_and(|held| !held.is_closed()));
         let this = Rc::downgrade(session);
         if let Some((generation, held)) = self.newest.get(&identity.client) {
-            if *generation >= identity.generation {
+            if *generation >= identity.generation && identity.generation != ClientIdentity::TAKEOVER
+            {
                 return Err(BlockError::Superseded);
             }
             if !held.ptr_eq(&this)

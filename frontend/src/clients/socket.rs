@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-/// The socket of an NBD connection or an iSCSI session. Any error means that it is unusable.
+/// The socket of an NBD connection, an iSCSI session or an NVMe queue. Any error makes it unusable.
 pub(crate) struct ClientSocket {
     pub(crate) stream: Rc<Stream>,
     /// The socket may have data to read.

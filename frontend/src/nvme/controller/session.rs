@@ -1,0 +1,167 @@
+//! The controller's session on the device: submission, completion, claims and device switches.
+
+use super::{Controller, ControllerEnd, Mode, TaskId};
+use crate::{
+    clients::{CloseReason, Directive},
+    nvme::{
+        claim::{Claim, ClaimEvent},
+        command::Status,
+    },
+};
+use holdfast_block::{Completion, Context, Op, Reply, Request, Session, SessionId};
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+/// The tag of a claim's request, which no task has.
+const CLAIM_TAG: u64 = u64::MAX;
+/// A non-optimized path that has lost its claim waits this long before it claims again. If a host
+/// alternates between paths, the other one can complete its writes meanwhile.
+const RECLAIM_DELAY: Duration = Duration::from_millis(100);
+
+impl Controller {
+    /// Follows the directive for the device's connections, and recovers from a closed session.
+    pub(super) fn follow(
+        &mut self,
+        directive: &Directive,
+        now: Instant,
+    ) -> Result<(), ControllerEnd> {
+        if self.session.is_closed() {
+            let reason = self.registration.close_reason();
+            if reason != CloseReason::ByVolume || matches!(directive, Directive::Stop) {
+                return Err(reason.into());
+            }
+            self.abandon_requests();
+            self.claim_after = now + RECLAIM_DELAY;
+        }
+        let next = match directive {
+            Directive::Stop => {
+                self.mode = Mode::Draining;
+                let is_sent = self.queues.iter().flatten().all(|queue| queue.outbox.is_empty());
+                return if self.submitted == 0 && is_sent {
+                    Err(ControllerEnd::Stopped)
+                } else {
+                    Ok(())
+                };
+            }
+            Directive::Pause => None,
+            Directive::Same => Some(&self.device),
+            Directive::With(device) => Some(device),
+        };
+        let is_settled = match next {
+            Some(device) => self.mode == Mode::Serving && Rc::ptr_eq(device, &self.device),
+            None => self.registration.is_quiesced(),
+        };
+        if is_settled && !self.session.is_closed() {
+            return Ok(());
+        }
+        self.mode = Mode::Draining;
+        if self.submitted > 0 {
+            return Ok(());
+        }
+        let Some(device) = next.cloned() else {
+            // A placeholder lets the device close its sessions without affecting the controller.
+            self.replace_session(Rc::new(Session::new(SessionId(0))));
+            self.registration.set_quiesced();
+            return Ok(());
+        };
+        self.replace_session(device.open());
+        (self.device, self.mode) = (device, Mode::Serving);
+        self.observe();
+        if self.session.is_closed() { Err(CloseReason::ByVolume.into()) } else { Ok(()) }
+    }
+
+    fn replace_session(&mut self, session: Rc<Session>) {
+        // Dropping the previous registration closes the previous session.
+        self.registration = self.registration.renew(session.clone(), &self.budget);
+        self.session = session;
+        self.claim.apply(ClaimEvent::Lost);
+    }
+
+    /// Handles the requests of a closed session. Reads are submitted again. Writes return to the
+    /// host, which chooses the path for their retry.
+    fn abandon_requests(&mut self) {
+        for (queue, open) in (0..).zip(&mut self.queues) {
+            for (slot, task) in open.iter_mut().flat_map(|open| &mut open.tasks) {
+                if std::mem::take(&mut task.is_submitted) {
+                    let list =
+                        if task.action.modifies() { &mut self.writes } else { &mut self.reads };
+                    list.push_back(TaskId { queue, slot });
+                }
+            }
+        }
+        self.submitted = 0;
+        self.fail_writes(Status::PATH_ERROR);
+    }
+
+    fn fail_writes(&mut self, status: Status) {
+        while let Some(id) = self.writes.pop_front() {
+            self.queue(id.queue).respond(id.slot, &status.into());
+        }
+    }
+
+    /// Submits the waiting commands, or the claim that they need.
+    pub(super) fn submit_waiting(&mut self, now: Instant) {
+        if self.mode != Mode::Serving {
+            return;
+        }
+        while let Some(id) = self.reads.pop_front() {
+            self.submit_task(id, now);
+        }
+        match self.claim {
+            _ if self.writes.is_empty() => {}
+            Claim::Confirmed => {
+                self.registration.writer().before_write();
+                while let Some(id) = self.writes.pop_front() {
+                    self.submit_task(id, now);
+                }
+            }
+            Claim::None if now >= self.claim_after || (self.is_optimized)() => {
+                self.claim.apply(ClaimEvent::Requested);
+                self.submit(CLAIM_TAG, Op::Identify(self.identity), now);
+            }
+            _ => {}
+        }
+    }
+
+    fn submit_task(&mut self, id: TaskId, now: Instant) {
+        let task = &mut self.queue(id.queue).tasks[id.slot];
+        task.is_submitted = true;
+        let op = task.next_op();
+        self.submit((id.slot as u64) << 16 | u64::from(id.queue), op, now);
+    }
+
+    fn submit(&mut self, tag: u64, op: Op, now: Instant) {
+        self.submitted += 1;
+        let context = Context { arrived: now, io_timeout: None };
+        self.device.submit(&self.session, Request { tag, context, op });
+    }
+
+    pub(super) fn complete(&mut self, Completion { tag, result }: Completion) {
+        self.submitted -= 1;
+        if tag == CLAIM_TAG {
+            if let Err(error) = result {
+                self.claim.apply(ClaimEvent::Lost);
+                return self.fail_writes(error.into());
+            }
+            let can_confirm = self.admin.sends_ana_notices() || self.admin.keep_alive_ms > 0;
+            self.claim.apply(ClaimEvent::Granted { can_confirm });
+            return self.admin.raise_ana_notice();
+        }
+        let id = TaskId { queue: tag as u16, slot: (tag >> 16) as usize };
+        let queue = self.queue(id.queue);
+        let task = &mut queue.tasks[id.slot];
+        task.is_submitted = false;
+        let status = match result {
+            Ok(Reply::Data(data)) => {
+                queue.codec.read_data(task.command_id, data, &mut queue.outbox);
+                Status::SUCCESS
+            }
+            Ok(_) if task.extents.is_empty() => Status::SUCCESS,
+            Ok(_) => return self.writes.push_back(id),
+            Err(error) => error.into(),
+        };
+        queue.respond(id.slot, &status.into());
+    }
+}

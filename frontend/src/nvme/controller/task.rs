@@ -1,0 +1,164 @@
+//! The commands of the NVM command set, from validation to their block operations.
+
+use crate::{
+    clients::{MemorySource, PartialPayload},
+    nvme::{
+        NAMESPACE_ID, TRANSFER_BYTES_MAX,
+        command::{Command, Fields as _, Status},
+        pdu::require,
+    },
+};
+use holdfast_block::{Geometry, Op, Payload};
+use holdfast_io::BufPool;
+
+const FLUSH: u8 = 0x00;
+const WRITE: u8 = 0x01;
+const READ: u8 = 0x02;
+const WRITE_ZEROES: u8 = 0x08;
+const DATASET_MANAGEMENT: u8 = 0x09;
+/// The size of one range of Dataset Management.
+const RANGE_BYTES: usize = 16;
+/// The size of the longest list of ranges.
+const RANGE_LIST_BYTES_MAX: usize = 256 * RANGE_BYTES;
+
+/// A validated command. Offsets and lengths are in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Action {
+    /// The command does not involve the device.
+    #[default]
+    Nothing,
+    Flush,
+    Read {
+        offset: u64,
+        len: usize,
+    },
+    Write {
+        offset: u64,
+        len: usize,
+    },
+    WriteZeroes {
+        offset: u64,
+        len: u64,
+        keep_allocated: bool,
+    },
+    Deallocate {
+        ranges: usize,
+        list_bytes: usize,
+    },
+}
+
+impl Action {
+    pub(super) fn decode(command: &Command, geometry: &Geometry) -> Result<Self, Status> {
+        let opcode = command.opcode();
+        let is_known = matches!(opcode, FLUSH | WRITE | READ | WRITE_ZEROES | DATASET_MANAGEMENT);
+        require(is_known, Status::INVALID_OPCODE)?;
+        require(!command.is_fused(), Status::INVALID_FIELD)?;
+        let is_broadcast = opcode == FLUSH && command.namespace() == u32::MAX;
+        require(command.namespace() == NAMESPACE_ID || is_broadcast, Status::INVALID_NAMESPACE)?;
+        let extent = || extent(command.qword(10), (command.dword(12) & 0xffff) + 1, geometry);
+        let action = match opcode {
+            READ => extent().map(|(offset, len)| Self::Read { offset, len: len as usize })?,
+            WRITE => extent().map(|(offset, len)| Self::Write { offset, len: len as usize })?,
+            WRITE_ZEROES => {
+                let keep_allocated = command.dword(12) & 1 << 25 == 0; // DEAC
+                extent().map(|(offset, len)| Self::WriteZeroes { offset, len, keep_allocated })?
+            }
+            DATASET_MANAGEMENT if command.dword(11) & 1 << 2 != 0 => {
+                let ranges = usize::from(command.dword(10) as u8) + 1;
+                // A host may send a buffer for the longest list, however many ranges it uses.
+                let list_bytes = command.data_bytes();
+                let fits = (ranges * RANGE_BYTES..=RANGE_LIST_BYTES_MAX).contains(&list_bytes);
+                require(fits, Status::SGL_LENGTH)?;
+                Self::Deallocate { ranges, list_bytes }
+            }
+            // The other attributes are only hints.
+            DATASET_MANAGEMENT => Self::Nothing,
+            _ => Self::Flush,
+        };
+        require(action.data_bytes() <= TRANSFER_BYTES_MAX, Status::INVALID_FIELD)?;
+        require(!(action.modifies() && geometry.read_only), Status::WRITE_PROTECTED)?;
+        Ok(action)
+    }
+
+    pub(super) fn modifies(self) -> bool {
+        self.takes_data() || matches!(self, Self::WriteZeroes { .. })
+    }
+
+    pub(super) fn takes_data(self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Deallocate { .. })
+    }
+
+    /// Returns the length of the command's data, in either direction.
+    pub(super) fn data_bytes(self) -> usize {
+        match self {
+            Self::Read { len, .. } | Self::Write { len, .. } => len,
+            Self::Deallocate { list_bytes, .. } => list_bytes,
+            Self::Nothing | Self::Flush | Self::WriteZeroes { .. } => 0,
+        }
+    }
+
+    /// Allocates the buffers for the host's data.
+    pub(super) fn buffers(self, pool: &BufPool) -> PartialPayload {
+        let offset = if let Self::Write { offset, .. } = self { offset } else { 0 };
+        PartialPayload::new(Payload::alloc(pool, offset, self.data_bytes()))
+    }
+}
+
+/// Converts a range of logical blocks into an offset and a length in bytes.
+fn extent(first: u64, blocks: u32, geometry: &Geometry) -> Result<(u64, u64), Status> {
+    let block_bytes = u64::from(geometry.logical_block_bytes);
+    let end = first.checked_add(blocks.into()).and_then(|end| end.checked_mul(block_bytes));
+    require(end.is_some_and(|end| end <= geometry.size_bytes), Status::LBA_OUT_OF_RANGE)?;
+    Ok((first * block_bytes, u64::from(blocks) * block_bytes))
+}
+
+/// A command, from its arrival until its response has been sent.
+#[derive(Default)]
+pub(super) struct Task {
+    pub(super) command_id: u16,
+    pub(super) action: Action,
+    /// The source of the command's memory, once it has any.
+    pub(super) memory: Option<MemorySource>,
+    pub(super) data: Option<PartialPayload>,
+    /// The bytes that an R2T has requested and no data PDU has announced yet.
+    pub(super) awaited_bytes: usize,
+    /// A data PDU did not match its digest.
+    pub(super) is_damaged: bool,
+    pub(super) is_submitted: bool,
+    /// The extents that remain to be deallocated, one at a time.
+    pub(super) extents: Vec<(u64, u64)>,
+}
+
+impl Task {
+    /// Checks the completely received data. Returns whether the device has anything to do.
+    pub(super) fn prepare(&mut self, geometry: &Geometry) -> Result<bool, Status> {
+        require(!self.is_damaged, Status::TRANSIENT_TRANSPORT)?;
+        if let Action::Deallocate { ranges, .. } = self.action
+            && let Some(data) = self.data.take()
+        {
+            // The list is at most one block long, so it lies in one buffer.
+            for range in data.into_payload().pieces[0].chunks_exact(RANGE_BYTES).take(ranges) {
+                self.extents.push(extent(range.u64_at(8), range.u32_at(4), geometry)?);
+            }
+            self.extents.retain(|(_, len)| *len > 0);
+            return Ok(!self.extents.is_empty());
+        }
+        Ok(!matches!(self.action, Action::Nothing))
+    }
+
+    /// Returns the next operation of a prepared task.
+    pub(super) fn next_op(&mut self) -> Op {
+        match (self.action, self.data.take(), self.extents.pop()) {
+            (Action::Flush, ..) => Op::Flush,
+            (Action::Read { offset, len }, ..) => Op::Read { offset, len: len as u32 },
+            (Action::Write { offset, .. }, Some(data), _) => {
+                Op::Write { offset, data: data.into_payload() }
+            }
+            (Action::WriteZeroes { offset, len, keep_allocated }, ..) => {
+                Op::WriteZeroes { offset, len, keep_allocated }
+            }
+            (Action::Deallocate { .. }, _, Some((offset, len))) => Op::Discard { offset, len },
+            (action, ..) => unreachable!("{action:?} has no further operation"),
+        }
+    }
+}

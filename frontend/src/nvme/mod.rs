@@ -1,0 +1,54 @@
+//! NVMe over TCP: serves each volume as a subsystem with one namespace (ADR 0076).
+//!
+//! Every queue of a controller has its own TCP connection, which starts with a handshake on the
+//! control plane ([`negotiate`]). A discovery controller stays there. An admin queue moves to the
+//! volume's shard and starts a task ([`serve()`]), which the controller's I/O queues then join.
+//!
+//! ```text
+//! negotiate ─┬─ Role::Discovery ─ serve_discovery
+//!            ├─ Role::Admin ───── serve, on the volume's shard
+//!            └─ Role::Io ──────── ControllerHandle::add_queue
+//! ```
+//!
+//! [`Handshake`], [`Discovery`] and [`Controller`] hold the protocol logic and perform no I/O.
+//! Controllers report revision 1.4 of the NVM Express Base Specification. Field names in capitals
+//! come from it, from NVMe over Fabrics 1.1, and for authentication from revision 2.0.
+
+mod admin;
+mod auth;
+mod claim;
+mod command;
+mod controller;
+mod discovery;
+mod handshake;
+mod hosts;
+mod identify;
+mod negotiate;
+mod pdu;
+mod registry;
+mod serve;
+
+pub use crate::clients::CloseReason;
+pub use auth::Nonce;
+pub use controller::{Controller, ControllerEnd, VolumePath};
+pub use discovery::{DISCOVERY_NQN, Discovery, DiscoveryRecord};
+pub use handshake::{
+    ConnectRefusal, ConnectedQueue, Handshake, HandshakeEnd, Role, Subsystem, Subsystems,
+};
+pub use hosts::{BadHosts, HostAccess, Hosts};
+pub use negotiate::{negotiate, refuse_as_busy, serve_discovery};
+pub use pdu::TransportError;
+pub use registry::{CONTROLLERS_MAX, ControllerHandle, ControllerSlot, Controllers, ID_RANGES};
+pub use serve::serve;
+
+/// The I/O queues of a controller. One thread serves all of them, so more would only cost memory.
+const IO_QUEUES_MAX: u16 = 4;
+/// The outstanding commands of a queue, which is the default of Linux.
+const QUEUE_ENTRIES_MAX: usize = 128;
+/// The data of one command. Hosts split larger requests.
+const TRANSFER_BYTES_MAX: usize = 1 << 20;
+/// The data inside a command capsule, enough for a database page. Such data cannot wait for memory,
+/// so a full queue may overcommit the pool by 2 MiB.
+const CAPSULE_DATA_BYTES_MAX: usize = 16 << 10;
+/// The id of a subsystem's only namespace, and of its ANA group.
+const NAMESPACE_ID: u32 = 1;

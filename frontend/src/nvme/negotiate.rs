@@ -1,0 +1,84 @@
+//! The socket drivers for the control plane: handshakes and discovery controllers.
+
+use super::{
+    ConnectedQueue, Controllers, Discovery, DiscoveryRecord, Handshake, HandshakeEnd, Nonce, Role,
+    Subsystems, command::Status,
+};
+use holdfast_io::net::Stream;
+use std::{io, time::Duration};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
+
+/// The time limit of a handshake, which takes at most seven round trips.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(30);
+/// The lifetime of a discovery controller. Its log never changes, so a host that keeps the
+/// controller learns of changes by reconnecting.
+const DISCOVERY_MAX: Duration = Duration::from_secs(120);
+/// The size of one read, enough for a Connect command.
+const READ_BYTES: usize = 2048;
+
+/// Runs the handshake of a new connection.
+///
+/// # Errors
+/// The connection must be closed. A refused host has been told why.
+pub async fn negotiate(
+    stream: &mut Stream,
+    subsystems: &dyn Subsystems,
+    controllers: &Controllers,
+) -> Result<(Role, ConnectedQueue), HandshakeEnd> {
+    let mut nonce: Nonce = [0; _];
+    getrandom::fill(&mut nonce).map_err(io::Error::from)?;
+    let mut handshake = Handshake::new(subsystems, controllers, nonce);
+    let exchange = async {
+        loop {
+            let mut output = Vec::new();
+            let outcome = handshake.receive(&read(stream).await?, &mut output);
+            let sent = stream.write_all(&output).await;
+            let connected = outcome?;
+            sent?;
+            if let Some(connected) = connected {
+                return Ok(connected);
+            }
+        }
+    };
+    timeout(HANDSHAKE_MAX, exchange).await.map_err(io::Error::from)?
+}
+
+/// Tells the host that it should connect again later, and closes the connection.
+pub async fn refuse_as_busy(mut stream: Stream, queue: &ConnectedQueue) {
+    // The closed connection has the same effect on a host that misses the response.
+    let _ = timeout(HANDSHAKE_MAX, stream.write_all(&queue.refusal(Status::CONNECT_BUSY))).await;
+}
+
+/// Serves a discovery controller until its lifetime is over.
+///
+/// # Errors
+/// The connection ended earlier, normally because the host closed it.
+pub async fn serve_discovery(
+    stream: &mut Stream,
+    queue: &ConnectedQueue,
+    records: &[DiscoveryRecord],
+) -> Result<(), HandshakeEnd> {
+    let mut output = Vec::new();
+    let mut discovery = Discovery::new(queue, records, &mut output);
+    let exchange = async {
+        loop {
+            let executed = discovery.execute_next(&mut output);
+            stream.write_all(&std::mem::take(&mut output)).await?;
+            if !executed? {
+                discovery.receive(&read(stream).await?);
+            }
+        }
+    };
+    timeout(DISCOVERY_MAX, exchange).await.unwrap_or(Ok(()))
+}
+
+async fn read(stream: &mut Stream) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(READ_BYTES);
+    match stream.read_buf(&mut bytes).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(bytes),
+    }
+}

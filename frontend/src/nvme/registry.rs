@@ -1,0 +1,86 @@
+//! The controllers of a node, by which an I/O queue finds the task that serves its admin queue.
+
+use super::{ConnectedQueue, IO_QUEUES_MAX, handshake::Host};
+use holdfast_io::net::{DetachedStream, Stream};
+use holdfast_types::VolumeId;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+use tokio::sync::mpsc;
+
+/// The controllers of one volume on one node, which is the size of the node's range of ids.
+pub const CONTROLLERS_MAX: u16 = 32;
+/// The number of such ranges, counted from 1, below the reserved controller ids.
+pub const ID_RANGES: u16 = 0xfff0 / CONTROLLERS_MAX - 1;
+
+/// An I/O queue on its way to the shard.
+pub(super) struct ArrivingQueue {
+    pub(super) socket: DetachedStream,
+    pub(super) queue: ConnectedQueue,
+    pub(super) permit: Box<dyn Send>,
+}
+
+type Entries = BTreeMap<(VolumeId, u16), (Host, ControllerHandle)>;
+
+/// The registry of a node's controllers. Clones share it.
+#[derive(Clone, Default)]
+pub struct Controllers(Arc<Mutex<Entries>>);
+
+/// The registration of a controller. Dropping it frees the controller's id.
+pub struct ControllerSlot {
+    controllers: Controllers,
+    volume: VolumeId,
+    pub(super) id: u16,
+    pub(super) arrivals: mpsc::Receiver<ArrivingQueue>,
+}
+
+/// A handle to the task that serves a controller.
+#[derive(Clone)]
+pub struct ControllerHandle(mpsc::Sender<ArrivingQueue>);
+
+impl Controllers {
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a controller, unless all ids of the range are taken.
+    pub(super) fn create(
+        &self,
+        volume: VolumeId,
+        host: &Host,
+        range: u16,
+    ) -> Option<ControllerSlot> {
+        assert!((1..=ID_RANGES).contains(&range));
+        let mut entries = self.entries();
+        let mut ids = range * CONTROLLERS_MAX..(range + 1) * CONTROLLERS_MAX;
+        let id = ids.find(|id| !entries.contains_key(&(volume, *id)))?;
+        let (sender, arrivals) = mpsc::channel(IO_QUEUES_MAX.into());
+        entries.insert((volume, id), (host.clone(), ControllerHandle(sender)));
+        Some(ControllerSlot { controllers: self.clone(), volume, id, arrivals })
+    }
+
+    /// Finds a controller that `host` has created.
+    pub(super) fn find(&self, volume: VolumeId, host: &Host, id: u16) -> Option<ControllerHandle> {
+        let entries = self.entries();
+        let (owner, handle) = entries.get(&(volume, id))?;
+        (owner == host).then(|| handle.clone())
+    }
+}
+
+impl Drop for ControllerSlot {
+    fn drop(&mut self) {
+        self.controllers.entries().remove(&(self.volume, self.id));
+    }
+}
+
+impl ControllerHandle {
+    /// Passes an I/O queue to the controller, which holds `permit` until the queue closes. The
+    /// queue is refused if the controller has ended.
+    pub async fn add_queue(&self, stream: Stream, queue: ConnectedQueue, permit: Box<dyn Send>) {
+        match self.0.try_reserve() {
+            Ok(place) => place.send(ArrivingQueue { socket: stream.detach(), queue, permit }),
+            Err(_) => super::refuse_as_busy(stream, &queue).await,
+        }
+    }
+}
