@@ -69,7 +69,7 @@ use std::path::PathBuf;
 
 /// The text above the usage in `holdfast --help`.
 const ABOUT: &str = "\
-Replicated, crash-safe block volumes, served over NBD and iSCSI.
+Replicated, crash-safe block volumes, served over NBD, iSCSI and NVMe/TCP.
 
 Without a command, holdfast runs the quick start: three nodes on this machine that serve one
 volume until Ctrl-C or SIGTERM. The data is kept for the next start.";
@@ -84,7 +84,7 @@ Examples:
   holdfast node --config n1.toml                Run one node of a real cluster
 
 The quick start also accepts the client, disk and timing options in `holdfast node --help`.
---nbd, --nbd-socket, --iscsi, --disk and --overwrite need --nodes 1.
+--nbd, --nbd-socket, --iscsi, --nvme, --disk and --overwrite need --nodes 1.
 Logs go to standard error. Set HOLDFAST_LOG=info or HOLDFAST_LOG=debug to see more.
 Exit codes: 0 success, 1 failure, 2 usage error; for `replica verify`, 3 replicas differ and
 4 not all replicas could be compared.";

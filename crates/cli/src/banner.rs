@@ -1,6 +1,7 @@
 //! What a newcomer reads when a volume is served, and the line that programs read.
 
 use crate::{layout::Layout, shell, size};
+use holdfast_api::types::{NvmePath, NvmeSubsystem};
 use holdfast_io::net::Address;
 use holdfast_node::uri;
 use std::{io::Write, net::SocketAddr, path::Path};
@@ -38,6 +39,8 @@ pub(crate) struct ServedVolume<'a> {
     pub(crate) tcp: Option<SocketAddr>,
     /// Its iSCSI URL, when it has one.
     pub(crate) iscsi: Option<String>,
+    /// Its NVMe subsystem, if it is served over NVMe.
+    pub(crate) nvme: Option<NvmeSubsystem>,
     /// Its unix socket.
     pub(crate) unix: &'a Path,
     /// The node's API, which also serves the web console.
@@ -77,6 +80,8 @@ impl ServedVolume<'_> {
             }
         };
         let initiator = self.iscsi.as_deref().and_then(iscsiadm).unwrap_or_default();
+        let nvme: String =
+            self.nvme.iter().flat_map(nvme_connect).map(|line| format!("  {line}\n")).collect();
         let serving: Vec<&str> = uris.iter().chain(&self.iscsi).map(String::as_str).collect();
         // No URI has a quote in it.
         let uri = &uris[0];
@@ -93,7 +98,7 @@ serving at  {serving}
   qemu-img convert -p -n -O raw disk.img '{uri}'
   nbdcopy -p '{uri}' backup.img
   {attach}
-{initiator}
+{initiator}{nvme}
 {further}Ctrl-C stops Holdfast. The data is kept for the next start.
 ready {ready_uris}
 ",
@@ -116,6 +121,14 @@ fn iscsiadm(url: &str) -> Option<String> {
     ))
 }
 
+/// Returns the commands with which Linux connects to a subsystem, one for each path.
+pub(crate) fn nvme_connect(subsystem: &NvmeSubsystem) -> impl Iterator<Item = String> {
+    subsystem.paths.iter().map(|NvmePath { host, port }| {
+        let (host, nqn) = (shell::word(host), shell::word(&subsystem.nqn));
+        format!("nvme connect -t tcp -a {host} -s {port} -n {nqn}")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,6 +143,7 @@ mod tests {
             data_location: "in ./holdfast-data".to_owned(),
             tcp: Some("127.0.0.1:10809".parse().unwrap()),
             iscsi: None,
+            nvme: None,
             unix: Path::new("./holdfast-data/nbd.sock"),
             api: Some("127.0.0.1:10829".parse().unwrap()),
             further: vec!["More.".to_owned()],

@@ -47,7 +47,7 @@ directory. It takes flags and the environment, no file. It also accepts the node
 `--overwrite`) and *Timing*, and passes them to each node. Other node settings in the environment do not reach the nodes.
 
 The nodes keep their data in `DIR/node1`, `DIR/node2` and so on; with `--nodes 1`, the node uses the data directory itself. They listen
-on consecutive ports, starting at 10809 for NBD, 10819 for other nodes, 10829 for the management API and 3260 for iSCSI, if it is free.
+on consecutive ports, starting at 10809 for NBD, 10819 for other nodes, 10829 for the management API and, if they are free, 3260 for iSCSI and 4420 for NVMe.
 
 Unless you set the size of the write-ahead log, the quick start uses 1/64 of `--size`, from 64 MiB to 1 GiB.
 

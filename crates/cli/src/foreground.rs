@@ -11,8 +11,8 @@ use crate::{
 };
 use holdfast_io::{net::Address, signature::Fingerprint};
 use holdfast_node::{
-    Config, DiskConfig, IscsiConfig, PlacementConfig, Ready, ScrubConfig, SecurityConfig,
-    StoreConfig, TimingConfig, VolumeConfig, WalLayout, uri,
+    Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
+    SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout, uri,
 };
 use holdfast_types::text::printable;
 use std::{
@@ -94,6 +94,7 @@ async fn run(config: Config, announce: fn(&Ready)) -> Result<ExitCode, Failure> 
 fn single_config(args: QuickStartArgs) -> Config {
     let nbd_default = SocketAddr::new(args.address, Config::NBD_PORT_DEFAULT);
     let iscsi_default = SocketAddr::new(args.address, Config::ISCSI_PORT_DEFAULT);
+    let nvme_default = SocketAddr::new(args.address, Config::NVME_PORT_DEFAULT);
     let disk: Vec<PathBuf> = args.single.disk.into_iter().collect();
     Config {
         name: None,
@@ -112,6 +113,12 @@ fn single_config(args: QuickStartArgs) -> Config {
             advertise: None,
             removable: args.clients.iscsi_medium == Medium::Removable,
             secrets: args.clients.iscsi_secrets.clone(),
+        },
+        nvme: NvmeConfig {
+            listen: args.single.nvme.map_or(Some(nvme_default), |nvme| nvme.0),
+            optional: args.single.nvme.is_none(),
+            advertise: None,
+            hosts: args.clients.nvme_hosts.clone(),
         },
         client_bytes: client_bytes(&args.clients),
         socket_group: args.clients.socket_group,
@@ -170,6 +177,12 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
             advertise: network.iscsi_advertise,
             removable: settings.clients.iscsi_medium == Medium::Removable,
             secrets: settings.clients.iscsi_secrets.clone(),
+        },
+        nvme: NvmeConfig {
+            listen: network.nvme.0,
+            optional: false,
+            advertise: network.nvme_advertise,
+            hosts: settings.clients.nvme_hosts.clone(),
         },
         client_bytes: client_bytes(&settings.clients),
         socket_group: settings.clients.socket_group,
@@ -247,6 +260,7 @@ fn announce_volume(ready: &Ready) {
         data_location: format!("in {}; disk I/O: {}", ready.data_dir.display(), ready.backend),
         tcp,
         iscsi: volume.iscsi.clone(),
+        nvme: volume.nvme.clone(),
         unix,
         api: ready.api.iter().find_map(|address| match address {
             Address::Tcp(address) => Some(*address),

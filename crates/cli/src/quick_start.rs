@@ -96,6 +96,10 @@ impl Ports {
         SocketAddr::new(self.address, Config::ISCSI_PORT_DEFAULT + u16::from(index))
     }
 
+    fn nvme(self, index: u8) -> SocketAddr {
+        SocketAddr::new(self.address, Config::NVME_PORT_DEFAULT + u16::from(index))
+    }
+
     fn peer(self, index: u8) -> SocketAddr {
         SocketAddr::new(self.address, Config::PEER_PORT_DEFAULT + u16::from(index))
     }
@@ -134,11 +138,13 @@ impl Ports {
 }
 
 /// The address, if nobody listens there.
-fn free(address: SocketAddr) -> Option<SocketAddr> {
+fn free(address: SocketAddr, protocol: &str) -> Option<SocketAddr> {
     match TcpListener::bind(address) {
         Ok(_) => Some(address),
         Err(error) => {
-            tracing::warn!("iSCSI is disabled on one node: cannot listen on {address}: {error}");
+            tracing::warn!(
+                "{protocol} is disabled on one node: cannot listen on {address}: {error}"
+            );
             None
         }
     }
@@ -156,9 +162,13 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     option("--nbd", ports.nbd(index).to_string().into());
     option("--nbd-advertise", ports.reach(ports.nbd(index)).to_string().into());
     // There may be another target on this machine, which is no reason to serve nothing at all.
-    if let Some(address) = free(ports.iscsi(index)) {
+    if let Some(address) = free(ports.iscsi(index), "iSCSI") {
         option("--iscsi", address.to_string().into());
         option("--iscsi-advertise", ports.reach(address).to_string().into());
+    }
+    if let Some(address) = free(ports.nvme(index), "NVMe") {
+        option("--nvme", address.to_string().into());
+        option("--nvme-advertise", ports.reach(address).to_string().into());
     }
     option("--api", ports.api(index).to_string().into());
     option("--api-advertise", ports.reach(ports.api(index)).to_string().into());

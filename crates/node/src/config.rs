@@ -31,6 +31,8 @@ pub struct Config {
     pub nbd_socket: Option<PathBuf>,
     /// Volumes as iSCSI targets.
     pub iscsi: IscsiConfig,
+    /// The NVMe/TCP frontend.
+    pub nvme: NvmeConfig,
     /// The management API over TCP; `None` is off: the socket in the data directory remains.
     pub api: Option<SocketAddr>,
     /// What others are told to ask, `HOST:PORT`; `None` is `api`.
@@ -71,6 +73,20 @@ pub struct IscsiConfig {
     pub removable: bool,
     /// A file with names and secrets for CHAP; `None`: everybody may log in.
     pub secrets: Option<PathBuf>,
+}
+
+/// The settings of the NVMe/TCP frontend.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NvmeConfig {
+    /// The listen address. Port 0 picks a free port, and `None` disables the frontend.
+    pub listen: Option<SocketAddr>,
+    /// The address is only a default, so the node starts without NVMe if it is in use.
+    pub optional: bool,
+    /// The `HOST:PORT` that hosts are told to connect to. The default is `listen`.
+    pub advertise: Option<String>,
+    /// The allow-list of hosts. Without one, a secure cluster admits nobody, and any other cluster
+    /// admits everybody.
+    pub hosts: Option<PathBuf>,
 }
 
 /// Who is let in.
@@ -215,6 +231,8 @@ impl Config {
     pub const NBD_PORT_DEFAULT: u16 = 10809;
     /// The port that IANA registered for iSCSI.
     pub const ISCSI_PORT_DEFAULT: u16 = 3260;
+    /// The port that IANA registered for NVMe over Fabrics.
+    pub const NVME_PORT_DEFAULT: u16 = 4420;
     /// Where nodes listen for each other.
     pub const PEER_PORT_DEFAULT: u16 = 10819;
     /// Where the management API is over TCP.

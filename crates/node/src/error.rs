@@ -87,6 +87,12 @@ pub enum NodeError {
         /// The file, and what is wrong with it; none of the secrets.
         reason: String,
     },
+    /// The allow-list of NVMe hosts cannot be used.
+    #[error("{reason} (--nvme-hosts)")]
+    NvmeHosts {
+        /// The file and its defect, without any secret.
+        reason: String,
+    },
     /// The node has no key that its cluster takes.
     #[error("{0}")]
     Security(String),

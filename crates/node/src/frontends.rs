@@ -1,4 +1,4 @@
-//! Client access over NBD and iSCSI: admission, exports, relays and persistent reservations.
+//! Client access over NBD, iSCSI and NVMe: admission, exports, relays and persistent reservations.
 
 pub(crate) mod acceptor;
 pub(crate) mod admission;
@@ -9,6 +9,7 @@ pub(crate) mod export_name;
 pub(crate) mod exports;
 pub(crate) mod io_timeout;
 pub(crate) mod iscsi_sessions;
+pub(crate) mod nvme_controllers;
 pub(crate) mod partition_check;
 pub(crate) mod portals;
 pub(crate) mod relay;

@@ -46,8 +46,8 @@ pub mod uri;
 
 pub use api::stored_volume;
 pub use config::{
-    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, PlacementConfig, SHARDS_MAX,
-    ScrubConfig, SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
+    Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, NvmeConfig, PlacementConfig,
+    SHARDS_MAX, ScrubConfig, SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout,
 };
 
 pub use error::{NodeError, NotMounted};

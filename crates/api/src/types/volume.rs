@@ -124,6 +124,24 @@ pub enum VolumePhase {
     Deleting,
 }
 
+/// A volume as an NVMe/TCP subsystem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NvmeSubsystem {
+    /// The subsystem's NVMe Qualified Name.
+    pub nqn: String,
+    /// The nodes that serve it, starting with the engine's node.
+    pub paths: Vec<NvmePath>,
+}
+
+/// The address at which a node serves NVMe/TCP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NvmePath {
+    /// An IP address or a host name.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
 /// A volume's desired attachment, which its node restores after every restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Attachment {
@@ -139,6 +157,9 @@ pub struct Attachment {
     /// not serve it over iSCSI.
     #[serde(default)]
     pub iscsi: Option<String>,
+    /// How NVMe/TCP hosts connect; absent if no node serves the volume over NVMe.
+    #[serde(default)]
+    pub nvme: Option<NvmeSubsystem>,
     /// Writes are refused.
     pub read_only: bool,
     /// Whether several nodes can use the volume at the same time.

@@ -39,6 +39,12 @@ pub(crate) struct ClientArgs {
     #[arg(long, value_name = "MEDIUM", value_enum, default_value_t = Medium::Fixed, env = "HOLDFAST_ISCSI_MEDIUM")]
     pub(crate) iscsi_medium: Medium,
 
+    /// A file that lists the NVMe hosts that may connect, in lines of the form `HOST-NQN VOLUMES
+    /// [HOST-SECRET [CONTROLLER-SECRET]]`. It is read for each connection [default: every host, or
+    /// none in a secure cluster]
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_NVME_HOSTS")]
+    pub(crate) nvme_hosts: Option<PathBuf>,
+
     /// A group, by name or number, that may use the NBD and management API sockets in addition to
     /// the node's user. Its members can read, write and delete every volume.
     #[arg(long, value_name = "GROUP", env = "HOLDFAST_SOCKET_GROUP")]

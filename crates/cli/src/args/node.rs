@@ -131,6 +131,16 @@ pub(crate) struct NetworkArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_ISCSI_ADVERTISE")]
     pub(crate) iscsi_advertise: Option<String>,
 
+    /// Serve volumes over NVMe/TCP on this address, such as 0.0.0.0:4420; port 0 picks a free port,
+    /// and `none` disables NVMe. Unless the cluster is secure or --nvme-hosts is set, anyone who
+    /// can connect can read and write.
+    #[arg(long, value_name = "IP:PORT", default_value = "none", env = "HOLDFAST_NVME")]
+    pub(crate) nvme: Listen,
+
+    /// Address advertised to NVMe hosts [default: same as --nvme]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_NVME_ADVERTISE")]
+    pub(crate) nvme_advertise: Option<String>,
+
     /// Serve the management API (HTTP) on this TCP address; `none` leaves only the unix socket in
     /// the data directory. Unless the cluster is secure, anyone who can connect has full control.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10829", env = "HOLDFAST_API")]

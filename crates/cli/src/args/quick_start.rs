@@ -68,6 +68,11 @@ pub(crate) struct SingleArgs {
     #[arg(long, value_name = "IP:PORT", env = "HOLDFAST_ISCSI")]
     pub(crate) iscsi: Option<Listen>,
 
+    /// Serve the volume over NVMe/TCP on this address; port 0 picks a free port, and `none`
+    /// disables NVMe [default: port 4420 of --address, if it is free]
+    #[arg(long, value_name = "IP:PORT", env = "HOLDFAST_NVME")]
+    pub(crate) nvme: Option<Listen>,
+
     /// Serve NBD on this unix socket [default: DIR/nbd.sock]
     #[arg(long, value_name = "PATH", value_parser = typed::path(), env = "HOLDFAST_NBD_SOCKET")]
     pub(crate) nbd_socket: Option<PathBuf>,

@@ -26,7 +26,7 @@ pub(crate) async fn run(command: KeysCommand) -> Result<ExitCode, Failure> {
                 }
             });
             remark(
-                "clients on other machines stay connected; to reconnect, they need a certificate for NBD (holdfast client create) or a secret for iSCSI",
+                "clients on other machines stay connected; to reconnect, they need a certificate for NBD (holdfast client create) or a secret for iSCSI or NVMe",
             );
             secured.security.warnings.iter().for_each(|warning| remark(warning));
         }

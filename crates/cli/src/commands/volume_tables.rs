@@ -153,7 +153,9 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
             let uri = attached.uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();
             let read_only = if attached.read_only { ", read-only" } else { "" };
             let iscsi = attached.iscsi.as_ref().map(|url| format!("\n           and {url}"));
-            format!("on {}{uri}{read_only}{}", attached.node, iscsi.unwrap_or_default())
+            let nvme = attached.nvme.iter().flat_map(crate::banner::nvme_connect);
+            let nvme: String = nvme.map(|line| format!("\n           {line}")).collect();
+            format!("on {}{uri}{read_only}{}{nvme}", attached.node, iscsi.unwrap_or_default())
         }
     };
     let (size, block) = (size::show(volume.size_bytes), volume.logical_block_bytes);

@@ -205,6 +205,7 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
         ),
         tcp: Some(ports.reach(ports.nbd(index))),
         iscsi: volume.attached.as_ref().and_then(|attached| attached.iscsi.clone()),
+        nvme: volume.attached.as_ref().and_then(|attached| attached.nvme.clone()),
         unix: &node_dir(dir, index).join("nbd.sock"),
         api: Some(ports.reach(ports.api(index))),
         further: vec![

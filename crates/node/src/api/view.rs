@@ -259,6 +259,7 @@ impl ClusterView {
                 node: self.name(attached.node),
                 home: self.name(self.catalogue.attached_node(volume).unwrap_or(attached.node)),
                 uri: self.uri(volume, attached.node),
+                nvme: portals::nvme_subsystem(&self.portals, self.me.id, &self.catalogue, volume),
                 iscsi: uri::of_target(&portals::target(
                     &self.portals,
                     self.me.id,

@@ -448,7 +448,7 @@ async fn wait_resized(member: &NodeContext, volume: &Volume, size_bytes: u64) ->
         let report = member.volume_report(attached.node, volume.id).await;
         let engine = report.as_ref().ok().and_then(|report| report.engine(volume.id));
         if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
-            return "clients see the new size when they connect again";
+            return "NBD clients see the new size when they connect again";
         }
         if !io_timeout.wait_for_next_poll().await {
             return "the new size takes effect when the volume's engine is serving again";

@@ -22,10 +22,11 @@ use holdfast_frontend::{
         self, ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, Negotiated, NodeMemory,
         PAYLOAD_BYTES_MAX, StartTls,
     },
+    nvme::Controllers,
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
@@ -40,6 +41,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum ClientProtocol {
     Nbd,
     Iscsi,
+    Nvme,
 }
 
 /// Accepts connections until the node stops.
@@ -52,6 +54,8 @@ pub(crate) struct Acceptor {
     /// Requests that wait longer are answered with an error.
     io_timeout: Option<Duration>,
     pub(crate) iscsi: IscsiConfig,
+    pub(crate) nvme_hosts: Option<PathBuf>,
+    pub(crate) nvme_controllers: Controllers,
     pub(crate) stopped: watch::Receiver<bool>,
 }
 
@@ -62,10 +66,21 @@ impl Acceptor {
         sector_mismatches: SectorSizeMismatches,
         io_timeout: Option<Duration>,
         iscsi: IscsiConfig,
+        nvme_hosts: Option<PathBuf>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let handshakes = HandshakeLimiter::default();
-        Self { control, portals, sector_mismatches, handshakes, io_timeout, iscsi, stopped }
+        Self {
+            control,
+            portals,
+            sector_mismatches,
+            handshakes,
+            io_timeout,
+            iscsi,
+            nvme_hosts,
+            nvme_controllers: Controllers::default(),
+            stopped,
+        }
     }
 
     /// Begins to look after clients, for as long as the shards run. To be called before
@@ -84,26 +99,29 @@ impl Acceptor {
     pub(crate) async fn accept(self, listener: Listener, protocol: ClientProtocol) {
         loop {
             tokio::select! {
-                () = until_stopped(self.stopped.clone()) => return,
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, peer)) => {
-                        // Here and not in the task: tasks do not begin in the order of arrival.
-                        let place = self.handshakes.enter();
-                        match protocol {
-                            ClientProtocol::Nbd => {
-                                tokio::spawn(self.clone().connection(stream, peer, place));
-                            }
-                            ClientProtocol::Iscsi => {
-                                tokio::spawn(self.clone().serve_initiator(stream, peer, place));
-                            }
-                        }
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, ?protocol, "cannot accept a connection");
-                        tokio::time::sleep(ACCEPT_RETRY).await;
-                    }
-                },
+                            () = until_stopped(self.stopped.clone()) => return,
+                            accepted = listener.accept() => match accepted {
+                                Ok((stream, peer)) => {
+                                    // Here and not in the task: tasks do not begin in the order of arrival.
+                                    let place = self.handshakes.enter();
+                                    match protocol {
+                                        ClientProtocol::Nbd => {
+                                            tokio::spawn(self.clone().connection(stream, peer, place));
+                                        }
+                                        ClientProtocol::Iscsi => {
+                                            tokio::spawn(self.clone().serve_initiator(stream, peer, place));
             }
+            ClientProtocol::Nvme => {
+            tokio::spawn(self.clone().serve_nvme(stream, peer, place));
+                                        }
+                                    }
+                                }
+                                Err(error) => {
+                                    tracing::warn!(%error, ?protocol, "cannot accept a connection");
+                                    tokio::time::sleep(ACCEPT_RETRY).await;
+                                }
+                            },
+                        }
         }
     }
 

@@ -8,11 +8,13 @@ use crate::{
     cluster::Cluster,
     peer::{PeerQuery, PeerResponse},
 };
+use holdfast_api::types::{NvmePath, NvmeSubsystem};
 use holdfast_frontend::{
     iscsi::{Portal, Target},
+    nvme::{DiscoveryRecord, Subsystem},
     scsi::Path,
 };
-use holdfast_meta::{Catalogue, Volume};
+use holdfast_meta::{Catalogue, FeatureLevel, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,6 +47,7 @@ pub(crate) struct LocalPortal {
 #[derive(Debug, Default)]
 pub(crate) struct Portals {
     pub(crate) own: LocalPortal,
+    pub(crate) own_nvme: LocalPortal,
     others: Mutex<BTreeMap<NodeId, CachedPortal>>,
 }
 
@@ -52,13 +55,15 @@ pub(crate) struct Portals {
 struct CachedPortal {
     /// Empty where it does not listen for initiators.
     address: String,
+    /// The address for NVMe hosts, which may also be empty.
+    nvme: String,
     at: Instant,
 }
 
 impl Portals {
     /// This node listens there.
-    pub(crate) fn new(own: LocalPortal) -> Self {
-        Self { own, others: Mutex::default() }
+    pub(crate) fn new(own: LocalPortal, own_nvme: LocalPortal) -> Self {
+        Self { own, own_nvme, others: Mutex::default() }
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, CachedPortal>> {
@@ -87,16 +92,21 @@ pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes
     for node in nodes {
         let (cluster, portals) = (cluster.clone(), portals.clone());
         asked.spawn(async move {
-            let answer = cluster.query(node, PeerQuery::Portal, QUERY_TIMEOUT).await;
+            let knows_nvme = cluster.catalogue().feature_level() >= FeatureLevel::V6;
+            let query = if knows_nvme { PeerQuery::Portals } else { PeerQuery::Portal };
+            let answer = cluster.query(node, query, QUERY_TIMEOUT).await;
             let at = Instant::now();
             let mut others = portals.others();
             match answer {
                 Ok(PeerResponse::Portal(address)) => {
-                    others.insert(node, CachedPortal { address, at });
+                    others.insert(node, CachedPortal { address, nvme: String::new(), at });
+                }
+                Ok(PeerResponse::Portals { iscsi, nvme }) => {
+                    others.insert(node, CachedPortal { address: iscsi, nvme, at });
                 }
                 // It is away, or of an earlier release: not asked again at once.
                 _ => {
-                    let silent = CachedPortal { address: String::new(), at };
+                    let silent = CachedPortal { address: String::new(), nvme: String::new(), at };
                     others.entry(node).or_insert(silent).at = at;
                 }
             }
@@ -145,20 +155,66 @@ pub(crate) fn target(
 /// The number of a node among all ways to a volume: its portal group's tag, and the identifier of its SCSI port. From 1;
 /// no two nodes have the same. It comes from the node's id, so that others may come and go.
 pub(crate) fn portal_group_tag(catalogue: &Catalogue, node: NodeId) -> u16 {
+    node_number(catalogue, node, u16::MAX)
+}
+
+/// Derives a number from 1 to `max` from a node's id. It is unique among up to `max` nodes.
+pub(crate) fn node_number(catalogue: &Catalogue, node: NodeId, max: u16) -> u16 {
     let mut taken = BTreeSet::new();
     let known = catalogue.nodes().map(|known| known.id).filter(|known| *known != node);
     // Those before it choose first.
     for id in known.take_while(|known| *known < node).chain([node]) {
         let [high, low, ..] = id.to_bytes();
-        let mut number = u16::from_be_bytes([high, low]).max(1);
-        while !taken.insert(number) {
-            number = number.checked_add(1).unwrap_or(1);
+        let mut number = u16::from_be_bytes([high, low]).saturating_sub(1) % max + 1;
+        while taken.len() < max.into() && !taken.insert(number) {
+            number = number % max + 1;
         }
         if id == node {
             return number;
         }
     }
     unreachable!("the node itself is the last")
+}
+
+/// Names a volume for NVMe hosts. The id keeps a reconnecting host from reaching another volume
+/// that has taken the name.
+pub(crate) fn subsystem(volume: &Volume) -> Subsystem {
+    let nqn = format!("nqn.2025-12.internal.holdfast:{}:{}", volume.name, volume.id);
+    Subsystem { nqn, export: volume.name.to_string(), volume: volume.id }
+}
+
+/// Lists the NVMe paths that `me` announces for a volume, starting with the engine's node.
+pub(crate) fn nvme_paths(
+    portals: &Portals,
+    me: NodeId,
+    catalogue: &Catalogue,
+    volume: &Volume,
+) -> Vec<DiscoveryRecord> {
+    let others = portals.others();
+    let path = |node| {
+        let address = if node == me { &portals.own_nvme.address } else { &others.get(&node)?.nvme };
+        let (host, port) = address.rsplit_once(':')?;
+        Some(DiscoveryRecord {
+            subsystem: subsystem(volume),
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().ok()?,
+            port_id: portal_group_tag(catalogue, node),
+        })
+    };
+    serving(volume, me).into_iter().filter_map(path).collect()
+}
+
+/// Describes those paths for the management API, if there are any.
+pub(crate) fn nvme_subsystem(
+    portals: &Portals,
+    me: NodeId,
+    catalogue: &Catalogue,
+    volume: &Volume,
+) -> Option<NvmeSubsystem> {
+    let records = nvme_paths(portals, me, catalogue, volume);
+    let nqn = records.first()?.subsystem.nqn.clone();
+    let paths = records.into_iter().map(|it| NvmePath { host: it.host, port: it.port }).collect();
+    Some(NvmeSubsystem { nqn, paths })
 }
 
 #[cfg(test)]

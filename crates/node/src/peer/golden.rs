@@ -334,14 +334,16 @@ fn the_bytes_of_queries_and_responses_are_pinned() {
     let mut text = String::new();
     let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME, query };
     let all = queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots));
-    for query in all.chain(diagnostics_queries().map(PeerQuery::Diagnostics)) {
+    let all = all.chain(diagnostics_queries().map(PeerQuery::Diagnostics));
+    for query in all.chain([PeerQuery::Portals]) {
         let mut request = encode_query(&query);
         let bytes = request.copy_to_bytes(request.remaining());
         text += &format!("query level {} {}\n", query.minimum_level(), hex::encode(bytes));
     }
     let snapshots = snapshot_responses().into_iter().map(PeerResponse::Snapshot);
     let diagnostics = diagnostics_responses().map(PeerResponse::Diagnostics);
-    for response in responses().into_iter().chain(snapshots).chain(diagnostics) {
+    let portals = PeerResponse::Portals { iscsi: "a".into(), nvme: "b".into() };
+    for response in responses().into_iter().chain(snapshots).chain(diagnostics).chain([portals]) {
         let bytes = encode_response(&response);
         if !matches!(response, PeerResponse::Failed(_)) {
             assert_eq!(decode_response(&bytes), Ok(response));

@@ -90,6 +90,8 @@ pub(crate) enum PeerQuery {
     },
     /// Measures the space that snapshots and clones share.
     SharedSpace(super::SpaceQuery),
+    /// Reports the node's iSCSI and NVMe listen addresses.
+    Portals,
 }
 
 impl PeerQuery {
@@ -122,7 +124,7 @@ impl PeerQuery {
                 FeatureLevel::V6
             }
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
-            Self::AddDisk { .. } | Self::SharedSpace(_) => FeatureLevel::V6,
+            Self::AddDisk { .. } | Self::SharedSpace(_) | Self::Portals => FeatureLevel::V6,
         }
     }
 }
@@ -178,6 +180,8 @@ pub(crate) enum PeerResponse {
     DiskAdded(DiskId),
     /// To [`PeerQuery::SharedSpace`].
     SharedSpace(super::SpaceResponse),
+    /// To [`PeerQuery::Portals`]. Each address is `HOST:PORT`, or empty.
+    Portals { iscsi: String, nvme: String },
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -88,6 +88,10 @@ async fn answer(member: &NodeContext, question: PeerQuery) -> Result<PeerRespons
             Ok(PeerResponse::MetadataFault(fault.clone().or(member.meta.status().failed)))
         }
         PeerQuery::Portal => Ok(PeerResponse::Portal(member.portals.own.address.clone())),
+        PeerQuery::Portals => Ok(PeerResponse::Portals {
+            iscsi: member.portals.own.address.clone(),
+            nvme: member.portals.own_nvme.address.clone(),
+        }),
         PeerQuery::Space => Ok(PeerResponse::Space(space::of_disks(&member.shard, None).await?)),
         PeerQuery::SnapshotSpace => Ok(PeerResponse::SnapshotSpace(
             member.shard.read_disks(|it| it.snapshot_bytes()).await?,

@@ -12,6 +12,8 @@ pub(crate) struct Exposure {
     peer: Option<Address>,
     /// If it has no secrets.
     iscsi: Option<Address>,
+    /// Set only if there is no allow-list of hosts.
+    nvme: Option<Address>,
     /// Plain NBD was asked for by name.
     pub(super) nbd_plain: bool,
     /// Clients from beyond loopback that have shown nothing.
@@ -19,7 +21,7 @@ pub(crate) struct Exposure {
 }
 
 impl Exposure {
-    pub(crate) fn of([nbd, api, peer, iscsi]: [&[Listener]; 4], config: &Config) -> Self {
+    pub(crate) fn of([nbd, api, peer, iscsi, nvme]: [&[Listener]; 5], config: &Config) -> Self {
         let exposed = |all: &[Listener]| {
             all.iter().map(Listener::local_addr).find(|at| !at.is_local()).cloned()
         };
@@ -28,6 +30,7 @@ impl Exposure {
             api: exposed(api),
             peer: exposed(peer),
             iscsi: exposed(iscsi).filter(|_| config.iscsi.secrets.is_none()),
+            nvme: exposed(nvme).filter(|_| config.nvme.hosts.is_none()),
             nbd_plain: config.security.nbd_plain,
             unauthenticated: Mutex::default(),
         }
@@ -52,6 +55,7 @@ impl Exposure {
         let all = [
             (&self.nbd, self.nbd_plain, "NBD has no authentication", DATA, nbd_remedy),
             (&self.iscsi, false, "iSCSI has no authentication", DATA, "give --iscsi-secrets"),
+            (&self.nvme, false, "NVMe has no authentication", DATA, "give --nvme-hosts"),
             (
                 &self.api,
                 false,

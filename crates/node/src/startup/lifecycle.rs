@@ -22,7 +22,7 @@ use crate::{
         client_limits::ClientLimits,
         clients::ClientRegistry,
         exports::ExportList,
-        iscsi_sessions,
+        iscsi_sessions, nvme_controllers,
         partition_check::SectorSizeMismatches,
         portals::Portals,
     },
@@ -127,6 +127,7 @@ struct RunningNode {
     nbd: Vec<holdfast_io::net::Listener>,
     /// The iSCSI listener, which is bound early and served once the node is up.
     iscsi: Option<holdfast_io::net::Listener>,
+    nvme: Option<holdfast_io::net::Listener>,
     addresses: ListenAddresses,
     seeds: watch::Sender<Vec<String>>,
     acceptor: Acceptor,
@@ -157,6 +158,9 @@ impl RunningNode {
             // What is wrong with it is said now, and not to the first initiator.
             iscsi_sessions::credentials(file)
                 .map_err(|error| NodeError::Secrets { reason: error.to_string() })?;
+        }
+        if let Some(file) = &config.nvme.hosts {
+            nvme_controllers::read_hosts(file).map_err(|reason| NodeError::NvmeHosts { reason })?;
         }
         let cannot = |source| NodeError::DirectoryAccess { path: config.data_dir.clone(), source };
         let opened = KnownDisks::load(data.join(known_disks::FILE)).map_err(cannot)?;
@@ -229,8 +233,9 @@ impl RunningNode {
 
         let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
         let cluster = Cluster::new(me, meta, shard, links, events);
-        let Listeners { nbd, api, peer, iscsi } = listeners;
-        let exposure = Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice()], config);
+        let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
+        let exposure =
+            Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice(), nvme.as_slice()], config);
         let security =
             Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
         let connections = ConnectionLimiter::new(capacity);
@@ -239,7 +244,7 @@ impl RunningNode {
             cluster,
             security,
             exports: ExportList::default(),
-            portals: Arc::new(Portals::new(advertised.iscsi)),
+            portals: Arc::new(Portals::new(advertised.iscsi, advertised.nvme)),
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
             attachments: AttachFailures::default(),
@@ -340,8 +345,15 @@ impl RunningNode {
             connections,
         };
         let (portals, mismatches) = (member.portals.clone(), member.sector_mismatches.clone());
-        let acceptor =
-            Acceptor::new(control, portals, mismatches, io_timeout, iscsi_config, stopped);
+        let acceptor = Acceptor::new(
+            control,
+            portals,
+            mismatches,
+            io_timeout,
+            iscsi_config,
+            config.nvme.hosts.clone(),
+            stopped,
+        );
         Ok(Self {
             data,
             member,
@@ -349,6 +361,7 @@ impl RunningNode {
             identity,
             nbd,
             iscsi,
+            nvme,
             addresses,
             seeds,
             acceptor,
@@ -390,10 +403,12 @@ impl RunningNode {
                 Ok(())
             });
         }
-        if let Some(listener) = self.iscsi.take() {
+        let iscsi = self.iscsi.take().map(|listener| (listener, ClientProtocol::Iscsi));
+        let nvme = self.nvme.take().map(|listener| (listener, ClientProtocol::Nvme));
+        for (listener, protocol) in iscsi.into_iter().chain(nvme) {
             let acceptor = self.acceptor.clone();
             self.tasks.spawn(async move {
-                acceptor.accept(listener, ClientProtocol::Iscsi).await;
+                acceptor.accept(listener, protocol).await;
                 Ok(())
             });
         }

@@ -16,6 +16,7 @@ pub(crate) struct Listeners {
     pub(crate) peer: Option<Listener>,
     /// For iSCSI initiators.
     pub(crate) iscsi: Option<Listener>,
+    pub(crate) nvme: Option<Listener>,
 }
 
 /// What others are told to connect to; empty where nothing listens.
@@ -25,6 +26,7 @@ pub(crate) struct AdvertisedAddresses {
     pub(crate) api: String,
     pub(crate) nbd: String,
     pub(crate) iscsi: LocalPortal,
+    pub(crate) nvme: LocalPortal,
 }
 
 impl Listeners {
@@ -47,23 +49,15 @@ impl Listeners {
             Some(address) => Some(listen(&Address::Tcp(address), "--listen").await?),
             None => None,
         };
-        let iscsi = match config.iscsi.listen {
-            Some(address) => match Listener::bind(&Address::Tcp(address)).await {
-                Ok(listener) => Some(listener),
-                Err(error) if config.iscsi.optional => {
-                    tracing::info!(%error, "volumes are not served over iSCSI (--iscsi)");
-                    None
-                }
-                Err(source) => return Err(NodeError::Listen { source, option: "--iscsi" }),
-            },
-            None => None,
-        };
-        Ok(Self { nbd, api, peer, iscsi })
+        let iscsi =
+            listen_if_set(config.iscsi.listen, config.iscsi.optional, "iSCSI", "--iscsi").await?;
+        let nvme =
+            listen_if_set(config.nvme.listen, config.nvme.optional, "NVMe", "--nvme").await?;
+        Ok(Self { nbd, api, peer, iscsi, nvme })
     }
 
-    fn portal(&self, config: &Config, peer: &str) -> LocalPortal {
-        let Some(bound) = tcp(self.iscsi.as_slice()) else { return LocalPortal::default() };
-        let told = &config.iscsi.advertise;
+    fn portal(listeners: &[Listener], told: &Option<String>, peer: &str) -> LocalPortal {
+        let Some(bound) = tcp(listeners) else { return LocalPortal::default() };
         let is_any = told.is_none() && bound.ip().is_unspecified();
         let address = match reachable(told, Some(bound), peer) {
             // A node alone, which others cannot reach either.
@@ -87,9 +81,28 @@ impl Listeners {
         Ok(AdvertisedAddresses {
             api: reachable(&config.api_advertise, tcp(&self.api), &peer),
             nbd: reachable(&config.nbd_advertise, tcp(&self.nbd), &peer),
-            iscsi: self.portal(config, &peer),
+            iscsi: Self::portal(self.iscsi.as_slice(), &config.iscsi.advertise, &peer),
+            nvme: Self::portal(self.nvme.as_slice(), &config.nvme.advertise, &peer),
             peer,
         })
+    }
+}
+
+/// Binds a frontend that can be disabled. If it is `optional`, a failure only disables it.
+async fn listen_if_set(
+    address: Option<SocketAddr>,
+    optional: bool,
+    protocol: &str,
+    option: &'static str,
+) -> Result<Option<Listener>, NodeError> {
+    let Some(address) = address else { return Ok(None) };
+    match Listener::bind(&Address::Tcp(address)).await {
+        Ok(listener) => Ok(Some(listener)),
+        Err(error) if optional => {
+            tracing::info!(%error, "volumes are not served over {protocol} ({option})");
+            Ok(None)
+        }
+        Err(source) => Err(NodeError::Listen { source, option }),
     }
 }
 

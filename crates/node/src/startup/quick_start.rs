@@ -83,7 +83,10 @@ pub(crate) async fn start(
     let iscsi = attached.and_then(|volume| {
         uri::of_target(&portals::target(&member.portals, member.me.id, &catalogue, volume))
     });
-    Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, created }))
+    let nvme = attached.and_then(|volume| {
+        portals::nvme_subsystem(&member.portals, member.me.id, &catalogue, volume)
+    });
+    Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, nvme, created }))
 }
 
 /// Names the disk with the volumes that this data directory knows nothing of.

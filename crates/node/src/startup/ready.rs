@@ -37,6 +37,8 @@ pub struct ReadyVolume {
     pub logical_block_bytes: u32,
     /// Its iSCSI URL, when it has one.
     pub iscsi: Option<String>,
+    /// Its NVMe subsystem, if the node serves NVMe.
+    pub nvme: Option<holdfast_api::types::NvmeSubsystem>,
     /// Whether it was made by this start.
     pub created: bool,
 }

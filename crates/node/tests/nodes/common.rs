@@ -7,7 +7,7 @@ use holdfast_io::{
     net::{Address, Stream},
 };
 use holdfast_node::{
-    Config, IscsiConfig, NodeError, PlacementConfig, Ready, StoreConfig, TimingConfig,
+    Config, IscsiConfig, NodeError, NvmeConfig, PlacementConfig, Ready, StoreConfig, TimingConfig,
     VolumeConfig, WalLayout,
 };
 use holdfast_testkit::Wait;
@@ -50,6 +50,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         nbd_advertise: None,
         nbd_socket: None,
         iscsi: IscsiConfig::default(),
+        nvme: NvmeConfig::default(),
         api: None,
         api_advertise: None,
         socket_group: None,

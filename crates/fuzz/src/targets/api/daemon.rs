@@ -152,6 +152,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
                 home,
                 uri: None,
                 iscsi: None,
+                nvme: None,
                 read_only,
             }
         }),
