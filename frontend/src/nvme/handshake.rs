@@ -99,7 +99,7 @@ impl ConnectedQueue {
         &self.host.nqn
     }
 
-    /// Returns whether the host has proven that it knows its secret.
+    /// Returns whether the host of an I/O controller has proven that it knows its secret.
     #[must_use]
     pub fn is_authenticated(&self) -> bool {
         self.access.has_secret()
@@ -261,7 +261,9 @@ impl<'a> Handshake<'a> {
         let host = Host { nqn: nqn_at(data, 512)?, id: data.array_at(0) };
         let access = self.subsystems.access(&host.nqn)?;
         let (role, controller_id) = self.role(&nqn, &host, &access, id, data.u16_at(16))?;
-        let authentication = access.secret.clone().map(|secret| {
+        // `nvme discover` never passes a secret for the well-known discovery NQN.
+        let secret = access.secret.clone().filter(|_| nqn != DISCOVERY_NQN);
+        let authentication = secret.map(|secret| {
             let controller = (nqn, access.controller_secret.clone());
             Authentication::new((host.nqn.clone(), secret), controller, self.nonce)
         });

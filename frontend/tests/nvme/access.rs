@@ -96,7 +96,8 @@ fn a_host_reaches_only_its_volumes_and_its_controllers() {
 #[test]
 fn discovery_lists_only_allowed_volumes_and_their_snapshots() {
     let input = connect("nqn.a", DISCOVERY_NQN, 0, 0xffff);
-    let (_, queue) = handshake("nqn.a db", &Controllers::default(), &input).0.unwrap();
+    let (_, queue) =
+        handshake(&format!("nqn.a db {SECRET}"), &Controllers::default(), &input).0.unwrap();
     let records = [("db", 1), ("db2", 2), ("db@daily", 3)].map(|(export, port_id)| {
         let subsystem = Subsystem { export: export.into(), ..subsystem() };
         DiscoveryRecord { subsystem, host: "::1".into(), port: 4420, port_id }
