@@ -7,6 +7,7 @@ mod credentials;
 mod gate;
 mod iscsi;
 mod nbd;
+mod nvme;
 mod scsi;
 mod store;
 mod trust_store;
@@ -16,7 +17,7 @@ mod wire;
 use crate::Target;
 
 /// Every target.
-pub static TARGETS: [Target; 12] = [
+pub static TARGETS: [Target; 13] = [
     wire::TARGET,
     wal::TARGET,
     store::TARGET,
@@ -25,6 +26,7 @@ pub static TARGETS: [Target; 12] = [
     nbd::TARGET,
     scsi::TARGET,
     iscsi::TARGET,
+    nvme::TARGET,
     gate::TARGET,
     credentials::TARGET,
     trust_store::TARGET,

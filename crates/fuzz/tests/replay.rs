@@ -19,7 +19,7 @@ macro_rules! replays {
     };
 }
 
-replays! { wire wal store catalogue api nbd scsi iscsi gate credentials roll backup }
+replays! { wire wal store catalogue api nbd scsi iscsi nvme gate credentials roll backup }
 
 fn fuzz() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
