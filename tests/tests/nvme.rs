@@ -52,6 +52,8 @@ fn the_printed_address_serves_the_volume_until_it_is_detached_or_the_cluster_is_
     queue.write_all(&wire::data(0, 0, &data, true)).unwrap();
     let event_request = capsule(command(0x0c, &[], 0), &[]);
     assert_eq!(exchange(&admin, &event_request), Done(0x0c_0302));
+    let unconfirmed = exchange(&queue, &capsule(io(2, 1, 512), &[]));
+    assert_eq!((unconfirmed, exchange(&queue, &[])), (Data(vec![0; 512]), Done(0)));
     admin.write_all(&event_request).unwrap();
     assert_eq!(exchange(&queue, &[]), Done(0));
     assert!(exchange(&queue, &capsule(io(2, 1, data.len()), &[])) == Data(data));

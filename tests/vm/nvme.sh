@@ -1,0 +1,265 @@
+#!/bin/bash
+# The guest's side of prove-nvme.sh. Each argument names a part to run.
+# shellcheck source-path=SCRIPTDIR disable=SC2016 # Quoted variables belong to prove-nvme.sh.
+set -eEuo pipefail
+. ./lib.sh
+trap 'say "FAILED: line $LINENO: $BASH_COMMAND" >&2' ERR
+trap '[ $? = 0 ] || dmesg | tail -40' EXIT
+
+# outside COMMAND: runs a command in prove-nvme.sh, and prints its output.
+outside() {
+    echo "$*" >request.new && mv request.new request
+    while [ -e request ]; do sleep 0.5; done
+    cat reply
+}
+holdfast() { outside holdfast "$@" >/dev/null; }
+
+# create NAME [OPTION…]: attaches a new volume to node2, and sets $printed to its connect command.
+create() {
+    holdfast volume create "$@" --size 384MiB
+    printed=$(outside holdfast volume attach "$1" --node node2 | grep -o 'nvme connect .*')
+    volume=$1 nqn=${printed##* }
+}
+relays() { for n in "$@"; do holdfast volume relay "$volume" "node$n"; done; }
+connect() { nvme connect -t tcp -a "10.0.0.$1" -s 4420 -n "$nqn" --reconnect-delay 1 "${@:2}" >/dev/null; }
+disconnect() { nvme disconnect -n "$nqn" >/dev/null; }
+find_disk() { disk=$(echo /dev/nvme*n1) && [ -b "$disk" ]; }
+# blackhole add|del N: drops everything that the guest sends to node N, or stops doing so.
+blackhole() { ip route "$1" blackhole "10.0.0.$2"; }
+
+# has_path N STATE: succeeds if the controller on node N is live and has this ANA state.
+has_path() {
+    local it
+    for it in /sys/class/nvme/nvme*/nvme*n1; do
+        [[ "$(<"$it/../address") $(<"$it/../state") $(<"$it/ana_state")" != traddr=10.0.0.$1,*" live "$2 ]] || return 0
+    done
+    return 1
+}
+healthy() {
+    for n in 2 3 4; do soon has_path $n '*'; done
+    outside in_sync "$volume"
+}
+move() { holdfast volume move "$volume" "node$1" && soon has_path "$1" optimized; }
+
+verify() {
+    fio --name=verify --size=8M --rw=randwrite --bssplit=4k/50:16k/20:68k/25:1M/5 --direct=1 --ioengine=libaio \
+        --iodepth=16 --verify=crc32c --verify_fatal=1 --verify_state_save=0 --output=/dev/null --eta=never "$@"
+}
+put() { echo "$1" | dd of="$disk" bs=4k conv=sync oflag=direct status=none; }
+holds() { [ "$(dd if="$disk" bs=4k count=1 iflag=direct status=none | tr -d '\0')" = "$1" ]; }
+
+basics() {
+    create basics
+    says "subnqn: +$nqn" nvme discover -t tcp -a 10.0.0.3 -s 4420
+    $printed --hdr-digest --data-digest >/dev/null
+    soon find_disk
+    local id=${nqn##*:}
+    says "nguid +: ${id//-/}" nvme id-ns "$disk"
+    for log in smart-log error-log fw-log; do nvme $log "$disk" >/dev/null; done
+    verify --filename="$disk" --numjobs=2 --offset=512 --offset_increment=16M --cpus_allowed=0,1 --cpus_allowed_policy=split
+    for option in --force --zeroout; do
+        put data
+        blkdiscard $option --length 4M "$disk" 2>/dev/null
+        holds ''
+    done
+    say "discovery, the printed command, digests, two queues, deallocation and zeroes work"
+
+    mkfs.xfs -q "$disk"
+    mount "$disk" /mnt
+    verify --filename=/mnt/file
+    holdfast volume resize basics --size 512MiB
+    soon says "^$((512 << 20))$" blockdev --getsize64 "$disk"
+    xfs_growfs /mnt >/dev/null
+    nvme reset /dev/nvme?
+    verify --filename=/mnt/file --verify_only
+    umount /mnt
+    xfs_repair -n "$disk" &>/dev/null
+    disconnect
+    say "XFS survives growth and a controller reset"
+}
+
+# Appends and syncs one line at a time, and records each latency in milliseconds.
+append() {
+    local line=0 began
+    until [ -e /tmp/stop ]; do
+        began=${EPOCHREALTIME/./}
+        echo $((++line)) >>/mnt/lines
+        sync /mnt/lines
+        echo $(((${EPOCHREALTIME/./} - began) / 1000)) >>/tmp/waits
+        sleep 0.1
+    done
+}
+is_beyond() { [ "$(wc -l </tmp/waits)" -gt "$1" ] || ! kill -0 "$appender"; }
+# continues EVENT: checks that writes continue after the event, and prints the longest pause.
+continues() {
+    soon is_beyond $(($(wc -l </tmp/waits) + 4))
+    kill -0 "$appender"
+    kill -0 "$load"
+    say "$1: longest wait $(tail -n +$((seen + 1)) /tmp/waits | sort -n | tail -1) ms"
+    seen=$(wc -l </tmp/waits)
+}
+
+multipath() {
+    create multipath
+    relays 3 4
+    nvme connect-all -t tcp -a 10.0.0.3 -s 4420 --reconnect-delay 1 >/dev/null
+    # Discovery has also found the volumes of earlier parts.
+    sort -u /sys/class/nvme/*/subsysnqn | sed "/$nqn/d" | xargs -rn1 nvme disconnect -n >/dev/null
+    soon has_path 2 optimized
+    for n in 3 4; do soon has_path $n non-optimized; done
+    soon find_disk
+    mkfs.ext4 -q "$disk"
+    mount "$disk" /mnt
+    : >/tmp/waits
+    append &
+    appender=$! seen=0
+    until [ -e /tmp/stop ]; do verify --filename=/mnt/load --rate=1m --randrepeat=0; done &
+    load=$!
+    continues "no fault"
+
+    move 4
+    soon has_path 2 non-optimized
+    continues "the engine moves"
+
+    blackhole add 4
+    continues "the host is cut off from the engine's node"
+    blackhole del 4
+    healthy
+    continues "the path returns"
+
+    outside end KILL 4
+    continues "the engine's node is killed"
+    outside start 4
+    healthy
+    move 2
+    continues "it returns"
+
+    outside signal STOP 2
+    continues "the engine's node hangs"
+    outside signal CONT 2
+    healthy
+    continues "it resumes"
+
+    for node in 2 3 4; do
+        outside "end TERM $node && start $node"
+        healthy
+    done
+    continues "all nodes restart in turn"
+
+    touch /tmp/stop
+    wait $appender
+    wait $load
+    umount /mnt
+    e2fsck -fn "$disk" &>/dev/null
+    mount "$disk" /mnt
+    seq "$(wc -l </tmp/waits)" | cmp - /mnt/lines
+    umount /mnt
+    disconnect
+    say "ext4 is consistent and has every acknowledged line"
+}
+
+# The host alternates between two relays, which keep taking the claim from each other.
+round_robin() {
+    create alternating
+    relays 3 4
+    for n in 3 4; do
+        connect $n
+        soon has_path $n non-optimized
+    done
+    soon find_disk
+    echo round-robin | tee /sys/class/nvme-subsystem/*/iopolicy >/dev/null
+    local began=$SECONDS
+    verify --filename="$disk" --size=2M
+    disconnect
+    say "2 MiB of writes that alternate between relays are correct, and take $((SECONDS - began)) s"
+}
+
+# A relay hangs with a write in its socket, and never learns that the host has given it up.
+late_write() {
+    create late
+    relays 4
+    connect 4
+    soon find_disk
+    put first
+    outside signal STOP 4
+    put late &
+    soon says ' [1-9]' cat /sys/class/nvme/nvme*/nvme*n1/inflight
+    sleep 0.5
+    blackhole add 4
+    connect 2
+    wait $!
+    put newer
+    outside "signal CONT 4 && sleep 3 && in_sync late"
+    holds newer || fail "the late write has overwritten newer data"
+    blackhole del 4
+    disconnect
+    say "a late write on a lost path does not land"
+}
+
+# refused REASON [OPTION…]: checks that a connection fails, and that node2 logs this reason.
+refused() {
+    if connect 2 "${@:2}" 2>/dev/null; then fail "admitted despite: $1"; fi
+    outside "soon grep '$1' \$work/node2.log"
+}
+
+access() {
+    local host secret controller
+    host=$(</etc/nvme/hostnqn)
+    secret=$(nvme gen-dhchap-key --hmac 2 --nqn "$host")
+    controller=$(nvme gen-dhchap-key)
+    create access --block-size 4096
+    holdfast cluster secure
+    refused 'start the node with --nvme-hosts'
+    : >hosts
+    outside 'end TERM 2 && start 2 --nvme-hosts $share/hosts && in_sync access'
+    refused 'list it in the file'
+    echo "$host access" >hosts
+    refused 'give it a secret'
+    echo "$host other $secret" >hosts
+    refused 'not listed for volume access' --dhchap-secret "$secret"
+    echo "$host access $secret $controller" >hosts
+    if connect 2 2>/dev/null; then fail "admitted without a secret"; fi
+    refused 'secret is wrong' --dhchap-secret "$controller"
+    refused 'did not accept' --dhchap-secret "$secret" --dhchap-ctrl-secret "$(nvme gen-dhchap-key)"
+    says 'Number of Records 1,' nvme discover -t tcp -a 10.0.0.2 -s 4420
+    connect 2 --dhchap-secret "$secret"
+    soon find_disk
+    put authenticated
+    disconnect
+    connect 2 --dhchap-secret "$secret" --dhchap-ctrl-secret "$controller" --hdr-digest --data-digest
+    soon find_disk
+    holds authenticated
+    says 'controller authenticated' dmesg
+    disconnect
+    say "a secure cluster admits only listed hosts that know their secret"
+}
+
+# Compares 4 KiB requests with those of the kernel's NBD client. This part runs only if it is named.
+compare() {
+    local before rate
+    create compare --replicas 3
+    connect 2
+    soon find_disk
+    modprobe nbd
+    nbd-client 10.0.0.2 /dev/nbd0 -N compare >/dev/null
+    dd if=/dev/urandom of="$disk" bs=1M count=8 oflag=direct status=none
+    for job in {1,2}:rand{read,write}:{1,32}:{/dev/nbd0,"$disk"}; do
+        IFS=: read -r _ pattern depth device <<<"$job"
+        before=$(outside cpu_us 2)
+        rate=$(fio --name=compare --filename="$device" --size=8M --io_size=80000k --rw="$pattern" --iodepth="$depth" \
+            --direct=1 --ioengine=libaio --minimal --eta=never | cut -d';' -f8,49)
+        say "$job: $((${rate/;/+})) IOPS, $((($(outside cpu_us 2) - before) / 20000)) µs of node2's CPU each"
+    done
+    nbd-client -d /dev/nbd0
+    disconnect
+}
+
+ip address add 10.0.0.1/24 dev eth1
+ip link set eth1 up
+mkdir -p /etc/nvme
+cat /proc/sys/kernel/random/uuid >/etc/nvme/hostid
+echo "nqn.2014-08.org.nvmexpress:uuid:$(</etc/nvme/hostid)" >/etc/nvme/hostnqn
+[ $# -gt 0 ] || set -- basics multipath round_robin late_write access
+for part in "$@"; do $part; done
+if dmesg | grep -E 'I/O error|EXT4-fs (error|warning)|Corruption|WARNING:|BUG:'; then fail "the kernel has logged errors"; fi
+say "passed on Linux $(uname -r)"
