@@ -31,7 +31,7 @@ blackhole() { ip route "$1" blackhole "10.0.0.$2"; }
 has_path() {
     local it
     for it in /sys/class/nvme/nvme*/nvme*n1; do
-        [[ "$(<"$it/../address") $(<"$it/../state") $(<"$it/ana_state")" != traddr=10.0.0.$1,*" live "$2 ]] || return 0
+        [[ $(paste -d' ' "$it"/{../address,../state,ana_state}) != traddr=10.0.0.$1,*" live "$2 ]] || return 0
     done
     return 1
 }
@@ -243,8 +243,8 @@ compare() {
     modprobe nbd
     nbd-client 10.0.0.2 /dev/nbd0 -N compare >/dev/null
     dd if=/dev/urandom of="$disk" bs=1M count=8 oflag=direct status=none
-    for job in {1,2}:rand{read,write}:{1,32}:{/dev/nbd0,"$disk"}; do
-        IFS=: read -r _ pattern depth device <<<"$job"
+    for job in rand{read,write}:{1,32}:{/dev/nbd0,"$disk"}; do
+        IFS=: read -r pattern depth device <<<"$job"
         before=$(outside cpu_us 2)
         rate=$(fio --name=compare --filename="$device" --size=8M --io_size=80000k --rw="$pattern" --iodepth="$depth" \
             --direct=1 --ioengine=libaio --minimal --eta=never | cut -d';' -f8,49)
