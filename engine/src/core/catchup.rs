@@ -18,6 +18,7 @@ use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Refusal, StreamSession};
+use std::time::Duration;
 
 /// The outcome of a catch-up attempt.
 #[must_use]
@@ -63,7 +64,8 @@ impl CatchUpDriver<'_> {
         }
         let voters = self.set.quorums().voters();
         for id in behind.and(voters).iter().chain(behind.without(voters).iter()) {
-            // A source keeps one connection per node and volume, so replicas on one node take turns.
+            // A source keeps one connection per node and volume, so replicas on one node take
+            // turns.
             let fetching = self.members.which(|member| member.fetches.is_some());
             if !self.set.colocated(id).and(fetching).is_empty() {
                 continue;
@@ -113,8 +115,10 @@ impl CatchUpDriver<'_> {
                 CatchUpOutcome::Nothing
             }
             Err(CatchUpError::Full) => {
-                member.refused = Some(Refusal::Full);
-                member.retry_later(now);
+                member.note_refusal(Refusal::Full, now);
+                if self.members.are_too_full(self.set, Duration::ZERO) {
+                    return self.abandon_best_log();
+                }
                 CatchUpOutcome::Nothing
             }
             Err(CatchUpError::Refused(refusal)) => CatchUpOutcome::Refused(refusal),
@@ -135,7 +139,7 @@ impl CatchUpDriver<'_> {
     }
 
     /// Abandons a best log that cannot be fetched, for example because the only copy of one of its
-    /// last records is corrupt.
+    /// last records is corrupt, or the other members have no space for them.
     ///
     /// This is safe if the members that lack those records intersect every commit quorum, because a
     /// record that none of them has was never committed. Recovery continues as if the holders had

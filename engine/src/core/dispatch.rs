@@ -31,6 +31,7 @@ impl EngineCore {
             EngineEvent::Refused { member, session, refusal } => {
                 let verdict = self.fencer().refused(member, session, refusal)?;
                 self.apply_verdict(member, verdict);
+                self.check_space()?;
             }
             EngineEvent::Request { session, request } => {
                 if self.admission().request(session, request) {
@@ -67,7 +68,7 @@ impl EngineCore {
                     self.quorum_moved()?;
                 }
             }
-            EngineEvent::MembershipUpdate(roster) => self.apply_membership_update(roster),
+            EngineEvent::MembershipUpdate(update) => self.apply_membership_update(update),
             EngineEvent::Damaged { block } => {
                 self.requests.repairs.add(block, self.log.size().committed())
             }
@@ -242,7 +243,7 @@ impl EngineCore {
         result: Result<Lsn, CatchUpError>,
     ) -> Result<(), StopReason> {
         match self.catch_up_driver().caught_up(id, session, result) {
-            CatchUpOutcome::Nothing => {}
+            CatchUpOutcome::Nothing => self.check_space()?,
             CatchUpOutcome::Prefix => {
                 self.join(id);
                 let count = self.catch_up_driver().joined(id);
@@ -266,6 +267,14 @@ impl EngineCore {
         let verdict = self.fencer().member_refused(id, refusal)?;
         self.apply_verdict(id, verdict);
         Ok(())
+    }
+
+    /// Stops the engine if no quorum has space for its last records. Only a new epoch can drop them.
+    fn check_space(&self) -> Result<(), StopReason> {
+        let is_blocked = self.state.serves()
+            && !self.log.all_is_committed()
+            && self.members.are_too_full(&self.set, self.set.shrink_after());
+        if is_blocked { Err(StopReason::NoSpace) } else { Ok(()) }
     }
 
     fn apply_verdict(&mut self, id: MemberId, verdict: FailureVerdict) {
@@ -324,9 +333,9 @@ impl EngineCore {
         }
     }
 
-    fn apply_membership_update(&mut self, roster: MembershipUpdate) {
+    fn apply_membership_update(&mut self, update: MembershipUpdate) {
         let Some(now) = self.time.now else { return };
-        roster.apply(&mut self.members, &mut self.set, now);
+        update.apply(&mut self.members, &mut self.set, now);
         self.remove_dropped_members();
     }
 

@@ -64,7 +64,6 @@ const TRANSITIONS: &[(LinkState, LinkState)] = {
     ]
 };
 
-/// One member.
 #[derive(Debug)]
 pub(super) struct MemberProgress {
     pub(super) id: MemberId,
@@ -83,7 +82,7 @@ pub(super) struct MemberProgress {
     pub(super) next: Lsn,
     /// The last commit LSN sent to the member.
     pub(super) commit_sent: Lsn,
-    /// The time at which `told` was sent.
+    /// The time at which `commit_sent` was sent.
     pub(super) commit_sent_at: Option<Instant>,
     /// An append was sent on this stream, which tells the member that its log matches the engine's.
     pub(super) introduced: bool,
@@ -92,13 +91,12 @@ pub(super) struct MemberProgress {
     /// The member has reported credits on this connection. Until then, its credits do not limit
     /// what it is sent.
     pub(super) has_limit: bool,
-    /// Reservations that it has not answered.
+    /// The number of reservations that the member has not answered.
     pub(super) reserving: u32,
-    /// Polls that it has not answered.
+    /// The number of version polls that the member has not answered.
     pub(super) polled: u32,
     /// The boot clock time at which the lease from the member's node expires.
     pub(super) lease_until_ms: u64,
-    /// How it keeps up with the others.
     pub(super) lag_tracker: LagTracker,
     pub(super) convergence: Convergence,
     /// The time since which the member has not been streaming.
@@ -110,6 +108,10 @@ pub(super) struct MemberProgress {
     backoff: Backoff,
     /// The member's last refusal, kept until it streams or its connection is lost.
     pub(super) refused: Option<Refusal>,
+    /// The times of its first and its latest refusal for lack of space since it made progress.
+    full: Option<(Instant, Instant)>,
+    /// The last record that was sequenced without slots from this member.
+    pub(super) unreserved: Lsn,
     /// Why it is lost.
     pub(super) lost: Option<Refusal>,
 }
@@ -140,6 +142,8 @@ impl MemberProgress {
             retry_at: None,
             backoff: Backoff::without_jitter(RETRY_FIRST, RETRY_MAX),
             refused: None,
+            full: None,
+            unreserved: Lsn::ZERO,
             lost: None,
         }
     }
@@ -227,6 +231,22 @@ impl MemberProgress {
     pub(super) fn forget_credits(&mut self) {
         self.limit = Credits::NONE;
         self.has_limit = false;
+        self.full = None;
+    }
+
+    /// Records a refusal that may clear, and schedules a retry.
+    pub(super) fn note_refusal(&mut self, refusal: Refusal, now: Option<Instant>) {
+        let latest = now.filter(|_| refusal == Refusal::Full);
+        self.full = self.full.map(|(first, _)| first).or(latest).zip(latest);
+        self.refused = Some(refusal);
+        self.retry_later(now);
+    }
+
+    /// Returns whether the member is out of sync for lack of space, and has made no progress between
+    /// two refusals that are `period` apart.
+    pub(super) fn is_full_for(&self, period: Duration) -> bool {
+        self.refused == Some(Refusal::Full)
+            && self.full.is_some_and(|(first, latest)| first + period <= latest)
     }
 
     /// Schedules a retry with exponential backoff.
@@ -243,6 +263,7 @@ impl MemberProgress {
     /// Resets the backoff after the member has made progress.
     pub(super) fn retry_now(&mut self) {
         self.retry_at = None;
+        self.full = None;
         self.backoff.reset();
     }
 

@@ -16,7 +16,7 @@ pub enum StateName {
     Recovering,
     /// Waiting for the epoch's first record to commit and for earlier leases to expire.
     Starting,
-    /// Requests are carried out.
+    /// The engine serves client requests.
     Serving,
     /// Detaching: submitted requests are finished, and new ones are refused.
     Draining,
@@ -107,9 +107,10 @@ impl Lifecycle {
     pub(super) fn stop(&mut self, reason: &StopReason) {
         self.step(StateName::Stopped);
         self.stop_error = match reason {
-            StopReason::Detached | StopReason::Fenced { .. } | StopReason::SetChanged { .. } => {
-                BlockError::Stopped
-            }
+            StopReason::Detached
+            | StopReason::NoSpace
+            | StopReason::Fenced { .. }
+            | StopReason::SetChanged { .. } => BlockError::Stopped,
             StopReason::Suspect
             | StopReason::NoQuorum { .. }
             | StopReason::Contradiction { .. } => BlockError::Io,
@@ -135,7 +136,7 @@ impl fmt::Display for StateName {
     }
 }
 
-/// Why an engine stopped: cause and remedy.
+/// The reason why an engine stopped. Its message states the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
     /// The volume was detached on request.
@@ -171,15 +172,20 @@ pub enum StopReason {
         /// The generation of the current replica set.
         generation: Generation,
     },
+    /// The log ends with uncommitted records that no quorum has space for.
+    #[error(
+        "too few replicas have space for its unacknowledged writes; the next engine drops them"
+    )]
+    NoSpace,
     /// A member contradicts an invariant.
     #[error(
         "member {member} contradicts the committed log: {detail}; do not write to this volume \
          until it has been examined"
     )]
     Contradiction {
-        /// The member.
+        /// The member whose report violates the invariant.
         member: MemberId,
-        /// What was seen.
+        /// A description of the contradiction.
         detail: String,
     },
 }

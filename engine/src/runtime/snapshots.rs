@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 impl ShardHandle {
     /// Has the volume's engine perform a snapshot operation, if the engine has `epoch`. Returns
-    /// once the operation's record is committed, which takes as long as a quorum is missing. An
-    /// operation continues when its caller stops waiting.
+    /// once the operation's record is committed, and waits indefinitely for a quorum. An operation
+    /// continues when its caller stops waiting.
     pub async fn snapshot_action(
         &self,
         volume: VolumeId,
@@ -97,10 +97,11 @@ impl ShardHandle {
         new: NewVolume,
         origin: SnapshotId,
         read_only: bool,
+        label: std::sync::Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                shard.change(|core| core.create_clone(disk, &new, origin, read_only)).await
+                shard.change(|core| core.create_clone(disk, &new, origin, read_only, label)).await
             })
             .await?
     }

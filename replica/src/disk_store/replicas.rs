@@ -108,7 +108,7 @@ impl ReplicaTable {
         (at.0 as usize) < self.all.0.len()
     }
 
-    /// All numbers that were given out.
+    /// Iterates over all numbers ever assigned, including those of removed replicas.
     pub(super) fn numbers(&self) -> impl Iterator<Item = VolIx> + use<> {
         (0..self.all.0.len() as u32).map(VolIx)
     }
@@ -178,14 +178,14 @@ impl ReplicaTable {
         self.with_snapshot_ops.iter().copied()
     }
 
-    /// Returns how many free physical slots a slot's records and grants may need. `has_place` means
+    /// Returns how many free physical slots a slot's records and grants may need. `has_phys` means
     /// that its mapped physical slot is writable.
-    pub(super) fn slots_wanted(&self, at: VolIx, slot: SlotNo, has_place: bool) -> u32 {
+    pub(super) fn slots_wanted(&self, at: VolIx, slot: SlotNo, has_phys: bool) -> u32 {
         let Some(volume) = self.get(at) else { return 0 };
         let Some(entry) = volume.index.get(slot) else { return 0 };
         let ops = &volume.snapshot_ops;
         if ops.last_barrier().is_none() {
-            return u32::from(entry.wants_space() && !has_place);
+            return u32::from(entry.wants_space() && !has_phys);
         }
         let granted = (entry.grants > 0).then(|| volume.log.last().next());
         let mut intervals: Vec<usize> = granted
@@ -194,7 +194,7 @@ impl ReplicaTable {
             .map(|lsn| ops.barriers_below(lsn))
             .collect();
         intervals.dedup();
-        intervals.into_iter().filter(|barriers| *barriers > 0 || !has_place).count() as u32
+        intervals.into_iter().filter(|barriers| *barriers > 0 || !has_phys).count() as u32
     }
 
     /// Whether a write at the end of the log shares the space of an earlier write or grant.
@@ -257,7 +257,7 @@ impl ReplicaTable {
         charge
     }
 
-    /// A record of this charge has left the outbox.
+    /// Accounts for a record with this charge that has left the outbox.
     pub(super) fn left_outbox(&mut self, charge: u64) {
         self.totals.outgoing -= charge;
     }
@@ -307,7 +307,7 @@ impl ReplicaTable {
     pub(super) fn record_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId) {
         let Some(volume) = self.all.get_mut(at) else { return };
         let Some(record) = volume.log.record(lsn) else { return };
-        // A record that was truncated may have been followed by another of its number.
+        // The record may have been truncated and replaced by another with the same LSN.
         if record.logged.is_none_or(|logged| logged.entry != entry) {
             return;
         }
@@ -366,7 +366,7 @@ impl ReplicaTable {
         self.cache.trim(&mut self.all, &mut self.totals);
     }
 
-    /// The records of a slot up to `target` are applied: the index forgets them.
+    /// Removes a slot's records up to `target` from the index, after they have been applied.
     pub(super) fn slot_applied(&mut self, at: VolIx, slot: SlotNo, target: Lsn) {
         if let Some(volume) = self.all.get_mut(at) {
             volume.index.remove_upto(&mut self.nodes, slot, target);
@@ -461,7 +461,7 @@ impl ReplicaTable {
 }
 
 impl Replica {
-    /// Whether a record behind the last barrier stores data in the slot.
+    /// Whether a record after the last barrier stores data in the slot.
     fn has_written(&self, nodes: &IndexNodes, slot: SlotNo) -> bool {
         match self.snapshot_ops.last_barrier() {
             None => self.index.get(slot).is_some_and(|entry| entry.writes > 0),
@@ -493,8 +493,9 @@ impl Replica {
             }
             let was_granted = entry.grants > 0;
             entry.grants = entry.grants.saturating_sub(1);
-            // What an earlier record or a grant needed is enough, and a fresh write has its place.
-            let has_place = does == SlotEffect::Fresh
+            // The space secured for an earlier record or a grant also covers this record, and a
+            // fresh write brings its own physical slot.
+            let has_phys = does == SlotEffect::Fresh
                 || match has_barrier {
                     true => follows_write || was_granted && entry.reserved > 0,
                     false => {
@@ -503,7 +504,7 @@ impl Replica {
                             || storage.store.is_known_writable(self.id, slot)
                     }
                 };
-            if !has_place {
+            if !has_phys {
                 storage.space.reserve(entry);
             }
         }

@@ -29,6 +29,8 @@ pub(super) struct Storage {
     pub(super) space: SlotReservations,
     pub(super) reserves: ReserveCalls,
     pub(super) waiters: Waiters,
+    /// The available slots that remote engines hold as credits.
+    pub(super) lent: u64,
     reclaim_timer: ReclaimTimer,
     /// A reusable list for the store's events.
     said: Vec<StoreEvent>,
@@ -42,6 +44,7 @@ impl Storage {
             space: SlotReservations::default(),
             reserves: ReserveCalls::default(),
             waiters: Waiters::default(),
+            lent: 0,
             reclaim_timer: ReclaimTimer::new(spare),
             said: Vec::new(),
             growth_tried_ms: 0,
@@ -86,29 +89,50 @@ impl Storage {
         self.store.free_slots().saturating_sub(self.spoken_for())
     }
 
+    /// Returns the available slots that no engine counts on.
+    pub(super) fn unclaimed(&self) -> u64 {
+        self.available().saturating_sub(self.claimed())
+    }
+
+    /// Returns the lent slots that nobody else may take. While the disk grows, it can replace them.
+    fn claimed(&self) -> u64 {
+        if self.store.is_at_limit() { self.lent } else { 0 }
+    }
+
+    /// Whether lent slots are needed now, or are more than three quarters of those available.
+    pub(super) fn needs_lent_slots(&self) -> bool {
+        let tolerated = if self.is_space_wanted() { 0 } else { self.available() * 3 / 4 };
+        self.claimed() > tolerated
+    }
+
+    /// Whether a catch-up may allocate a slot to replace a writable one.
+    pub(super) fn can_exchange(&self) -> bool {
+        self.store.can_exchange(self.spoken_for() + self.claimed())
+    }
+
     fn spoken_for(&self) -> u64 {
         self.space.reserved() + SlotStore::slots_for_pages(self.space.pages())
     }
 
-    /// Whether there is ample room for a map of `pages` pages to become shared. Half of the free
-    /// slots may be lent to engines. If there is not, the data area grows if it can.
-    pub(super) fn has_room_to_share(&mut self, pages: u64) -> bool {
-        let has_room = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
+    /// Whether there is ample free space for a map of `pages` pages to become shared, given that
+    /// half of the free slots may be lent to engines. If not, the data area grows if it can.
+    pub(super) fn has_space_to_share(&mut self, pages: u64) -> bool {
+        let has_space = self.available() >= 2 * SlotStore::slots_for_pages(pages + 1)
             && self.store.can_add_map();
-        if !has_room {
+        if !has_space {
             self.store.want_growth();
         }
-        has_room
+        has_space
     }
 
-    /// Whether someone waits for slots to be freed.
+    /// Whether a reservation or a rejected append is waiting for free slots.
     pub(super) fn is_space_wanted(&self) -> bool {
         self.reserves.is_short() || self.space.has_refused()
     }
 
     /// Whether a caller that has waited for `checkpoints` checkpoints should keep waiting, because
-    /// space is being freed or the disk can grow. `applying` means that a pass is running or has
-    /// work.
+    /// space is being freed or recalled, or the disk can grow. `applying` means that a pass is
+    /// running or has work.
     pub(super) fn may_free_space(
         &mut self,
         health: &DiskStoreHealth,
@@ -120,10 +144,11 @@ impl Storage {
         }
         let freeing = applying || self.store.deferred_slots() > 0 || self.space.holds();
         if self.store.can_grow() {
-            // What is set aside for others may stay so for long.
+            // Slots that are reserved for other writes may stay reserved for a long time.
             self.store.want_growth();
         }
         self.store.can_grow()
+            || self.claimed() > 0
             || self.store.is_enlarging()
             || self.store.is_removing()
             || (freeing && checkpoints < RESERVE_CHECKPOINTS)

@@ -46,7 +46,7 @@ impl ReplicaServer {
                 let from = stream.from;
                 self.leases.lock().release(volume, of, from);
             }
-            // What was on its way when the engine asked for a new promise.
+            // Ignore messages that were in flight when the engine requested a new promise.
             ToReplica::Commit(_) | ToReplica::Unreserve { .. } | ToReplica::Load(_)
                 if !promised => {}
             _ if !promised => {
@@ -71,15 +71,15 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                // What comes in place of what goes has not come yet.
+                // The records that replace the truncated ones have not arrived yet.
                 stream.received = stream.received.min(truncate.last);
                 let tag = self.calls.add(PendingCall::Truncate { conn, session });
                 disk_store.truncate(tag, &truncate);
             }
             ToReplica::Read { tag, epoch: of, at, range }
             | ToReplica::ReadAuth { tag, epoch: of, at, range } => {
-                let only_stamps = matches!(message, ToReplica::ReadAuth { .. });
-                let most = if only_stamps { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
+                let auth_only = matches!(message, ToReplica::ReadAuth { .. });
+                let most = if auth_only { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
                 if of != epoch || !is_askable(range, most) {
                     return self.violation(
                         conn,
@@ -94,12 +94,7 @@ impl ReplicaServer {
                 }
                 if self.ask(conn, RequestKey::Read(tag), disk_store, now_ms) {
                     if let Some(stream) = self.stream(conn) {
-                        stream.reads.push_back(WaitingRead {
-                            auth_only: only_stamps,
-                            tag,
-                            at,
-                            range,
-                        });
+                        stream.reads.push_back(WaitingRead { auth_only, tag, at, range });
                     }
                     self.start_reads(conn, disk_store);
                 }
@@ -138,6 +133,8 @@ impl ReplicaServer {
                 if self.ask(conn, RequestKey::Reserve(tag), disk_store, now_ms) {
                     let call = PendingCall::Reserve { conn, tag, volume, range };
                     let call = self.call(conn, RequestKey::Reserve(tag), call);
+                    // An engine gives up its slots when it asks for a reservation.
+                    self.spend(conn, Credits { slots: u64::MAX, wal_bytes: 0 }, disk_store, now_ms);
                     disk_store.reserve(call, volume, range);
                 }
             }
@@ -187,7 +184,7 @@ impl ReplicaServer {
                 stream.blocks = stream.blocks.max(blocks);
             }
         }
-        self.spend(conn, spent, now_ms);
+        self.spend(conn, spent, disk_store, now_ms);
         let records = disk_store.append(append);
         self.keep_spare(records);
     }
@@ -229,8 +226,7 @@ impl ReplicaServer {
     fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
         loop {
             let Some(stream) = self.stream(conn) else { return };
-            let Some(WaitingRead { auth_only: only_stamps, tag, at, range }) =
-                stream.reads.front().copied()
+            let Some(WaitingRead { auth_only, tag, at, range }) = stream.reads.front().copied()
             else {
                 return;
             };
@@ -243,7 +239,7 @@ impl ReplicaServer {
             let (volume, epoch) = (stream.volume, stream.epoch);
             let call =
                 self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
-            match only_stamps {
+            match auth_only {
                 true => disk_store.read_auth(call, volume, epoch, at, range),
                 false => disk_store.read(call, volume, epoch, at, range),
             }
@@ -311,7 +307,8 @@ impl ReplicaServer {
             return;
         }
         self.send(conn, FromReplica::Reserved { tag, granted });
-        // The engine takes the slots for none until it is told anew.
+        // After a reservation, the engine assumes that it has no slot credits until the next
+        // update.
         self.say_credits(conn, disk_store, now_ms, true);
     }
 

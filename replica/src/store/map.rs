@@ -20,14 +20,14 @@ use holdfast_wire::BlockAuth;
 pub(crate) enum MapLookup {
     /// The slot's map record, which may be a tombstone.
     Record(MapRecord),
-    /// Never written.
+    /// The slot was never written.
     Absent,
     /// The map leaf is not in memory. Call [`SlotStore::load`] and wait for [`StoreEvent::LeafLoaded`].
     Miss,
 }
 
 impl SlotStore {
-    /// The form of the map of the volume with this index.
+    /// Returns the leaf layout of the map with this catalogue index.
     pub(super) fn leaf_format(&self, index: u32) -> LeafFormat {
         LeafFormat::of(self.volumes.get(index).is_some_and(|volume| volume.state.encrypted))
     }
@@ -72,7 +72,7 @@ impl SlotStore {
     pub(crate) fn is_known_writable(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
         let key = self.key(volume, slot);
         let bit = self.leaf_format(key.0).bit_of(slot);
-        let is_allocated = self.cache.allocated(key).is_some_and(|placed| *placed & bit != 0);
+        let is_allocated = self.cache.allocated(key).is_some_and(|allocated| *allocated & bit != 0);
         if !is_allocated || self.volumes.get(key.0).is_some_and(|head| head.copy_upto == Lsn::ZERO)
         {
             return is_allocated;
@@ -106,12 +106,12 @@ impl SlotStore {
         &mut self,
         volume: impl Into<MapId>,
         slot: SlotNo,
-        stamps: &[BlockAuth; SLOT_BLOCKS],
+        auths: &[BlockAuth; SLOT_BLOCKS],
     ) {
         let key = self.key(volume, slot);
         let at = self.leaf_format(key.0).auth_at(slot);
         let Some(page) = self.cache.get_mut(key) else { unreachable!("it was just updated") };
-        page[at].copy_from_slice(stamps.map(|stamp| stamp.0).as_flattened());
+        page[at].copy_from_slice(auths.map(|block_auth| block_auth.0).as_flattened());
     }
 
     /// Returns the lowest slot at or above `from` whose map leaf exists and is newer than
@@ -127,7 +127,7 @@ impl SlotStore {
     ) -> Option<SlotNo> {
         let (index, leaf) = self.key(map, from);
         if !self.is_loaded(index) {
-            // The lookup misses, and the load brings the interior pages.
+            // The caller's lookup will miss, and the resulting load also reads the interior pages.
             return Some(from);
         }
         let next = self.volumes.get(index)?.map.next_leaf_after(leaf, generation)?;
@@ -194,8 +194,8 @@ impl SlotStore {
             Ok(_) if self.cache.contains(key) => None,
             Ok(page) => match self.check_leaf(key, &page) {
                 Ok(()) => {
-                    let placed = self.leaf_format(key.0).allocated(key.1, &page);
-                    self.cache.insert(key, Some((&page, placed)), true);
+                    let allocated = self.leaf_format(key.0).allocated(key.1, &page);
+                    self.cache.insert(key, Some((&page, allocated)), true);
                     None
                 }
                 Err(why) => {
@@ -236,9 +236,9 @@ impl SlotStore {
             unreachable!("a map stays while its leaves are read")
         };
         check(page, &here.map.identity(0, key.1), here.map.leaf(key.1))?;
-        let mut places =
+        let mut phys_slots =
             self.leaf_format(key.0).decode(key.1, page).filter_map(|(_, record)| record.phys);
-        match places.find(|phys| self.slots.get(*phys) != Some(SlotState::Data)) {
+        match phys_slots.find(|phys| self.slots.get(*phys) != Some(SlotState::Data)) {
             Some(phys) => Err(format!("the map names slot {}, which holds no data", phys.0)),
             None => Ok(()),
         }
@@ -251,7 +251,7 @@ impl SlotStore {
         self.cache.pin(key);
     }
 
-    /// Takes one [`Self::pin`] back.
+    /// Releases one [`Self::pin`].
     pub(crate) fn unpin(&mut self, volume: VolumeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.cache.unpin(key);
@@ -272,7 +272,7 @@ impl SlotStore {
     /// for map pages is budgeted by the slots that they map.
     ///
     /// # Panics
-    /// If [`Self::lookup`] would say [`MapLookup::Miss`]; while a checkpoint runs.
+    /// If [`Self::lookup`] would return [`MapLookup::Miss`], or if a checkpoint is running.
     pub(crate) fn update(
         &mut self,
         volume: impl Into<MapId>,
@@ -293,9 +293,9 @@ impl SlotStore {
         }
         let (new, bit) =
             (record.and_then(|record| record.phys), self.leaf_format(key.0).bit_of(slot));
-        let Some(placed) = self.cache.allocated(key) else { unreachable!("just made resident") };
-        assert_eq!(*placed & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
-        *placed = if new.is_some() { *placed | bit } else { *placed & !bit };
+        let Some(allocated) = self.cache.allocated(key) else { unreachable!("just made resident") };
+        assert_eq!(*allocated & bit != 0, old.is_some(), "what is kept beside leaf {key:?}");
+        *allocated = if new.is_some() { *allocated | bit } else { *allocated & !bit };
         self.touch_leaf(key);
         if old == new {
             return;
@@ -325,7 +325,7 @@ impl SlotStore {
         let key = self.key(volume, slot);
         if !self.cache.contains(key) {
             self.cache.insert(key, None, false);
-            // From here on it is to be written.
+            // Mark the leaf dirty, so that the next checkpoint writes it.
             self.cache.get_mut(key);
             self.touch_leaf(key);
         }

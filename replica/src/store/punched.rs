@@ -5,10 +5,10 @@ use super::{PhysRun, PhysSlot};
 /// Unused slots that have no backing space.
 #[derive(Default)]
 pub(super) struct PunchedSlots {
-    /// Bit *s* mod 64 of word *s* / 64 is slot *s*; none beyond the last word.
+    /// Slot *s* is bit *s* mod 64 of word *s* / 64. Slots beyond the last word are not punched.
     words: Vec<u64>,
     count: u64,
-    /// All words before are zero.
+    /// All words below this index are zero.
     lowest: usize,
 }
 
@@ -20,7 +20,7 @@ impl PunchedSlots {
         self.count
     }
 
-    /// Adds slots that are not in it.
+    /// Adds a run of slots, none of which may be in the set already.
     pub(super) fn add(&mut self, run: PhysRun) {
         for PhysSlot(slot) in run.slots() {
             let (at, bit) = ((slot / BITS) as usize, 1 << (slot % BITS));
@@ -67,17 +67,17 @@ mod tests {
     }
 
     #[test]
-    fn slots_come_out_from_the_lowest_on_and_in_runs() {
-        let mut hollow = PunchedSlots::default();
-        assert_eq!(hollow.take_lowest(1), None);
-        hollow.add(run(300, 5));
-        hollow.add(run(60, 70));
-        assert_eq!(hollow.count(), 75);
-        assert_eq!(hollow.take_lowest(10), Some(run(60, 10)));
-        assert_eq!(hollow.take_lowest(1000), Some(run(70, 60)));
-        hollow.add(run(3, 1));
-        assert_eq!(hollow.take_lowest(9), Some(run(3, 1)));
-        assert_eq!(hollow.take_lowest(9), Some(run(300, 5)));
-        assert_eq!((hollow.take_lowest(9), hollow.count()), (None, 0));
+    fn punched_slots_are_taken_in_runs_lowest_first() {
+        let mut punched = PunchedSlots::default();
+        assert_eq!(punched.take_lowest(1), None);
+        punched.add(run(300, 5));
+        punched.add(run(60, 70));
+        assert_eq!(punched.count(), 75);
+        assert_eq!(punched.take_lowest(10), Some(run(60, 10)));
+        assert_eq!(punched.take_lowest(1000), Some(run(70, 60)));
+        punched.add(run(3, 1));
+        assert_eq!(punched.take_lowest(9), Some(run(3, 1)));
+        assert_eq!(punched.take_lowest(9), Some(run(300, 5)));
+        assert_eq!((punched.take_lowest(9), punched.count()), (None, 0));
     }
 }

@@ -33,6 +33,10 @@ const DIRTY_LIMIT_MIN: u64 = 64;
 /// The fraction of free slots that can be promised. In the worst case, an isolated slot needs its
 /// own leaf and interior page (⅛ of a slot), so eight of nine free slots are promised.
 const PROMISED_OF: (u64, u64) = (8, 9);
+/// This fraction of the slots, up to 16 MiB, is never promised. A catch-up overwrites nothing in
+/// place, so on a full disk it replaces that many slots per checkpoint.
+const EXCHANGE_DIVISOR: u64 = 128;
+const EXCHANGE_SLOTS_MAX: u64 = 256;
 
 /// The data file grows in steps of an eighth of its size, within these bounds:
 /// few steps on a large disk, no waste on a small one (64 MiB … 1 GiB).
@@ -42,6 +46,9 @@ const GROWTH_DIVISOR: u64 = 8;
 const STEPS_AHEAD: u64 = 2;
 /// The smaller step to try when a full one does not fit (4 MiB).
 const GROWTH_SLOTS_LAST: u64 = 64;
+/// The punched runs that one step reallocates together. `fallocate` first waits for the file's direct
+/// I/O, so short runs that followed each other would each wait for a new queue of writes.
+const GROWTH_RUNS_MAX: usize = 32;
 
 /// A run of consecutive physical slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,11 +75,16 @@ pub(super) struct Growth {
     capacity: u64,
     /// Minimum growth step in slots.
     step_min: u64,
-    running: Option<GrowthStep>,
+    /// The ranges of the running step. Those that have completed are `None`.
+    running: Vec<Option<GrowthStep>>,
+    /// A range of the running step did not fit.
+    is_partial: bool,
     /// The last full step did not fit: try small ones.
     tight: bool,
     /// Even a small step failed for lack of space.
     no_space: bool,
+    /// No full step has succeeded since one failed. Unlike `tight`, this outlasts retries.
+    exhausted: bool,
     /// A caller is waiting for space although some slots are free.
     wanted: bool,
     /// The free slots that are reserved, and so do not count as free space.
@@ -95,16 +107,32 @@ impl Growth {
         Self {
             capacity,
             step_min,
-            running: None,
+            running: Vec::new(),
+            is_partial: false,
             tight: false,
             no_space: false,
+            exhausted: false,
             wanted: false,
             spoken_for: 0,
         }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.running.is_some()
+        !self.running.is_empty()
+    }
+
+    /// Takes a range that has completed. If a step did not fit, the next one is small or waits.
+    fn complete(&mut self, nth: usize, fits: bool) -> GrowthStep {
+        let Some(step) = self.running[nth].take() else { unreachable!("a range completed twice") };
+        self.is_partial |= !fits;
+        if self.running.iter().all(Option::is_none) {
+            self.running.clear();
+            self.exhausted = self.tight || self.is_partial;
+            if std::mem::take(&mut self.is_partial) {
+                (self.no_space, self.tight) = (self.tight, !self.tight);
+            }
+        }
+        step
     }
 
     fn step(&self, slots: u64) -> u64 {
@@ -143,8 +171,8 @@ impl SlotStore {
     pub(crate) fn mark_used(&mut self, phys: PhysSlot) -> bool {
         match self.slots.get(phys) {
             Some(SlotState::Free) => {}
-            // Emptied by the last checkpoint and used again after it, before
-            // another could say so on disk.
+            // The last checkpoint emptied this metadata slot, and it was reused before another
+            // checkpoint could record it as free.
             Some(SlotState::Meta) if self.pages.is_empty_slot(phys.0) => {
                 self.pages.remove_slot(phys.0);
             }
@@ -190,7 +218,18 @@ impl SlotStore {
 
     /// Returns the free slots that are never promised.
     pub(super) fn kept_free(&self) -> u64 {
+        self.kept_for_pages() + (self.slots() / EXCHANGE_DIVISOR).min(EXCHANGE_SLOTS_MAX)
+    }
+
+    fn kept_for_pages(&self) -> u64 {
         self.headroom() + Self::slots_for_pages(self.copy_pages())
+    }
+
+    /// Whether a slot can be allocated in exchange for one that the next checkpoint frees, while
+    /// `reserved` slots are promised.
+    pub(crate) fn can_exchange(&self, reserved: u64) -> bool {
+        let left = self.slots.total(SlotState::Free).checked_sub(self.kept_for_pages() + 1);
+        left.is_some_and(|left| Self::promised(left) >= reserved)
     }
 
     /// Returns the slots that hold this many pages.
@@ -199,8 +238,8 @@ impl SlotStore {
     }
 
     /// Whether `pages` more pages may become shared while `reserved` slots are promised. This may
-    /// take half of the checkpoint headroom, so that a snapshot that had room when it was requested
-    /// does not block the log.
+    /// take half of the checkpoint headroom, so that a snapshot that had enough space when it was
+    /// requested does not block the log.
     pub(crate) fn may_share(&self, pages: u64, reserved: u64) -> bool {
         let free = self.slots.total(SlotState::Free).saturating_sub(reserved);
         self.pages_coming() + free * SLOT_PAGES
@@ -291,8 +330,12 @@ impl SlotStore {
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
     /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
-        let lacking = self.slots.count() < self.growth.capacity || self.punched.count() > 0;
-        lacking && !self.growth.no_space
+        self.growth_slots() > 0 && !self.growth.no_space || self.growth.is_running()
+    }
+
+    /// Whether growth cannot be relied on to supply more slots.
+    pub(crate) fn is_at_limit(&self) -> bool {
+        self.growth.exhausted || self.growth_slots() == 0
     }
 
     /// Sets the minimum step by which the data area grows, so that tests can use small steps.
@@ -312,7 +355,7 @@ impl SlotStore {
 
     /// Requests a growth step even though slots are free, because they are all reserved.
     pub(crate) fn want_growth(&mut self) {
-        // A step that is under way comes first.
+        // A step that is already running may provide enough space.
         self.growth.wanted = !self.growth.is_running();
     }
 
@@ -342,30 +385,31 @@ impl SlotStore {
         }
         self.growth.wanted = false;
         let step = if self.growth.tight { GROWTH_SLOTS_LAST } else { step };
-        let slots = self.slots.count();
-        let (step, run) = match self.punched.take_lowest(step as u32) {
-            Some(run) => (GrowthStep::Punched(run), run),
-            None => {
-                let to = (slots + step).min(self.growth.capacity);
-                (
-                    GrowthStep::End(to),
-                    PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 },
-                )
-            }
-        };
-        self.growth.running = Some(step);
-        queue.push(
-            token(StoreIoPurpose::Grow, 0),
-            Op::Allocate {
-                file: self.files.data,
-                offset: self.superblock.slot_offset(run.start),
-                len: run.bytes(),
-            },
-        );
+        let mut left = step as u32;
+        while left > 0
+            && self.growth.running.len() < GROWTH_RUNS_MAX
+            && let Some(run) = self.punched.take_lowest(left)
+        {
+            left -= run.count;
+            self.allocate(GrowthStep::Punched(run), run, queue);
+        }
+        if !self.growth.is_running() {
+            let slots = self.slots.count();
+            let to = (slots + step).min(self.growth.capacity);
+            let run = PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 };
+            self.allocate(GrowthStep::End(to), run, queue);
+        }
     }
 
-    pub(super) fn grown(&mut self, result: Result<OpResult, DiskError>) {
-        let Some(step) = self.growth.running.take() else { unreachable!("a step nobody began") };
+    fn allocate(&mut self, step: GrowthStep, run: PhysRun, queue: &mut IoQueue) {
+        let (file, offset) = self.location(run.start);
+        let token = token(StoreIoPurpose::Grow, self.growth.running.len() as u64);
+        queue.push(token, Op::Allocate { file, offset, len: run.bytes() });
+        self.growth.running.push(Some(step));
+    }
+
+    pub(super) fn grown(&mut self, nth: usize, result: Result<OpResult, DiskError>) {
+        let step = self.growth.complete(nth, result.is_ok());
         match (result, step) {
             (Ok(_), GrowthStep::End(to)) => {
                 self.slots.grow(to);
@@ -377,11 +421,8 @@ impl SlotStore {
                     self.punched.add(run);
                 }
                 if error.kind != DiskErrorKind::NoSpace {
-                    return self.fail(error);
+                    self.fail(error);
                 }
-                // A full disk is no fault: it only grows no further.
-                self.growth.no_space = self.growth.tight;
-                self.growth.tight = !self.growth.tight;
             }
         }
     }

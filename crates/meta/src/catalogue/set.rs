@@ -1,12 +1,13 @@
 //! Changes of a replica set: by compare-and-swap on epoch and generation, one
 //! member at a time, so that any quorum of the old set meets any of the new one. The
 //! exception is a swap of two replicas on one node: there, the quorums still share a node.
+//! From level 6 on, several members can leave at once, because full disks may need that (ADR 0070).
 //!
-//! How small a set may get is the engine's to judge: of `min_replicas` it excepts members
-//! whose log is damaged, and only it knows of them. Nothing that is safe depends on it.
+//! The engine enforces `min_replicas`, because members with a damaged log are exempt from it and
+//! only the engine knows of them. No safety property depends on that minimum.
 
 use super::{Catalogue, ReplicaMember, ReplicaSet};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{
     Epoch, Generation, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -29,17 +30,17 @@ impl Catalogue {
         let wanted: BTreeSet<_> = members.iter().copied().collect();
         let present: BTreeSet<_> = held.set.members.iter().map(|m| m.replica).collect();
         if held.set.generation.prev() == Some(generation) && wanted == present {
-            // A repetition, and the answer is that of the first. Of one epoch the engine proposes
-            // one change at a time. The node of a damaged replica proposes as well, always the
-            // set as it is: it reads the generation anew before it does, so that whoever moved
-            // this one on did so after that.
+            // This is a retry, which gets the original result. An engine proposes one change at a
+            // time. The node of a damaged replica also proposes, but always the unchanged set. It
+            // reads the current generation first, so any command that advanced the generation came
+            // after that read.
             return Ok(CommandOutcome::Volume(held.summary()));
         }
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
-        held.set = changed(&held.set, volume, &wanted, &present)?;
+        held.set = changed(&held.set, volume, &wanted, &present, self.feature_level())?;
         Ok(self.store(held))
     }
 }
@@ -49,13 +50,15 @@ fn changed(
     volume: VolumeId,
     wanted: &BTreeSet<ReplicaId>,
     present: &BTreeSet<ReplicaId>,
+    level: FeatureLevel,
 ) -> Result<ReplicaSet, Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
     let node = |id: &ReplicaId| set.all().find(|m| m.replica == *id).map(|m| m.node);
     let changes: Vec<_> = wanted.symmetric_difference(present).map(node).collect();
     let is_swap = wanted.len() == present.len()
         && matches!(changes.as_slice(), [Some(one), Some(other)] if one == other);
-    if changes.len() > 1 && !is_swap {
+    let may_shrink = level >= FeatureLevel::V6 && wanted.is_subset(present);
+    if changes.len() > 1 && !is_swap && !may_shrink {
         return no("a replica set can change by only one member at a time");
     }
     if wanted.is_empty() {

@@ -5,7 +5,7 @@ use holdfast_types::{DiskId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What a node knows about its health beside its report, without measuring anything.
+/// The health information that a node has without a probe, in addition to its report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Vitals {
     /// The peers that renew their leases.
@@ -18,8 +18,8 @@ pub(crate) struct Vitals {
     pub(crate) connection_limit: Option<(u64, String)>,
     /// The disks with operations in flight, each with the number that it has completed.
     pub(crate) busy_disks: Vec<(DiskId, u64)>,
-    /// A number that changes whenever a rebuild on the node makes progress.
-    pub(crate) rebuild_mark: u64,
+    /// For each running rebuild on the node, a number that changes whenever it makes progress.
+    pub(crate) rebuild_marks: Vec<(VolumeId, u64)>,
 }
 
 /// What the surveys remember. The leader keeps it, and the other nodes copy it.
@@ -80,6 +80,6 @@ pub(crate) struct Task {
     pub(crate) mark: u64,
     /// The Unix time of the first survey with this mark.
     pub(crate) progressed_ms: u64,
-    /// The most replicas that a drain has had left.
+    /// The highest count of remaining replicas that a drain has had.
     pub(crate) total: u64,
 }

@@ -1,4 +1,5 @@
-//! Chooses what an apply pass applies next: a *piece*, which is a prefix of each volume's log.
+//! Chooses what an apply pass applies next: a *piece* (`ApplyBatch`), which is a prefix of each
+//! volume's log.
 //!
 //! Larger pieces write fewer blocks, because only the newest version of each block is written and
 //! adjacent blocks are merged. A piece is limited by the map pages that it dirties, and by the
@@ -38,7 +39,7 @@ struct BatchLeaf {
     volume: VolIx,
     format: LeafFormat,
     leaf: LeafNo,
-    /// A bit for each, in address order.
+    /// A bitmap of the chosen slots, in address order.
     slots: u64,
 }
 
@@ -51,13 +52,13 @@ pub(crate) struct ApplyBatch {
     /// Chosen slots by map leaf.
     leaves: IdMap<(VolIx, LeafFormat, LeafNo), u64>,
     slots: usize,
-    /// The same in address order, once all is chosen.
+    /// The contents of `leaves` in address order, once the choice is complete.
     order: Vec<BatchLeaf>,
     next: usize,
     given_out: usize,
     /// The value of `given_out` up to which the slots' records are prefetched.
     prefetched: usize,
-    /// What its records count against the unapplied limit.
+    /// The charge of the chosen records against the unapplied limit.
     charge: u64,
     /// The LSN up to which each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
@@ -143,7 +144,7 @@ impl ApplyBatch {
     ) -> bool {
         let is_short = storage.available() < SLOTS_MAX as u64;
         let slots_max = if is_short { SLOTS_MAX_SHORT } else { SLOTS_MAX };
-        // An interior page for each leaf at worst.
+        // At worst, each dirty leaf also dirties one interior page.
         let dirty = storage.store.dirty_limit().saturating_sub(storage.store.dirty_bytes());
         let leaves_max = (dirty / BLOCK_BYTES as u64 / 2) as usize;
         let mut looked = 0;
@@ -162,7 +163,7 @@ impl ApplyBatch {
                 }
             }
             if let Some(volume) = replicas.get(at) {
-                let (log, form) = (&volume.log, LeafFormat::of(volume.encrypted));
+                let (log, format) = (&volume.log, LeafFormat::of(volume.encrypted));
                 let end = log.appliable().min(log.known());
                 let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
@@ -185,7 +186,8 @@ impl ApplyBatch {
                                     &mut storage.store,
                                 );
                             }
-                            // The next piece begins with it, after this one's checkpoint.
+                            // The next piece begins with this record, after this piece's
+                            // checkpoint.
                             self.is_last = false;
                             break;
                         }
@@ -205,8 +207,8 @@ impl ApplyBatch {
                     self.charge += record.op.charge();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
-                        let (leaf, nth) = form.locate(slot);
-                        let slots = self.leaves.entry((at, form, leaf)).or_default();
+                        let (leaf, nth) = format.locate(slot);
+                        let slots = self.leaves.entry((at, format, leaf)).or_default();
                         self.slots += usize::from(*slots & 1 << nth == 0);
                         *slots |= 1 << nth;
                         looked += 1;
@@ -220,9 +222,9 @@ impl ApplyBatch {
             self.chosen = Lsn::ZERO;
         }
         let leaves = self.leaves.drain();
-        self.order.extend(leaves.map(|((volume, form, leaf), slots)| BatchLeaf {
+        self.order.extend(leaves.map(|((volume, format, leaf), slots)| BatchLeaf {
             volume,
-            format: form,
+            format,
             leaf,
             slots,
         }));

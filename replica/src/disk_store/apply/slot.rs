@@ -9,7 +9,9 @@
 //! A slot with scattered blocks in the WAL is only planned here, and written by `readback`.
 //!
 //! A physical slot that a snapshot shares is never written. Its remaining blocks are copied to a new
-//! one with their old checksums, so that damage stays detectable.
+//! one with their old checksums, so that damage stays detectable. `copy` reads them.
+
+mod copy;
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
@@ -36,9 +38,6 @@ use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
 use std::ops::Range;
-
-/// The token part of the read from a shared slot. Lower ones number the reads from the WAL.
-const COPY_READ: u32 = SLOT_BLOCKS as u32;
 
 /// A slot is written here if that merges at least this many runs of the WAL into each write.
 /// `readback` would save its reads, but write each run separately.
@@ -73,7 +72,7 @@ pub(super) struct SlotUpdate {
 
 impl SlotUpdate {
     /// Returns the physical slot that receives the data.
-    pub(super) fn place(&self) -> Option<PhysSlot> {
+    pub(super) fn phys(&self) -> Option<PhysSlot> {
         match self.outcome {
             MapUpdate::Becomes(record) => record.phys,
             MapUpdate::Stays(_) => None,
@@ -235,14 +234,14 @@ impl Applier<'_> {
                     merge.stores_data = true;
                     let first = slot.first_block();
                     let nth = (first.get() - range.start.get()) as usize;
-                    let place = PhysSlot(slots[nth / SLOT_BLOCKS]);
+                    let phys = PhysSlot(slots[nth / SLOT_BLOCKS]);
                     if take == 0 {
-                        if merge.old_phys() != Some(place) {
-                            task.superseded.push(place);
+                        if merge.old_phys() != Some(phys) {
+                            task.superseded.push(phys);
                         }
                         continue;
                     }
-                    merge.new_phys = Some(place);
+                    merge.new_phys = Some(phys);
                     for i in bits(take) {
                         let block = BlockNo::new(first.get() + i as u64);
                         merge.set(i, bound_crc(crcs[nth + i], family, block));
@@ -261,7 +260,7 @@ impl Applier<'_> {
             }
         }
         if merge.needs_phys() {
-            // A fresh slot that is not needed for its data is as good as a new one.
+            // Reuse a superseded fresh slot before allocating a new one.
             let spare = task.superseded.pop();
             let taken = spare
                 .or_else(|| self.storage.store.alloc_run(1).map(|run| run.start))
@@ -292,14 +291,7 @@ impl Applier<'_> {
         }
         if let Some((kept, shared)) = task.copied {
             self.batch.copies += 1;
-            let (file, base) = self.storage.store.location(shared);
-            let offset = base + u64::from(kept.trailing_zeros()) * BLOCK_BYTES as u64;
-            let span = BlockMask::BITS - kept.leading_zeros() - kept.trailing_zeros();
-            let buf = self.out.pool.alloc(span as usize * BLOCK_BYTES);
-            self.out.ops.push(
-                token(IoPurpose::ApplyRead, number, COPY_READ),
-                Op::Read { file, offset, buf },
-            );
+            copy::read_kept(number, kept, self.storage.store.location(shared), self.out);
         }
         let file = self.ring.file;
         for (i, read) in task.reads.iter().enumerate() {
@@ -312,28 +304,28 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Verifies payload read back from the WAL, and writes the slot once all of it has arrived.
+    /// Takes payload from the WAL or a shared slot, and writes the slot once all of it has arrived.
     pub(crate) fn apply_read(
         &mut self,
         number: usize,
         nth: u32,
         result: Result<OpResult, DiskError>,
     ) -> Result<(), ApplyFailure> {
-        let read = match result? {
+        let read = result.map(|result| match result {
             OpResult::Read(buf) => buf.freeze(),
             other => unreachable!("a read ended as {other:?}"),
-        };
-        if nth == COPY_READ {
-            self.shared_slot_read(number, &read);
-            return Ok(());
-        }
+        });
         let Some(task) = self.tasks.get_mut(number) else {
             unreachable!("a read without a task ended")
         };
-        let run = task.reads[nth as usize];
-        task.update.verify(run, &read)?;
-        for (k, i) in run.blocks().enumerate() {
-            task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+        if nth >= copy::COPY_READ {
+            task.shared_slot_read(number, nth, read, &self.storage.store, self.out)?;
+        } else {
+            let (run, read) = (task.reads[nth as usize], read?);
+            task.update.verify(run, &read)?;
+            for (k, i) in run.blocks().enumerate() {
+                task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+            }
         }
         task.waiting -= 1;
         if task.waiting == 0 {
@@ -342,27 +334,11 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes the blocks to copy from a shared slot.
-    fn shared_slot_read(&mut self, number: usize, read: &Buf) {
-        let Some(task) = self.tasks.get_mut(number) else {
-            unreachable!("a read without a task ended")
-        };
-        let Some((kept, _)) = task.copied else { unreachable!("it was read to be copied") };
-        for i in bits(kept) {
-            let at = (i - kept.trailing_zeros() as usize) * BLOCK_BYTES;
-            task.data[i] = Some(read.slice(at..at + BLOCK_BYTES));
-        }
-        task.waiting -= 1;
-        if task.waiting == 0 {
-            self.write_slot(number);
-        }
-    }
-
     /// Writes the slot's new blocks, merging adjacent ones into one operation.
     fn write_slot(&mut self, number: usize) {
         let Some(task) = self.tasks.get_mut(number) else { return };
-        if let Some(place) = task.update.place() {
-            let (file, base) = self.storage.store.location(place);
+        if let Some(phys) = task.update.phys() {
+            let (file, base) = self.storage.store.location(phys);
             let mut i = 0;
             while i < SLOT_BLOCKS {
                 if task.data[i].is_none() {
@@ -371,7 +347,8 @@ impl Applier<'_> {
                 }
                 let offset = base + (i * BLOCK_BYTES) as u64;
                 let mut bufs = self.out.bufs();
-                // Once in a list's life, and not whenever more neighbours come together.
+                // Reserve the maximum at once, so that a reused list never has to grow for a longer
+                // run.
                 bufs.reserve(SLOT_BLOCKS);
                 while let Some(data) = task.data.get_mut(i).and_then(Option::take) {
                     bufs.push(data);
@@ -409,32 +386,32 @@ impl Applier<'_> {
         let Some(task) = self.tasks.try_remove(number) else { return };
         self.batch.copies -= usize::from(task.copied.is_some());
         self.update_map(&task.update);
-        for place in task.superseded {
-            self.storage.store.free_deferred(place);
+        for phys in task.superseded {
+            self.storage.store.free_deferred(phys);
         }
     }
 
     /// Updates the map and the index together, once the slot's data has been written.
     pub(super) fn update_map(&mut self, update: &SlotUpdate) {
         let SlotUpdate { volume: at, slot, target, .. } = *update;
-        let stamps =
+        let auths =
             self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, target, slot));
         let Some(volume) = self.replicas.get(at) else {
             unreachable!("no volume is forgotten while a piece is applied")
         };
-        let has_place = match update.outcome {
-            MapUpdate::Stays(has_place) => has_place,
+        let has_phys = match update.outcome {
+            MapUpdate::Stays(has_phys) => has_phys,
             MapUpdate::Becomes(record) => {
                 self.storage.store.update(volume.id, slot, Some(record));
-                if let Some(stamps) = &stamps {
-                    self.storage.store.set_auth(volume.id, slot, stamps);
+                if let Some(auths) = &auths {
+                    self.storage.store.set_auth(volume.id, slot, auths);
                 }
                 self.storage.store.is_writable(volume.id, &record)
             }
         };
         self.storage.store.unpin(volume.id, slot);
         self.replicas.slot_applied(at, slot, target);
-        self.storage.space.settle(self.replicas, at, slot, has_place);
+        self.storage.space.settle(self.replicas, at, slot, has_phys);
     }
 }
 

@@ -96,7 +96,7 @@ struct ReadRun {
 #[derive(Debug)]
 enum ReadSource {
     Zeroes,
-    /// The record's payload in memory, from this block of it on.
+    /// A record's cached payload, starting at block index `block`.
     Memory {
         lsn: Lsn,
         block: u32,
@@ -155,7 +155,7 @@ impl ReplicaTable {
         if !volume.is_exact_at(at) {
             return Err(Refusal::Behind { wanted: volume.fetched });
         }
-        // An epoch that was not promised here has matched nothing here.
+        // The matched LSN is valid only for the engine of the promised epoch.
         let readable = if epoch == promised { volume.log.readable() } else { volume.log.settled() };
         let lags = at > readable && !mutant::active(Mutant::LaggingRead);
         if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(ix) }
@@ -205,8 +205,8 @@ impl ReadHandler<'_> {
     pub(crate) fn resolve_read(&mut self, number: usize) {
         let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
         let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
-        let stamps_at = encrypted.map(|volume| volume.seen(task.at));
-        if stamps_at.is_some() && task.resolved == 0 {
+        let auth_lsn = encrypted.map(|volume| volume.seen(task.at));
+        if auth_lsn.is_some() && task.resolved == 0 {
             task.auth = BlockAuths::with_capacity(task.range.count as usize);
         }
         while task.resolved < task.range.count {
@@ -224,14 +224,14 @@ impl ReadHandler<'_> {
                     return;
                 }
                 Ok(()) => {
-                    if let Some(seen) = stamps_at {
-                        let stamps = self.finder().find_auth(
+                    if let Some(seen) = auth_lsn {
+                        let auths = self.finder().find_auth(
                             task.volume,
                             (Lsn::ZERO, seen),
                             block.slot(),
                             mask,
                         );
-                        task.auth.extend(stamps[first..first + count].iter().copied());
+                        task.auth.extend(auths[first..first + count].iter().copied());
                     }
                     if task.wanted == ReadKind::Auth {
                         task.resolved += count as u64;

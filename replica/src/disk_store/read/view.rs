@@ -14,13 +14,13 @@ use holdfast_types::{
 };
 use holdfast_wire::BlockAuths;
 
-/// A slot that will be handed out.
+/// A slot that will be part of a reply.
 #[derive(Debug)]
 pub(crate) struct SlotItem {
     pub(crate) slot: SlotNo,
     pub(crate) lsn: Lsn,
     pub(crate) mask: BlockMask,
-    /// The present blocks that are not handed out.
+    /// The blocks that are present but omitted from the reply.
     pub(crate) kept: BlockMask,
     /// The authentication metadata of the blocks in `mask`.
     pub(crate) auth: BlockAuths,
@@ -31,7 +31,7 @@ pub(crate) struct SlotView {
     pub(crate) lsn: Lsn,
     mask: BlockMask,
     kept: BlockMask,
-    /// Place and checksum of each present block.
+    /// The file, offset and checksum of each present block.
     at: [(FileId, u64, u32); SLOT_BLOCKS],
     auth: BlockAuths,
 }
@@ -49,8 +49,11 @@ impl SlotView {
 
     /// Leaves out the blocks that are not `wanted`.
     pub(crate) fn narrow(&mut self, wanted: BlockMask) {
-        let stamps = bits(self.mask).zip(self.auth.iter());
-        self.auth = stamps.filter(|(i, _)| wanted & 1 << i != 0).map(|(_, stamp)| *stamp).collect();
+        let auths = bits(self.mask).zip(self.auth.iter());
+        self.auth = auths
+            .filter(|(i, _)| wanted & 1 << i != 0)
+            .map(|(_, block_auth)| *block_auth)
+            .collect();
         (self.mask, self.kept) = (self.mask & wanted, self.mask & !wanted);
     }
 
@@ -73,7 +76,7 @@ impl SlotView {
 pub(crate) enum ViewError {
     /// The map leaf is not in memory.
     Miss,
-    /// The volume has gone.
+    /// The replica has been removed.
     Gone,
 }
 
@@ -113,9 +116,11 @@ impl BlockLocator<'_> {
         let mut view = SlotView::empty();
         self.add_mapped(&mut view, map, slot, &record, BlockMask::MAX);
         if self.store.frozen_state(id).is_some_and(|state| state.encrypted) {
-            let stamps = self.store.auth(map, slot).enumerate();
-            view.auth =
-                stamps.filter(|(i, _)| record.mask & 1 << i != 0).map(|(_, stamp)| stamp).collect();
+            let auths = self.store.auth(map, slot).enumerate();
+            view.auth = auths
+                .filter(|(i, _)| record.mask & 1 << i != 0)
+                .map(|(_, block_auth)| block_auth)
+                .collect();
         }
         Ok(Some(view))
     }
@@ -136,7 +141,7 @@ impl BlockLocator<'_> {
         let mut view = SlotView::empty();
         let mut wanted = BlockMask::MAX;
         for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
-            // A fetched slot has what records at or below its LSN did.
+            // A slot fetched by catch-up already includes the records at or below its LSN.
             if map.is_some_and(|map| lsn <= map.lsn) {
                 break;
             }
@@ -174,8 +179,8 @@ impl BlockLocator<'_> {
             self.add_mapped(&mut view, volume.id.into(), slot, &map, wanted);
         }
         if volume.encrypted {
-            let stamps = self.slot_auth(at, seen, slot);
-            view.auth = bits(view.mask).map(|i| stamps[i]).collect();
+            let auths = self.slot_auth(at, seen, slot);
+            view.auth = bits(view.mask).map(|i| auths[i]).collect();
         }
         Ok((view.lsn > Lsn::ZERO).then_some(view))
     }

@@ -2,15 +2,15 @@
 //! from the device. A hold (`hold`) keeps that state from being overwritten in the meantime.
 
 use crate::disk_store::{
-    Event, ReadError, Tag,
+    ReadError, Tag,
     read::view::{SlotItem, ViewError},
     rebuild::calls::{DIGEST_SLOTS_MAX, SlotDigest},
     rebuild::copy::{Copier, CopyKind, CopyRun},
     rebuild::source::bytes_of,
-    replica::VolIx,
+    replica::{Replica, VolIx},
 };
 use crate::store::MapId;
-use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId};
 use holdfast_wire::Refusal;
 
 /// A digest request, processed in batches (*waves*) of slots.
@@ -21,11 +21,11 @@ pub(crate) struct DigestTask {
     at: Lsn,
     /// Slots up to this LSN are left out.
     above: Lsn,
-    /// Where the wave began.
+    /// The first slot of the current batch.
     from: u64,
     next: u64,
     end: u64,
-    /// Slots that the index names, ascending: the map may have no leaf for them.
+    /// The slots in the index, in ascending order. The map may have no leaf for them.
     indexed: Vec<SlotNo>,
     items: Vec<SlotItem>,
     found: Vec<SlotDigest>,
@@ -48,6 +48,14 @@ impl DigestTask {
         }
     }
 
+    pub(crate) fn of_head(volume: &Replica, at: Lsn, from: SlotNo, count: u64) -> Self {
+        let mut task = Self::new(at, from, count);
+        let slots = volume.index.slots().map(|(slot, _)| slot);
+        task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
+        task.indexed.sort_unstable();
+        task
+    }
+
     pub(crate) fn of_snapshot(snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64) -> Self {
         Self { snapshot: Some(snapshot), above, ..Self::new(Lsn::ZERO, from, count) }
     }
@@ -64,12 +72,12 @@ impl DigestTask {
     /// Adds the digests of a batch that has been read and verified.
     pub(crate) fn take_wave(&mut self, runs: &[CopyRun]) {
         let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
-        for SlotItem { slot, mask, auth: stamps, .. } in self.items.drain(..) {
-            let mut stamps = stamps.iter();
+        for SlotItem { slot, mask, auth: auths, .. } in self.items.drain(..) {
+            let mut auths = auths.iter();
             let mut crcs = [0; SLOT_BLOCKS];
             for (i, crc) in crcs.iter_mut().enumerate().filter(|(i, _)| mask & (1 << i) != 0) {
                 let Some(found) = read.next() else { unreachable!("every block was read ({i})") };
-                *crc = stamps.next().map_or(found, |stamp| stamp.digest(found));
+                *crc = auths.next().map_or(found, |block_auth| block_auth.digest(found));
             }
             self.found.push(SlotDigest { slot, mask, crcs });
         }
@@ -83,28 +91,6 @@ impl DigestTask {
 }
 
 impl Copier<'_> {
-    pub(crate) fn take_digest(
-        &mut self,
-        tag: Tag,
-        id: VolumeId,
-        at: Lsn,
-        from: SlotNo,
-        count: u64,
-    ) {
-        let volume = match self.replicas.may_show(self.health, id) {
-            Ok(volume) => volume,
-            Err(refusal) => {
-                return self.out.say(Event::Digest { tag, result: Err(refusal.into()) });
-            }
-        };
-        let mut task = DigestTask::new(at, from, count);
-        let index = self.replicas.get(volume).map(|volume| &volume.index);
-        let slots = index.into_iter().flat_map(|index| index.slots().map(|(slot, _)| slot));
-        task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
-        task.indexed.sort_unstable();
-        self.start_digest(tag, volume, task);
-    }
-
     pub(crate) fn start_digest(&mut self, tag: Tag, volume: VolIx, task: DigestTask) {
         self.start_copy(tag, volume, CopyKind::Digest(task));
     }

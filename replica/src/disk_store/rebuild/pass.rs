@@ -27,7 +27,7 @@ pub(crate) enum SinkPass {
     #[default]
     None,
     Running(Box<RunningPass>),
-    /// Nothing, until a pass is begun.
+    /// The last pass has ended, and no slots are accepted until the next one begins.
     Ended,
 }
 
@@ -83,12 +83,14 @@ enum PassStep {
 #[derive(Debug, Default)]
 pub(crate) struct Passes {
     waiting: Vec<(Tag, VolIx, PassStep)>,
+    /// The full replicas that are to drop what their source has deleted.
+    pub(super) deletions: Vec<(VolIx, SourceState)>,
     begun: u64,
 }
 
 impl Passes {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.is_empty() && self.deletions.is_empty()
     }
 
     pub(crate) fn await_checkpoint(&self) -> bool {
@@ -126,9 +128,14 @@ pub(crate) fn adopt_source_state(
         && let Some(newest) = pass.staged
     {
         store.switch_to_staging(volume.id, opened.maps.since);
-        // The new head is not the volume at the log's old position.
+        // The new head does not hold the volume's contents as of the log's old position.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
+    drop_deleted(volume, opened, store);
+}
+
+/// Deletes the snapshots that the source no longer lists.
+fn drop_deleted(volume: &Replica, opened: &SourceState, store: &mut SlotStore) {
     let is_listed: IdMap<_, _> =
         opened.maps.frozen.iter().map(|map| (map.id, map.label.is_some())).collect();
     for snapshot in store.snapshots(volume.id, opened.applied) {
@@ -178,12 +185,20 @@ impl FillHandler<'_> {
         }
     }
 
-    /// Begins and ends the passes that can, which is never during a checkpoint.
+    /// Begins and ends the waiting passes that are ready. This never happens during a checkpoint.
     pub(crate) fn turn_passes(&mut self) {
         if self.passes.is_empty()
             || self.apply_pass.phase() == ApplyPhase::Checkpoint && !self.health.has_failed()
         {
             return;
+        }
+        for (at, opened) in self.passes.deletions.drain(..) {
+            // A revert that the replica has missed may still arrive as a record, and need its snapshot.
+            if let Some(volume) = self.replicas.get(at).filter(|_| !self.health.has_failed())
+                && opened.maps.since <= volume.log.applied()
+            {
+                drop_deleted(volume, &opened, &mut self.storage.store);
+            }
         }
         for (tag, at, step) in std::mem::take(&mut self.passes.waiting) {
             let event = match &step {

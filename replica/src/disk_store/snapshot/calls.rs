@@ -28,16 +28,16 @@ impl DiskStore {
         list
     }
 
-    /// Whether the disk has room for a snapshot or a revert of this replica. If it has not, its
-    /// data file starts to grow if it can.
+    /// Whether the disk has enough free space for a snapshot or a revert of this replica. If not,
+    /// the data file starts to grow if it can.
     ///
-    /// Ask a commit quorum before logging such a record. A replica without any room rejects it,
-    /// which blocks the records behind it.
+    /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
+    /// which blocks all later records.
     pub fn has_room_for_snapshot(&mut self, volume: VolumeId) -> bool {
         let pages = self.storage.store.page_count(volume);
         self.replicas.may_show(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
-            && self.storage.has_room_to_share(pages)
+            && self.storage.has_space_to_share(pages)
     }
 
     /// Serves a request about a replica's snapshots, once they are applied. Answered by
@@ -67,14 +67,22 @@ impl DiskStore {
     /// Creates a replica that shares the content of a snapshot on this disk. Its log starts at the
     /// snapshot's LSN, in [`CLONE_EPOCH`](holdfast_wire::snapshot::CLONE_EPOCH). A `read_only` clone
     /// is created on a full disk too. [`Event::VolumeChanged`](crate::disk_store::Event::VolumeChanged)
-    /// reports that a checkpoint has stored it.
-    pub fn create_clone(&mut self, tag: Tag, new: &NewVolume, origin: SnapshotId, read_only: bool) {
+    /// reports that a checkpoint has stored it, with the replica label `label`.
+    pub fn create_clone(
+        &mut self,
+        tag: Tag,
+        new: &NewVolume,
+        origin: SnapshotId,
+        read_only: bool,
+        label: std::sync::Arc<[u8]>,
+    ) {
         self.clock.note_activity();
         self.snapshots.clones.push(PendingClone {
             tag,
             new: new.clone(),
             origin,
             read_only,
+            label,
             added: None,
         });
     }

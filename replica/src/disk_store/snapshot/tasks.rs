@@ -8,6 +8,7 @@ use crate::disk_store::{
     Event, ReadError, Tag,
     apply::pass::ApplyPass,
     health::DiskStoreHealth,
+    log::LogTransition,
     output::OutputQueues,
     read::requests::ClientQuery,
     rebuild::digest::DigestTask,
@@ -41,6 +42,7 @@ pub(crate) enum SnapshotWork {
     Request(SnapshotRequest),
     Preview(Box<Preview>),
     Digest { snapshot: SnapshotId, above: Lsn, from: SlotNo, count: u64 },
+    HeadDigest { at: Lsn, from: SlotNo, count: u64 },
 }
 
 #[derive(Debug)]
@@ -115,7 +117,7 @@ impl From<Refusal> for Stop {
     }
 }
 
-/// Maps a store's answer for the map page that covers `block`.
+/// Converts the store's error for the map page that covers `block`.
 pub(super) fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
     move |why| match why {
         NotReady::Loading => Stop::Waits,
@@ -137,7 +139,7 @@ pub(crate) struct SnapshotHandler<'a> {
 }
 
 impl SnapshotHandler<'_> {
-    pub(super) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
+    pub(crate) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
         let task =
             SnapshotTask { tag, volume, work, changed: Vec::new(), leaves: 0, in_flight: None };
         if self.tasks.tasks.len() >= TASKS_MAX {
@@ -155,7 +157,8 @@ impl SnapshotHandler<'_> {
             self.replicas.end_hold(query.volume);
         }
         let (mut tasks, mut attention) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
-        // Snapshots share slots, so two repairs of one block number may write to the same place.
+        // Snapshots share slots, so two repairs of one block number may write to the same disk
+        // offset.
         let in_flight = tasks.iter().filter(|(_, task)| task.in_flight.is_some());
         let mut repairing: Vec<_> = in_flight.filter_map(|(_, task)| task.repairs()).collect();
         tasks.retain(|number, task| {
@@ -178,8 +181,8 @@ impl SnapshotHandler<'_> {
         attention
     }
 
-    /// Whether a replica's log has the committed record that creates a snapshot. If so, nothing is
-    /// left to delay it.
+    /// Whether a replica's log has the committed record that creates a snapshot. If so, this ends
+    /// any hold and requests an apply pass.
     pub(super) fn hasten(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
         let Some(volume) = self.replicas.get_mut(at) else { return false };
         let creates = |lsn: Lsn| matches!(volume.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
@@ -218,6 +221,23 @@ impl SnapshotHandler<'_> {
                 let bytes = self.preview(preview, now_ms)?;
                 self.tasks.has_more |= bytes.is_none();
                 return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
+            }
+            SnapshotWork::HeadDigest { at, from, count } => {
+                let index = self.replicas.may_show(self.health, task.volume)?;
+                let volume = self.replicas.get_mut(index).ok_or(Refusal::Unknown)?;
+                // The index cannot show a revert, so a pass must apply it first, despite any hold.
+                let reverts = volume.snapshot_ops.reverts_upto(*at);
+                let is_coming = volume.log.settled() >= *at && !self.health.has_failed();
+                if is_coming && (reverts || volume.log.durable() < *at) {
+                    if reverts && volume.log.held().is_some_and(|held| held < *at) {
+                        volume.log.step(LogTransition::Hold(Some(*at)));
+                    }
+                    self.tasks.awaits_record |= reverts;
+                    return Err(Stop::Waits);
+                }
+                let digest = DigestTask::of_head(volume, *at, *from, *count);
+                attention.push(Attention::Digest(task.tag, index, digest));
+                return Ok(None);
             }
             SnapshotWork::Digest { snapshot, above, from, count } => {
                 let at = self.listed(task.volume, *snapshot)?;
@@ -309,7 +329,7 @@ impl SnapshotHandler<'_> {
             None => Op::Read { file, offset, buf },
             Some(data) if data.len() == BLOCK_BYTES && block_crc(data) == crc => {
                 buf.copy_from_slice(data);
-                // The slot must stay the snapshot's until the write has ended.
+                // The snapshot must keep the slot until the write has completed.
                 store.pause_collector();
                 Op::Write { file, offset, bufs: vec![buf.freeze()], durable: true }
             }
@@ -358,7 +378,7 @@ impl SnapshotTask {
             SnapshotWork::Request(_) | SnapshotWork::Preview(_) => {
                 Event::Snapshot { tag: self.tag, result }
             }
-            SnapshotWork::Digest { .. } => {
+            SnapshotWork::Digest { .. } | SnapshotWork::HeadDigest { .. } => {
                 Event::Digest { tag: self.tag, result: result.map(|_| Vec::new()) }
             }
         }

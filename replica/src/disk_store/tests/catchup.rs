@@ -15,7 +15,7 @@ const SPARSE: u64 = 1 << 24;
 const SMALL: u64 = 4096;
 
 #[test]
-fn a_blank_replica_becomes_level_from_the_log_alone() {
+fn an_empty_replica_catches_up_from_the_log_alone() {
     let mut pair = Pair::new(1, SMALL);
     pair.write_some(5);
     assert!(pair.source.marks().0 < pair.source.marks().1);
@@ -28,7 +28,7 @@ fn a_blank_replica_becomes_level_from_the_log_alone() {
 }
 
 #[test]
-fn a_blank_replica_becomes_level_by_slots_and_then_by_deltas() {
+fn an_empty_replica_catches_up_by_slots_and_then_by_deltas() {
     let mut pair = Pair::new(2, SPARSE);
     pair.write_some(150);
     pair.source.drain();
@@ -50,7 +50,7 @@ fn a_blank_replica_becomes_level_by_slots_and_then_by_deltas() {
 }
 
 #[test]
-fn writes_go_on_at_the_source_meanwhile() {
+fn a_catch_up_completes_while_the_source_is_written() {
     for seed in 0..12 {
         let mut pair = Pair::new(100 + seed, if seed % 2 == 0 { SMALL } else { SPARSE });
         pair.write_some(80);
@@ -76,7 +76,7 @@ fn writes_go_on_at_the_source_meanwhile() {
 /// The sink loses power in every turn of a pull, again and again, each time a turn
 /// later; the source loses it now and then.
 #[test]
-fn a_cut_at_any_moment_costs_only_time() {
+fn a_catch_up_survives_power_loss_at_any_moment() {
     for seed in 0..6 {
         let mut pair = Pair::new(200 + seed, if seed % 2 == 0 { SMALL } else { SPARSE });
         pair.write_some(60);
@@ -123,7 +123,7 @@ fn a_cut_at_any_moment_costs_only_time() {
 }
 
 #[test]
-fn a_cut_while_blocks_are_overwritten_leaves_a_replica_that_is_intact_or_marked() {
+fn power_loss_during_a_patch_leaves_the_replica_intact_or_marked() {
     let mut pair = Pair::new(300, SMALL);
     pair.write_small(200);
     pair.source.drain();
@@ -144,8 +144,8 @@ fn a_cut_while_blocks_are_overwritten_leaves_a_replica_that_is_intact_or_marked(
     pair.compare();
 }
 
-/// What a replica without data in a slot has to know of its discard: it may be the
-/// next one's source.
+/// A replica must record the discard of a slot that it never held, because it may later be the
+/// source for a replica that does hold it.
 #[test]
 fn discards_travel_through_a_replica_that_never_had_the_data() {
     let mut pair = Pair::new(3, SMALL);
@@ -163,7 +163,7 @@ fn discards_travel_through_a_replica_that_never_had_the_data() {
     source.drain();
     pair.pull(&mut None, |_| ()).unwrap();
 
-    // A third one, which is as the source was before the discard.
+    // A third replica has the source's state from before the discard.
     let mut third = Rig::new(9);
     third.create(VOLUME, SMALL);
     third.fence(VOLUME, 1).unwrap();
@@ -183,7 +183,7 @@ fn discards_travel_through_a_replica_that_never_had_the_data() {
 }
 
 #[test]
-fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
+fn a_full_sink_fails_the_catch_up_and_resumes_once_space_is_freed() {
     let other = holdfast_types::VolumeId::from_u128(6);
     let mut pair = Pair::on(4, SMALL, 12 * MIB);
     pair.sink.create(other, SMALL);
@@ -207,7 +207,7 @@ fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
     assert!(pair.sink.disk_store.failure().is_none());
     let (applied, last, fetched) = pair.sink.marks();
     assert!(applied == Lsn::ZERO && last == Lsn::ZERO && fetched > Lsn::ZERO, "unfinished");
-    // Its neighbour is as well as before.
+    // The other volume on the disk is unaffected.
     neighbour.write(&mut pair.sink, 5, 1, 77);
     neighbour.commit_all(&mut pair.sink);
     assert_eq!(neighbour.read(&mut pair.sink, 5, 1), [77]);
@@ -225,8 +225,7 @@ fn a_full_sink_says_so_and_goes_on_when_there_is_room() {
     pair.compare();
 }
 
-/// Replaces every slot of a disk that has few free ones: places come free with
-/// checkpoints.
+/// Replaces every slot on a disk with few free ones. Checkpoints free the replaced slots.
 #[test]
 fn a_nearly_full_sink_is_replaced_slot_by_slot() {
     let mut pair = Pair::on(5, 1 << 16, 12 * MIB);
@@ -257,7 +256,7 @@ fn a_nearly_full_sink_is_replaced_slot_by_slot() {
 }
 
 #[test]
-fn what_no_source_says_is_refused() {
+fn malformed_source_replies_are_rejected() {
     let mut pair = Pair::new(6, SMALL);
     pair.write_some(30);
     pair.source.drain();
@@ -286,7 +285,7 @@ fn what_no_source_says_is_refused() {
         assert!(matches!(result, Err(Ended::Fill(FillError::Malformed(_)))), "{result:?}");
     }
     assert_eq!(pair.sink.marks(), (Lsn::ZERO, Lsn::ZERO, Lsn::ZERO));
-    // A log with records that are not applied has no gap to jump.
+    // A log with unapplied records must not jump.
     let (records, prev_epoch, _) = pair.source.records(Lsn::new(1)).unwrap();
     assert!(records.is_empty() && prev_epoch == Epoch::ZERO, "the log no longer reaches back");
     let mut writer = Writer::attach(&mut pair.sink, VOLUME, 1);
@@ -299,9 +298,9 @@ fn what_no_source_says_is_refused() {
     );
 }
 
-/// A replica with slots of the future neither answers for them nor shows them on.
+/// A replica with fetched slots that are ahead of its log rejects reads, slot requests and digests.
 #[test]
-fn a_replica_with_slots_of_the_future_is_no_source_and_serves_no_past() {
+fn a_replica_with_slots_ahead_of_its_log_serves_no_data() {
     let mut pair = Pair::new(7, SMALL);
     pair.write_some(30);
     pair.source.drain();
@@ -319,7 +318,7 @@ fn a_replica_with_slots_of_the_future_is_no_source_and_serves_no_past() {
     assert_eq!(promise.blocks, SMALL);
 }
 
-/// Records that a fetched slot has already change nothing when they come by the log.
+/// Applying a record has no effect on a fetched slot that already includes it.
 #[test]
 fn records_that_a_fetched_slot_has_already_are_skipped() {
     let mut pair = Pair::new(8, SMALL);
@@ -333,7 +332,7 @@ fn records_that_a_fetched_slot_has_already_are_skipped() {
     pair.source.drain();
     let (slots, _, applied) = pair.source.slots(SlotNo::new(0), Lsn::ZERO).unwrap();
     pair.sink.fill(&mut None, slots, applied).unwrap();
-    // In parts, some of them applied before the rest comes.
+    // Send the records in batches, and apply each batch before the next one arrives.
     let mut prev = (Lsn::ZERO, Epoch::ZERO);
     for part in log.chunks(7) {
         let last = part.last().unwrap();
@@ -350,7 +349,7 @@ fn records_that_a_fetched_slot_has_already_are_skipped() {
 }
 
 #[test]
-fn a_volume_that_is_deleted_meanwhile_takes_its_calls_along() {
+fn deleting_a_replica_ends_its_fill_calls_without_leaks() {
     for steps in 0..40 {
         let mut pair = Pair::new(300 + steps, SMALL);
         pair.write_some(40);
@@ -383,9 +382,9 @@ fn a_volume_that_is_deleted_meanwhile_takes_its_calls_along() {
     }
 }
 
-/// Fences and truncations in the middle of a pull; the log goes on where it should.
+/// A fence and a truncation during a catch-up do not change the LSN that the log jumps to.
 #[test]
-fn a_new_engine_in_the_middle_of_a_pull_changes_nothing_of_what_is_committed() {
+fn a_new_engine_during_a_catch_up_preserves_committed_data() {
     let mut pair = Pair::new(10, SMALL);
     pair.write_some(40);
     pair.source.drain();
@@ -397,7 +396,7 @@ fn a_new_engine_in_the_middle_of_a_pull_changes_nothing_of_what_is_committed() {
     pair.sink.truncate(VOLUME, 2, 0).unwrap();
     let tag = pair.sink.tag();
     pair.sink.disk_store.fill_done(tag, VOLUME, opened.clone());
-    // While the log is about to jump it takes nothing.
+    // The log rejects records while its jump is pending.
     let op = write_op(&BufPool::new(0), 0, 1, 1);
     let record = holdfast_wire::Record { lsn: Lsn::new(1), epoch: Epoch::new(2), op };
     pair.log_at_sink((Lsn::ZERO, Epoch::ZERO), vec![record]);

@@ -1,4 +1,4 @@
-//! The log takes another shape while the disk is used.
+//! Tests of resizing and moving the WAL while the disk is in use.
 
 use super::{
     super::WantedLog,
@@ -25,7 +25,7 @@ fn ask(rig: &mut Rig) {
     rig.disk_store.shape_log(&mut rig.disk, &WANTED).unwrap();
 }
 
-/// Turns until the log has moved, time passing; whether it did.
+/// Runs turns and advances the clock until the WAL has moved. Returns `false` on a timeout.
 fn moves(rig: &mut Rig, now_ms: &mut u64, mut between: impl FnMut(&mut Rig)) -> bool {
     for _ in 0..6000 {
         *now_ms += 10;
@@ -64,7 +64,7 @@ fn a_log_moves_under_a_writer_and_nothing_is_lost() {
 }
 
 #[test]
-fn what_is_not_known_to_be_committed_keeps_the_log_where_it_is() {
+fn an_uncommitted_record_postpones_the_wal_move() {
     let (mut rig, mut writer) = started(2);
     let last = writer.write(&mut rig, 3, 1, 33);
     rig.acked(VOLUME, last);
@@ -78,7 +78,7 @@ fn what_is_not_known_to_be_committed_keeps_the_log_where_it_is() {
 }
 
 #[test]
-fn a_new_log_for_which_there_is_no_room_is_given_up_and_does_not_make_the_disk_full() {
+fn a_wal_move_without_free_space_is_abandoned_and_writes_continue() {
     let (mut rig, mut writer) = started(3);
     ask(&mut rig);
     let mut now_ms = 0;
@@ -118,7 +118,7 @@ fn a_cut_of_power_at_any_moment_of_the_move_loses_nothing() {
         }
         writer.commit_all(&mut rig);
         ask(&mut rig);
-        // First nothing happens, then the ring is written with zeroes; in between, the move.
+        // Each seed crashes later in the sequence of initial delay, zeroing and switch of rings.
         for turn in 1..=40 + 2 * seed {
             rig.disk_store.tick(turn * 100);
             rig.turn();
@@ -143,7 +143,7 @@ fn a_log_goes_to_a_disk_of_its_own_and_comes_back() {
     let (mut rig, mut writer) = started(4);
     let (mut now_ms, mut value) = (0, 0);
     for apart in [true, true, false] {
-        // To the other disk, to another size there, and back.
+        // Move the WAL to a dedicated disk, resize it there, and move it back.
         let segments = rig.disk_store.log_shape().1 + 4;
         rig.disk_store.shape_log(&mut rig.disk, &WantedLog { segments, apart, ..WANTED }).unwrap();
         for _ in 0..6000 {

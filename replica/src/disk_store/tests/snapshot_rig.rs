@@ -224,7 +224,7 @@ fn filled(event: &Event) -> Option<Result<(), FillError>> {
     }
 }
 
-fn digest(event: &Event) -> Option<Result<Vec<SlotDigest>, ReadError>> {
+pub(super) fn digest(event: &Event) -> Option<Result<Vec<SlotDigest>, ReadError>> {
     match event {
         Event::Digest { result, .. } => Some(result.clone()),
         _ => None,
@@ -269,7 +269,7 @@ impl Rig {
         let (tag, replica) = (self.tag(), ReplicaId::random());
         let new =
             NewVolume { volume, replica, history: history(), blocks: BLOCKS, encrypted: false };
-        self.disk_store.create_clone(tag, &new, origin, false);
+        self.disk_store.create_clone(tag, &new, origin, false, [].into());
         self.changed(tag)
     }
 

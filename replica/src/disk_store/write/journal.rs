@@ -1,5 +1,5 @@
-//! Combines the WAL with the writes in progress, both entries (`intake`) and fresh-slot data
-//! (`fresh`), and derives the backpressure limits from the size of the ring.
+//! Combines the WAL with the writes in progress, both entries (`wal_queue`) and fresh-slot data
+//! (`direct`), and derives the backpressure limits from the size of the ring.
 
 use crate::disk_store::{
     control::ControlOp,
@@ -65,9 +65,9 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn new(wal: Wal, intake: WalQueue, unapplied_bytes_max: u64) -> Self {
+    pub(crate) fn new(wal: Wal, wal_queue: WalQueue, unapplied_bytes_max: u64) -> Self {
         let limits = UnappliedLimits::of(wal.ring(), unapplied_bytes_max);
-        Self { wal, wal_queue: intake, fresh: FreshWrites::default(), limits }
+        Self { wal, wal_queue, fresh: FreshWrites::default(), limits }
     }
 
     pub(crate) fn limits(&self) -> &UnappliedLimits {

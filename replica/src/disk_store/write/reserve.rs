@@ -29,7 +29,7 @@ pub(crate) struct ReserveCalls {
 }
 
 impl ReserveCalls {
-    /// Whether one waits for slots to be freed.
+    /// Whether any call is waiting for free slots.
     pub(crate) fn is_short(&self) -> bool {
         !self.short.is_empty()
     }
@@ -59,14 +59,14 @@ impl ReserveHandler<'_> {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
         let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
-            // What has its place would take space too.
+            // On such a disk, even overwriting a mapped slot would consume space.
             return self.deny_reserve(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
             let Some(volume) = self.replicas.get(at) else {
                 return self.deny_reserve(number);
             };
-            let has_place = self.replicas.is_spoken_for(volume, slot)
+            let has_phys = self.replicas.is_spoken_for(volume, slot)
                 || volume.snapshot_ops.last_barrier().is_none()
                     && match self.storage.store.lookup(volume.id, slot) {
                         MapLookup::Miss => {
@@ -81,20 +81,20 @@ impl ReserveHandler<'_> {
                         MapLookup::Absent => false,
                         MapLookup::Record(map) => self.storage.store.is_writable(volume.id, &map),
                     };
-            if !has_place && self.storage.available() == 0 {
+            if !has_phys && self.storage.unclaimed() == 0 {
                 self.note_granted(number, granted);
                 if self.may_find_space(number) {
                     return self.storage.reserves.short.push(number);
                 }
                 self.storage.review_reserved(self.replicas);
-                if self.storage.available() == 0 {
+                if self.storage.unclaimed() == 0 {
                     return self.deny_reserve(number);
                 }
             }
             let Some(volume) = self.replicas.get_mut(at) else {
                 return self.deny_reserve(number);
             };
-            if !has_place {
+            if !has_phys {
                 self.storage.space.reserve(volume.index.entry(slot));
             }
             volume.index.entry(slot).grants += 1;
@@ -130,7 +130,8 @@ impl ReserveHandler<'_> {
         let Ok(at) = self.replicas.serving(volume) else { return };
         let mut calls = self.storage.reserves.calls.iter();
         match calls.find(|(_, call)| call.tag == tag && call.volume == at).map(|(key, _)| key) {
-            // Still looking: it ends here, with what it has set aside so far.
+            // The call is still pending. Deny it, and release the slots that it has reserved so
+            // far.
             Some(number) => {
                 self.storage.reserves.short.retain(|short| *short != number);
                 self.storage.waiters.forget(Waiter::Reserve(number));

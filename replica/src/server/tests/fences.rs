@@ -1,4 +1,4 @@
-//! Promises: who is listened to, who is told, in which order; and what is owed.
+//! Tests of fencing: which stream is accepted, the order of the outputs, and outstanding leases.
 
 use super::rig::{A, B, HERE, Rig, VOLUME, fence, replica, write};
 use crate::disk_store::Event;
@@ -16,7 +16,7 @@ fn renew(rig: &mut Rig, from: holdfast_types::NodeId) -> LeaseGrant {
 }
 
 #[test]
-fn a_promise_is_answered_when_it_is_durable_with_credits_behind_it() {
+fn a_promise_is_sent_once_durable_and_followed_by_credits() {
     let mut rig = Rig::new();
     rig.connect(1, A);
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
@@ -60,7 +60,7 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
         panic!("{out:?}")
     };
     assert_eq!((first.get(), promised.get()), (6, 6));
-    // Nothing that comes on it is heard any more.
+    // Further messages on the old stream are ignored.
     old.send(&mut rig, vec![write(0, 1, 2)]);
     let said = rig.says();
     assert!(
@@ -71,7 +71,7 @@ fn a_newer_engine_ends_the_stream_of_the_older_one_which_is_told_at_once() {
 }
 
 #[test]
-fn what_is_owed_is_said_as_of_the_answer() {
+fn the_lease_wait_is_computed_when_the_promise_is_sent() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     assert_eq!(renew(&mut rig, A).fenced, []);
@@ -103,7 +103,7 @@ fn after_a_restart_a_whole_lease_is_owed_and_every_node_is_told() {
 }
 
 #[test]
-fn a_release_is_worth_the_lease() {
+fn a_release_spares_the_next_engine_the_lease_wait() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     renew(&mut rig, A);
@@ -114,7 +114,7 @@ fn a_release_is_worth_the_lease() {
     assert_eq!(rig.promise(2, 6, 1, B).lease_owed_ms, 0);
 }
 
-/// Past what was granted before the process started, for all it knows.
+/// The time by which a test advances the clock past the start of the process.
 const LEASE_START: u64 = 1;
 
 #[test]
@@ -143,7 +143,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
             "{out:?}"
         );
     }
-    // On the same connection a newer session is as good.
+    // A newer session is also accepted on the same connection.
     assert_eq!(rig.promise(2, 5, 7, A).epoch.get(), 5);
     rig.send(2, ToReplica::Fence(fence(5, A), StreamSession(7)));
     let out = rig.says();
@@ -151,7 +151,7 @@ fn a_newer_session_of_the_same_engine_replaces_the_older_and_not_the_other_way()
 }
 
 #[test]
-fn what_the_replica_refuses_fences_nobody() {
+fn a_rejected_fence_does_not_affect_the_current_engine() {
     let mut rig = Rig::new();
     let _ = rig.attach(1, 5, A);
     rig.connect(2, B);
@@ -168,13 +168,13 @@ fn what_the_replica_refuses_fences_nobody() {
     assert!(matches!(refused(&mut rig, other, 2), Refusal::History { .. }));
     assert_eq!(refused(&mut rig, fence(5, B), 3), Refusal::Fenced { promised }, "A's epoch");
     assert_eq!(renew(&mut rig, A).fenced, [], "nothing was promised to B");
-    // The first goes on.
+    // The first engine can still write.
     let mut engine = super::rig::Engine { conn: 1, epoch: 5, session: 1, last: 0, last_epoch: 0 };
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
 }
 
 #[test]
-fn the_local_engine_is_one_of_them() {
+fn local_and_remote_engines_fence_each_other() {
     let mut rig = Rig::new();
     let mut remote = rig.attach(1, 5, A);
     renew(&mut rig, A);
@@ -199,7 +199,7 @@ fn the_local_engine_is_one_of_them() {
     );
     assert_eq!(rig.server.owed_ms(VOLUME, Epoch::new(6), HERE, rig.now_ms), 1000);
     assert_eq!(renew(&mut rig, A).fenced, [(VOLUME, Epoch::new(6))]);
-    // Acknowledgements of its own are its own.
+    // The server passes the local engine's acknowledgements through.
     rig.others.clear();
     let mut local = super::rig::Engine { conn: 0, epoch: 6, session: 1, last: 1, last_epoch: 5 };
     let append = local.append(vec![write(1, 1, 2)]);
@@ -210,7 +210,7 @@ fn the_local_engine_is_one_of_them() {
         "{:?}",
         rig.others
     );
-    // And then another node's engine comes: this one stops before anything else.
+    // When a remote engine fences the replica, stopping the local engine is the first output.
     rig.others.clear();
     rig.connect(2, B);
     rig.send(2, ToReplica::Fence(super::rig::fence(7, B), StreamSession(1)));
@@ -236,7 +236,7 @@ fn a_refused_local_fence_changes_nothing() {
 }
 
 #[test]
-fn only_a_replica_that_is_here_is_connected_to() {
+fn connections_to_missing_replicas_or_failed_disks_are_rejected() {
     let mut rig = Rig::new();
     let other = VolumeId::from_u128(9);
     let server = &mut rig.server;
@@ -256,7 +256,7 @@ fn only_a_replica_that_is_here_is_connected_to() {
 }
 
 #[test]
-fn a_failed_disk_is_said_on_every_stream_which_ends() {
+fn a_disk_failure_is_reported_on_every_stream_and_closes_it() {
     let mut rig = Rig::new();
     let mut engine = rig.attach(1, 5, A);
     rig.connect(2, B);

@@ -1,5 +1,5 @@
-//! The stored forms, byte by byte. A test that fails here means that disks in
-//! the field can no longer be read: bump a version instead.
+//! Golden tests of the on-disk formats. A failure here means that existing disks can no longer be
+//! read, so add a new format version instead of changing the expected bytes.
 
 use super::{
     super::{
@@ -12,7 +12,7 @@ use holdfast_types::{Epoch, EpochSpan, Lsn};
 use holdfast_wal::{Position, RingConfig, StreamId};
 use std::fmt::Write;
 
-/// Sixteen bytes a line; lines of zeroes left out.
+/// Returns a hex dump with 16 bytes per line, omitting lines of zeroes.
 fn dump(page: &[u8]) -> String {
     let mut out = String::new();
     for (at, row) in page.chunks(16).enumerate().filter(|(_, row)| row.iter().any(|b| *b != 0)) {
@@ -124,16 +124,16 @@ fn map_leaf() {
 }
 
 #[test]
-fn map_leaf_with_stamps() {
-    let (form, slot) = (LeafFormat::Authenticated, holdfast_types::SlotNo::new(3 * 6 + 5));
+fn map_leaf_with_authentication_metadata() {
+    let (format, slot) = (LeafFormat::Authenticated, holdfast_types::SlotNo::new(3 * 6 + 5));
     let (mut page, mut crcs) = (blank(), [0; 16]);
     crcs[15] = 0x1010_1010;
     let (phys, lsn) = (Some(PhysSlot(0x99)), Lsn::new(0x1234));
     let record = MapRecord { phys, lsn, mask: 0x8000, birth: lsn, crcs };
-    record.encode(&mut page[form.record_at(slot)]);
-    page[form.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
+    record.encode(&mut page[format.record_at(slot)]);
+    page[format.auth_at(slot)][15 * holdfast_wire::BLOCK_AUTH_BYTES..].fill(0x5a);
     pinned("map leaf with stamps", &page[..], include_str!("golden/map-leaf-stamps.txt"));
-    assert_eq!(form.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
+    assert_eq!(format.decode(3, &page[..]).collect::<Vec<_>>(), [(slot, record)]);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn slot_counts_take_the_place_of_an_epoch_span() {
     assert_eq!(StoredReplica::decode(&page[..]).unwrap().counts, volume.counts);
 }
 
-/// Its fetched LSN is zero, which is what it was.
+/// Version 1 has no fetched LSN, so the field correctly reads as zero.
 #[test]
 fn a_volume_page_of_format_version_1_is_read() {
     let (volume, page) = a_volume(0);
@@ -241,7 +241,7 @@ fn slot_state_page() {
 }
 
 #[test]
-fn the_forms_of_snapshots() {
+fn snapshot_formats_match_the_golden_bytes() {
     let snapshots =
         Some(SnapshotRoot { frozen_pages: TreeRoot { child: child(3), height: 2 }, slots: 0x4321 });
     let superblock = Superblock { snapshots, ..a_superblock() };

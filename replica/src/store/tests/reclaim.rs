@@ -1,4 +1,4 @@
-//! Space that goes back to what is below, and comes again.
+//! Tests of returning free space to the underlying storage and allocating it again.
 
 use super::{
     super::{slots::SlotState, *},
@@ -28,7 +28,7 @@ fn formatted() -> Rig {
     open(disk)
 }
 
-/// Gives back what there is; how many slots have no space now.
+/// Returns all surplus space to the disk, and then counts the punched slots.
 fn give_all_back(rig: &mut Rig) -> u64 {
     let mut queue = IoQueue::new();
     loop {
@@ -70,18 +70,19 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
 }
 
 #[test]
-fn a_hole_is_no_free_slot_until_it_has_space_again() {
+fn a_punched_slot_is_not_free_until_it_is_reallocated() {
     let mut rig = formatted();
     let (free, slots) = (rig.store.free_slots(), rig.store.slots());
     let holes = give_all_back(&mut rig);
     assert!(holes > SLOTS / 2, "{holes}");
     assert_eq!(rig.store.slots(), slots - holes);
     assert!(rig.store.free_slots() < free - holes / 2 && rig.store.can_grow());
-    // Nothing of it is stored: the next open finds them.
+    // Punched slots are not persisted. The next open finds them as holes.
     rig.checkpoint();
     let mut rig = open(rig.disk);
     assert_eq!(rig.store.slots(), slots - holes);
-    // Whoever takes all there is gets all: as the test's disk sees to, with space.
+    // All slots can be allocated again. The test disk checks that each has backing space when
+    // written.
     let volume = rig.add(1);
     let mut written = 0;
     loop {
@@ -101,7 +102,7 @@ fn a_hole_is_no_free_slot_until_it_has_space_again() {
 }
 
 #[test]
-fn what_nobody_takes_back_stays_free() {
+fn slots_stay_free_if_discard_is_unsupported() {
     let mut rig = formatted();
     let free = rig.store.free_slots();
     let mut queue = IoQueue::new();

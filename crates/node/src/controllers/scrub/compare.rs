@@ -1,5 +1,5 @@
-//! Compares the replicas of a volume while it goes on being served: carries the questions of a [`Walk`] to
-//! their nodes. A replica that cannot be asked to the end makes the result incomplete, never identical.
+//! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
+//! replica cannot be read to the end, the result is incomplete, never identical.
 
 use crate::{
     cluster::{Cluster, name_of},
@@ -21,12 +21,11 @@ use tokio::task::{AbortHandle, JoinSet};
 
 /// How often a hold is renewed.
 const HOLD_RENEW_INTERVAL: Duration = Duration::from_secs(8);
-/// Longest wait for a question to a replica's node that reads nothing.
+/// The timeout for a query that reads no data.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a range of slots to be read.
 const READ_MAX: Duration = Duration::from_secs(300);
 
-/// A replica that is compared.
 #[derive(Clone)]
 pub(crate) struct ComparedReplica {
     cluster: Cluster,
@@ -38,26 +37,7 @@ pub(crate) struct ComparedReplica {
 }
 
 impl ComparedReplica {
-    /// Repeats a digest that a replica refuses because it has not applied a revert yet. Beside
-    /// active clients, the apply pass for that starts within 5 s.
     async fn query(&self, question: WalkRequest) -> scrub::WalkResponse {
-        const ATTEMPTS_MAX: u32 = 70;
-        const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
-        if let WalkRequest::Digest { at, from, count } = question {
-            let behind = holdfast_wire::Refusal::Behind { wanted: at }.to_string();
-            for _ in 1..ATTEMPTS_MAX {
-                match self.query_once(WalkRequest::Digest { at, from, count }).await {
-                    scrub::WalkResponse::Failed(cause) if cause == behind => {
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                    response => return response,
-                }
-            }
-        }
-        self.query_once(question).await
-    }
-
-    async fn query_once(&self, question: WalkRequest) -> scrub::WalkResponse {
         if !self.ready {
             return scrub::WalkResponse::Failed("it is not created yet".to_owned());
         }
@@ -97,18 +77,18 @@ impl ComparedReplica {
         }
     }
 
-    /// Renews its hold until this is dropped.
+    /// Renews the hold on the replica until the future is dropped.
     async fn renew(self) {
         loop {
             tokio::time::sleep(HOLD_RENEW_INTERVAL).await;
-            // If it ended, reading says so.
+            // If the hold has expired, the next read reports that.
             self.query(WalkRequest::Hold).await;
         }
     }
 
     async fn release(self) {
         let (volume, replica) = (self.volume, self.replica);
-        // It ends by itself when its node cannot be told.
+        // If the node is unreachable, the hold expires on its own.
         let _ = self
             .cluster
             .query(self.node, PeerQuery::Release { volume, replica }, QUERY_TIMEOUT)
