@@ -32,6 +32,8 @@ pub struct Config {
     pub nbd_socket: Option<PathBuf>,
     /// The settings of the iSCSI frontend.
     pub iscsi: IscsiConfig,
+    /// The NVMe/TCP frontend.
+    pub nvme: NvmeConfig,
     /// The TCP listen address of the management API. With `None`, the API is served only on the
     /// Unix socket in the data directory.
     pub api: Option<SocketAddr>,
@@ -75,6 +77,20 @@ pub struct IscsiConfig {
     pub removable: bool,
     /// A file of CHAP names and secrets. With `None`, any initiator may log in.
     pub secrets: Option<PathBuf>,
+}
+
+/// The settings of the NVMe/TCP frontend.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NvmeConfig {
+    /// The listen address. Port 0 picks a free port, and `None` disables the frontend.
+    pub listen: Option<SocketAddr>,
+    /// The address is only a default, so the node starts without NVMe if it is in use.
+    pub optional: bool,
+    /// The `HOST:PORT` that hosts are told to connect to. The default is `listen`.
+    pub advertise: Option<String>,
+    /// The allow-list of hosts. Without one, a secure cluster admits nobody, and any other cluster
+    /// admits everybody.
+    pub hosts: Option<PathBuf>,
 }
 
 /// The settings for authentication and encryption.
@@ -221,6 +237,8 @@ impl Config {
     pub const NBD_PORT_DEFAULT: u16 = 10809;
     /// The port that IANA registered for iSCSI.
     pub const ISCSI_PORT_DEFAULT: u16 = 3260;
+    /// The port that IANA registered for NVMe over Fabrics.
+    pub const NVME_PORT_DEFAULT: u16 = 4420;
     /// The default port for connections between nodes.
     pub const PEER_PORT_DEFAULT: u16 = 10819;
     /// The default TCP port of the management API.

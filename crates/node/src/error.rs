@@ -87,6 +87,12 @@ pub enum NodeError {
         /// The file's path and the problem. It never includes a secret.
         reason: String,
     },
+    /// The allow-list of NVMe hosts cannot be used.
+    #[error("{reason} (--nvme-hosts)")]
+    NvmeHosts {
+        /// The file and its defect, without any secret.
+        reason: String,
+    },
     /// The node has no key that its cluster accepts.
     #[error("{0}")]
     Security(String),

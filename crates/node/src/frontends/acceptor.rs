@@ -22,10 +22,11 @@ use holdfast_frontend::{
         self, ConnectionEnd, Connections, HandshakeEnd, HandshakeLimits, Negotiated, NodeMemory,
         PAYLOAD_BYTES_MAX, StartTls,
     },
+    nvme::Controllers,
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
@@ -40,6 +41,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 pub(crate) enum ClientProtocol {
     Nbd,
     Iscsi,
+    Nvme,
 }
 
 /// Accepts connections until the node stops.
@@ -52,6 +54,8 @@ pub(crate) struct Acceptor {
     /// The time after which a waiting request fails.
     io_timeout: Option<Duration>,
     pub(crate) iscsi: IscsiConfig,
+    pub(crate) nvme_hosts: Option<PathBuf>,
+    pub(crate) nvme_controllers: Controllers,
     pub(crate) stopped: watch::Receiver<bool>,
 }
 
@@ -62,10 +66,21 @@ impl Acceptor {
         sector_mismatches: SectorSizeMismatches,
         io_timeout: Option<Duration>,
         iscsi: IscsiConfig,
+        nvme_hosts: Option<PathBuf>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let handshakes = HandshakeLimiter::default();
-        Self { control, portals, sector_mismatches, handshakes, io_timeout, iscsi, stopped }
+        Self {
+            control,
+            portals,
+            sector_mismatches,
+            handshakes,
+            io_timeout,
+            iscsi,
+            nvme_hosts,
+            nvme_controllers: Controllers::default(),
+            stopped,
+        }
     }
 
     /// Initialises each shard's client memory budget and starts its client monitor. This must be
@@ -96,6 +111,9 @@ impl Acceptor {
                             }
                             ClientProtocol::Iscsi => {
                                 tokio::spawn(self.clone().serve_initiator(stream, peer, slot));
+                            }
+                            ClientProtocol::Nvme => {
+                                tokio::spawn(self.clone().serve_nvme(stream, peer, slot));
                             }
                         }
                     }

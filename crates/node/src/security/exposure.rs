@@ -12,6 +12,8 @@ pub(crate) struct Exposure {
     peer: Option<Address>,
     /// The iSCSI address, which is set only if there are no CHAP secrets.
     iscsi: Option<Address>,
+    /// Set only if there is no allow-list of hosts.
+    nvme: Option<Address>,
     /// Whether `--nbd-plain` explicitly allows NBD without TLS.
     pub(super) nbd_plain: bool,
     /// The non-loopback clients that connected without credentials.
@@ -19,7 +21,7 @@ pub(crate) struct Exposure {
 }
 
 impl Exposure {
-    pub(crate) fn of([nbd, api, peer, iscsi]: [&[Listener]; 4], config: &Config) -> Self {
+    pub(crate) fn of([nbd, api, peer, iscsi, nvme]: [&[Listener]; 5], config: &Config) -> Self {
         let exposed = |all: &[Listener]| {
             all.iter().map(Listener::local_addr).find(|at| !at.is_local()).cloned()
         };
@@ -28,6 +30,7 @@ impl Exposure {
             api: exposed(api),
             peer: exposed(peer),
             iscsi: exposed(iscsi).filter(|_| config.iscsi.secrets.is_none()),
+            nvme: exposed(nvme).filter(|_| config.nvme.hosts.is_none()),
             nbd_plain: config.security.nbd_plain,
             unauthenticated: Mutex::default(),
         }
@@ -53,6 +56,7 @@ impl Exposure {
         let all = [
             (&self.nbd, self.nbd_plain, "NBD has no authentication", DATA, nbd_remedy),
             (&self.iscsi, false, "iSCSI has no authentication", DATA, "give --iscsi-secrets"),
+            (&self.nvme, false, "NVMe has no authentication", DATA, "give --nvme-hosts"),
             (
                 &self.api,
                 false,

@@ -82,7 +82,10 @@ pub(crate) async fn start(
     let iscsi = attached.and_then(|volume| {
         uri::of_target(&portals::target(&member.portals, member.me.id, &catalogue, volume))
     });
-    Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, created }))
+    let nvme = attached.and_then(|volume| {
+        portals::nvme_subsystem(&member.portals, member.me.id, &catalogue, volume)
+    });
+    Ok(Some(ReadyVolume { name, size_bytes, logical_block_bytes, iscsi, nvme, created }))
 }
 
 /// Builds the error for a disk whose volumes are unknown to this data directory.
