@@ -38,7 +38,7 @@ node:
   # Node settings from docs/configuration.md, such as `replace_after: 30m`.
   settings: {}
   # The chart sets no limits, because a throttled or killed node stalls every volume that it serves.
-  # Backups and restores need further memory: see docs/kubernetes.md.
+  # Backups and restores need further memory: see docs/kubernetes-backups.md.
   resources:
     requests: {cpu: 500m, memory: 512Mi}
 
@@ -81,7 +81,7 @@ guard:
 # A new cluster uses TLS and tokens from its start. This never changes an existing cluster.
 secure: true
 # Your own Secret with the tokens `viewer` and `join`. If it is set, `secure` has no effect and the
-# nodes do not manage tokens. See docs/kubernetes.md.
+# nodes do not manage tokens. See docs/kubernetes-security.md.
 tokenSecret: ""
 
 # Only Holdfast's own pods may reach the nodes. A cluster that is not secure has no other protection.
@@ -116,10 +116,10 @@ monitoring:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
-# Buckets for backups, by name. deploy/values/backups.yaml is an example, and docs/kubernetes.md lists the fields.
+# Buckets for backups, by name. deploy/values/backups.yaml is an example, and docs/kubernetes-backups.md lists the fields.
 backupTargets: {}
 
-# StorageClasses by name. `holdfast: null` omits this one. docs/kubernetes.md lists the parameters.
+# StorageClasses by name. `holdfast: null` omits this one. docs/kubernetes-volumes.md lists the parameters.
 storageClasses:
   holdfast:
     default: false
@@ -131,7 +131,7 @@ storageClasses:
       local: "true"
       csi.storage.k8s.io/fstype: ext4
 
-# auto: on if the cluster has the CRDs when Helm runs. true and false override that. See docs/kubernetes.md.
+# auto: on if the cluster has the CRDs when Helm runs. true and false override that. See docs/kubernetes-snapshots.md.
 snapshots:
   enabled: auto
   groups: auto
@@ -141,7 +141,7 @@ snapshots:
     holdfast:
       default: true
       deletionPolicy: Delete
-  # Changed block tracking for backup applications. Needs the SnapshotMetadataService CRD: see docs/kubernetes.md.
+  # Changed block tracking for backup applications. Needs the SnapshotMetadataService CRD: see docs/kubernetes-snapshots.md.
   metadata:
     enabled: false
     # Your Secret with the sidecar's tls.crt and tls.key, for the name holdfast-snapshot-metadata.NAMESPACE.svc.

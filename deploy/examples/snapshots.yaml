@@ -1,5 +1,5 @@
 # Snapshots the volume of postgresql.yaml while the database runs, and makes two copies of it.
-# The cluster needs the snapshot CRDs and controller: see docs/kubernetes.md.
+# The cluster needs the snapshot CRDs and controller: see docs/kubernetes-snapshots.md.
 #   kubectl apply -f snapshots.yaml
 # Each claim stays pending until a pod uses it. A StatefulSet that is named postgresql-restored or
 # postgresql-clone, and is otherwise like that in postgresql.yaml, finds its claim by name.

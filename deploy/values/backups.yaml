@@ -1,5 +1,5 @@
 # A backup target, a StorageClass whose volumes are backed up to it, and a VolumeSnapshotClass whose
-# snapshots are backups. Replace the URL and the endpoint, and create the Secret: see docs/kubernetes.md.
+# snapshots are backups. Replace the URL and the endpoint, and create the Secret: see docs/kubernetes-backups.md.
 backupTargets:
   offsite:
     url: s3://backups/holdfast

@@ -100,6 +100,6 @@ securityContext:
 
 {{- define "holdfast.snapshotMetadata" -}}
 {{- if ((.Values.snapshots).metadata).enabled }}
-{{- include "holdfast.snapshots" . | required "snapshots.metadata needs VolumeSnapshots: see docs/kubernetes.md" }}
+{{- include "holdfast.snapshots" . | required "snapshots.metadata needs VolumeSnapshots: see docs/kubernetes-snapshots.md" }}
 {{- end }}
 {{- end }}

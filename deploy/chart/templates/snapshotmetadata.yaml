@@ -15,5 +15,5 @@ metadata: {name: csi.holdfast.internal}
 spec:
   address: holdfast-snapshot-metadata.{{ .Release.Namespace }}.svc:6443
   audience: csi.holdfast.internal
-  caCert: {{ required "set snapshots.metadata.caCert: see docs/kubernetes.md" .Values.snapshots.metadata.caCert | b64enc | quote }}
+  caCert: {{ required "set snapshots.metadata.caCert: see docs/kubernetes-snapshots.md" .Values.snapshots.metadata.caCert | b64enc | quote }}
 {{- end }}
