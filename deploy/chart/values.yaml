@@ -43,7 +43,7 @@ node:
     requests: {cpu: 500m, memory: 512Mi}
 
 devices:
-  # The kind of new devices: auto, nbd, nbd-direct, ublk or fuse. See docs/hosts.md.
+  # The kind of new devices: auto, nbd, nbd-direct, ublk or fuse. See docs/devices.md.
   kind: auto
   # Deletes the pods whose device has failed permanently, so that their controllers replace them.
   restartPods: true
