@@ -74,6 +74,13 @@ impl World {
         self.volumes[index].replicas.contains_key(&site).then_some(index)
     }
 
+    /// Like [`Self::volume_on`], unless `report` is of a deleted predecessor on the same disk. The
+    /// replica that replaces it is not bound by its log.
+    fn volume_listing(&self, report: &VolumeReport, site: ReplicaLocation) -> Option<usize> {
+        let index = self.volume_of(report.volume)?;
+        (self.volumes[index].replicas.get(&site) == Some(&report.replica)).then_some(index)
+    }
+
     fn report_of(disk_store: &DiskStore, volume: VolumeId) -> Option<VolumeReport> {
         disk_store.volumes().into_iter().find(|report| report.volume == volume)
     }
@@ -481,7 +488,7 @@ impl World {
         if damaged {
             // The damage may have destroyed state that the replica had reported.
             for report in disk_store.volumes() {
-                let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+                let Some(index) = self.volume_listing(&report, (node, at)) else { continue };
                 self.volumes[index].held.insert(
                     (node, at),
                     ReplicaPromises {
@@ -494,7 +501,7 @@ impl World {
         }
         self.watch_reports(node, disk_store)?;
         for report in disk_store.volumes() {
-            let Some(index) = self.volume_on(report.volume, (node, at)) else { continue };
+            let Some(index) = self.volume_listing(&report, (node, at)) else { continue };
             let volume = &mut self.volumes[index];
             let Some(held) = volume.held.get_mut(&(node, at)) else { continue };
             if !damaged {
