@@ -69,7 +69,7 @@ mod tests {
         assert!(overrides.found(node, "a", "b"));
         assert!(!overrides.found(node, "a", "b"), "known");
         assert_eq!(overrides.of(node, "a"), "b");
-        assert_eq!(overrides.of(node, "c"), "c", "listed anew");
+        assert_eq!(overrides.of(node, "c"), "c", "listed again");
         assert!(overrides.found(node, "a", "a"), "it came back");
         assert_eq!(overrides.of(node, "a"), "a");
         overrides.found(node, "a", "b");
