@@ -6,7 +6,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The machines that keep replicas and can use volumes.
+# The machines that can use volumes.
 nodeSelector:
   kubernetes.io/os: linux
 tolerations: []
@@ -19,6 +19,12 @@ seLinuxType: spc_t
 featureLevel: auto
 
 node:
+  # The labels of the machines that keep replicas. The others run compute nodes. {}: all machines keep replicas.
+  selector: {}
+  # Devices, tags and zones for groups of storage nodes, by name. See docs/kubernetes-nodes.md.
+  pools: {}
+  # The subnet of a second interface of the pods, such as 10.10.0.0/16, which then carries the traffic between nodes.
+  replicationSubnet: ""
   # The host directory for the node's identity and, unless `devices` is set, for its replicas.
   dir: /var/lib/holdfast
   # Glob patterns for raw devices, such as /dev/disk/by-id/nvme-Samsung*. The node formats empty
@@ -53,6 +59,11 @@ node:
   resources:
     requests: {cpu: 500m, memory: 512Mi}
 
+# The nodes on the machines that `node.selector` leaves out. Their other settings are those of `node`.
+compute:
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
 devices:
   # The kind of new devices: auto, nbd, nbd-direct, nvme, ublk or fuse. See docs/devices.md.
   kind: auto
@@ -85,6 +96,7 @@ controller:
   goneAfter: 7s
   # A node whose Node object is gone is removed once it has been unreachable for this long and its replicas are rebuilt.
   # Its machine can then return only with an empty `node.dir`. never: an operator removes such nodes.
+  # An idle compute node is forgotten after the same time, and can always return.
   forgetAfter: 2m
 
 # A drain waits until the volumes on its machine and the metadata group can bear the loss of that machine.

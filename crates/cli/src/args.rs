@@ -47,7 +47,7 @@ pub(crate) use image::EncodingArgs;
 pub(crate) use kubernetes::{
     CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, StandbyArgs,
 };
-pub(crate) use node::{NodeArgs, NodeSettings};
+pub(crate) use node::{NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
 };

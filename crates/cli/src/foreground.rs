@@ -1,7 +1,10 @@
 //! Runs a node in this process until a signal.
 
 use crate::{
-    args::{ClientArgs, FaultArg, Medium, NodeSettings, QuickStartArgs, StoreArgs, TimingArgs},
+    args::{
+        ClientArgs, FaultArg, Medium, NodeRoleArg, NodeSettings, QuickStartArgs, StoreArgs,
+        TimingArgs,
+    },
     banner::{self, ServedVolume},
     failure::Failure,
     layout::Layout,
@@ -97,6 +100,7 @@ fn single_config(args: QuickStartArgs) -> Config {
     let disk: Vec<PathBuf> = args.single.disk.into_iter().collect();
     Config {
         name: None,
+        is_compute: false,
         zone: String::new(),
         listen: None,
         advertise: None,
@@ -157,10 +161,20 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
             network.listen
         ));
     }
+    let is_compute = settings.role == NodeRoleArg::Compute;
+    if is_compute && !settings.disks.disk.is_empty() {
+        return usage("a compute node has no disks; remove --disk or --role".to_owned());
+    }
+    if is_compute && network.seed.is_empty() {
+        return usage(
+            "a compute node cannot form a cluster; name a storage node with --seed".to_owned(),
+        );
+    }
     Ok(Config {
         security: secrets::of_node(&settings.security, &settings.clients)
             .map_err(Failure::usage)?,
         name: settings.name,
+        is_compute,
         zone: settings.zone.unwrap_or_default(),
         listen: Some(network.listen),
         advertise: network.advertise,
@@ -232,6 +246,7 @@ fn timing(args: &TimingArgs) -> TimingConfig {
         shrink_after_ms: args.shrink_after_ms.into(),
         poll_us: args.poll_us.into(),
         replace_after_ms: args.replace_after.0,
+        forget_after_ms: args.forget_after.0,
         scrub: ScrubConfig {
             every_ms: args.scrub_every.0,
             bytes_per_s: args.scrub_mib.map_or(u64::MAX, |mib| u64::from(mib) * MIB),

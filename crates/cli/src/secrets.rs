@@ -37,6 +37,7 @@ pub(crate) fn of_node(args: &SecurityArgs, clients: &ClientArgs) -> Result<Secur
         join_token: token(args.join_token_file.as_deref(), JOIN_TOKEN)
             .map_err(holdfast_node::UnreadableToken)
             .transpose(),
+        join_token_file: args.join_token_file.clone(),
         nbd_plain: args.nbd_plain,
         ..of_single(clients)?
     })

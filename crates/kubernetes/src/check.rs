@@ -64,7 +64,13 @@ impl Check {
             }
             Self::Healthy => {
                 let in_sync = volume.replicas.iter().filter(|copy| copy.holds_all()).count();
-                in_sync < status.nodes.len().min(volume.replicas_wanted.into())
+                in_sync
+                    < status
+                        .nodes
+                        .iter()
+                        .filter(|it| !it.compute)
+                        .count()
+                        .min(volume.replicas_wanted.into())
             }
             Self::Empty => true,
         };

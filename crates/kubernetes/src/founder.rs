@@ -54,6 +54,16 @@ pub(crate) enum Decision {
     Wait(String),
 }
 
+/// A compute node waits until the storage nodes have decided.
+pub(crate) fn decide_for_compute(record: &Record, peers: &Peers<'_>) -> Decision {
+    match record.contains_key(FOUNDER) || peers.any_started {
+        true => Decision::Join { secure: record.contains_key(SECURE) },
+        false => Decision::Wait(
+            "waiting for a storage node; check that node.selector matches a machine".to_owned(),
+        ),
+    }
+}
+
 pub(crate) fn decide(record: &Record, me: Candidate<'_>, peers: &Peers<'_>) -> Decision {
     let secure = record.contains_key(SECURE);
     match record.get(FOUNDER) {

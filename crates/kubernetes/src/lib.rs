@@ -20,6 +20,7 @@ mod founder;
 mod lost_devices;
 mod machines;
 mod minimums;
+mod pools;
 mod prepare;
 mod record;
 mod restore;
@@ -33,8 +34,10 @@ mod watch_cache;
 
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
+pub use ipnet::IpNet;
 pub use lost_devices::{LostMount, restart_pods};
 pub use machines::{Guards, Machines};
+pub use pools::NodePool;
 pub use prepare::{Prepare, prepare};
 pub use record::recorded_attribute;
 pub use restore::{Outcome, Restore, RestoredClaim};

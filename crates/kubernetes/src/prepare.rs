@@ -2,18 +2,19 @@
 //! whether it forms the cluster (see [`crate::founder`]), and its join token.
 
 use crate::{
-    Error, TokenStore,
-    founder::{Candidate, Decision, Peers, decide},
-    machines::roster::Roster,
+    Error, NodePool, TokenStore,
+    founder::{Candidate, Decision, Peers, decide, decide_for_compute},
+    machines::{STORAGE_LABEL, roster::Roster},
     persist,
     scheduling::{has_condition, node_of, running_on},
 };
+use ipnet::IpNet;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{ConfigMap, Node, Pod, Secret},
 };
 use kube::{
-    Api, Client,
+    Api, Client, ResourceExt as _,
     api::{ListParams, PostParams},
 };
 use serde_json::{Value, json};
@@ -26,8 +27,9 @@ use std::{
     time::Duration,
 };
 
-const ZONE: &str = "topology.kubernetes.io/zone";
-/// The directory of catalogue exports, which a data directory has once its node is in a cluster.
+/// The file beside the lot that names a storage node's pool.
+const POOL_FILE: &str = "pool";
+/// The directory of catalogue exports, which a storage node has once it is in a cluster.
 const CATALOGUE_DIR: &str = "catalogue";
 /// The key store, which the data directory of a member has only if its cluster is secure.
 const KEYS_FILE: &str = "keys";
@@ -48,7 +50,7 @@ pub struct Prepare {
     pub api_port: u16,
     /// The port for NVMe hosts, if the node serves them.
     pub nvme_port: Option<u16>,
-    /// The label selector that matches all node pods in this namespace.
+    /// The label selector that matches all storage node pods in this namespace.
     pub selector: String,
     /// The ConfigMap that records which node forms the cluster.
     pub config_map: String,
@@ -57,6 +59,12 @@ pub struct Prepare {
     pub lot: PathBuf,
     /// Glob patterns for raw block devices. Without any, the node stores its data in a directory.
     pub devices: Vec<String>,
+    /// The pools, of which at most one applies to this node.
+    pub pools: Vec<NodePool>,
+    /// The subnet of the pod's interface that carries the traffic between nodes.
+    pub replication_subnet: Option<IpNet>,
+    /// For a compute node, the headless Service through which it finds storage nodes that have moved.
+    pub compute: Option<String>,
     /// The node's data directory, which shows whether it already belongs to a cluster.
     pub data_dir: Option<PathBuf>,
     /// The nodes' DaemonSet, whose pods must all exist before a new cluster forms.
@@ -73,25 +81,44 @@ pub struct Prepare {
 /// No device matches, the lot file cannot be read or written, or there is no Kubernetes
 /// configuration.
 pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
-    let lot = lot(&asked.lot, &asked.name);
-    let lot = lot.map_err(|error| Error::Other(format!("{}: {error}", asked.lot.display())))?;
+    let failed =
+        |file: &Path, error: io::Error| Error::Other(format!("{}: {error}", file.display()));
+    let lot = lot(&asked.lot, &asked.name).map_err(|error| failed(&asked.lot, error))?;
+    let peer = SocketAddr::new(asked.replication_address()?, asked.peer_port);
     let kube = Client::try_default().await?;
     let has = |name: &str| asked.data_dir.as_ref().is_some_and(|dir| dir.join(name).exists());
     let is_member = has(CATALOGUE_DIR);
     let secure = if is_member { has(KEYS_FILE) } else { asked.secure };
+    if is_member && asked.compute.is_some() {
+        return Err(Error::Other(format!(
+            "this machine has the data of a storage node; label it {STORAGE_LABEL}=true, or empty \
+             its node.dir if that node was removed"
+        )));
+    }
+    let machine = async || Ok(Api::<Node>::all(kube.clone()).get(&asked.name).await?);
+    let node = persist(RETRY, machine).await;
+    let pool_file = asked.lot.with_file_name(POOL_FILE);
+    let previous = fs::read_to_string(&pool_file).ok().filter(|_| is_member);
+    let pool = NodePool::choose(&asked.pools, node.labels(), previous.as_deref());
     // A machine without its devices takes part in the decision, so that the others can go on.
-    let disks = devices(&asked.devices);
+    let disks = devices(pool.devices.as_ref().unwrap_or(&asked.devices));
     let me =
         Candidate { name: &asked.name, lot: &lot, is_member, secure, can_start: disks.is_ok() };
     let learn = async || {
-        let node = Api::<Node>::all(kube.clone()).get(&asked.name).await?;
         let membership = asked.membership(&kube, me).await?;
         // The founder has an address before it writes its lot, so this later list includes it.
-        Ok((node, membership, asked.seeds(&asked.pods(&kube).await?)?))
+        Ok((membership, asked.seeds(&asked.pods(&kube).await?)?))
     };
-    let (node, membership, seeds) = persist(RETRY, learn).await;
+    let (membership, seeds) = persist(RETRY, learn).await;
     let disks = disks?;
-    tracing::info!(?membership, ?seeds, ?disks, "prepared");
+    if !pool.name.is_empty() && previous.as_ref() != Some(&pool.name) {
+        holdfast_io::crashsafe::atomic_write(&pool_file, pool.name.as_bytes())
+            .map_err(|error| failed(&pool_file, error))?;
+    }
+    let seeds = seeds.into_iter().map(|seed| if seed.ip() == asked.ip { peer } else { seed });
+    let service = asked.compute.iter().map(|name| format!("{name}:{}", asked.peer_port));
+    let seeds: Vec<String> = seeds.map(|seed| seed.to_string()).chain(service).collect();
+    tracing::info!(?membership, ?seeds, ?disks, pool = pool.name, "prepared");
     // `kubectl port-forward` connects to the pod's loopback address, so the API listens there too.
     let any: IpAddr = if asked.ip.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -100,21 +127,42 @@ pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
     };
     let mut settings = vec![
         ("name", json!(asked.name)),
-        ("listen", json!(SocketAddr::new(asked.ip, asked.peer_port))),
         ("api", json!(SocketAddr::new(any, asked.api_port))),
         ("api_advertise", json!(SocketAddr::new(asked.ip, asked.api_port))),
         ("seed", json!(seeds)),
     ];
+    // Seeds are pod addresses, so a node with a replication network listens on both.
+    let listen = match peer.ip() {
+        ip if ip == asked.ip => ip,
+        IpAddr::V4(_) => any,
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    settings.push(("listen", json!(SocketAddr::new(listen, asked.peer_port))));
+    settings.extend((listen != asked.ip).then(|| ("advertise", json!(peer))));
+    settings.extend(asked.compute.as_ref().map(|_| ("role", json!("compute"))));
     settings.extend(asked.nvme_port.map(|port| ("nvme", json!(SocketAddr::new(asked.ip, port)))));
     settings.extend(membership);
-    let zone = node.metadata.labels.unwrap_or_default().remove(ZONE);
-    settings.extend(zone.filter(|zone| !zone.is_empty()).map(|zone| ("zone", json!(zone))));
+    settings.extend((!pool.tags.is_empty()).then(|| ("tag", json!(pool.tags))));
+    settings.extend(pool.zone(node.labels()).map(|zone| ("zone", json!(zone))));
     settings.extend((!disks.is_empty()).then(|| ("disk", json!(disks))));
     // Strings and arrays of strings have the same syntax in TOML and JSON.
     Ok(settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect())
 }
 
 impl Prepare {
+    fn replication_address(&self) -> Result<IpAddr, Error> {
+        let Some(subnet) = self.replication_subnet else { return Ok(self.ip) };
+        let interfaces =
+            if_addrs::get_if_addrs().map_err(|error| Error::Other(error.to_string()))?;
+        let all: Vec<IpAddr> = interfaces.iter().map(|it| it.ip()).collect();
+        all.iter().copied().find(|ip| subnet.contains(ip)).ok_or_else(|| {
+            Error::Other(format!(
+                "this pod has no address in the replication subnet {subnet}, only {all:?}; attach \
+                 that network with node.podAnnotations"
+            ))
+        })
+    }
+
     async fn pods(&self, kube: &Client) -> Result<Vec<Pod>, Error> {
         let pods = Api::<Pod>::default_namespaced(kube.clone());
         Ok(pods.list(&ListParams::default().labels(&self.selector)).await?.items)
@@ -125,7 +173,7 @@ impl Prepare {
     fn seeds(&self, pods: &[Pod]) -> Result<Vec<SocketAddr>, Error> {
         let ip = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok();
         let ips: Vec<IpAddr> = pods.iter().filter_map(ip).collect();
-        if !ips.contains(&self.ip) {
+        if self.compute.is_none() && !ips.contains(&self.ip) {
             return Err(Error::Other(format!(
                 "no pod with {} has the address {} yet",
                 self.selector, self.ip
@@ -153,7 +201,12 @@ impl Prepare {
         let maps = Api::<ConfigMap>::default_namespaced(kube.clone());
         let mut map = maps.get(&self.config_map).await?;
         let needs_token = loop {
-            match decide(map.data.get_or_insert_default(), me, &peers) {
+            let record = map.data.get_or_insert_default();
+            let decision = match self.compute {
+                Some(_) => decide_for_compute(record, &peers),
+                None => decide(record, me, &peers),
+            };
+            match decision {
                 Decision::Write(record) => {
                     map.data = Some(record);
                     map = maps.replace(&self.config_map, &PostParams::default(), &map).await?;
@@ -171,7 +224,12 @@ impl Prepare {
         if let Some(tokens) = self.tokens.as_ref().filter(|_| !me.is_member) {
             let secret =
                 Api::<Secret>::default_namespaced(kube.clone()).get(&tokens.secret).await?;
-            if tokens.copy_join_token(&secret)? {
+            // A compute pod mounts the Secret, so the kubelet keeps its file current.
+            let has_token = match self.compute {
+                Some(_) => crate::tokens::has_join_token(&secret),
+                None => tokens.copy_join_token(&secret)?,
+            };
+            if has_token {
                 settings.push(("join_token_file", json!(tokens.join_file.to_string_lossy())));
             } else if needs_token {
                 return Err(Error::Other(format!(

@@ -131,6 +131,10 @@ fn is_current(grant: Option<&GrantStatus>, generation: u64) -> bool {
     grant.is_some_and(|grant| !grant.expired && grant.generation >= generation)
 }
 
+pub(crate) fn has_join_token(secret: &Secret) -> bool {
+    text(secret, Role::Join.as_str()).is_some()
+}
+
 fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
     str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()
 }

@@ -274,8 +274,13 @@ impl PeerGate {
         let called = async {
             let mut stream = Stream::dial(address).await?;
             self.call(&mut stream, address, authority).await?;
-            admission::send(&mut stream, &AdmissionRequest::Application(applicant.map(Box::new)))
-                .await?;
+            let request = match applicant.map(Box::new) {
+                Some(applicant) if applicant.is_compute => {
+                    AdmissionRequest::ComputeApplication(applicant)
+                }
+                applicant => AdmissionRequest::Application(applicant),
+            };
+            admission::send(&mut stream, &request).await?;
             Ok(stream)
         };
         let mut stream =
@@ -331,6 +336,10 @@ impl PeerGate {
                         }
                         AdmissionRequest::Application(applicant) => {
                             return Ok(InboundPeer::Applicant(key, applicant));
+                        }
+                        AdmissionRequest::ComputeApplication(mut applicant) => {
+                            applicant.is_compute = true;
+                            return Ok(InboundPeer::Applicant(key, Some(applicant)));
                         }
                         AdmissionRequest::Node(claimed) => {
                             self.confirm(stream, claimed).map(|()| key)

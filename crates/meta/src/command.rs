@@ -22,7 +22,7 @@ pub enum Command {
         /// The cluster's permanent id.
         cluster: ClusterId,
     },
-    /// Registers a node, or updates its name, zone and addresses.
+    /// Registers a storage node, or updates its name, zone and addresses.
     ///
     /// A node with the same name and address as another replaces it, and the older one is renamed
     /// (see [`Catalogue::apply`]).
@@ -435,4 +435,6 @@ pub enum Command {
         /// The reservations as the proposer has read them.
         expected: Box<Reservations>,
     },
+    /// Registers or forgets a compute node.
+    Compute(crate::ComputeChange),
 }

@@ -108,6 +108,8 @@ pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), BadMessage> {
         message::GroupRequest::Recall => "recall",
         message::GroupRequest::Support => "support",
         message::GroupRequest::RaiseLevel { .. } => "raise level",
+        message::GroupRequest::Observe { .. } => "observe",
+        message::GroupRequest::Presence => "presence",
     };
     Ok((name, again))
 }

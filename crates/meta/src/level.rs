@@ -22,7 +22,7 @@ impl FeatureLevel {
     /// Release 0.5: backups, continuous protection and live diagnostics.
     pub const V5: Self = Self(5);
     /// Release 0.6: checks of backup targets, restore drills, calendar schedules, deletion
-    /// protection, redirected blocks, and the markers of restores and standbys.
+    /// protection, redirected blocks, compute nodes, and the markers of restores and standbys.
     pub const V6: Self = Self(6);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::V6;
@@ -105,6 +105,7 @@ impl Command {
             | Self::MoveWithinNode { .. } => FeatureLevel::V3,
             Self::Snapshot(SnapshotChange::RestartClone { .. })
             | Self::ReserveIfUnchanged { .. }
+            | Self::Compute(_)
             | Self::SetDeletionProtection { .. } => FeatureLevel::V6,
             Self::Snapshot(_) => FeatureLevel::V4,
             Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,

@@ -38,18 +38,18 @@ pub use catalogue::{
     SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
     VolumeReservations, VolumeTotals, ZonePolicy,
 };
+pub use catalogue::{ComputeChange, InflowGuard, VolumeRole};
 pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
     ScheduleOptions, ScheduleSpec,
 };
-pub use catalogue::{InflowGuard, VolumeRole};
 pub use command::Command;
 pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{
     BlockReason, Blocker, BootstrapMode, BoxFuture, Incarnation, LevelBlocked, LevelPolicy,
-    MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, OutdatedPeer, ProposeError,
-    Transport,
+    MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, OutdatedPeer, Presence,
+    ProposeError, Transport,
 };
 pub use level::FeatureLevel;
 pub use name::{BadName, BadSnapshotName, SnapshotName, VolumeName};

@@ -15,7 +15,7 @@ use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume,
+    Catalogue, Command, CommandOutcome, ComputeChange, MetaGroup, NodeSpec, ProposeError, Volume,
 };
 use holdfast_types::{NodeId, VolumeId};
 use std::{
@@ -78,6 +78,26 @@ impl Cluster {
     /// Looks up a volume in the local catalogue.
     pub(crate) fn volume(&self, id: VolumeId) -> Option<Volume> {
         self.catalogue().volume(id).cloned()
+    }
+
+    /// Forgets an idle compute node that has the name of the `new` node and does not answer, as after
+    /// its machine was reinstalled. If that fails, the registration of the new node reports the conflict.
+    pub(crate) async fn release_name(&self, new: &NodeSpec) {
+        let catalogue = self.catalogue();
+        if let Some(old) = catalogue.node_by_name(&new.name)
+            && old.id != new.id
+            && catalogue.is_idle(old)
+            && self.summary(old.id).await.is_err()
+        {
+            let _ = self.propose(Command::Compute(ComputeChange::Forget(old.id))).await;
+        }
+    }
+
+    /// Closes the pooled connections to nodes that have left the cluster.
+    pub(crate) fn close_departed(&self) {
+        let (catalogue, members) = (self.catalogue(), self.meta.status().addresses);
+        self.links
+            .close_departed(|node| catalogue.node(node).is_some() || members.contains_key(&node));
     }
 
     /// Proposes a command to the metadata group, and waits for its outcome.

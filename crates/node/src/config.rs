@@ -12,6 +12,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The node's name, which is unique in the cluster. `None` uses the host name.
     pub name: Option<String>,
+    /// The node uses volumes, but has no disks and never votes.
+    pub is_compute: bool,
     /// The node's failure domain, which may be empty.
     pub zone: String,
     /// The listen address for peers; port 0 picks a free port. With `None`, the node accepts no
@@ -106,6 +108,8 @@ pub struct SecurityConfig {
     /// The token for joining a secure cluster, or the error from reading it. The error matters only
     /// if the node has not joined yet.
     pub join_token: Option<Result<holdfast_trust::Token, UnreadableToken>>,
+    /// The file of that token. A compute node reads it again after the cluster has forgotten it.
+    pub join_token_file: Option<PathBuf>,
     /// Whether a secure cluster still serves NBD without TLS on non-loopback addresses.
     pub nbd_plain: bool,
     /// The sources of the keys that wrap volume keys.
@@ -196,6 +200,8 @@ pub struct TimingConfig {
     /// How long a replica may be unreachable before it is rebuilt elsewhere. An unreachable voter
     /// of the metadata group is replaced after the same time.
     pub replace_after_ms: u64,
+    /// How long an idle compute node may be unreachable before the cluster forgets it.
+    pub forget_after_ms: u64,
     /// The interval and rate limit of background scrubs.
     pub scrub: ScrubConfig,
     /// The time after which a client request fails. 0 disables the timeout.
@@ -213,6 +219,7 @@ impl Default for TimingConfig {
             shrink_after_ms: 5000,
             poll_us: 100,
             replace_after_ms: 600_000,
+            forget_after_ms: 600_000,
             scrub: ScrubConfig::default(),
             io_timeout_ms: 0,
             heartbeat_ms: 150,
@@ -251,10 +258,11 @@ impl Config {
     /// The default TCP port of the management API.
     pub const API_PORT_DEFAULT: u16 = 10829;
 
-    /// Returns the configured disks, or the default disk if there are none.
+    /// Returns the configured disks, or the default disk of a storage node that has none.
     #[must_use]
     pub fn disks(&self) -> Vec<DiskConfig> {
         match self.disks.is_empty() {
+            _ if self.is_compute => Vec::new(),
             true => vec![DiskConfig { path: self.data_dir.join("disk"), capacity_bytes: None }],
             false => self.disks.clone(),
         }

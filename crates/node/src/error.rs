@@ -140,7 +140,7 @@ pub enum NodeError {
     NotTaken(Rejected),
     /// The cluster has as many nodes as it supports.
     #[error(
-        "the cluster has reached its limit of {nodes} nodes; remove a node first (holdfast node remove)"
+        "the cluster has reached its limit of {nodes} storage nodes; remove one first (holdfast node remove)"
     )]
     ClusterFull {
         /// The maximum number of nodes.

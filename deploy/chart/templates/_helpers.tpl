@@ -33,6 +33,21 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
+{{/* The terms that match storage machines: those that `node.selector` chooses, and those that the controller has
+labelled because they run a storage node. Takes the root and further expressions. */}}
+{{- define "holdfast.storageTerms" -}}
+{{- $chosen := rest . }}
+{{- range $key, $value := (first .).Values.node.selector }}
+{{- $chosen = append $chosen (dict "key" $key "operator" "In" "values" (list $value)) }}
+{{- end }}
+{{- $labelled := append (rest .) (dict "key" "csi.holdfast.internal/storage" "operator" "Exists") }}
+{{- list (dict "matchExpressions" $chosen) (dict "matchExpressions" $labelled) | toJson }}
+{{- end }}
+
+{{- define "holdfast.onStorage" -}}
+nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: {{ include "holdfast.storageTerms" (list .) }}}}
+{{- end }}
+
 {{- define "holdfast.freePod" -}}
 {{ include "holdfast.pod" . }}
 tolerations: {{ toJson .Values.tolerations }}

@@ -11,6 +11,9 @@ spec:
       labels: {{ include "holdfast.labels" "controller" }}
     spec:
       {{- include "holdfast.freePod" . | nindent 6 }}
+      {{- if .Values.node.selector }}
+      affinity: { {{- include "holdfast.onStorage" . -}} }
+      {{- end }}
       # The controllers share a node only if no other admits them, and separate when one does.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname

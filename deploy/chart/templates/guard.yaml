@@ -16,6 +16,9 @@ spec:
     spec:
       {{- include "holdfast.freePod" . | nindent 6 }}
       affinity:
+        {{- if .Values.node.selector }}
+        {{ include "holdfast.onStorage" . }}
+        {{- end }}
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname

@@ -14,6 +14,10 @@ kind: ServiceMonitor
 metadata: {{- include "holdfast.monitoringMetadata" (list . "metrics" $monitoring.serviceMonitor) | nindent 2 }}
 spec:
   selector: {matchLabels: {{ include "holdfast.labels" "api" }}}
+  {{- if .Values.node.selector }}
+  # Both Services belong to one job, because the alerts group by it.
+  jobLabel: csi.holdfast.internal/job
+  {{- end }}
   endpoints:
     - port: api
       path: {{ $monitoring.serviceMonitor.full | default false | ternary "/metrics/full" "/metrics" }}

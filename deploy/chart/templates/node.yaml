@@ -1,6 +1,16 @@
 {{- $profile := .Files.Get "files/seccomp.json" }}
 {{- $standby := ne (toString .Values.node.standby) "false" }}
-{{- $confined := and .Values.node.ioUring (not .Values.node.devices) }}
+{{- $anyDevices := .Values.node.devices }}
+{{- range .Values.node.pools }}
+{{- $anyDevices = or $anyDevices .devices }}
+{{- end }}
+{{- /* Pods without the network could not reach the first node that moves to it. */}}
+{{- $networks := "k8s.v1.cni.cncf.io/networks" }}
+{{- with and .Values.node.replicationSubnet (lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-node") }}
+{{- if and (hasKey ($.Values.node.podAnnotations | default dict) $networks) (not (hasKey (.spec.template.metadata.annotations | default dict) $networks)) }}
+{{- fail "attach the network with node.podAnnotations first, and set node.replicationSubnet when that rollout has finished" }}
+{{- end }}
+{{- end }}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" "node" }}
 {{- /* A cloud's webhook gives a pod its identity only when the pod is created. */}}
 {{- with .Values.node.serviceAccountAnnotations }}
@@ -17,23 +27,43 @@ apiVersion: v1
 kind: Secret
 metadata: {{- include "holdfast.metadata" (list . "managed-tokens") | nindent 2 }}
 {{- end }}
+{{- range $component := empty .Values.node.selector | ternary (list "node") (list "node" "compute") }}
+{{- $stores := eq $component "node" }}
+{{- $devices := and $stores $anyDevices }}
+{{- $confined := and $stores $.Values.node.ioUring (not $devices) }}
+{{- $mountsToken := not (or $stores $.Values.tokenSecret) }}
+{{- $batch := $stores | ternary "1" "20%" }}
+{{- with $ }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
-metadata: {{- include "holdfast.metadata" (list . "node") | nindent 2 }}
+metadata: {{- include "holdfast.metadata" (list . $component) | nindent 2 }}
   {{ include "holdfast.confirmRemoval" . }}
 spec:
-  selector: {matchLabels: {{ include "holdfast.labels" "node" }}}
+  selector: {matchLabels: {{ include "holdfast.labels" $component }}}
   # With a surge, the new pod waits as a standby, and starts the node the moment the old one has stopped.
   updateStrategy:
     type: RollingUpdate
-    rollingUpdate: {{ $standby | ternary "{maxSurge: 1, maxUnavailable: 0}" "{maxSurge: 0, maxUnavailable: 1}" }}
+    rollingUpdate: {maxSurge: {{ $standby | ternary $batch "0" }}, maxUnavailable: {{ $standby | ternary "0" $batch }}}
   template:
     metadata:
-      labels: {{ merge (include "holdfast.labels" "node" | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
+      labels: {{ merge (include "holdfast.labels" $component | fromYaml) (.Values.node.podLabels | default dict) | toJson }}
       annotations: {{ merge $annotations (.Values.node.podAnnotations | default dict) | toJson }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
+      {{- if not $stores }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              {{- range $key, $value := .Values.node.selector }}
+              - matchExpressions:
+                  - {key: {{ quote $key }}, operator: NotIn, values: [{{ quote $value }}]}
+                  - {key: csi.holdfast.internal/storage, operator: DoesNotExist}
+              {{- end }}
+      {{- else if .Values.node.selector }}
+      affinity: { {{- include "holdfast.onStorage" . -}} }
+      {{- end }}
       serviceAccountName: holdfast-node
       # Half of the grace period is for the preStop hook.
       terminationGracePeriodSeconds: 60
@@ -67,13 +97,23 @@ spec:
             {{- end }}
             {{- if not .Values.tokenSecret }}
             - --secret=holdfast-managed-tokens
-            - --join-token-file=/scratch/join.token
+            - --join-token-file={{ $stores | ternary "/scratch/join.token" "/tokens/join" }}
             {{- if .Values.secure }}
             - --secure
             {{- end }}
             {{- end }}
+            {{- with .Values.node.replicationSubnet }}
+            - {{ printf "--replication-subnet=%s" . | quote }}
+            {{- end }}
+            {{- if $stores }}
             {{- range .Values.node.devices }}
             - {{ printf "--devices=%s" . | quote }}
+            {{- end }}
+            {{- range $name, $pool := .Values.node.pools }}
+            - {{ merge (dict "name" $name) $pool | toJson | printf "--pool=%s" | quote }}
+            {{- end }}
+            {{- else }}
+            - --compute=holdfast-peers
             {{- end }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -81,7 +121,10 @@ spec:
           volumeMounts: &mounts
             - {name: data, mountPath: /var/lib/holdfast}
             - {name: scratch, mountPath: /scratch}
-            {{- if .Values.node.devices }}
+            {{- if $mountsToken }}
+            - {name: tokens, mountPath: /tokens, readOnly: true}
+            {{- end }}
+            {{- if $devices }}
             - {name: dev, mountPath: /dev}
             {{- end }}
       containers:
@@ -104,7 +147,10 @@ spec:
             {{- if eq (.Values.featureLevel | default "auto") "manual" }}
             - {name: HOLDFAST_FEATURE_LEVEL, value: manual}
             {{- end }}
-            {{- with .Values.node.shards }}
+            {{- if and .Values.node.selector .Values.controller.forgetAfter (not (.Values.node.settings).forget_after) }}
+            - {name: HOLDFAST_FORGET_AFTER, value: {{ quote .Values.controller.forgetAfter }}}
+            {{- end }}
+            {{- with and $stores .Values.node.shards }}
             - {name: HOLDFAST_SHARDS, value: {{ quote . }}}
             {{- end }}
             {{- with .Values.node.mapCacheMiB }}
@@ -135,7 +181,7 @@ spec:
                 - sh
                 - -c
                 - |
-                  if test -e /scratch/standby; then holdfast kubernetes check others
+                  if test -e /scratch/standby; then {{ $stores | ternary "holdfast kubernetes check others" "true" }}
                   elif ! test -e /scratch/level; then
                     holdfast kubernetes check level && rm -f /var/lib/holdfast/lot && touch /scratch/level
                   fi
@@ -145,10 +191,10 @@ spec:
             successThreshold: 3
             failureThreshold: 1
             timeoutSeconds: 20
-          resources: {{ toJson .Values.node.resources }}
+          resources: {{ $stores | ternary .Values.node.resources ((.Values.compute).resources | default .Values.resources) | toJson }}
           securityContext:
             readOnlyRootFilesystem: true
-            {{- if .Values.node.devices }}
+            {{- if $devices }}
             # Only a privileged container can open the machine's block devices.
             privileged: true
             {{- else }}
@@ -163,7 +209,7 @@ spec:
             {{- end }}
             {{- end }}
           volumeMounts: *mounts
-        {{- if not .Values.tokenSecret }}
+        {{- if and $stores (not .Values.tokenSecret) }}
         - name: tokens
           {{- include "holdfast.image" . | nindent 10 }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
@@ -176,9 +222,14 @@ spec:
       volumes:
         - {{ include "holdfast.dataVolume" . }}
         - {name: scratch, emptyDir: {}}
+        {{- if $mountsToken }}
+        - {name: tokens, secret: {secretName: holdfast-managed-tokens, optional: true, items: [{key: join, path: join}]}}
+        {{- end }}
         {{- if $confined }}
         - {name: profiles, hostPath: {path: {{ printf "%s/seccomp/holdfast" .Values.kubeletDir | quote }}, type: DirectoryOrCreate}}
         {{- end }}
-        {{- if .Values.node.devices }}
+        {{- if $devices }}
         - {name: dev, hostPath: {path: /dev}}
         {{- end }}
+{{- end }}
+{{- end }}

@@ -63,10 +63,8 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
 {{- end }}
-{{- if or $lost .Values.guard.enabled (include "holdfast.shares" .) }}
-  # Taints of lost nodes, annotations for the cluster autoscaler, and the label that starts the shares' pods.
+  # Taints of lost nodes, annotations for autoscalers, and the labels that place the pods of nodes and shares.
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
-{{- end }}
 {{- if $lost }}
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}

@@ -23,7 +23,7 @@ spec:
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms: [{matchExpressions: [{key: csi.holdfast.internal/shares, operator: Exists}]}]
+            nodeSelectorTerms: {{ include "holdfast.storageTerms" (list . (dict "key" "csi.holdfast.internal/shares" "operator" "Exists")) }}
       terminationGracePeriodSeconds: 60
       containers:
         - name: shares

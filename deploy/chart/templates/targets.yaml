@@ -18,6 +18,9 @@ spec:
       labels: {{ include "holdfast.labels" "targets" }}
     spec:
       {{- include "holdfast.freePod" . | nindent 6 }}
+      {{- if .Values.node.selector }}
+      affinity: { {{- include "holdfast.onStorage" . -}} }
+      {{- end }}
       automountServiceAccountToken: false
       containers:
         - name: targets

@@ -3,6 +3,7 @@
 
 mod attachments;
 mod clients;
+mod compute;
 mod corrupt;
 mod disk_takeover;
 mod drain;

@@ -27,7 +27,8 @@ impl Client {
             let file = self.witness_token_file.as_ref();
             let token = file.and_then(|file| fs::read_to_string(file).ok()?.parse().ok());
             let token = token.or_else(|| self.token.clone());
-            let others = status.nodes.iter().filter(|it| it.online && it.name != status.name);
+            let others =
+                status.nodes.iter().filter(|it| it.online && !it.compute && it.name != status.name);
             let others = others.filter_map(|other| other.api.parse::<ApiEndpoint>().ok());
             let others = others.map(|target| Self::new(target).with_token(token.clone()));
             let ask = async |other: Self| other.nodes().await;

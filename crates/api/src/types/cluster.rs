@@ -99,10 +99,13 @@ pub struct NodeStatus {
     pub iscsi: String,
     /// The node's role in the metadata group.
     pub role: NodeRole,
+    /// Whether it is a compute node, which uses volumes, but has no disks and never votes.
+    #[serde(default)]
+    pub compute: bool,
     /// The node's scheduling state.
     #[serde(default)]
     pub duty: NodeDuty,
-    /// Whether it responded to this status query.
+    /// Whether it responded to this status query or, as an idle compute node, is polling the leader.
     pub online: bool,
     /// Why it did not respond.
     pub error: Option<String>,
@@ -130,7 +133,7 @@ pub enum NodeRole {
     Voter,
     /// Keeps a copy and does not vote.
     Learner,
-    /// Not a member (yet, or any more).
+    /// The node is a compute node, or is not a member yet or any more.
     None,
 }
 

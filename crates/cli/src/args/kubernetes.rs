@@ -8,6 +8,7 @@ use super::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_api::types::AddBackupTarget;
+use holdfast_kubernetes::{IpNet, NodePool};
 use serde::Deserialize;
 use std::{net::IpAddr, path::PathBuf};
 
@@ -216,6 +217,15 @@ pub(crate) struct PrepareArgs {
     /// directory]
     #[arg(long, value_name = "PATTERN")]
     pub(crate) devices: Vec<String>,
+    /// A pool as in the chart's `node.pools`, with its `name`; can be repeated.
+    #[arg(long, value_name = "JSON", value_parser = |json: &str| serde_json::from_str::<NodePool>(json))]
+    pub(crate) pool: Vec<NodePool>,
+    /// Advertise this pod's address in this subnet to other nodes [default: the address of --ip]
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) replication_subnet: Option<IpNet>,
+    /// Prepare a compute node, which finds the storage nodes through this headless Service.
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["devices", "pool"])]
+    pub(crate) compute: Option<String>,
     /// The node's data directory, which shows whether it already belongs to a cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,

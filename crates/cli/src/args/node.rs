@@ -36,6 +36,10 @@ pub(crate) struct NodeSettings {
     #[arg(long, value_name = "NAME", value_parser = label, env = "HOLDFAST_NAME")]
     pub(crate) name: Option<String>,
 
+    /// What the node does. A compute node needs --seed, and can later become a storage node.
+    #[arg(long, value_enum, default_value_t = NodeRoleArg::Storage, env = "HOLDFAST_ROLE")]
+    pub(crate) role: NodeRoleArg,
+
     /// The node's failure domain, such as a rack or room. Replicas are spread across zones where
     /// possible [default: none]
     #[arg(long, value_name = "ZONE", value_parser = label, env = "HOLDFAST_ZONE")]
@@ -149,6 +153,15 @@ pub(crate) struct NetworkArgs {
     /// Address advertised to API clients [default: same as --api]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "HOLDFAST_API_ADVERTISE")]
     pub(crate) api_advertise: Option<String>,
+}
+
+/// Whether a node stores data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum NodeRoleArg {
+    /// hold replicas and metadata, and use volumes.
+    Storage,
+    /// only use volumes.
+    Compute,
 }
 
 /// See [`BootstrapMode`].

@@ -15,8 +15,9 @@ pub(crate) struct SecurityArgs {
     #[arg(long, env = "HOLDFAST_SECURE")]
     pub(crate) secure: bool,
 
-    /// A file with the token for joining a secure cluster (`holdfast token create`). It can be
-    /// deleted once the node has joined [default: the token in HOLDFAST_JOIN_TOKEN, if any]
+    /// A file with the token for joining a secure cluster (`holdfast token create`). A storage
+    /// node needs it only once, and a compute node again after --forget-after
+    /// [default: the token in HOLDFAST_JOIN_TOKEN, if any]
     #[arg(long, value_name = "FILE", env = "HOLDFAST_JOIN_TOKEN_FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
 

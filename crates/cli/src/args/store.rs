@@ -125,6 +125,11 @@ pub(crate) struct TimingArgs {
     #[arg(long, value_name = "TIME", default_value = "10m", env = "HOLDFAST_REPLACE_AFTER")]
     pub(crate) replace_after: DurationArg,
 
+    /// Forget a compute node that serves no volume and is offline for this long: 90s, 10m, or never.
+    /// It joins again when it returns. Use the same value on all storage nodes.
+    #[arg(long, value_name = "TIME", default_value = "10m", env = "HOLDFAST_FORGET_AFTER")]
+    pub(crate) forget_after: DurationArg,
+
     /// Interval between background scrubs, which read and compare the replicas of each volume: 12h,
     /// 14d, or never. Bad blocks are repaired from another replica.
     #[arg(long, value_name = "TIME", default_value = "14d", env = "HOLDFAST_SCRUB_EVERY")]

@@ -200,6 +200,7 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
             NodeRole::Leader => "leader",
             NodeRole::Voter => "voter",
             NodeRole::Learner => "learner",
+            NodeRole::None if node.compute => "compute",
             NodeRole::None => "none",
         };
         table.row([
@@ -260,6 +261,7 @@ mod tests {
     fn node(role: NodeRole, online: bool, metadata_fault: Option<&str>) -> NodeStatus {
         let text = String::new;
         NodeStatus {
+            compute: false,
             id: text(),
             name: "n".to_owned(),
             zone: text(),

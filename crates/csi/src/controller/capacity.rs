@@ -35,7 +35,10 @@ pub(super) fn available_bytes(
     }
     // A volume starts degraded if it has to, as `CreateVolume::allow_degraded` describes.
     let wanted = asked.replicas.map_or(REPLICAS, usize::from);
-    let least = asked.min_replicas.map_or(1, usize::from).min(nodes.len());
+    let least = asked
+        .min_replicas
+        .map_or(1, usize::from)
+        .min(nodes.iter().filter(|it| !it.compute).count());
     let copies = domains.len().max(least).min(wanted).max(1);
     if domains.len() < copies {
         return 0;
@@ -67,6 +70,7 @@ mod tests {
             nbd: String::new(),
             iscsi: String::new(),
             role: NodeRole::Voter,
+            compute: false,
             duty: NodeDuty::Full,
             online: true,
             error: None,

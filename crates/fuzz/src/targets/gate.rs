@@ -123,8 +123,14 @@ fn hello(from: NodeId) -> Vec<u8> {
 fn seeds() -> Vec<Vec<u8>> {
     let other = NodeId::from_u128(2);
     let token = sure(Token::generate(Fingerprint([1; 32])));
-    let applicant =
-        Applicant { token, cluster: None, node: other, name: "n".into(), address: "h:1".into() };
+    let applicant = Applicant {
+        token,
+        cluster: None,
+        node: other,
+        name: "n".into(),
+        address: "h:1".into(),
+        is_compute: false,
+    };
     let messages = [
         hello(NODE),
         [framed(&AdmissionRequest::Node(NODE)), hello(NODE)].concat(),

@@ -26,10 +26,11 @@ use holdfast_api::{
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
     Api, ResourceExt as _,
-    api::{ListParams, PostParams},
+    api::{ListParams, Patch, PatchParams, PostParams},
 };
 use roster::Roster;
 use scheduling_state::{Change, Situation, TAG};
+use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -44,6 +45,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The taints with which autoscalers start a drain, in place of a cordon.
 const DRAIN_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"];
+/// The label of the machines that run a storage node. It keeps that node's pod there when the chart's
+/// `node.selector` no longer matches.
+pub(crate) const STORAGE_LABEL: &str = "csi.holdfast.internal/storage";
 /// The maximum number of volumes that an event lists.
 const NAMED_MAX: usize = 5;
 
@@ -61,7 +65,7 @@ pub struct Machines {
     pub forget_after: Option<Duration>,
 }
 
-/// The Holdfast cluster's nodes and its active volumes.
+/// The Holdfast cluster's storage nodes and its active volumes.
 struct Storage {
     nodes: Vec<NodeStatus>,
     volumes: Vec<VolumeStatus>,
@@ -71,7 +75,7 @@ impl From<Status> for Storage {
     fn from(status: Status) -> Self {
         let all = status.volumes.into_iter().chain(status.internal_volumes);
         let volumes = all.filter(|volume| volume.phase == VolumePhase::Active).collect();
-        Self { nodes: status.nodes, volumes }
+        Self { nodes: status.nodes.into_iter().filter(|node| !node.compute).collect(), volumes }
     }
 }
 
@@ -141,7 +145,7 @@ impl Controller<'_> {
         let roster = self.update_roster(&storage, &cordoned).await?;
 
         // An error on one node does not hold up the others.
-        let mut outcome = Ok(());
+        let mut outcome = self.label_storage_nodes(&storage, &nodes.items).await;
         for node in &storage.nodes {
             let absence = self.absence(node, &roster, cordoned.contains_key(&node.name)).await?;
             let situation = match cordoned.get(&node.name) {
@@ -169,6 +173,20 @@ impl Controller<'_> {
             self.has_closed = guards.close(self.kube).await?;
         }
         storage
+    }
+
+    async fn label_storage_nodes(&self, storage: &Storage, machines: &[Node]) -> Result<(), Error> {
+        let api = Api::<Node>::all(self.kube.clone());
+        for machine in machines {
+            let name = machine.name_any();
+            let stores = storage.nodes.iter().any(|node| node.name == name);
+            if stores != machine.labels().contains_key(STORAGE_LABEL) {
+                let patch =
+                    json!({"metadata": {"labels": {STORAGE_LABEL: stores.then_some("true")}}});
+                api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn update_roster(

@@ -125,7 +125,8 @@ impl SharePlacement {
         let cordoned = Api::<Node>::all(kube.clone()).list_metadata(&cordoned).await?;
         let pods = Api::<Pod>::default_namespaced(kube.clone());
         let pods = pods.list(&ListParams::default().labels(PODS)).await?;
-        let nodes = self.client.nodes().await?;
+        let mut nodes = self.client.nodes().await?;
+        nodes.retain(|node| !node.compute);
         let mut candidates = Vec::new();
         for pod in pods.iter().filter(|pod| has_condition(pod, "Ready")) {
             let Some(node) = nodes.iter().find(|it| Some(&*it.name) == running_on(pod)) else {

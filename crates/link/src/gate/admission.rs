@@ -21,6 +21,8 @@ pub enum AdmissionRequest {
     Refusal(String),
     /// The sender requests the cluster's keys, in order to join or as an enrolled node.
     Application(Option<Box<Applicant>>),
+    /// The sender wants to join as a compute node.
+    ComputeApplication(Box<Applicant>),
 }
 
 /// A node that wants to join.
@@ -36,6 +38,9 @@ pub struct Applicant {
     pub name: String,
     /// Where other nodes reach it.
     pub address: String,
+    /// Whether it is a compute node. The request's variant carries this.
+    #[serde(skip)]
+    pub is_compute: bool,
 }
 
 /// The reply to an admission request.

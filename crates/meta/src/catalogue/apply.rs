@@ -30,8 +30,8 @@ impl Catalogue {
     fn dispatch(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
         match command {
             Command::InitCluster { cluster } => self.init_cluster(*cluster),
-            Command::PutNode(node) if !self.trust_store().admits(node.id) => Err(Rejected::NoKey),
-            Command::PutNode(node) => self.put_node(node),
+            Command::PutNode(node) => self.put_node(node, false),
+            Command::Compute(change) => self.change_compute(change),
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
             Command::RemoveDisk { disk } => self.remove_disk(*disk),

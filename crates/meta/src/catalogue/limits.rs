@@ -4,7 +4,7 @@
 use super::{Catalogue, FillLimits, SecurityChange, SnapshotChange, VolumeChange};
 use crate::{Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
 
-/// The maximum number of nodes, ten times the intended cluster size.
+/// The maximum number of storage nodes, and separately of compute nodes.
 pub(super) const NODES_MAX: usize = 1024;
 /// The number of removed nodes that are remembered.
 pub(super) const REMOVED_MAX: usize = NODES_MAX;

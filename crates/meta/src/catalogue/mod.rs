@@ -6,6 +6,7 @@
 mod apply;
 mod attachment_generations;
 mod backups;
+mod compute;
 mod disk_relocation;
 mod drains;
 mod epochs;
@@ -37,6 +38,8 @@ pub(crate) mod tests;
 
 pub use attachment_generations::AttachmentGeneration;
 pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection};
+pub use compute::ComputeChange;
+pub(crate) use compute::STAYS_STORAGE;
 pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
 use model::RoleChange;

@@ -1,7 +1,7 @@
 //! The cluster, its nodes and their disks.
 
 use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_capacity, check_disk, check_node};
-use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume};
+use super::{Catalogue, LifecyclePhase, Node, ReplicaMember, Volume};
 use crate::{CommandOutcome, DiskSpec, NodeSpec, Rejected};
 use holdfast_types::{ClusterId, DiskId, NodeId};
 
@@ -24,7 +24,14 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn put_node(&mut self, node: &NodeSpec) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn put_node(
+        &mut self,
+        node: &NodeSpec,
+        is_compute: bool,
+    ) -> Result<CommandOutcome, Rejected> {
+        if !self.trust_store().admits(node.id) {
+            return Err(Rejected::NoKey);
+        }
         check_node(node)?;
         if self.was_removed(node.id) {
             return Err(Rejected::Removed(node.id));
@@ -39,8 +46,9 @@ impl Catalogue {
                 return Err(Rejected::NodeNameTaken { name: node.name.clone(), holder: old.id });
             }
         };
-        if self.node(node.id).is_none() {
-            check_capacity(self.nodes.len(), NODES_MAX, "nodes")?;
+        if self.node(node.id).is_none_or(|held| held.is_compute != is_compute) {
+            let alike = self.nodes().filter(|it| it.is_compute == is_compute).count();
+            check_capacity(alike, NODES_MAX, if is_compute { "compute nodes" } else { "nodes" })?;
         }
         if let Some(mut old) = replaced {
             // The new name contains the full id, so it is unique. A name is only a label, not an
@@ -49,7 +57,7 @@ impl Catalogue {
             self.nodes.put(old.id, old);
         }
         let held = self.node(node.id).cloned().unwrap_or_default();
-        self.nodes.put(node.id, held.with_spec(node.clone()));
+        self.nodes.put(node.id, Node { is_compute, ..held.with_spec(node.clone()) });
         Ok(CommandOutcome::Node(node.clone()))
     }
 
@@ -91,7 +99,9 @@ impl Catalogue {
 
     pub(super) fn put_disk(&mut self, disk: &DiskSpec) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
-        self.known_node(disk.node)?;
+        if self.known_node(disk.node)?.is_compute {
+            return Err(Rejected::Text("a compute node cannot have disks".to_owned()));
+        }
         match self.disk(disk.id).cloned() {
             Some(held) if held.node != disk.node => {
                 return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });

@@ -103,7 +103,7 @@ impl Catalogue {
             }
             SecurityChange::Enrol(node, key) => {
                 self.cluster_mut().trust_store.enrol(node.id, *key)?;
-                self.put_node(node)?;
+                self.put_node(node, false)?;
             }
             SecurityChange::Grant(name, grant) => self.cluster_mut().grants.add(name, grant)?,
             SecurityChange::Revoke(name) => self.cluster_mut().grants.revoke(name),

@@ -51,6 +51,15 @@ pub(super) enum IndexKey {
     DrillOf(VolumeId),
 }
 
+impl Volume {
+    /// The nodes that hold a replica, or that serve the volume or are about to. A node may repeat.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        let engines = [self.attached.map(|at| at.node), self.engine_move, self.maintenance_node];
+        let clients = self.relays.iter().chain(self.shared_attachments.keys()).copied();
+        self.set.all().map(|copy| copy.node).chain(engines.into_iter().flatten()).chain(clients)
+    }
+}
+
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
@@ -63,14 +72,11 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     }
     for copy in volume.set.all() {
         keys.insert(IndexKey::Replica(copy.replica));
-        keys.insert(IndexKey::Node(copy.node));
         keys.insert(IndexKey::Disk(copy.disk));
     }
     keys.extend(volume.replica_moves.keys().copied().map(IndexKey::Moving));
     let engine = volume.attached.map(|attached| attached.node);
-    let engines = [engine, volume.engine_move, volume.maintenance_node].into_iter().flatten();
-    let clients = volume.relays.iter().chain(volume.shared_attachments.keys()).copied();
-    keys.extend(engines.chain(clients).map(IndexKey::Node));
+    keys.extend(volume.nodes().map(IndexKey::Node));
     keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));

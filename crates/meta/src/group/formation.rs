@@ -59,9 +59,13 @@ impl GroupInner {
         // Raft and the discovery task complete the join.
         let mut status = self.status.subscribe();
         loop {
+            let has_joined = match self.shared.config.is_compute {
+                true => self.has_caught_up().await?,
+                false => self.is_listed(),
+            };
             let cluster = *self.shared.cluster.borrow();
             let known = self.catalogue.borrow().cluster();
-            if cluster.is_some() && known == cluster && self.is_listed() {
+            if cluster.is_some() && known == cluster && has_joined {
                 return Ok(());
             }
             if let Some(address) = self.shared.first.borrow().clone() {

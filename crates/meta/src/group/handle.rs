@@ -69,6 +69,8 @@ impl GroupInner {
             | GroupRequest::Fetch { .. }
             | GroupRequest::Succeed
             | GroupRequest::Recall
+            | GroupRequest::Observe { .. }
+            | GroupRequest::Presence
             | GroupRequest::RaiseLevel { .. } => true,
         };
         let mine = *self.shared.cluster.borrow();
@@ -186,6 +188,11 @@ impl GroupInner {
                 self.record_address(from, &address);
                 self.admit_if_supported(from, supported, address).await
             }
+            GroupRequest::Observe { next, version } => {
+                self.note_observer(from, version);
+                self.serve_observer(next).await
+            }
+            GroupRequest::Presence => GroupResponse::Presence(self.presence.lock().clone()),
             GroupRequest::Support => GroupResponse::Support(self.own_support()),
             GroupRequest::RaiseLevel { without } => {
                 self.raise_level_here(Trigger::Operator { without }).await
@@ -347,12 +354,12 @@ impl GroupInner {
     }
 }
 
-fn stopped(error: impl std::fmt::Display) -> GroupResponse {
+pub(super) fn stopped(error: impl std::fmt::Display) -> GroupResponse {
     GroupResponse::Refused(RefusalReason::Stopped(error.to_string()))
 }
 
 /// Converts the entries of an append, and checks that their indexes are consecutive.
-fn append_request(
+pub(super) fn append_request(
     prev: Option<LogIdRepr>,
     entries: Vec<EntryRepr>,
 ) -> Result<(Option<LogId>, Vec<Entry>), RefusalReason> {

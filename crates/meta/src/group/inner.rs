@@ -8,9 +8,9 @@ use super::peer_history;
 use super::receive::RaftSnapshotReceiver;
 use super::startup::{StartupState, stopped};
 use super::timing;
-use super::{MetaConfig, MetaError, MetaStatus, Transport, Tuning};
+use super::{MetaConfig, MetaError, MetaStatus, Presence, Transport, Tuning};
 use crate::raft::{LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::SNAPSHOT_BYTES_MAX};
-use crate::store::{MetaStore, key};
+use crate::store::{LogStore, MetaStore, key};
 use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
@@ -24,6 +24,10 @@ pub(crate) struct GroupInner {
     pub(crate) shared: Arc<NetworkContext>,
     pub(crate) store: MetaStore,
     pub(crate) raft: Raft,
+    /// The log, which the leader reads for observers.
+    pub(crate) log: LogStore,
+    /// What this node has heard from each node. It is empty unless this node leads.
+    pub(crate) presence: Mutex<BTreeMap<NodeId, Presence>>,
     pub(crate) catalogue: watch::Receiver<Arc<Catalogue>>,
     pub(crate) applied: watch::Receiver<u64>,
     pub(crate) status: watch::Sender<MetaStatus>,
@@ -65,6 +69,9 @@ impl GroupInner {
             Err(error) => return Err(MetaError::Stopped(error.to_string())),
         };
         let mut stored = StartupState::read(store.clone()).await?;
+        if config.is_compute && stored.members.contains_key(&node) {
+            return Err(MetaError::Config(crate::catalogue::STAYS_STORAGE.to_owned()));
+        }
         let (cluster, incarnation) = (store.get(key::CLUSTER)?, store.get(key::INCARNATION)?);
         let shared = Arc::new(NetworkContext::new(
             config,
@@ -83,18 +90,22 @@ impl GroupInner {
         }
         stored.heal(&shared).await?;
         level::check_supported(&stored.machine.catalogue().borrow())?;
-        let said = shared.fetch_own_history(&stored.members).await;
+        // An observer has made no promise that a peer could remember.
+        let witnesses = if shared.config.is_compute { &BTreeMap::new() } else { &stored.members };
+        let said = shared.fetch_own_history(witnesses).await;
         let owed = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
-        let raft = Raft::new(id, Arc::new(raft_config), network, log, machine)
+        let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine)
             .await
             .map_err(|error| MetaError::Stopped(error.to_string()))?;
         let inner = Self {
             shared,
             store,
             raft,
+            log,
+            presence: Mutex::default(),
             catalogue,
             applied,
             status: watch::Sender::new(MetaStatus::default()),
@@ -145,9 +156,13 @@ impl GroupInner {
         self.members().into_iter().map(now).collect()
     }
 
-    /// Whether the membership lists this node at its current address.
+    /// Whether the membership, or for an observer the catalogue, has this node's current address.
     pub(crate) fn is_listed(&self) -> bool {
-        self.members().get(&self.me()) == Some(&self.shared.config.advertise)
+        let (me, here) = (self.me(), &self.shared.config.advertise);
+        match self.shared.config.is_compute {
+            true => self.catalogue.borrow().node(me).is_some_and(|node| node.peer == *here),
+            false => self.members().get(&me) == Some(here),
+        }
     }
 
     /// This node's response to a discovery request.
@@ -215,10 +230,13 @@ impl GroupInner {
         let (voters, learners): (Vec<_>, Vec<_>) =
             membership.nodes().map(|(id, _)| *id).partition(votes);
         let at = metrics.membership_config.log_id().map(|at| at.index);
+        // An observer's Raft never times out, and would name its last leader indefinitely.
+        let is_cut_off = self.shared.config.is_compute
+            && !self.shared.leader_contact.within(super::observer::RESPONSE_MAX);
         MetaStatus {
             cluster: *self.shared.cluster.borrow(),
             incarnation: *self.shared.incarnation.borrow(),
-            leader: metrics.current_leader.map(|id| id.0),
+            leader: metrics.current_leader.filter(|_| !is_cut_off).map(|id| id.0),
             term: metrics.current_term,
             voters: voters.into_iter().map(|id| id.0).collect(),
             learners: learners.into_iter().map(|id| id.0).collect(),
@@ -337,6 +355,6 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
 }
 
 /// The maximum entries per append. The log reader limits their total size.
-const APPEND_ENTRIES: u64 = 256;
+pub(super) const APPEND_ENTRIES: u64 = 256;
 /// Bytes of a snapshot in one message.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 //!
 //! Nodes report what they support in messages and never in the log, because an older node could not
 //! decode such an entry. The nodes that count are those in the catalogue and those in the Raft
-//! group.
+//! group. A compute node counts only while it answers and serves a volume, which its refusal would stop.
 
 mod raise;
 mod survey;
@@ -98,7 +98,7 @@ impl GroupInner {
         if is_reached() {
             return Ok(());
         }
-        let blockers = self.survey().await.blockers(needed, |_, _| false);
+        let blockers = self.blockers(needed).await;
         if is_reached() {
             return Ok(());
         }
@@ -118,15 +118,20 @@ impl GroupInner {
     /// See [`MetaGroup::level_blockers`](super::MetaGroup::level_blockers).
     pub(crate) async fn level_blockers(&self) -> Vec<Blocker> {
         match self.feature_level() < FeatureLevel::NEWEST {
-            true => self.survey().await.blockers(FeatureLevel::NEWEST, |_, _| false),
+            true => self.blockers(FeatureLevel::NEWEST).await,
             false => Vec::new(),
         }
     }
 
-    /// The address of every node that is registered or is a member of the Raft group.
+    /// Asks the nodes, and returns those that keep the cluster from `level`.
+    pub(super) async fn blockers(&self, level: FeatureLevel) -> Vec<Blocker> {
+        self.survey().await.blockers(level, |_, _| false)
+    }
+
+    /// The address of every active node and every member of the Raft group.
     fn counted_nodes(&self) -> BTreeMap<NodeId, String> {
         let catalogue = self.catalogue.borrow().clone();
-        let registered = catalogue.nodes().map(|node| (node.id, node.peer.clone()));
+        let registered = catalogue.active_nodes().map(|node| (node.id, node.peer.clone()));
         let members = self.members().into_iter().filter(|(id, _)| !catalogue.was_removed(*id));
         registered.chain(members).collect()
     }
@@ -153,7 +158,12 @@ impl GroupInner {
         reported.retain(|node, _| nodes.contains_key(node));
         let entry = |node: NodeId| {
             let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
-            (node, (name, answers.get(&node).copied()))
+            let mut support = answers.get(&node).copied();
+            if catalogue.is_compute(node) {
+                let level = support.map_or(FeatureLevel::NEWEST, |it| it.level);
+                support = Some(Support { level, policy: LevelPolicy::Auto });
+            }
+            (node, (name, support))
         };
         Survey(nodes.keys().copied().map(entry).collect())
     }

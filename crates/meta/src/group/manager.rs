@@ -134,10 +134,14 @@ impl GroupInner {
         while !self.pause(MANAGE_MS).await {
             if self.leads() {
                 self.name_cluster(tuning).await;
-                let others = self.members().into_keys().filter(|id| *id != self.me());
+                let mut others: BTreeSet<_> = self.members().into_keys().collect();
+                others.extend(self.catalogue.borrow().nodes().map(|node| node.id));
+                others.remove(&self.me());
                 silences.count(&self.shared.responders, others, Instant::now());
                 self.change_group(&silences).await;
+                self.track_presence(&silences).await;
             } else {
+                self.presence.lock().clear();
                 silences = SilenceTracker::default();
             }
         }

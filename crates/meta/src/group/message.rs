@@ -1,9 +1,9 @@
 //! The messages between members. Each is a version byte followed by a serialised [`Envelope`] or
 //! [`GroupResponse`]. Variants and fields are appended, never reordered or removed.
 
-use super::Incarnation;
 use super::bootstrap::{Ballot, InitialMembership, InitialVoter};
 use super::level::{LevelBlocked, Support};
+use super::{Incarnation, Presence};
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr, StoredMembershipRepr, VoteRepr};
 use crate::raft::{ApplyResult, Proposal};
@@ -75,6 +75,10 @@ pub(crate) enum GroupRequest {
     Support,
     /// Asks the leader to raise the feature level, even if the nodes in `without` do not answer.
     RaiseLevel { without: BTreeSet<NodeId> },
+    /// An observer that runs this release polls the leader for the entries from index `next` on.
+    Observe { next: u64, version: String },
+    /// Asks the leader what it has heard from each node.
+    Presence,
 }
 
 impl GroupRequest {
@@ -96,6 +100,7 @@ impl GroupRequest {
             | Self::Support => FeatureLevel::V1,
             Self::Process | Self::Fetch { .. } | Self::Succeed | Self::Recall => FeatureLevel::V2,
             Self::RaiseLevel { .. } => FeatureLevel::V3,
+Self::Observe { .. } | Self::Presence => FeatureLevel::V6,
         }
     }
 }
@@ -163,6 +168,12 @@ pub(crate) enum GroupResponse {
     LevelRaised { index: u64 },
     /// To [`GroupRequest::RaiseLevel`]: nothing was done.
     LevelBlocked(LevelBlocked),
+    /// To [`GroupRequest::Observe`]: committed entries, or none if the log has not grown.
+    Entries { vote: VoteRepr, entries: Vec<EntryRepr> },
+    /// To [`GroupRequest::Observe`]: the entries are purged, so the observer must fetch a snapshot.
+    Compacted { vote: VoteRepr },
+    /// To [`GroupRequest::Presence`].
+    Presence(BTreeMap<NodeId, Presence>),
 }
 
 /// openraft's answer to an append.
@@ -270,6 +281,8 @@ mod tests {
             GroupRequest::Recall,
             GroupRequest::Support,
             GroupRequest::RaiseLevel { without: BTreeSet::from([NODE]) },
+            GroupRequest::Observe { next: 9, version: "v".to_owned() },
+            GroupRequest::Presence,
         ]
     }
 
@@ -337,6 +350,11 @@ mod tests {
                 .map(|reason| Blocker { node: NODE, name: "n".to_owned(), reason })
                 .into(),
             }),
+            GroupResponse::Entries { vote, entries: vec![] },
+            GroupResponse::Compacted { vote },
+            GroupResponse::Presence(
+                [(NODE, Presence { silent_ms: 9, version: Some("v".to_owned()) })].into(),
+            ),
         ]
     }
 

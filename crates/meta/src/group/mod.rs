@@ -12,7 +12,9 @@ pub(crate) mod level;
 mod manager;
 pub(crate) mod message;
 mod network;
+mod observer;
 mod peer_history;
+mod presence;
 mod propose;
 mod receive;
 mod resign;
@@ -29,6 +31,7 @@ mod tests;
 pub use incarnation::Incarnation;
 pub use level::{BlockReason, Blocker, LevelBlocked, LevelPolicy, OutdatedPeer};
 pub use message::MESSAGE_BYTES_MAX;
+pub use presence::Presence;
 pub use types::{
     BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaStatus, ProposeError, Transport,
 };
@@ -37,7 +40,11 @@ use crate::{Catalogue, CatalogueExport, Command, CommandOutcome, FeatureLevel, R
 use holdfast_types::{ClusterId, NodeId};
 use inner::GroupInner;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -94,8 +101,12 @@ impl MetaGroup {
         let mut tasks = JoinSet::new();
         let mut spawn = |task: BoxFuture<'static, ()>| tasks.spawn(task);
         spawn(Box::pin(inner.clone().follow()));
-        spawn(Box::pin(inner.clone().run_discovery()));
-        spawn(Box::pin(inner.clone().manage(tuning)));
+        if inner.shared.config.is_compute {
+            spawn(Box::pin(inner.clone().observe()));
+        } else {
+            spawn(Box::pin(inner.clone().run_discovery()));
+            spawn(Box::pin(inner.clone().manage(tuning)));
+        }
         spawn(Box::pin(inner.clone().run_level_controller()));
         let leaving = inner.clone();
         spawn(Box::pin(async move { drop(leaving.is_superseded().await) }));
@@ -185,6 +196,17 @@ impl MetaGroup {
     /// No leader confirmed it `within` the time.
     pub async fn read_barrier(&self, within: Duration) -> Result<(), ProposeError> {
         self.inner.read_barrier(within).await
+    }
+
+    /// Whether this node is a compute node.
+    #[must_use]
+    pub fn is_compute(&self) -> bool {
+        self.inner.shared.config.is_compute
+    }
+
+    /// What the leader has heard from each node. It is empty if no leader answers `within` the time.
+    pub async fn presence(&self, within: Duration) -> BTreeMap<NodeId, Presence> {
+        self.inner.fetch_presence(within).await
     }
 
     /// The cluster that this node has formed or asked to join, if any.

@@ -1,7 +1,7 @@
 //! Tracks how long each member has been silent, and when the leader last made contact.
 //!
-//! Only responses to Raft messages count. A process whose Raft has stopped, or whose store waits
-//! for free space, still answers other requests.
+//! Only responses to Raft messages and the polls of observers count. A process whose Raft has
+//! stopped, or whose store waits for free space, still answers other requests.
 
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
@@ -63,6 +63,11 @@ impl SilenceTracker {
         let silent = members.into_iter().filter(|id| !heard.contains(id));
         self.lasting =
             silent.map(|id| (id, before.get(&id).copied().unwrap_or_default() + step)).collect();
+    }
+
+    /// How long a node has been silent.
+    pub(super) fn lasting(&self, node: NodeId) -> Duration {
+        self.lasting.get(&node).copied().unwrap_or_default()
     }
 
     /// The members that have been silent for `at_least`.

@@ -6,12 +6,13 @@ use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse, RefusalReason};
 use super::network::{CallError, NetworkContext};
 use super::receive::{ChunkOutcome, RaftSnapshotReceiver};
-use crate::raft::{LogId, StorageError, Vote, snapshot::SNAPSHOT_BYTES_MAX};
+use crate::raft::{LogId, StorageError, Types, Vote, snapshot::SNAPSHOT_BYTES_MAX};
 use crate::store::{LogStore, StateMachine};
 use holdfast_types::{Backoff, NodeId};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
+use openraft::{Snapshot, SnapshotMeta};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{io::Cursor, time::Duration};
 use tokio::time::Instant;
 
 /// Bytes of a snapshot in one answer.
@@ -97,7 +98,9 @@ impl NetworkContext {
             let mut causes = Vec::new();
             for (to, at) in &whom {
                 match self.fetch_from(*to, at, index).await {
-                    Ok(fetched) => return Ok(fetched),
+                    Ok(Snapshot { meta, snapshot }) => {
+                        return Ok((meta.snapshot_id, snapshot.into_inner(), meta.last_log_id));
+                    }
                     Err(cause) => causes.push(cause.to_string()),
                 }
             }
@@ -108,12 +111,12 @@ impl NetworkContext {
         }
     }
 
-    async fn fetch_from(
+    pub(super) async fn fetch_from(
         &self,
         to: Option<NodeId>,
         at: &str,
         index: u64,
-    ) -> Result<(String, Vec<u8>, Option<LogId>), CallError> {
+    ) -> Result<Snapshot<Types>, CallError> {
         let failed = |cause: &str| CallError(format!("{at}: {cause}"), None);
         let (mut receiving, mut id, mut offset) =
             (RaftSnapshotReceiver::default(), String::new(), 0);
@@ -125,10 +128,12 @@ impl NetworkContext {
             };
             match receiving.receive_chunk(&named, offset, &data, done).await {
                 ChunkOutcome::Kept if !data.is_empty() => {}
-                ChunkOutcome::Complete(bytes, last, _)
+                ChunkOutcome::Complete(bytes, last, last_membership)
                     if last.is_some_and(|last| last.index >= index) =>
                 {
-                    return Ok((named, bytes, last));
+                    let meta =
+                        SnapshotMeta { last_log_id: last, last_membership, snapshot_id: named };
+                    return Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) });
                 }
                 ChunkOutcome::Bad(cause) => return Err(failed(&cause)),
                 _ => return Err(failed("its snapshot is unusable")),

@@ -35,6 +35,10 @@ pub struct MetaConfig {
     pub bootstrap_mode: BootstrapMode,
     /// Whether this node lets the feature level rise automatically.
     pub level_policy: LevelPolicy,
+    /// The node copies the log without joining the Raft group. It needs [`BootstrapMode::Never`].
+    pub is_compute: bool,
+    /// As the leader, the node forgets an idle compute node that is silent for this long.
+    pub forget_after_ms: u64,
 }
 
 /// What a node without a cluster does when none of its seeds knows one.

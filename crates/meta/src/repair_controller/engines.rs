@@ -51,7 +51,10 @@ impl VolumePlanner<'_> {
         let mut disks = self.catalogue.disks().filter(|disk| disk.node == node);
         self.catalogue.scheduling_state(node) != SchedulingState::Draining
             && !self.observed.keyless.contains(&(self.volume.id, node))
-            && disks.any(|disk| self.observed.disks.contains_key(&disk.id))
+            && match self.catalogue.is_compute(node) {
+                true => !self.observed.silent_ms.contains_key(&node),
+                false => disks.any(|disk| self.observed.disks.contains_key(&disk.id)),
+            }
     }
 
     /// Whether the engine can move to `node`, which must relay the volume or have a reachable

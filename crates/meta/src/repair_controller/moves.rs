@@ -119,7 +119,7 @@ impl<'a> MovePlanner<'a> {
         // Unreachable disks do not count as busy, because they report nothing and may never return.
         let busy = busy.filter(|disk| observed.disks.contains_key(disk)).collect();
         let zones: BTreeMap<&str, NodeId> =
-            catalogue.nodes().map(|node| (node.zone.as_str(), node.id)).collect();
+            catalogue.storage_nodes().map(|node| (node.zone.as_str(), node.id)).collect();
         let volumes = volumes.collect();
         Self {
             catalogue,

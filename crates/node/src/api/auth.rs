@@ -249,7 +249,7 @@ pub(super) fn waits_for(cluster: &Cluster) -> Vec<String> {
 
 pub(super) async fn status(context: &NodeContext) -> SecurityStatus {
     let mut warnings = Vec::new();
-    for (node, answer) in context.cluster.query_all(PeerQuery::Exposure, REPORT_MAX).await {
+    for (node, answer) in context.cluster.query_active(PeerQuery::Exposure, REPORT_MAX).await {
         if let Ok(peer::PeerResponse::Exposure(said)) = answer {
             warnings.extend(
                 said.iter().map(|said| format!("{}: {said}", name_of(&context.cluster, node))),

@@ -150,6 +150,14 @@ pub(crate) async fn add_disk_for_peer(
 }
 
 async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
+    if context.cluster.meta.is_compute() {
+        let remedy = "restart it with --role storage first";
+        return Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            "a compute node cannot have disks",
+            remedy,
+        ));
+    }
     let store = context.store.clone();
     let config = DiskConfig { path: add.path.into(), capacity_bytes: add.capacity_bytes };
     let failed = |error: NodeError| {

@@ -21,7 +21,8 @@ type OrphansByVolume = BTreeMap<VolumeId, Vec<(NodeId, OrphanReplica)>>;
 /// Collects the orphaned replicas of all reachable nodes.
 async fn collect(context: &NodeContext) -> OrphansByVolume {
     let mut asked = JoinSet::new();
-    let nodes: Vec<NodeId> = context.cluster.catalogue().nodes().map(|node| node.id).collect();
+    let nodes: Vec<NodeId> =
+        context.cluster.catalogue().storage_nodes().map(|node| node.id).collect();
     for node in nodes {
         let context = context.clone();
         asked.spawn(async move {

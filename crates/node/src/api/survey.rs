@@ -23,6 +23,8 @@ use tokio::time::sleep;
 
 /// How often a node copies the leader's history or, if it surveys, looks for failures.
 const TICK: Duration = Duration::from_secs(1);
+/// Compute nodes copy the history less often, because there may be hundreds of them.
+const COMPUTE_TICK: Duration = Duration::from_secs(10);
 /// The shortest pause between two surveys, unless a node or a disk has failed or returned.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The pause after a survey, for each volume of the cluster and for each that it has examined. The
@@ -54,7 +56,7 @@ impl ApiService {
             } else {
                 surveyed.clear();
             }
-            sleep(TICK).await;
+            sleep(if self.context.cluster.meta.is_compute() { COMPUTE_TICK } else { TICK }).await;
         }
     }
 
@@ -111,18 +113,22 @@ impl ApiService {
                     size_bytes: it.size_bytes,
                     used_bytes: it.set.all().filter_map(|it| used.get(&it.replica).copied()).max(),
                 });
-            self.metrics.publish(Some(Survey::new(view.nodes(), volumes.collect(), conditions)));
+            self.metrics.publish(Some(Survey::new(
+                view.active_nodes(),
+                volumes.collect(),
+                conditions,
+            )));
         }
         PAUSE_PER_VOLUME * view.catalogue.volume_count() as u32
             + PAUSE_PER_EXAMINED * view.evidence.volumes.len() as u32
     }
 
-    /// The leader reports. So does every node that has lost contact with the leader, because the
+    /// The leader reports. So does every storage node that has lost contact with the leader, because the
     /// health of volumes matters most when a majority is down.
     async fn reports_for_cluster(&self) -> bool {
         let meta = self.context.cluster.meta.status();
         match meta.leader {
-            _ if meta.cluster.is_none() => false,
+            _ if meta.cluster.is_none() || self.context.cluster.meta.is_compute() => false,
             Some(leader) if leader == self.context.cluster.me.id => true,
             Some(leader) => self
                 .context

@@ -6,7 +6,7 @@ mod suspects;
 
 use super::{preconditions::shown_id, snapshots};
 use crate::{
-    cluster::QUORUM_SILENT_MS_MAX,
+    cluster::{QUORUM_SILENT_MS_MAX, SILENT_MS},
     diagnostics::diagnosis::{Conditions, Evidence},
     frontends::{
         nvme_paths,
@@ -24,8 +24,8 @@ use holdfast_api::types::{
     NodeStatus, Placement, ReplicaStatus, VolumePhase, VolumeStatus, ZoneRule,
 };
 use holdfast_meta::{
-    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, SchedulingState,
-    TagOwner, Volume, ZonePolicy, placement,
+    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
+    SchedulingState, TagOwner, Volume, ZonePolicy, placement,
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, sync::Arc};
@@ -49,6 +49,8 @@ pub(super) struct ClusterView {
     metadata_faults: BTreeMap<NodeId, String>,
     /// How long each unreachable node has been silent.
     silent_ms: BTreeMap<NodeId, u64>,
+    /// What the leader has heard from each node, if the cluster has compute nodes.
+    presence: BTreeMap<NodeId, Presence>,
     /// Where nodes listen for iSCSI initiators.
     portals: Arc<Portals>,
 }
@@ -78,7 +80,15 @@ impl ClusterView {
 
     /// All nodes, by name.
     pub(super) fn nodes(&self) -> Vec<NodeStatus> {
-        let mut known: Vec<&Node> = self.catalogue.nodes().collect();
+        self.describe_nodes(self.catalogue.nodes().collect())
+    }
+
+    /// The nodes whose failure matters, by name.
+    pub(super) fn active_nodes(&self) -> Vec<NodeStatus> {
+        self.describe_nodes(self.catalogue.active_nodes().collect())
+    }
+
+    fn describe_nodes<'a>(&'a self, mut known: Vec<&'a Node>) -> Vec<NodeStatus> {
         if self.catalogue.node(self.me.id).is_none() {
             known.push(&self.me);
         }
@@ -97,7 +107,18 @@ impl ClusterView {
         } else {
             NodeRole::None
         };
-        let report = self.reports.get(&node.id);
+        let (report, presence) = (self.reports.get(&node.id), self.presence.get(&node.id));
+        // An idle compute node is not queried, so the leader answers for it.
+        let version = match report {
+            Some(report) => report.as_ref().ok().map(|report| report.version.clone()),
+            None => {
+                presence.filter(|it| it.silent_ms < SILENT_MS).and_then(|it| it.version.clone())
+            }
+        };
+        // This node times the silence only of the nodes with which it renews leases.
+        let from_leader = presence
+            .map(|it| it.silent_ms)
+            .filter(|_| version.is_none() && (node.is_compute || self.me.is_compute));
         NodeStatus {
             id: node.id.to_string(),
             name: node.name.clone(),
@@ -112,11 +133,12 @@ impl ClusterView {
                 SchedulingState::Cordoned => NodeDuty::Cordoned,
                 SchedulingState::Draining => NodeDuty::Draining,
             },
-            online: report.is_some_and(Result::is_ok),
+            compute: node.is_compute,
+            online: version.is_some(),
             error: report.and_then(|report| report.as_ref().err()).map(ToString::to_string),
-            silent_ms: self.silent_ms.get(&node.id).copied(),
+            silent_ms: self.silent_ms.get(&node.id).copied().or(from_leader),
             metadata_fault: self.metadata_faults.get(&node.id).cloned(),
-            version: self.report(node.id).map(|report| report.version.clone()),
+            version,
             tags: self.tags(TagOwner::Node(node.id)),
         }
     }

@@ -84,7 +84,7 @@ pub(super) async fn create_from(
         let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
         let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
         let fits = |count| placement::select_disks(&catalogue, request(count), &usable).is_ok();
-        default_replicas::degraded(wanted, least, catalogue.nodes().count(), fits)
+        default_replicas::degraded(wanted, least, catalogue.storage_nodes().count(), fits)
     } else {
         create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
     };

@@ -48,14 +48,32 @@ impl Cluster {
         }
     }
 
-    /// Asks every node at once.
+    /// Asks every node at once, even idle compute nodes. Periodic work uses [`Self::query_active`].
     pub(crate) async fn query_all(
         &self,
         question: PeerQuery,
         within: Duration,
     ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
-        let others = self.catalogue();
-        let others = others.nodes().map(|node| node.id).filter(|node| *node != self.me.id);
+        let nodes = self.catalogue().nodes().map(|node| node.id).collect();
+        self.query_each(nodes, question, within).await
+    }
+
+    /// Asks this node and each of [`Self::node_ids`] at once.
+    pub(crate) async fn query_active(
+        &self,
+        question: PeerQuery,
+        within: Duration,
+    ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
+        self.query_each(self.node_ids(), question, within).await
+    }
+
+    async fn query_each(
+        &self,
+        nodes: Vec<NodeId>,
+        question: PeerQuery,
+        within: Duration,
+    ) -> BTreeMap<NodeId, Result<PeerResponse, QueryError>> {
+        let others = nodes.into_iter().filter(|node| *node != self.me.id);
         let ask = |node| {
             let (cluster, question) = (self.clone(), question.clone());
             async move { (node, cluster.query(node, question, within).await) }

@@ -46,9 +46,9 @@ impl Scope {
 }
 
 impl Cluster {
-    /// The nodes in the catalogue.
+    /// The nodes in the catalogue, except idle compute nodes.
     pub(crate) fn node_ids(&self) -> Vec<NodeId> {
-        self.catalogue().nodes().map(|node| node.id).collect()
+        self.catalogue().active_nodes().map(|node| node.id).collect()
     }
 
     /// A node's disks, and its engine and replicas of one volume.

@@ -2,6 +2,7 @@
 //! epoch, starts an engine and monitors it. If the engine stops while the catalogue still names
 //! this node, the task restarts it with a new epoch.
 
+mod peers;
 mod supervisor;
 
 pub(crate) use supervisor::{AttachmentHandles, AttachmentSupervisor};

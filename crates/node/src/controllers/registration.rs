@@ -7,8 +7,8 @@ use crate::{
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError, Rejected,
-    ReplicaLabel, TagOwner,
+    Catalogue, Command, ComputeChange, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError,
+    Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use std::{path::Path, time::Duration};
@@ -17,7 +17,7 @@ use std::{path::Path, time::Duration};
 /// the voter is not always notified.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 
-/// A shard grants leases to at most this many other nodes, so a larger cluster could not serve reads.
+/// The limit on storage nodes, each of which renews a lease with every other.
 const NODES_MAX: usize = 256;
 
 /// The longest time for which a new address is held back; see [`await_engines_if_moved`].
@@ -60,12 +60,22 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;
         return Err(NodeError::Removed { node: cluster.me.id });
     }
-    if catalogue.node(cluster.me.id).is_none() && catalogue.nodes().count() >= NODES_MAX {
+    let is_compute = cluster.meta.is_compute();
+    let held = catalogue.node(cluster.me.id).filter(|held| held.is_compute == is_compute);
+    if held.is_none() && !is_compute && catalogue.storage_nodes().count() >= NODES_MAX {
         return Err(NodeError::ClusterFull { nodes: NODES_MAX });
     }
-    if catalogue.node(cluster.me.id).is_none_or(|held| held.spec() != *cluster.me) {
-        match cluster.propose(Command::PutNode(NodeSpec::clone(&cluster.me))).await {
+    if held.is_none_or(|held| held.spec() != *cluster.me) {
+        let me = NodeSpec::clone(&cluster.me);
+        cluster.release_name(&me).await;
+        let command = match is_compute {
+            true => Command::Compute(ComputeChange::Register(me, None)),
+            false => Command::PutNode(me),
+        };
+        match cluster.propose(command).await {
             Ok(_) => {}
+            // The cluster has just forgotten this node, which now enrols again.
+            Err(ProposeError::Rejected(Rejected::NoKey)) if is_compute => return Ok(false),
             Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
             Err(error) => {
                 tracing::debug!(%error, "this node is not registered yet");

@@ -341,7 +341,7 @@ impl RepairController {
         };
         let now = Instant::now();
         self.silent.retain(|node, _| !reports.contains_key(node));
-        for node in catalogue.nodes().filter(|node| !reports.contains_key(&node.id)) {
+        for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
             let since = *self.silent.entry(node.id).or_insert(now);
             observed.silent_ms.insert(node.id, (now - since).as_millis() as u64);
         }

@@ -162,12 +162,12 @@ pub(crate) fn portal_group_tag(catalogue: &Catalogue, node: NodeId) -> u16 {
     node_number(catalogue, node, u16::MAX)
 }
 
-/// Derives a number from 1 to `max` from a node's id. It is unique among up to `max` nodes.
+/// Derives a number from 1 to `max` from a node's id. It is unique among up to `max` active nodes.
 pub(crate) fn node_number(catalogue: &Catalogue, node: NodeId, max: u16) -> u16 {
     let mut taken = BTreeSet::new();
-    let known = catalogue.nodes().map(|known| known.id).filter(|known| *known != node);
-    // On a collision, the node with the lower id keeps the tag.
-    for id in known.take_while(|known| *known < node).chain([node]) {
+    // On a collision, a storage node keeps the number, and otherwise the node with the lower id.
+    let known: BTreeSet<_> = catalogue.active_nodes().map(|it| (it.is_compute, it.id)).collect();
+    for id in known.range(..(catalogue.is_compute(node), node)).map(|(_, id)| *id).chain([node]) {
         let [high, low, ..] = id.to_bytes();
         let mut number = u16::from_be_bytes([high, low]).saturating_sub(1) % max + 1;
         while taken.len() < max.into() && !taken.insert(number) {

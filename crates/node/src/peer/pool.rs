@@ -21,7 +21,7 @@ use tokio::{io::AsyncWriteExt as _, sync::oneshot, time::timeout};
 const IDLE_MAX: usize = 4;
 /// The limit on addresses with idle connections, which exceeds any cluster's size. When it is
 /// reached, all idle connections are closed, and are reopened on demand.
-const ADDRESSES_MAX: usize = 1024;
+const ADDRESSES_MAX: usize = 2048;
 
 /// Connections to other nodes. Clones share them.
 #[derive(Clone)]
@@ -130,6 +130,14 @@ impl PeerPool {
     #[cfg(test)]
     pub(super) fn idle_connections(&self, address: &str) -> usize {
         self.idle.lock().get(address).map_or(0, Vec::len)
+    }
+
+    /// Closes the idle connections to nodes that have left the cluster.
+    pub(crate) fn close_departed(&self, is_known: impl Fn(NodeId) -> bool) {
+        self.idle.lock().retain(|_, list| {
+            list.retain(|idle| is_known(idle.node));
+            !list.is_empty()
+        });
     }
 
     fn take_idle(&self, to: Option<NodeId>, address: &str) -> Option<IdleConnection> {

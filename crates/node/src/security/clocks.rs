@@ -25,7 +25,7 @@ impl SteadyClock {
 
 /// Reads the clock of every node that answers. Nodes of earlier releases do not.
 pub(crate) async fn read(security: &Security) -> Clocks {
-    let answers = security.cluster.query_all(PeerQuery::Clock, REPORT_MAX).await.into_iter();
+    let answers = security.cluster.query_active(PeerQuery::Clock, REPORT_MAX).await.into_iter();
     let others = answers.filter_map(|(node, answer)| match answer {
         Ok(PeerResponse::Clock(now_s)) if node != security.cluster.me.id => Some(now_s),
         _ => None,

@@ -4,21 +4,24 @@
 
 use super::{BARRIER_MAX, Security, SecurityError, TokenRejection, catch_up, follow};
 use crate::{
-    NodeError,
+    NodeError, SecurityConfig,
     peer::{PeerQuery, QueryError},
 };
 use holdfast_api::AuditEvent;
+use holdfast_io::text;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
-use holdfast_meta::{Command, NodeSpec, ProposeError, SecurityChange};
+use holdfast_meta::{Command, ComputeChange, NodeSpec, ProposeError, SecurityChange};
 use holdfast_trust::{Fingerprint, KeyStore, Right, Token};
 use holdfast_types::{Backoff, NodeId};
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// The first delay before all seeds are tried again.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
 /// The maximum delay, which is short because the node waits for the result.
 const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The interval at which a compute node without a leader checks that its key is still listed.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of distinct errors that are logged during a join.
 const CAUSES_MAX: usize = 64;
 
@@ -41,9 +44,7 @@ pub(crate) async fn join(
     }
     // The key must be durable before the cluster trusts it.
     security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
-    let (name, address, cluster) =
-        (me.name.clone(), me.peer.clone(), security.cluster.meta.cluster());
-    let applicant = Applicant { token, cluster, node: me.id, name, address };
+    let applicant = applicant(security, token);
     let mut said = BTreeSet::new();
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
@@ -68,6 +69,57 @@ pub(crate) async fn join(
         }
         sleep(backoff.next_delay()).await;
     }
+}
+
+fn applicant(security: &Security, token: Token) -> Applicant {
+    let (me, meta) = (&security.cluster.me, &security.cluster.meta);
+    let (name, address) = (me.name.clone(), me.peer.clone());
+    Applicant {
+        token,
+        cluster: meta.cluster(),
+        node: me.id,
+        name,
+        address,
+        is_compute: meta.is_compute(),
+    }
+}
+
+/// Enrols a compute node again whenever the cluster has forgotten it. Runs until it is dropped.
+pub(crate) async fn rejoin(security: Arc<Security>, config: SecurityConfig, seeds: Vec<String>) {
+    let mut logged = BTreeSet::new();
+    loop {
+        sleep(REJOIN_INTERVAL).await;
+        if security.cluster.meta.status().leader.is_some() {
+            logged.clear();
+            continue;
+        }
+        for address in addresses(&security, &seeds) {
+            // A node whose key is still listed has only lost the leader.
+            if fetch(&security, &address).await.is_ok() {
+                break;
+            }
+            let Err(cause) = apply_again(&security, &config, &address).await else { break };
+            if logged.len() < CAUSES_MAX && logged.insert(cause.to_string()) {
+                tracing::warn!(address, %cause, "cannot rejoin the cluster; retrying");
+            }
+        }
+    }
+}
+
+async fn apply_again(
+    security: &Security,
+    config: &SecurityConfig,
+    address: &str,
+) -> Result<(), SecurityError> {
+    // The file may have been given a newer token since the node started.
+    let text = config
+        .join_token_file
+        .as_ref()
+        .and_then(|file| text::read(file, text::SMALL_BYTES_MAX).ok());
+    let token = text.and_then(|it| it.parse().ok()).or_else(|| config.join_token.clone()?.ok());
+    let missing = || SecurityError::Withheld("--join-token-file has no token".to_owned());
+    let applicant = applicant(security, token.ok_or_else(missing)?);
+    take(security, security.gate.apply(address, Some(applicant)).await?).await
 }
 
 /// The addresses of the seeds and the known members, except this node's own.
@@ -160,7 +212,7 @@ async fn admit(
     applicant: Applicant,
     from: SocketAddr,
 ) -> Result<(), AdmissionReply> {
-    let Applicant { token, cluster, node, name, address } = applicant;
+    let Applicant { token, cluster, node, name, address, is_compute } = applicant;
     let catalogue = security.cluster.catalogue();
     let what = format!("join as node {name} ({node}) at {address}");
     let event =
@@ -203,9 +255,13 @@ async fn admit(
     let mut entry = security.audit.begun(event(&who)).await;
     // The node supplies these fields when it registers.
     let (zone, api, nbd) = Default::default();
-    let enrol =
-        SecurityChange::Enrol(NodeSpec { id: node, name, zone, peer: address, api, nbd }, key);
-    let enrolled = security.cluster.propose(Command::Security(enrol)).await;
+    let spec = NodeSpec { id: node, name, zone, peer: address, api, nbd };
+    security.cluster.release_name(&spec).await;
+    let enrol = match is_compute {
+        true => Command::Compute(ComputeChange::Register(spec, Some(key))),
+        false => Command::Security(SecurityChange::Enrol(spec, key)),
+    };
+    let enrolled = security.cluster.propose(enrol).await;
     entry.outcome =
         enrolled.as_ref().map_or_else(|error| format!("failed: {error}"), |_| "done".to_owned());
     security.audit.ended(entry).await;

@@ -50,7 +50,10 @@ pub(crate) async fn revoke_node_key(
 pub(super) async fn advance_rotation(security: &Security) -> Result<(), SecurityError> {
     let me = security.cluster.me.id;
     let (catalogue, group) = (security.cluster.catalogue(), security.cluster.meta.status());
-    for node in catalogue.trust_store().nodes() {
+    // A compute node leaves this to the storage nodes, which are far fewer.
+    for node in
+        catalogue.trust_store().nodes().into_iter().filter(|_| !security.cluster.meta.is_compute())
+    {
         // A node keeps its key until it has left the group, which may need its vote to remove it.
         if catalogue.was_removed(node) && !group.changing && !group.addresses.contains_key(&node) {
             revoke_node_key(security, node).await?;

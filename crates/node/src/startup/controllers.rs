@@ -37,7 +37,6 @@ pub(super) fn spawn(
     let (disks, placement) = (node.disks.clone(), node.placement.clone());
     tasks.spawn_fallible(Box::pin(attachments.run()));
     tasks.spawn_fallible(Box::pin(Reconciler::new(cluster(), disks, placement, registered).run()));
-    tasks.spawn(RepairController::new(cluster(), node.rules).run());
     tasks.spawn(scrub::run(cluster(), node.scrubs.clone(), config.timing.scrub));
     let disk_monitor = DiskMonitor {
         cluster: cluster(),
@@ -55,11 +54,16 @@ pub(super) fn spawn(
     tasks.spawn(data_dir_monitor.run(data));
     tasks.spawn(expiry::announce(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
-    tasks.spawn(backups::detached::run(node.backups.clone()));
-    tasks.spawn(backups::relink::run(node.backups.clone()));
+    tasks.spawn(backups::checks::run(node.backups.clone()));
+    // The other controllers act on the leader, or keep what a recovery needs.
+    if config.is_compute {
+        return;
+    }
+    tasks.spawn(RepairController::new(cluster(), node.rules).run());
     tasks.spawn(voter_events::run(cluster()));
     tasks.spawn(snapshots::leader::run(cluster()));
-    tasks.spawn(backups::checks::run(node.backups.clone()));
+    tasks.spawn(backups::detached::run(node.backups.clone()));
+    tasks.spawn(backups::relink::run(node.backups.clone()));
     tasks.spawn(backups::drills::run(node.backups.clone()));
     tasks.spawn(backups::collector::run(node.backups.clone()));
     tasks.spawn(backups::settings::run(node.backups.clone()));

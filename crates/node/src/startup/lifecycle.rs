@@ -195,7 +195,7 @@ impl RunningNode {
         let meta = MetaConfig {
             only_joins: replicas
                 .any(|held| ReplicaLabel::from_bytes(&held.replica_label).is_some()),
-            bootstrap_mode: if config.security.join_token.is_some() {
+            bootstrap_mode: if config.security.join_token.is_some() || config.is_compute {
                 BootstrapMode::Never
             } else {
                 config.bootstrap
@@ -208,6 +208,8 @@ impl RunningNode {
             election_ms: config.timing.election_ms,
             voters: config.voters,
             level_policy: config.level_policy,
+            is_compute: config.is_compute,
+            forget_after_ms: config.timing.forget_after_ms,
             replace_after_ms: config.timing.replace_after_ms,
         };
         let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
@@ -233,6 +235,8 @@ impl RunningNode {
         let security =
             Arc::new(Security::new(cluster.clone(), gate, &config.security, &data, exposure));
         let connections = ConnectionLimiter::new(capacity);
+        // The seeds of a compute node say nothing about the size of the cluster.
+        let expected = if config.is_compute { &[] } else { &config.seeds[..] };
         let context = NodeContext::new(NodeHandles {
             backups: Backups::new(cluster.clone(), security.clone()),
             cluster,
@@ -242,7 +246,7 @@ impl RunningNode {
             clients: ClientRegistry::default(),
             sector_mismatches: SectorSizeMismatches::default(),
             attachments: AttachFailures::default(),
-            diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), &config.seeds),
+            diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), expected),
             disks: inventory,
             data_dir_fault: Arc::default(),
             store: config.store.clone(),
@@ -349,6 +353,13 @@ impl RunningNode {
         self.reconciling.spawn(keys);
         if let Some(token) = &config.security.join_token {
             enrol::join(&self.context.security, token, &config.seeds).await?;
+            if config.is_compute {
+                self.reconciling.spawn(enrol::rejoin(
+                    self.context.security.clone(),
+                    config.security.clone(),
+                    config.seeds.clone(),
+                ));
+            }
         }
         self.join().await?;
         let monitoring = self.acceptor.monitor_clients().await;

@@ -37,6 +37,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         advertise: None,
         seeds: Vec::new(),
         bootstrap: holdfast_meta::BootstrapMode::Together,
+        is_compute: false,
         level_policy: holdfast_meta::LevelPolicy::Auto,
         nbd: None,
         nbd_advertise: None,

@@ -24,6 +24,8 @@ pub struct Node {
     pub configured_tags: Tags,
     /// The tags that operators have added.
     pub added_tags: Tags,
+    /// The node uses volumes, but has no disks and is not a member of the Raft group.
+    pub is_compute: bool,
 }
 
 fields!(Node {
@@ -39,6 +41,7 @@ fields!(Node {
         7 => scheduling_state,
         8 => configured_tags,
         9 => added_tags,
+        10 => is_compute,
     }
 });
 

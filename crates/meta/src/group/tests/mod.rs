@@ -7,6 +7,7 @@ mod failing;
 mod forming;
 mod levels;
 mod moving;
+mod observers;
 mod recovered;
 
 use super::*;
@@ -108,6 +109,7 @@ struct Host {
     seeds: Vec<String>,
     tuning: Tuning,
     level_policy: LevelPolicy,
+    is_compute: bool,
     group: Option<MetaGroup>,
 }
 
@@ -123,6 +125,7 @@ impl Host {
             seeds: Vec::new(),
             tuning: Tuning::default(),
             level_policy: LevelPolicy::Auto,
+            is_compute: false,
             group: None,
         }
     }
@@ -136,6 +139,8 @@ impl Host {
             only_joins: false,
             bootstrap_mode: crate::BootstrapMode::Together,
             level_policy: self.level_policy,
+            is_compute: self.is_compute,
+            forget_after_ms: u64::MAX,
             dir: self.dir.path().join("meta"),
             node: self.id,
             advertise: self.address.clone(),

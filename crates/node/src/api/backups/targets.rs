@@ -126,7 +126,7 @@ async fn store(
     target: &BackupTarget,
 ) -> Result<(), ErrorBody> {
     let probe = PeerQuery::Backup(BackupQuery::Probe(Box::new(target.clone())));
-    for (node, answer) in context.cluster.query_all(probe, PROBE_MAX).await {
+    for (node, answer) in context.cluster.query_active(probe, PROBE_MAX).await {
         if let Err(QueryError::Failed(cause)) = answer {
             let message =
                 format!("node {} cannot use the target: {cause}", name_of(&context.cluster, node));

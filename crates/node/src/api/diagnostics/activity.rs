@@ -131,7 +131,8 @@ impl ClusterLoad {
         let volumes = candidates.into_iter().filter(|id| listed.insert(*id));
         let volumes = volumes.filter_map(|id| self.volume(context, &catalogue, health, id));
         let count = filter.top.map_or(LISTED_DEFAULT, |top| top as usize).min(LISTED_MAX);
-        let mut nodes: Vec<_> = catalogue.nodes().map(|node| self.node(&catalogue, node)).collect();
+        let mut nodes: Vec<_> =
+            catalogue.active_nodes().map(|node| self.node(&catalogue, node)).collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let mut disks: Vec<_> = catalogue.disks().map(|disk| self.disk(context, disk)).collect();
         disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));

@@ -23,7 +23,7 @@ pub(super) struct ClusterHealth {
 
 impl ClusterHealth {
     pub(super) fn new(view: ClusterView) -> Self {
-        let offline = view.nodes().into_iter().filter(|node| !node.online);
+        let offline = view.active_nodes().into_iter().filter(|node| !node.online);
         let ClusterView { catalogue, evidence, conditions, .. } = view;
         let mut worst: Vec<_> = conditions
             .unhealthy()

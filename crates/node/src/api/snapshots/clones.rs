@@ -109,7 +109,7 @@ fn specify(
     let mut min_replicas = create.min_replicas.unwrap_or(source.min_replicas.min(replicas));
     // Cap the minimum at the number of nodes, or writes would block until the cluster grows.
     if create.allow_degraded && min_replicas <= replicas {
-        let nodes = u8::try_from(cluster.catalogue().nodes().count()).unwrap_or(u8::MAX);
+        let nodes = u8::try_from(cluster.catalogue().storage_nodes().count()).unwrap_or(u8::MAX);
         min_replicas = min_replicas.min(nodes);
     }
     if !(1..=holdfast_meta::MEMBERS_MAX).contains(&usize::from(replicas)) {

@@ -43,10 +43,11 @@ impl ClusterView {
 
     /// Asks every node about itself and its disks. The view has no volumes and no conditions.
     pub(in crate::api) async fn without_volumes(context: &NodeContext) -> Self {
+        let catalogue = context.cluster.catalogue();
         Self::of_cluster(
             context,
-            context.cluster.catalogue(),
-            &Scope::disks(all_nodes(&context.cluster)),
+            catalogue.clone(),
+            &Scope::disks(all_nodes(&context.cluster, &catalogue)),
         )
         .await
     }
@@ -111,9 +112,9 @@ impl ClusterView {
     ) -> Self {
         let scope =
             match volumes.len() > SCOPE_VOLUMES_MAX || volumes.len() == catalogue.volume_count() {
-                true => Scope::everything(all_nodes(&context.cluster)),
+                true => Scope::everything(all_nodes(&context.cluster, catalogue)),
                 false => {
-                    let nodes = Scope::disks(all_nodes(&context.cluster));
+                    let nodes = Scope::disks(all_nodes(&context.cluster, catalogue));
                     volumes.iter().fold(nodes, |scope, it| scope.with_volume(catalogue, it))
                 }
             };
@@ -145,12 +146,20 @@ impl ClusterView {
 
     async fn of_cluster(context: &NodeContext, catalogue: Arc<Catalogue>, scope: &Scope) -> Self {
         let nodes: Vec<NodeId> = scope.nodes().collect();
-        let (view, snapshot_bytes, metadata_faults) = tokio::join!(
+        let has_compute = catalogue.nodes().any(|node| node.is_compute);
+        let presence = async {
+            match has_compute {
+                true => context.cluster.meta.presence(REPORT_MAX).await,
+                false => BTreeMap::new(),
+            }
+        };
+        let (view, snapshot_bytes, metadata_faults, presence) = tokio::join!(
             Self::of_scope(context, catalogue, scope, nodes.clone()),
             context.cluster.snapshot_space(nodes.clone()),
-            context.cluster.metadata_faults(nodes)
+            context.cluster.metadata_faults(nodes),
+            presence
         );
-        Self { snapshot_bytes, metadata_faults, ..view }
+        Self { snapshot_bytes, metadata_faults, presence, ..view }
     }
 
     async fn of_scope(
@@ -174,7 +183,11 @@ impl ClusterView {
             }
         }
         Self {
-            me: Node::from((*context.cluster.me).clone()),
+            me: Node {
+                is_compute: context.cluster.meta.is_compute(),
+                ..Node::from((*context.cluster.me).clone())
+            },
+            presence: BTreeMap::new(),
             meta: context.cluster.meta.status(),
             reports,
             spaces: spaces.into_iter().map(|space| (space.disk, space)).collect(),
@@ -191,9 +204,9 @@ impl ClusterView {
     }
 }
 
-/// The nodes in the catalogue, and this node even before it has registered.
-fn all_nodes(cluster: &Cluster) -> impl Iterator<Item = NodeId> {
-    cluster.node_ids().into_iter().chain([cluster.me.id])
+/// The active nodes, and this node even before it has registered.
+fn all_nodes(cluster: &Cluster, catalogue: &Catalogue) -> impl Iterator<Item = NodeId> {
+    catalogue.active_nodes().map(|node| node.id).chain([cluster.me.id])
 }
 
 async fn vitals(cluster: &Cluster, node: NodeId) -> Option<(NodeId, Vitals)> {

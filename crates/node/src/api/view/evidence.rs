@@ -47,7 +47,7 @@ impl ClusterView {
             })
         });
         let history = context.diagnostics.history.borrow().clone();
-        let nodes = [&self.me].into_iter().chain(self.catalogue.nodes());
+        let nodes = [&self.me].into_iter().chain(self.catalogue.active_nodes());
         Evidence {
             now_ms: now_ms(),
             me: self.me.id,

@@ -1,6 +1,6 @@
 //! Starts a task for each volume that this node serves, and wakes it when its volume changes.
 
-use super::AttachmentTask;
+use super::{AttachmentTask, peers::LeasePeers};
 use crate::{
     NodeError,
     cluster::{Cluster, work::Work},
@@ -36,6 +36,7 @@ pub(crate) struct AttachmentSupervisor {
     handles: AttachmentHandles,
     /// The peers that the shard was last given.
     peers: Option<Vec<(NodeId, String)>>,
+    lease_peers: LeasePeers,
     volumes: BTreeMap<VolumeId, TaskInputs>,
     tasks: JoinSet<VolumeId>,
 }
@@ -48,7 +49,13 @@ struct TaskInputs {
 
 impl AttachmentSupervisor {
     pub(crate) fn new(handles: AttachmentHandles) -> Self {
-        Self { handles, peers: None, volumes: BTreeMap::new(), tasks: JoinSet::new() }
+        Self {
+            handles,
+            peers: None,
+            lease_peers: LeasePeers::default(),
+            volumes: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
     }
 
     /// Runs until it is dropped.
@@ -61,12 +68,13 @@ impl AttachmentSupervisor {
         let (mut tracker, mut resync, mut ended) = (ChangeTracker::default(), Instant::now(), None);
         loop {
             let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
-            let volumes = match tracker.next(&catalogue, now) {
+            let pass = tracker.next(&catalogue, now);
+            let mut has_new_peers = matches!(pass, Pass::Full);
+            let mut volumes = match pass {
                 Pass::Full => {
-                    // Engines need the addresses of their replicas' nodes.
-                    self.update_peers(&catalogue).await?;
                     let here = catalogue.volumes_on(cluster.me.id).map(|volume| volume.id);
-                    let all: BTreeSet<_> = here.chain(self.volumes.keys().copied()).collect();
+                    let known = self.volumes.keys().copied().chain(self.lease_peers.volumes());
+                    let all: BTreeSet<_> = here.chain(known).collect();
                     resync = tracker.resynced(all.len(), now);
                     cluster.work.add(Work::Resync, all.len());
                     all
@@ -77,7 +85,17 @@ impl AttachmentSupervisor {
                 }
             };
             // The volume of a task that has ended may have been attached again meanwhile.
-            for volume in volumes.into_iter().chain(ended.take()) {
+            volumes.extend(ended.take());
+            for &volume in &volumes {
+                let is_served = self.volumes.get(&volume).is_some_and(|it| !it.desired.is_closed());
+                has_new_peers |=
+                    self.lease_peers.follow(&catalogue, cluster.me.id, volume, is_served);
+            }
+            // Engines need the addresses of their replicas' nodes before they start.
+            if has_new_peers {
+                self.update_peers(&catalogue).await?;
+            }
+            for volume in volumes {
                 self.follow(&catalogue, volume);
             }
             tokio::select! {
@@ -91,9 +109,7 @@ impl AttachmentSupervisor {
 
     async fn update_peers(&mut self, catalogue: &Catalogue) -> Result<(), NodeError> {
         let cluster = &self.handles.cluster;
-        let others =
-            catalogue.nodes().filter(|node| node.id != cluster.me.id && !node.peer.is_empty());
-        let peers: Vec<_> = others.map(|node| (node.id, node.peer.clone())).collect();
+        let peers = self.lease_peers.list(catalogue, cluster.me.id, cluster.meta.is_compute());
         if self.peers.as_ref() != Some(&peers) {
             cluster.shard.set_peers(peers.clone()).await.map_err(|_| NodeError::shard_gone())?;
             self.peers = Some(peers);

@@ -50,6 +50,7 @@ impl Reconciler {
             }
             let mut volumes = match tracker.next(&catalogue, now) {
                 Pass::Full => {
+                    self.cluster.close_departed();
                     let all = self.local_volumes(&catalogue).await?;
                     self.release_origins(&catalogue).await.map_err(|_| NodeError::shard_gone())?;
                     tracker.resynced(all.len(), now);

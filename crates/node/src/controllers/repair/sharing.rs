@@ -24,7 +24,7 @@ pub(super) async fn observe(
     if catalogue.volumes().all(|it| it.origin.is_none()) {
         return;
     }
-    let answering = catalogue.nodes().filter(|it| !observed.silent_ms.contains_key(&it.id));
+    let answering = catalogue.storage_nodes().filter(|it| !observed.silent_ms.contains_key(&it.id));
     let ask = |node| {
         let cluster = cluster.clone();
         async move { cluster.query(node, PeerQuery::SharedSpace(SpaceQuery::Layers), REPORT_MAX).await }
