@@ -11,12 +11,14 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {{- include "holdfast.metadata" (list . "node") | nindent 2 }}
 spec:
-  podSelector: {matchLabels: {{ include "holdfast.labels" "node" }}}
+  podSelector: &nodes
+    matchLabels: {app.kubernetes.io/name: holdfast}
+    matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [node, compute]}]
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 10819}]
       from:
-        - podSelector: {matchLabels: {{ include "holdfast.labels" "node" }}}
+        - podSelector: *nodes
     - ports: [{port: 10829}]
       from:
         - podSelector: {matchLabels: {app.kubernetes.io/name: holdfast}}
