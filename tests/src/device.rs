@@ -178,7 +178,7 @@ pub fn is_possible() -> bool {
     if !possible {
         println!("skipped, no FUSE or no loop devices here");
     }
-    possible && tools::run(&mut crate::command!("id", "-u")).is_ok_and(|said| said.out == "0\n")
+    possible && tools::run(&mut crate::command!("id", "-u")).is_ok_and(|output| output.out == "0\n")
 }
 
 /// A process that is killed when it is dropped.

@@ -127,7 +127,8 @@ impl Fixture {
     /// # Errors
     /// When the daemon does not answer, or not with JSON.
     pub fn status(&self) -> Result<serde_json::Value> {
-        let said = self.holdfast(&["status", "-o", "json"])?;
-        serde_json::from_str(&said.out).map_err(|error| Error::Tool(format!("{error}: {said:?}")))
+        let output = self.holdfast(&["status", "-o", "json"])?;
+        serde_json::from_str(&output.out)
+            .map_err(|error| Error::Tool(format!("{error}: {output:?}")))
     }
 }

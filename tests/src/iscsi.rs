@@ -73,17 +73,17 @@ pub fn run(test: &str, urls: &[String]) -> Result<Verdict> {
         }
         std::thread::sleep(LOOK_AGAIN);
     };
-    let said = readers.map(|reader| reader.join().unwrap_or_default());
-    Ok(judge(code, &said.concat()))
+    let output = readers.map(|reader| reader.join().unwrap_or_default());
+    Ok(judge(code, &output.concat()))
 }
 
 /// Derives the verdict from the exit code and the counts in the program's summary.
-fn judge(code: Option<i32>, said: &str) -> Verdict {
+fn judge(code: Option<i32>, output: &str) -> Verdict {
     let counts = |what: &str| -> Option<Vec<u32>> {
-        let line = said.lines().find_map(|line| line.trim().strip_prefix(what))?;
+        let line = output.lines().find_map(|line| line.trim().strip_prefix(what))?;
         Some(line.split_whitespace().filter_map(|word| word.parse().ok()).collect())
     };
-    let excused = u32::from(said.contains(PREMATURE));
+    let excused = u32::from(output.contains(PREMATURE));
     // The columns are total, ran, passed and failed.
     let passed = |counts: Option<Vec<u32>>| match counts.as_deref() {
         Some(&[total, ran, passed, _, ..]) => {
@@ -93,9 +93,9 @@ fn judge(code: Option<i32>, said: &str) -> Verdict {
     };
     let ended_well = code.is_some_and(|code| code == 0 || excused > 0);
     if !ended_well || !passed(counts("tests ")) || !passed(counts("asserts ")) {
-        return Verdict::Failed(said.to_owned());
+        return Verdict::Failed(output.to_owned());
     }
-    match said.contains("[SKIPPED]") {
+    match output.contains("[SKIPPED]") {
         true => Verdict::Skipped,
         false => Verdict::Passed,
     }
@@ -116,14 +116,14 @@ mod tests {
 
     #[test]
     fn only_the_first_of_two_runs_may_end_early() {
-        let said = |tests: &str, asserts: &str| {
+        let output = |tests: &str, asserts: &str| {
             format!("    1. test.c:157  - {PREMATURE}\n tests {tests} 0\n asserts {asserts} n/a\n")
         };
-        assert_eq!(judge(Some(1), &said("2 2 1 1", "23 23 22 1")), Verdict::Passed);
+        assert_eq!(judge(Some(1), &output("2 2 1 1", "23 23 22 1")), Verdict::Passed);
         for (tests, asserts) in
             [("1 1 0 1", "8 8 7 1"), ("2 2 0 2", "23 23 21 2"), ("2 2 1 1", "23 23 21 2")]
         {
-            let verdict = judge(Some(1), &said(tests, asserts));
+            let verdict = judge(Some(1), &output(tests, asserts));
             assert!(matches!(verdict, Verdict::Failed(_)), "{tests}, {asserts}");
         }
     }
@@ -133,10 +133,10 @@ mod tests {
         assert_eq!(judge(Some(0), &summary(3, 0)), Verdict::Passed);
         let skipped = format!("    [SKIPPED] no such thing\n{}", summary(3, 0));
         assert_eq!(judge(Some(0), &skipped), Verdict::Skipped);
-        for (code, said) in
+        for (code, output) in
             [(Some(0), summary(2, 1)), (None, summary(3, 0)), (Some(0), String::new())]
         {
-            assert!(matches!(judge(code, &said), Verdict::Failed(_)), "{said}");
+            assert!(matches!(judge(code, &output), Verdict::Failed(_)), "{output}");
         }
     }
 }

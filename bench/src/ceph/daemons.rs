@@ -57,8 +57,8 @@ impl Daemons {
     }
 
     fn ended(&self, name: &str) -> Error {
-        let said = fs::read_to_string(self.output(name)).unwrap_or_default();
-        Error::Server(format!("the Ceph daemon {name} has exited\n{said}"))
+        let printed = fs::read_to_string(self.output(name)).unwrap_or_default();
+        Error::Server(format!("the Ceph daemon {name} has exited\n{printed}"))
     }
 
     fn output(&self, name: &str) -> PathBuf {

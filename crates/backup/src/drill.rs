@@ -16,7 +16,7 @@ impl Root {
         self.live()
     }
 
-    /// Whether a root was unreadable, so that this one may lack backups.
+    /// Whether a root was unreadable, in which case backups may be missing from the list.
     #[must_use]
     pub fn follows_lost_root(&self) -> bool {
         !self.damage.roots.is_empty()

@@ -277,9 +277,9 @@ mod tests {
             ("parent = 5", &["parent"]),
             ("seed = ['nowhere']", &["HOST:PORT"]),
         ] {
-            let said = parse_node(file, &[]).unwrap_err();
+            let printed = parse_node(file, &[]).unwrap_err();
             for word in words {
-                assert!(said.contains(word), "{file}: {said}");
+                assert!(printed.contains(word), "{file}: {printed}");
             }
         }
         let gone = parse(["holdfast", "node", "--config", "/no/such"].map(Into::into));

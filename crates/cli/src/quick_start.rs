@@ -198,8 +198,10 @@ fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
     for arg in command.get_arguments() {
         let id = arg.get_id().as_str();
         let source = matches.value_source(id);
-        let said = matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable));
-        if let (true, Some(long), Some(values)) = (said, arg.get_long(), matches.get_raw(id)) {
+        let is_explicit =
+            matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable));
+        if let (true, Some(long), Some(values)) = (is_explicit, arg.get_long(), matches.get_raw(id))
+        {
             given.extend(values.map(|value| (format!("--{long}"), value.to_owned())));
         }
     }

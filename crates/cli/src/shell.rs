@@ -20,8 +20,8 @@ mod tests {
         assert_eq!(word("./holdfast-data"), "./holdfast-data");
         for text in ["", "a b", "it's", "\"$HOME\" `ls` \\", "*", "~", "a\nb", "ä;#&|<>", "%?=x"] {
             let script = format!("printf %s {}", word(text));
-            let said = Command::new("sh").arg("-c").arg(script).output().unwrap();
-            assert_eq!(String::from_utf8(said.stdout).unwrap(), text);
+            let printed = Command::new("sh").arg("-c").arg(script).output().unwrap();
+            assert_eq!(String::from_utf8(printed.stdout).unwrap(), text);
         }
     }
 }

@@ -83,7 +83,7 @@ impl Supervisor {
                     }
                 }
             }
-            if !served && let Some(failure) = self.hopeless() {
+            if !served && let Some(failure) = self.check_startup_failures() {
                 let _ = self.stop(signals).await;
                 return Err(failure);
             }
@@ -91,7 +91,7 @@ impl Supervisor {
     }
 
     /// Returns an error if so many nodes cannot start that no cluster can form.
-    fn hopeless(&self) -> Option<Failure> {
+    fn check_startup_failures(&self) -> Option<Failure> {
         let unable: Vec<&str> = self
             .children
             .iter()

@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// The sources of a node's wrapping keys. The first wraps, and all unwrap. Its futures need a
-/// tokio runtime with timers and sockets.
+/// The sources of a node's wrapping keys. Keys are wrapped with the first source, and unwrapped
+/// with any of them. The futures need a tokio runtime with timers and sockets.
 #[derive(Clone)]
 pub struct Keyring {
     sources: Vec<KeySource>,

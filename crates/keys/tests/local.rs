@@ -80,9 +80,9 @@ async fn weak_keys_are_refused_without_quoting_them() {
     let text = "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5IHN0YXBsZSAxMjM=";
     for weak in ["hunter2", &OLD[4..], &"deadbeef".repeat(8), &"ä".repeat(32), &counting, text] {
         let keys = keyring(&["env:KEYS"], &format!("{NEW}\n{weak}"));
-        let said = keys.wrap(1, &[9; 32]).await.unwrap_err().to_string();
-        assert!(said.contains("line 2") && said.contains("/dev/urandom"), "{said}");
-        assert!(!said.contains(weak) && !said.contains(NEW), "{said}");
+        let printed = keys.wrap(1, &[9; 32]).await.unwrap_err().to_string();
+        assert!(printed.contains("line 2") && printed.contains("/dev/urandom"), "{printed}");
+        assert!(!printed.contains(weak) && !printed.contains(NEW), "{printed}");
     }
     assert!(keyring(&["env:KEYS"], "# none").wrap(1, &[9; 32]).await.is_err());
 }
@@ -117,7 +117,10 @@ fn invalid_sources_are_refused_without_quoting_them() {
         "vault:http://127.0.0.1.example/v1/transit/keys/a",
         "vault:http://192.0.2.1/v1/transit/keys/a",
     ] {
-        let said = text.parse::<KeySource>().unwrap_err().to_string();
-        assert!(["hunter2", OLD, OLD_IN_HEX].iter().all(|secret| !said.contains(secret)), "{said}");
+        let printed = text.parse::<KeySource>().unwrap_err().to_string();
+        assert!(
+            ["hunter2", OLD, OLD_IN_HEX].iter().all(|secret| !printed.contains(secret)),
+            "{printed}"
+        );
     }
 }

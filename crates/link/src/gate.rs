@@ -416,9 +416,9 @@ impl PeerGate {
             state.logged = (now_s, BTreeSet::new());
         }
         let logged = &mut state.logged.1;
-        let has_room = logged.len() < REFUSALS_MAX
+        let has_space = logged.len() < REFUSALS_MAX
             && logged.iter().filter(|[of, ..]| of == peer).count() < PEER_REFUSALS_MAX;
-        let is_news = has_room && logged.insert([peer, what, cause].map(str::to_owned));
+        let is_news = has_space && logged.insert([peer, what, cause].map(str::to_owned));
         drop(state);
         if is_news {
             tracing::warn!(peer, cause, "{what}");

@@ -100,12 +100,14 @@ pub fn catalogue_from_labels(
     node: NodeId,
     found: &[FoundDisk],
 ) -> Result<Option<CatalogueExport>, Rejected> {
-    let replica_labels =
-        found.iter().flat_map(|disk| &disk.replicas).filter_map(|said| said.replica_label.as_ref());
+    let replica_labels = found
+        .iter()
+        .flat_map(|disk| &disk.replicas)
+        .filter_map(|reported| reported.replica_label.as_ref());
     let newest = replica_labels.max_by_key(|replica_label| replica_label.rank());
     let cluster = newest.map_or_else(ClusterId::random, |replica_label| replica_label.cluster);
-    let is_ours = |said: &&LabelReport| {
-        said.replica_label.as_ref().is_none_or(|replica_label| replica_label.cluster == cluster)
+    let is_ours = |reported: &&LabelReport| {
+        reported.replica_label.as_ref().is_none_or(|replica_label| replica_label.cluster == cluster)
     };
     let mut catalogue = Catalogue::default();
     catalogue.apply(&Command::InitCluster { cluster })?;
@@ -117,23 +119,24 @@ pub fn catalogue_from_labels(
     for FoundDisk { disk, path, replicas } in found {
         let (id, path) = (*disk, path.clone());
         catalogue.apply(&Command::PutDisk(DiskSpec { id, node, path, capacity_bytes: 0 }))?;
-        all.extend(replicas.iter().filter(is_ours).map(|said| (id, said)));
+        all.extend(replicas.iter().filter(is_ours).map(|reported| (id, reported)));
     }
     // If two volumes have the same name, a retained volume loses it. Otherwise, the more recently
     // used volume keeps it.
-    let is_retained =
-        |said: &LabelReport| said.replica_label.as_ref().is_some_and(|it| it.lineage.retained);
-    all.sort_by_key(|(_, said)| {
-        (is_retained(said), std::cmp::Reverse(said.promised), said.replica)
+    let is_retained = |reported: &LabelReport| {
+        reported.replica_label.as_ref().is_some_and(|it| it.lineage.retained)
+    };
+    all.sort_by_key(|(_, reported)| {
+        (is_retained(reported), std::cmp::Reverse(reported.promised), reported.replica)
     });
     if all.is_empty() {
         return Ok(None);
     }
-    for (disk, said) in all {
-        let member = ReplicaMember { replica: said.replica, node, disk, ready: true };
-        let (reminder, floor) = (Box::new(said.clone()), Epoch::ZERO);
+    for (disk, reported) in all {
+        let member = ReplicaMember { replica: reported.replica, node, disk, ready: true };
+        let (reminder, floor) = (Box::new(reported.clone()), Epoch::ZERO);
         catalogue.apply(&Command::Adopt { report: reminder, member, floor })?;
-        if let Some(restore) = catalogue.lineage_to_restore(said) {
+        if let Some(restore) = catalogue.lineage_to_restore(reported) {
             catalogue.apply(&restore)?;
         }
     }
@@ -180,10 +183,10 @@ pub async fn probe_voters(
 /// The earliest time that [`rebuild`] may be given. An incarnation is derived from a wall clock, so
 /// an earlier recovery may lie in the future, and only the replicas on these disks may know of it.
 pub fn earliest<'a>(found: impl IntoIterator<Item = &'a FoundDisk>) -> Duration {
-    let seen = found.into_iter().flat_map(|disk| &disk.replicas).map(|said| {
-        said.promised
-            .get()
-            .max(said.replica_label.as_ref().map_or(0, |replica_label| replica_label.incarnation.0))
+    let seen = found.into_iter().flat_map(|disk| &disk.replicas).map(|reported| {
+        reported.promised.get().max(
+            reported.replica_label.as_ref().map_or(0, |replica_label| replica_label.incarnation.0),
+        )
     });
     Duration::from_micros(seen.max().unwrap_or(0).saturating_add(EPOCHS_UNKNOWN))
 }

@@ -36,7 +36,7 @@ pub enum ReplicaAction {
     Create(NewVolume),
     /// Like [`Self::Create`], for a first member of a clone, which must never be created blank.
     CreateClone {
-        /// The replica.
+        /// The replica to create.
         new: NewVolume,
         /// The snapshot on the same disk that the clone starts from.
         origin: SnapshotId,
@@ -169,7 +169,8 @@ pub fn may_reset(epoch: Epoch, set: &ReplicaSet, held: &VolumeReport) -> bool {
 
 fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option<ReplicaAction> {
     let Volume { id, epoch, history, ref set, .. } = *volume;
-    // A replica that may have lost promises must learn their upper bound first (`floored`).
+    // A replica that may have forgotten which epochs it promised must first learn an upper bound
+    // for them (`floored`).
     if needs_new_history(volume, held) {
         held.floored.then_some(ReplicaAction::BeginHistory { epoch, history })
     } else if held.map_lost {

@@ -67,8 +67,8 @@ pub async fn mount(
                     .to_owned(),
             ));
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        said.lines().next().unwrap_or_default().clone_into(&mut cause);
+        let printed = String::from_utf8_lossy(&output.stderr);
+        printed.lines().next().unwrap_or_default().clone_into(&mut cause);
         sleep(RETRY_INTERVAL).await;
     }
     Err(Error::Waiting(format!("cannot mount {source}: {cause}")))

@@ -130,7 +130,7 @@ impl LogSender<'_> {
             }
             self.send_commit_notice(id);
         }
-        self.introduce()
+        self.send_first_appends()
     }
 
     /// Sends a separate commit notice if the next append should not be waited for. That applies to
@@ -186,12 +186,12 @@ impl LogSender<'_> {
 
     /// Starts each new stream with an append, even an empty one. It confirms to the member that its
     /// log matches the engine's, so that it can serve reads and act as a catch-up source.
-    fn introduce(&mut self) -> bool {
-        let strangers = self.members.which(|m| m.is(LinkState::Streaming) && !m.introduced);
-        for id in strangers.iter() {
+    fn send_first_appends(&mut self) -> bool {
+        let new_streams = self.members.which(|m| m.is(LinkState::Streaming) && !m.introduced);
+        for id in new_streams.iter() {
             self.send_empty_append(id);
         }
-        !strangers.is_empty()
+        !new_streams.is_empty()
     }
 
     /// Sends an empty append, which carries only the commit LSN.

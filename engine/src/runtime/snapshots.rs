@@ -37,15 +37,15 @@ impl ShardHandle {
     }
 
     /// Returns whether a replica can store a create or a revert
-    /// ([`holdfast_replica::DiskStore::has_room_for_snapshot`]).
-    pub async fn has_room_for_snapshot(
+    /// ([`holdfast_replica::DiskStore::has_space_for_snapshot`]).
+    pub async fn has_space_for_snapshot(
         &self,
         disk: DiskId,
         volume: VolumeId,
     ) -> Result<bool, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
-                shard.inner.core.borrow_mut().has_room_for_snapshot(disk, volume)
+                shard.inner.core.borrow_mut().has_space_for_snapshot(disk, volume)
             })
             .await?
     }

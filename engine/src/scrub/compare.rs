@@ -73,14 +73,14 @@ impl Comparison {
     /// Compares the replicas' digests for one range of slots. `None` stands for a replica that no
     /// longer takes part.
     pub(super) fn add(&mut self, chunks: &[Option<ReplicaDigests>]) {
-        let said = || chunks.iter().flatten();
-        for corrupt in said().map(|chunk| &chunk.corrupt) {
+        let reported = || chunks.iter().flatten();
+        for corrupt in reported().map(|chunk| &chunk.corrupt) {
             self.unreadable.extend(corrupt);
             self.unreadable_copies += corrupt.len() as u64;
         }
-        let mut slots: BTreeSet<SlotNo> = said().flat_map(|c| c.sums.keys().copied()).collect();
+        let mut slots: BTreeSet<SlotNo> = reported().flat_map(|c| c.sums.keys().copied()).collect();
         let slot_of = |block: &u64| SlotNo::new(block / SLOT_BLOCKS as u64);
-        slots.extend(said().flat_map(|chunk| chunk.corrupt.iter().map(slot_of)));
+        slots.extend(reported().flat_map(|chunk| chunk.corrupt.iter().map(slot_of)));
         for slot in slots {
             for block in 0..SLOT_BLOCKS {
                 let values: Vec<_> =

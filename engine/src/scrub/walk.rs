@@ -272,9 +272,9 @@ impl Walk {
             if !questions.is_empty() {
                 return WalkStep::Ask(questions);
             }
-            let said =
+            let take_chunk =
                 |one: &mut WalkReplica| one.error.is_none().then(|| std::mem::take(&mut one.chunk));
-            let chunks: Vec<_> = self.replicas.iter_mut().map(said).collect();
+            let chunks: Vec<_> = self.replicas.iter_mut().map(take_chunk).collect();
             self.walked.found.add(&chunks);
             if self.left.is_empty() {
                 return self.end();

@@ -126,13 +126,13 @@ impl AttachedVolume {
             EngineCommand::Append { append, .. } => ToReplica::Append(append),
             EngineCommand::Commit { lsn, .. } => ToReplica::Commit(lsn),
             EngineCommand::Read { tag, epoch, at, range, .. } => {
-                ToReplica::Read { tag: stream.asks(tag, range), epoch, at, range }
+                ToReplica::Read { tag: stream.track_request(tag, range), epoch, at, range }
             }
             EngineCommand::ReadAuthMetadata { tag, epoch, at, range, .. } => {
-                ToReplica::ReadAuth { tag: stream.asks(tag, range), epoch, at, range }
+                ToReplica::ReadAuth { tag: stream.track_request(tag, range), epoch, at, range }
             }
             EngineCommand::Status { tag, epoch, at, range, .. } => {
-                ToReplica::Status { tag: stream.asks(tag, range), epoch, at, range }
+                ToReplica::Status { tag: stream.track_request(tag, range), epoch, at, range }
             }
             EngineCommand::Reserve { tag, range, .. } => {
                 ToReplica::Reserve { tag: StreamTag(tag.0), range }

@@ -45,20 +45,20 @@ impl ShardCore {
     }
 
     /// Returns whether a replica can store a create or a revert
-    /// ([`DiskStore::has_room_for_snapshot`]).
+    /// ([`DiskStore::has_space_for_snapshot`]).
     ///
     /// # Errors
     ///
     /// The same as for [`Self::create_replica`].
-    pub fn has_room_for_snapshot(
+    pub fn has_space_for_snapshot(
         &mut self,
         disk: DiskId,
         volume: VolumeId,
     ) -> Result<bool, ReplicaError> {
         self.working_disk(disk)?;
-        let mut has_room = false;
-        self.change_disk(disk, |disk_store| has_room = disk_store.has_room_for_snapshot(volume));
-        Ok(has_room)
+        let mut has_space = false;
+        self.change_disk(disk, |disk_store| has_space = disk_store.has_space_for_snapshot(volume));
+        Ok(has_space)
     }
 
     /// Asks a replica about its snapshots ([`DiskStore::snapshot_request`]).

@@ -53,7 +53,7 @@ impl MemberStream {
     }
 
     /// Records that a read or query for `range` is being sent.
-    pub(super) fn asks(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
+    pub(super) fn track_request(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
         self.outstanding.insert(tag.0, range.count);
         StreamTag(tag.0)
     }

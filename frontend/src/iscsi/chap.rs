@@ -81,7 +81,7 @@ impl Chap {
         self.step == ChapStep::Done
     }
 
-    /// Handles the keys of one request and appends the response keys to `said`. Returns the
+    /// Handles the keys of one request and appends the response keys to `reply_text`. Returns the
     /// initiator's CHAP name from the step that authenticates it.
     ///
     /// # Errors
@@ -89,16 +89,16 @@ impl Chap {
     pub(super) fn advance<'a>(
         &mut self,
         find: impl Fn(&str) -> Option<&'a str>,
-        said: &mut TextPairs,
+        reply_text: &mut TextPairs,
     ) -> Result<Option<String>, ChapRefused> {
         match self.step {
             ChapStep::Method => {
                 let Some(offered) = find("AuthMethod") else { return Ok(None) };
                 if !offered.split(',').any(|method| method == "CHAP") {
-                    said.push("AuthMethod", "Reject");
+                    reply_text.push("AuthMethod", "Reject");
                     return Err(ChapRefused("CHAP authentication is required"));
                 }
-                said.push("AuthMethod", "CHAP");
+                reply_text.push("AuthMethod", "CHAP");
                 self.step = ChapStep::Algorithm;
             }
             ChapStep::Algorithm => {
@@ -108,9 +108,9 @@ impl Chap {
                 let Some((number, algorithm)) = known.next() else {
                     return Err(ChapRefused("it supports neither MD5 nor SHA-256 for CHAP"));
                 };
-                said.push("CHAP_A", &number.to_string());
-                said.push("CHAP_I", &self.id.to_string());
-                said.push("CHAP_C", &hex(&self.challenge));
+                reply_text.push("CHAP_A", &number.to_string());
+                reply_text.push("CHAP_I", &self.id.to_string());
+                reply_text.push("CHAP_C", &hex(&self.challenge));
                 self.step = ChapStep::Response(*algorithm);
             }
             ChapStep::Response(algorithm) => {
@@ -119,7 +119,7 @@ impl Chap {
                 };
                 self.judge(algorithm, name, response)?;
                 if let (Some(id), Some(challenge)) = (find("CHAP_I"), find("CHAP_C")) {
-                    self.answer(algorithm, id, challenge, said)?;
+                    self.answer(algorithm, id, challenge, reply_text)?;
                 }
                 self.step = ChapStep::Done;
                 return Ok(Some(name.to_owned()));
@@ -148,7 +148,7 @@ impl Chap {
         algorithm: Algorithm,
         id: &str,
         challenge: &str,
-        said: &mut TextPairs,
+        reply_text: &mut TextPairs,
     ) -> Result<(), ChapRefused> {
         let Some((name, secret)) = self.credentials.target() else {
             return Err(ChapRefused(
@@ -163,8 +163,8 @@ impl Chap {
         if challenge == self.challenge {
             return Err(ChapRefused("it sent the target's own challenge back"));
         }
-        said.push("CHAP_N", name);
-        said.push("CHAP_R", &hex(&algorithm.response(id, secret.bytes(), &challenge)));
+        reply_text.push("CHAP_N", name);
+        reply_text.push("CHAP_R", &hex(&algorithm.response(id, secret.bytes(), &challenge)));
         Ok(())
     }
 }
@@ -181,18 +181,21 @@ mod tests {
         Chap::new(Credentials::parse(text).unwrap(), 3, CHALLENGE)
     }
 
-    fn say(chap: &mut Chap, asked: &[(&str, &str)]) -> Result<Vec<(String, String)>, ChapRefused> {
-        let mut said = TextPairs::default();
+    fn exchange(
+        chap: &mut Chap,
+        asked: &[(&str, &str)],
+    ) -> Result<Vec<(String, String)>, ChapRefused> {
+        let mut reply_text = TextPairs::default();
         let find = |key: &str| asked.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
-        chap.advance(find, &mut said)?;
-        let said = pairs(said.bytes()).unwrap();
-        Ok(said.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+        chap.advance(find, &mut reply_text)?;
+        let reply_text = pairs(reply_text.bytes()).unwrap();
+        Ok(reply_text.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
     }
 
     fn until_challenge(algorithms: &str) -> Chap {
         let mut chap = chap();
-        say(&mut chap, &[("AuthMethod", "None,CHAP")]).unwrap();
-        say(&mut chap, &[("CHAP_A", algorithms)]).unwrap();
+        exchange(&mut chap, &[("AuthMethod", "None,CHAP")]).unwrap();
+        exchange(&mut chap, &[("CHAP_A", algorithms)]).unwrap();
         chap
     }
 
@@ -202,9 +205,9 @@ mod tests {
         let response = hex(&Algorithm::Md5.response(3, b"secretsecret1", &CHALLENGE));
         let asked =
             [("CHAP_N", "me"), ("CHAP_R", &*response), ("CHAP_I", "9"), ("CHAP_C", "0x0102")];
-        let said = say(&mut chap, &asked).unwrap();
-        assert_eq!(said[0].1, "it");
-        assert_eq!(said[1].1, hex(&Algorithm::Md5.response(9, b"secretsecret2", &[1, 2])));
+        let reply_text = exchange(&mut chap, &asked).unwrap();
+        assert_eq!(reply_text[0].1, "it");
+        assert_eq!(reply_text[1].1, hex(&Algorithm::Md5.response(9, b"secretsecret2", &[1, 2])));
         assert!(chap.is_done());
     }
 
@@ -221,13 +224,13 @@ mod tests {
             vec![("CHAP_N", "me"), ("CHAP_R", &*right), ("CHAP_I", "1"), ("CHAP_C", &*own)],
         ] {
             let mut chap = until_challenge("5,7");
-            assert!(say(&mut chap, &asked).is_err(), "{asked:?}");
+            assert!(exchange(&mut chap, &asked).is_err(), "{asked:?}");
             assert!(!chap.is_done());
         }
         let mut chap = until_challenge("5,7");
-        say(&mut chap, &[("CHAP_N", "me"), ("CHAP_R", &*right)]).unwrap();
+        exchange(&mut chap, &[("CHAP_N", "me"), ("CHAP_R", &*right)]).unwrap();
         assert!(chap.is_done());
-        assert!(say(&mut self::chap(), &[("AuthMethod", "None")]).is_err());
+        assert!(exchange(&mut self::chap(), &[("AuthMethod", "None")]).is_err());
     }
 
     /// RFC 1994 hashes the concatenation of identifier, secret and challenge, here "abc".

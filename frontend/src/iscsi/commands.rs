@@ -47,7 +47,7 @@ impl IscsiSession {
             task.filling = Some(PartialPayload::new(wants.alloc(&self.pool)));
             let expected = expected(header).out_bytes();
             let transfer = DataOutState::new(header, wants.len, expected, &self.parameters);
-            self.tasks.owe(tag, Some(transfer));
+            self.tasks.set_data_out(tag, Some(transfer));
         }
         true
     }
@@ -163,12 +163,12 @@ impl IscsiSession {
         match transfer.end() {
             Some(Ok(())) => {
                 let payload = task.filling.take().map(PartialPayload::into_payload);
-                self.tasks.owe(tag, None);
+                self.tasks.set_data_out(tag, None);
                 self.run(tag, payload, now);
             }
             Some(Err(fault)) => {
                 task.fault = Some(fault);
-                self.tasks.owe(tag, None);
+                self.tasks.set_data_out(tag, None);
                 self.nexus.manage(OWN_FUNCTION, Function::AbortTask(tag));
             }
             None => {

@@ -115,24 +115,25 @@ impl IscsiSession {
 
     fn answer_text(&mut self, header: &PduHeader, data: &[u8]) -> Result<(), SessionEnd> {
         let (target, mut receives) = (&self.target, None);
-        let answer = |key: &str, value: &str, said: &mut TextPairs| match key {
+        let answer = |key: &str, value: &str, reply_text: &mut TextPairs| match key {
             "SendTargets" if value.is_empty() || value == target.name => {
-                send_targets(std::iter::once(target), said);
+                send_targets(std::iter::once(target), reply_text);
             }
             // Only a discovery session may list other targets.
-            "SendTargets" => said.push(key, "Reject"),
+            "SendTargets" => reply_text.push(key, "Reject"),
             "MaxRecvDataSegmentLength" => {
                 receives = number(value).filter(|bytes| (512..1 << 24).contains(bytes));
             }
-            _ => said.push(key, "NotUnderstood"),
+            _ => reply_text.push(key, "NotUnderstood"),
         };
-        let heard =
+        let received =
             self.text_exchange.handle_request(header, data, self.encoder.receives(), answer);
-        let (reply, said) = heard.map_err(|malformed| SessionEnd::Violation(malformed.0))?;
+        let (reply, reply_text) =
+            received.map_err(|malformed| SessionEnd::Violation(malformed.0))?;
         if let Some(bytes) = receives {
             self.encoder.set_receives(bytes);
         }
-        self.encoder.queue_pdu(reply, StatSnMode::Own, &said, &self.window);
+        self.encoder.queue_pdu(reply, StatSnMode::Own, &reply_text, &self.window);
         Ok(())
     }
 
@@ -163,7 +164,7 @@ impl IscsiSession {
             _ => return self.send_task_management_response(header, outcome::UNSUPPORTED),
         };
         if !matches!(function, Function::AbortTask(_)) {
-            self.window.give_up_all();
+            self.window.abort_all_held();
         }
         self.functions = self.functions.wrapping_add(1).max(1);
         let id = FunctionId(self.functions);
@@ -173,7 +174,7 @@ impl IscsiSession {
 
     /// Aborts a task that has not begun, and returns the response code (§11.5.5, §11.6.1).
     fn abort_unseen(&mut self, task: u32, number: SerialNumber) -> u8 {
-        if self.window.give_up(number, task).is_some() {
+        if self.window.abort_held(number, task).is_some() {
             return outcome::COMPLETE;
         }
         if !self.window.admits(number) {
@@ -228,16 +229,16 @@ impl IscsiSession {
     /// calls do nothing.
     pub fn request_logout(&mut self) {
         if !std::mem::replace(&mut self.asked_to_leave, true) {
-            self.tell(event::LOG_OUT, [0, 0, LOGOUT_WAIT.as_secs() as u16]);
+            self.send_async_event(event::LOG_OUT, [0, 0, LOGOUT_WAIT.as_secs() as u16]);
         }
     }
 
     /// Notifies the initiator that the session is dropped, and when it may reconnect.
     pub fn send_session_dropped(&mut self) {
-        self.tell(event::SESSION_DROPPED, [0, COME_BACK_AFTER.as_secs() as u16, 0]);
+        self.send_async_event(event::SESSION_DROPPED, [0, COME_BACK_AFTER.as_secs() as u16, 0]);
     }
 
-    fn tell(&mut self, event: u8, parameters: [u16; 3]) {
+    fn send_async_event(&mut self, event: u8, parameters: [u16; 3]) {
         let mut header = PduHeader::new(response::ASYNC, flag::FINAL)
             .with_u32(at::TASK_TAG, NO_TAG)
             .with(36, [event]);

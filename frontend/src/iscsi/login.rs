@@ -245,7 +245,7 @@ impl Login {
             return Ok(LoginStep::Respond(self.reply(header, stage, None)));
         }
         let text = std::mem::take(&mut self.partial);
-        self.listen(&text, stage, targets)?;
+        self.handle_keys(&text, stage, targets)?;
         if !header.has(flag::FINAL) || self.chap.as_ref().is_some_and(|chap| !chap.is_done()) {
             return Ok(LoginStep::Respond(self.reply(header, stage, None)));
         }
@@ -267,7 +267,7 @@ impl Login {
         }
         let target = self.target.as_deref().unwrap_or_default();
         let Some(export) = targets.served(target) else {
-            return Err(self.not_here(targets));
+            return Err(self.redirect_or_refuse(targets));
         };
         self.admit(header, export, targets)
     }
@@ -341,7 +341,7 @@ impl Login {
     }
 
     /// Handles the keys of one complete request.
-    fn listen(
+    fn handle_keys(
         &mut self,
         text: &[u8],
         stage: LoginStage,
@@ -354,7 +354,7 @@ impl Login {
         }
         let is_first = self.identity.initiator.is_empty();
         if is_first {
-            self.introduce(&pairs)?;
+            self.read_identity(&pairs)?;
         }
         match (&mut self.chap, stage) {
             (Some(chap), LoginStage::Security) => {
@@ -392,7 +392,7 @@ impl Login {
     }
 
     /// Reads the initiator name, session type and target name from the first request.
-    fn introduce(&mut self, pairs: &[(&str, &str)]) -> Result<(), LoginRefusal> {
+    fn read_identity(&mut self, pairs: &[(&str, &str)]) -> Result<(), LoginRefusal> {
         let find = |key: &str| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         let fits = |name: &&str| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
         let Some(initiator) = find("InitiatorName").filter(fits) else {
@@ -458,7 +458,7 @@ impl Login {
     }
 
     /// Builds the refusal for a target that this node does not serve: a redirect if another does.
-    fn not_here(&mut self, targets: &dyn Targets) -> LoginRefusal {
+    fn redirect_or_refuse(&mut self, targets: &dyn Targets) -> LoginRefusal {
         let name = self.target.as_deref().unwrap_or_default();
         let all = targets.targets();
         let portal = all.iter().find(|target| target.name == name).map(Target::first_portal);

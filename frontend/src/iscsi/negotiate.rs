@@ -175,7 +175,7 @@ impl LoginNegotiation {
     fn follow(&mut self, step: LoginStep, targets: &dyn Targets) -> Option<LoginProgress> {
         match step {
             LoginStep::Respond(reply) => {
-                self.say(&reply);
+                self.send_reply(&reply);
                 None
             }
             LoginStep::Undecided(export) => {
@@ -183,12 +183,12 @@ impl LoginNegotiation {
                 Some(LoginProgress::Undecided(export))
             }
             LoginStep::Refused(reply, refusal) => {
-                self.say(&reply);
+                self.send_reply(&reply);
                 let initiator = self.login.identity().initiator.clone();
                 Some(LoginProgress::End(LoginEnd::Refused { initiator, refusal }))
             }
             LoginStep::Done(reply, None) => {
-                self.say(&reply);
+                self.send_reply(&reply);
                 let (cmd_sn, stat_sn) = self.login.numbers();
                 let most = self.login.parameters().initiator_receives as usize;
                 let exchange = TextExchange::default();
@@ -202,7 +202,7 @@ impl LoginNegotiation {
                 None
             }
             LoginStep::Done(reply, Some(export)) => {
-                self.say(&reply);
+                self.send_reply(&reply);
                 let (cmd_sn, stat_sn) = self.login.numbers();
                 let name = self.login.target().unwrap_or_default().to_owned();
                 let known = targets.targets().into_iter().find(|target| target.name == name);
@@ -224,7 +224,7 @@ impl LoginNegotiation {
         }
     }
 
-    fn say(&mut self, reply: &LoginResponse) {
+    fn send_reply(&mut self, reply: &LoginResponse) {
         emit(&mut self.output, &reply.header, reply.text.bytes());
     }
 }
@@ -290,29 +290,29 @@ impl Discovery {
             |opcode| PduHeader::new(opcode, flag::FINAL).with_u32(at::TASK_TAG, header.task_tag());
         match header.opcode() {
             request::TEXT => {
-                let list = |key: &str, value: &str, said: &mut super::text::TextPairs| {
+                let list = |key: &str, value: &str, reply_text: &mut super::text::TextPairs| {
                     if key != "SendTargets" {
-                        return said.push(key, "NotUnderstood");
+                        return reply_text.push(key, "NotUnderstood");
                     }
                     let all = targets.targets();
                     let named = |target: &&Target| value == "All" || target.name == value;
-                    send_targets(all.iter().filter(named), said);
+                    send_targets(all.iter().filter(named), reply_text);
                 };
-                let (reply, said) = self
+                let (reply, reply_text) = self
                     .text_exchange
                     .handle_request(header, data, self.most, list)
                     .map_err(|malformed| LoginEnd::Violation(malformed.0))?;
-                self.say(reply, &said, output);
+                self.send_reply(reply, &reply_text, output);
             }
             request::NOP_OUT if header.task_tag() != NO_TAG => {
                 let reply = plain(response::NOP_IN)
                     .with_u32(at::SECOND_TAG, NO_TAG)
                     .with_data_bytes(data.len().min(self.most));
-                self.say(reply, &data[..data.len().min(self.most)], output);
+                self.send_reply(reply, &data[..data.len().min(self.most)], output);
             }
             request::NOP_OUT => {}
             request::LOGOUT => {
-                self.say(plain(response::LOGOUT), &[], output);
+                self.send_reply(plain(response::LOGOUT), &[], output);
                 return Err(LoginEnd::Discovered);
             }
             _ => {
@@ -324,7 +324,7 @@ impl Discovery {
         Ok(())
     }
 
-    fn say(&mut self, reply: PduHeader, data: &[u8], output: &mut Vec<u8>) {
+    fn send_reply(&mut self, reply: PduHeader, data: &[u8], output: &mut Vec<u8>) {
         let reply = reply
             .with_u32(at::STAT_SN, self.stat_sn.0)
             .with_u32(at::EXP_CMD_SN, self.cmd_sn.0)

@@ -98,15 +98,15 @@ impl Parameters {
                 self.initiator_receives = within(value, BYTES_LEAST, BYTES_MOST)?;
                 KeyResponse::Nothing
             }
-            "DefaultTime2Wait" => said(within(value, 0, 3600)?),
+            "DefaultTime2Wait" => numeric_response(within(value, 0, 3600)?),
             // A session ends with its connection, so no state is retained.
             "DefaultTime2Retain" => {
                 within(value, 0, 3600)?;
-                said(0)
+                numeric_response(0)
             }
             "ErrorRecoveryLevel" => {
                 within(value, 0, 2)?;
-                said(0)
+                numeric_response(0)
             }
             // A discovery session transfers no SCSI data.
             "MaxConnections"
@@ -121,7 +121,7 @@ impl Parameters {
             {
                 KeyResponse::fixed("Irrelevant")
             }
-            "MaxConnections" => said(within(value, 1, 65_535)?.min(1)),
+            "MaxConnections" => numeric_response(within(value, 1, 65_535)?.min(1)),
             "InitialR2T" => {
                 self.initial_r2t = truth(value)?;
                 shown(self.initial_r2t)
@@ -132,16 +132,16 @@ impl Parameters {
             }
             "MaxBurstLength" => {
                 self.max_burst = within(value, BYTES_LEAST, BYTES_MOST)?.min(BURST_BYTES_MAX);
-                said(self.max_burst)
+                numeric_response(self.max_burst)
             }
             "FirstBurstLength" => {
                 let most = FIRST_BURST_BYTES_MAX;
                 self.first_burst = within(value, BYTES_LEAST, BYTES_MOST)?.min(most);
-                said(self.first_burst)
+                numeric_response(self.first_burst)
             }
             "MaxOutstandingR2T" => {
                 self.max_outstanding_r2t = within(value, 1, 65_535)?.min(REQUESTS_FOR_DATA_MAX);
-                said(self.max_outstanding_r2t)
+                numeric_response(self.max_outstanding_r2t)
             }
             "DataPDUInOrder" | "DataSequenceInOrder" => {
                 truth(value)?;
@@ -151,7 +151,7 @@ impl Parameters {
                 let known = value.split(',').any(|one| one == "RFC3720");
                 KeyResponse::fixed(if known { "RFC3720" } else { "Reject" })
             }
-            "iSCSIProtocolLevel" => said(within(value, 0, 31)?.min(1)),
+            "iSCSIProtocolLevel" => numeric_response(within(value, 0, 31)?.min(1)),
             // These keys are obsolete, but must not be answered with "NotUnderstood" (§13.25).
             "IFMarker" | "OFMarker" => KeyResponse::fixed("No"),
             "IFMarkInt" | "OFMarkInt" => KeyResponse::fixed("Irrelevant"),
@@ -167,7 +167,7 @@ impl Parameters {
     }
 }
 
-fn said(value: u32) -> KeyResponse {
+fn numeric_response(value: u32) -> KeyResponse {
     KeyResponse::Value(value.to_string())
 }
 
@@ -204,19 +204,19 @@ mod tests {
 
     fn answers(discovery: bool, pairs: &[(&str, &str)]) -> (Parameters, Vec<String>) {
         let mut parameters = Parameters::default();
-        let said = pairs.iter().map(|(key, value)| {
+        let responses = pairs.iter().map(|(key, value)| {
             match parameters.propose(key, value, discovery).unwrap().unwrap() {
                 KeyResponse::Value(value) => value,
                 KeyResponse::Nothing => "-".to_owned(),
             }
         });
-        let said = said.collect();
-        (parameters, said)
+        let responses = responses.collect();
+        (parameters, responses)
     }
 
     #[test]
     fn each_key_has_its_own_rule() {
-        let (parameters, said) = answers(
+        let (parameters, responses) = answers(
             false,
             &[
                 ("HeaderDigest", "Other,CRC32C,None"),
@@ -240,7 +240,7 @@ mod tests {
             "CRC32C", "None", "No", "No", "4194304", "512", "1", "1", "0", "Yes", "2", "0", "-",
             "No", "Reject",
         ];
-        assert_eq!(said, expected);
+        assert_eq!(responses, expected);
         assert!(parameters.header_digest && !parameters.data_digest && !parameters.initial_r2t);
         assert_eq!((parameters.initiator_receives, parameters.first_burst), (4096, 512));
     }

@@ -194,7 +194,7 @@ impl IscsiSession {
         // Keep reading while write data is due, because those writes may hold the memory or task
         // slots that another command waits for.
         let waits = self.short.is_some() || self.tasks.is_full();
-        self.encoder.is_full() || (waits && !self.tasks.are_owed_data())
+        self.encoder.is_full() || (waits && !self.tasks.await_data_out())
     }
 
     /// Returns whether a command is waiting for memory.
@@ -209,7 +209,7 @@ impl IscsiSession {
 
     /// Records, for stall detection, whether the session is about to wait for the initiator.
     pub(super) fn prepare_to_sleep(&self) {
-        let sends = self.parser.is_within() || self.tasks.are_owed_data();
+        let sends = self.parser.is_within() || self.tasks.await_data_out();
         self.tasks.memory_budget().set_clients_turn(sends || self.has_output());
     }
 
@@ -434,7 +434,7 @@ impl IscsiSession {
 
     /// Returns whether a request other than Data-Out can execute now, because it is immediate or
     /// next in `CmdSN` order.
-    fn has_its_turn(&self, header: &PduHeader) -> bool {
+    fn is_next_in_order(&self, header: &PduHeader) -> bool {
         if self.short.is_some() || self.tasks.is_full() {
             return false;
         }
@@ -449,7 +449,7 @@ impl IscsiSession {
     fn destination(&mut self, header: &PduHeader) -> DataDestination {
         match header.opcode() {
             request::DATA_OUT => self.data_destination(header),
-            request::COMMAND if header.data_bytes() > 0 && self.has_its_turn(header) => {
+            request::COMMAND if header.data_bytes() > 0 && self.is_next_in_order(header) => {
                 if !header.is_immediate() {
                     self.window.take();
                 }
@@ -494,7 +494,7 @@ impl IscsiSession {
             // Duplicates and requests outside the window are silently ignored (§4.2.2.1).
             return Ok(());
         }
-        if !self.has_its_turn(&header) {
+        if !self.is_next_in_order(&header) {
             self.window.hold(header.cmd_sn(), Some(HeldRequest { header, data }));
             return Ok(());
         }

@@ -90,7 +90,7 @@ impl IscsiTasks {
 
     /// Returns whether any task is waiting for write data.
     #[must_use]
-    pub(super) fn are_owed_data(&self) -> bool {
+    pub(super) fn await_data_out(&self) -> bool {
         self.owed > 0
     }
 
@@ -178,7 +178,7 @@ impl IscsiTasks {
     }
 
     /// Sets or clears the task's pending transfer of write data.
-    pub(super) fn owe(&mut self, tag: Tag, transfer: Option<DataOutState>) {
+    pub(super) fn set_data_out(&mut self, tag: Tag, transfer: Option<DataOutState>) {
         let Some(task) = self.get(tag) else { return };
         let before = std::mem::replace(&mut task.data_out, transfer).is_some();
         let now = task.data_out.is_some();
@@ -190,7 +190,7 @@ impl IscsiTasks {
     /// # Panics
     /// Panics if the task does not exist or has already ended.
     pub(super) fn end(&mut self, tag: Tag) -> (PduHeader, Option<DataOutFault>) {
-        self.owe(tag, None);
+        self.set_data_out(tag, None);
         let Some(task) = self.get(tag) else { unreachable!("task {} is not in flight", tag.0) };
         assert!(task.state != TaskState::Ended, "a task ends once");
         let ran = std::mem::replace(&mut task.state, TaskState::Ended) == TaskState::Runs;

@@ -13,7 +13,7 @@ const MORE_TAG: u32 = 1;
 #[derive(Debug, Default)]
 pub(super) struct TextExchange {
     /// Request text that continues in a later PDU.
-    heard: Vec<u8>,
+    received: Vec<u8>,
     /// The part of the response that has not been sent yet.
     rest: TextPairs,
 }
@@ -35,17 +35,17 @@ impl TextExchange {
             // A new request discards the rest of the previous response.
             self.rest = TextPairs::default();
         }
-        self.heard.extend_from_slice(data);
-        if self.heard.len() > TEXT_BYTES_MAX {
+        self.received.extend_from_slice(data);
+        if self.received.len() > TEXT_BYTES_MAX {
             return Err(MalformedText("the text request is too long"));
         }
         if !header.has(flag::CONTINUE) {
-            let heard = std::mem::take(&mut self.heard);
-            for (key, value) in pairs(&heard)? {
+            let received = std::mem::take(&mut self.received);
+            for (key, value) in pairs(&received)? {
                 answer(key, value, &mut self.rest);
             }
         }
-        let said = self.rest.take(most);
+        let reply_text = self.rest.take(most);
         let goes_on = !self.rest.is_empty() || header.has(flag::CONTINUE);
         let (flags, tag) = match (goes_on, self.rest.is_empty()) {
             (false, _) => (flag::FINAL, NO_TAG),
@@ -56,17 +56,20 @@ impl TextExchange {
             .with(at::LUN, header.array::<8>(at::LUN))
             .with_u32(at::TASK_TAG, header.task_tag())
             .with_u32(at::SECOND_TAG, tag)
-            .with_data_bytes(said.len());
-        Ok((header, said))
+            .with_data_bytes(reply_text.len());
+        Ok((header, reply_text))
     }
 }
 
 /// Appends the name and portals of each target to a `SendTargets` response (appendix C).
-pub(super) fn send_targets<'a>(targets: impl Iterator<Item = &'a Target>, said: &mut TextPairs) {
+pub(super) fn send_targets<'a>(
+    targets: impl Iterator<Item = &'a Target>,
+    reply_text: &mut TextPairs,
+) {
     for target in targets {
-        said.push("TargetName", &target.name);
+        reply_text.push("TargetName", &target.name);
         for portal in &target.portals {
-            said.push("TargetAddress", &format!("{},{}", portal.address, portal.group));
+            reply_text.push("TargetAddress", &format!("{},{}", portal.address, portal.group));
         }
     }
 }
@@ -84,18 +87,18 @@ mod tests {
         let mut whole = TextPairs::default();
         send_targets(all.iter(), &mut whole);
         let mut exchange = TextExchange::default();
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         let mut tag = NO_TAG;
         let mut asked = &b"SendTargets=All\0"[..];
         loop {
             let header = PduHeader::new(request::TEXT, flag::FINAL).with_u32(at::SECOND_TAG, tag);
-            let answer = |key: &str, _: &str, said: &mut TextPairs| {
+            let answer = |key: &str, _: &str, reply_text: &mut TextPairs| {
                 assert_eq!(key, "SendTargets");
-                send_targets(all.iter(), said);
+                send_targets(all.iter(), reply_text);
             };
             let (header, part) = exchange.handle_request(&header, asked, 100, answer).unwrap();
             assert!(part.len() <= 100 && header.data_bytes() == part.len());
-            heard.extend(part);
+            received.extend(part);
             tag = header.u32(at::SECOND_TAG);
             assert_eq!(header.has(flag::FINAL), tag == NO_TAG);
             if tag == NO_TAG {
@@ -103,6 +106,6 @@ mod tests {
             }
             asked = b"";
         }
-        assert_eq!(heard, whole.bytes());
+        assert_eq!(received, whole.bytes());
     }
 }

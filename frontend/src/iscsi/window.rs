@@ -83,7 +83,7 @@ impl CommandWindow {
     }
 
     /// Aborts and returns the held request with this `CmdSN` and task tag.
-    pub(super) fn give_up(&mut self, number: SerialNumber, tag: u32) -> Option<HeldRequest> {
+    pub(super) fn abort_held(&mut self, number: SerialNumber, tag: u32) -> Option<HeldRequest> {
         let is_it = |held: &Option<HeldRequest>| {
             held.as_ref().is_some_and(|held| held.header.task_tag() == tag)
         };
@@ -92,7 +92,7 @@ impl CommandWindow {
     }
 
     /// Aborts all held requests, for a task management function that aborts every earlier task.
-    pub(super) fn give_up_all(&mut self) {
+    pub(super) fn abort_all_held(&mut self) {
         self.held.iter_mut().for_each(|(_, held)| *held = None);
     }
 }
@@ -139,8 +139,8 @@ mod tests {
         window.take();
         assert_eq!(tag(window.release()), Some(60));
         window.take();
-        assert!(window.give_up(SerialNumber(7), 71).is_none(), "another task's number");
-        assert!(window.give_up(SerialNumber(7), 70).is_some());
+        assert!(window.abort_held(SerialNumber(7), 71).is_none(), "another task's number");
+        assert!(window.abort_held(SerialNumber(7), 70).is_some());
         assert!(
             window.release().is_some_and(|held| held.is_none()),
             "an aborted command still consumes its number"

@@ -200,7 +200,7 @@ impl ClientHandshake {
         kind: u32,
         data: &[u8],
     ) -> Result<Option<AgreedExport>, ServerViolation> {
-        let odd = || Err(ServerViolation::Reply { option, kind, len: data.len() });
+        let invalid = || Err(ServerViolation::Reply { option, kind, len: data.len() });
         match (option, kind) {
             (_, option_reply::ACK) if data.is_empty() => {
                 self.asked.pop_front();
@@ -208,7 +208,7 @@ impl ClientHandshake {
             }
             (option::SET_META_CONTEXT, option_reply::META_CONTEXT) => {
                 if data.get(4..) != Some(CONTEXT.as_bytes()) {
-                    return odd();
+                    return invalid();
                 }
                 self.server_info.allocation = true;
             }
@@ -221,11 +221,11 @@ impl ClientHandshake {
                     let sizes = (u32_at(data, 2), u32_at(data, 6), u32_at(data, 10));
                     self.server_info.sizes = Some(sizes);
                 }
-                info::EXPORT | info::BLOCK_SIZE => return odd(),
+                info::EXPORT | info::BLOCK_SIZE => return invalid(),
                 // "The client MUST ignore" unknown information types.
                 _ => {}
             },
-            _ => return odd(),
+            _ => return invalid(),
         }
         Ok(None)
     }

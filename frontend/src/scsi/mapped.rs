@@ -42,7 +42,7 @@ pub(super) struct StatusQuery {
 
 impl MappedCache {
     /// Plans a query for `bytes` bytes at offset `from`. `last` is the unit's last block.
-    pub(super) fn look(
+    pub(super) fn plan_query(
         &mut self,
         from: u64,
         bytes: u64,
@@ -146,7 +146,7 @@ mod tests {
         /// Returns the reported mapping state of each block, starting at `block`.
         fn ask(&mut self, block: usize, meanwhile: impl FnOnce(&mut Self)) -> Vec<bool> {
             let size = self.blocks.len() as u64 * BLOCK;
-            let look = self.mapped.look(
+            let look = self.mapped.plan_query(
                 block as u64 * BLOCK,
                 16 * BLOCK,
                 size - BLOCK..size,
@@ -187,12 +187,12 @@ mod tests {
                     rig.discard(discarded);
                 }
                 let truth = rig.blocks[block..].to_vec();
-                let said = rig.ask(block, |rig| {
+                let reported = rig.ask(block, |rig| {
                     if round % 89 == 0 {
                         rig.discard(block)
                     }
                 });
-                assert!(!said.is_empty() && truth.starts_with(&said), "round {round}");
+                assert!(!reported.is_empty() && truth.starts_with(&reported), "round {round}");
             }
         }
     }

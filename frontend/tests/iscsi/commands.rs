@@ -198,9 +198,9 @@ fn pings_are_answered_and_a_logout_ends_the_session() {
     assert_eq!((pong.header.opcode(), &*pong.data), (response::NOP_IN, &b"ping!"[..]));
     assert_eq!(pong.header.task_tag(), ping.task_tag());
     let text = initiator.at_once(request::TEXT, 0);
-    let said = initiator.exchange(text, b"SendTargets=\0X-other=1\0");
-    assert_eq!(said.value("TargetName"), super::server::TARGET);
-    assert_eq!(said.value("X-other"), "NotUnderstood");
+    let output = initiator.exchange(text, b"SendTargets=\0X-other=1\0");
+    assert_eq!(output.value("TargetName"), super::server::TARGET);
+    assert_eq!(output.value("X-other"), "NotUnderstood");
     let logout = initiator.at_once(request::LOGOUT, 0);
     assert_eq!(initiator.exchange(logout, &[]).header.opcode(), response::LOGOUT);
     initiator.is_closed();

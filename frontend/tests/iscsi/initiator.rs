@@ -77,10 +77,10 @@ impl Initiator {
     pub fn log_in(&mut self, keys: &[(&str, &str)]) -> Unit {
         let names = [("InitiatorName", "iqn.x:me"), ("TargetName", TARGET)];
         let all: Vec<_> = names.iter().chain(keys).copied().collect();
-        self.say_login(OPERATIONAL_TO_FULL, &all)
+        self.send_login(OPERATIONAL_TO_FULL, &all)
     }
 
-    pub fn say_login(&mut self, flags: u8, keys: &[(&str, &str)]) -> Unit {
+    pub fn send_login(&mut self, flags: u8, keys: &[(&str, &str)]) -> Unit {
         let mut text = TextPairs::default();
         keys.iter().for_each(|(key, value)| text.push(key, value));
         let header = PduHeader::new(request::LOGIN | 0x40, flags)

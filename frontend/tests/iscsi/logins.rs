@@ -16,7 +16,7 @@ type Keys<'a> = &'a [(&'a str, &'a str)];
 
 fn status(server: &Server, flags: u8, keys: Keys<'_>) -> u16 {
     let mut initiator = Initiator::connect(server);
-    let answer = initiator.say_login(flags, keys);
+    let answer = initiator.send_login(flags, keys);
     let status = answer.header.u16(at::STATUS_CLASS);
     if status != 0 {
         assert!(!answer.header.has(flag::FINAL));
@@ -31,16 +31,16 @@ fn a_login_in_two_stages_agrees_on_all_keys() {
     let mut initiator = Initiator::connect(&server);
     let it = ("TargetName", &*TARGET.to_uppercase());
     let keys = [ME, it, ("SessionType", "Normal"), ("AuthMethod", "CHAP,None")];
-    let first = initiator.say_login(SECURITY_TO_OPERATIONAL, &keys);
+    let first = initiator.send_login(SECURITY_TO_OPERATIONAL, &keys);
     assert_eq!(first.header.flags(), SECURITY_TO_OPERATIONAL);
     assert_eq!((first.value("AuthMethod"), first.value("TargetPortalGroupTag")), ("None", "7"));
     let keys = [("InitialR2T", "No"), ("FirstBurstLength", "262144"), ("X-com.x", "1")];
-    let second = initiator.say_login(OPERATIONAL_TO_FULL, &keys);
+    let second = initiator.send_login(OPERATIONAL_TO_FULL, &keys);
     assert_eq!(second.header.flags(), OPERATIONAL_TO_FULL);
     assert_ne!(second.header.u16(at::TSIH), 0);
-    let said = ["InitialR2T", "FirstBurstLength", "X-com.x", "MaxRecvDataSegmentLength"]
+    let output = ["InitialR2T", "FirstBurstLength", "X-com.x", "MaxRecvDataSegmentLength"]
         .map(|key| second.value(key));
-    assert_eq!(said, ["No", "65536", "NotUnderstood", "262144"]);
+    assert_eq!(output, ["No", "65536", "NotUnderstood", "262144"]);
     assert_eq!(second.header.u32(at::STAT_SN), first.header.u32(at::STAT_SN) + 1);
 }
 
@@ -70,7 +70,8 @@ fn invalid_logins_get_the_matching_status() {
 fn a_login_to_another_nodes_volume_is_redirected() {
     let server = Server::start();
     let mut initiator = Initiator::connect(&server);
-    let answer = initiator.say_login(OPERATIONAL_TO_FULL, &[ME, ("TargetName", "iqn.x:elsewhere")]);
+    let answer =
+        initiator.send_login(OPERATIONAL_TO_FULL, &[ME, ("TargetName", "iqn.x:elsewhere")]);
     assert_eq!(answer.header.u16(at::STATUS_CLASS), 0x0101);
     assert_eq!(answer.value("TargetAddress"), "192.0.2.1:3260");
     let LoginEnd::Refused { refusal, .. } = server.refusal() else { panic!("the login succeeded") };
@@ -86,9 +87,9 @@ fn authentication_is_mandatory_when_secrets_are_configured() {
     // An initiator that skips the rest of the security stage is refused too.
     let mut initiator = Initiator::connect(&server);
     let keys = [ME, IT, ("AuthMethod", "CHAP")];
-    let answer = initiator.say_login(SECURITY_TO_OPERATIONAL, &keys);
+    let answer = initiator.send_login(SECURITY_TO_OPERATIONAL, &keys);
     assert_eq!((answer.header.flags(), answer.value("AuthMethod")), (0, "CHAP"));
-    let answer = initiator.say_login(OPERATIONAL_TO_FULL, &[]);
+    let answer = initiator.send_login(OPERATIONAL_TO_FULL, &[]);
     assert_ne!(answer.header.u16(at::STATUS_CLASS), 0);
 }
 
@@ -97,7 +98,7 @@ fn a_discovery_session_lists_all_targets() {
     let server = Server::start();
     let mut initiator = Initiator::connect(&server);
     let keys = [ME, ("SessionType", "Discovery"), ("MaxBurstLength", "512")];
-    let answer = initiator.say_login(OPERATIONAL_TO_FULL, &keys);
+    let answer = initiator.send_login(OPERATIONAL_TO_FULL, &keys);
     assert_eq!(answer.value("MaxBurstLength"), "Irrelevant");
     let header = initiator.at_once(request::TEXT, 0);
     let list = initiator.exchange(header, b"SendTargets=All\0");

@@ -12,7 +12,7 @@ use holdfast_testkit::nbd::{Mode, WRITE, header};
 use std::{io::Read, rc::Rc, time::Instant};
 
 /// Performs the minimal handshake, with `NBD_OPT_EXPORT_NAME`.
-fn shake_hands() -> Negotiated {
+fn handshake() -> Negotiated {
     let mut negotiation = Negotiation::new(1);
     negotiation.received(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x03one");
     let export = Export { name: "one".into(), description: String::new(), geometry: geometry() };
@@ -67,7 +67,7 @@ fn an_abandoned_connection_is_fenced_if_it_joins_after_a_newer_write() {
     for hangup in [Hangup::Half, Hangup::Full] {
         let clients = Clients::new();
         // Both connections waited for the volume to be served, and the newer one is admitted first.
-        let (older, newer) = (shake_hands(), shake_hands());
+        let (older, newer) = (handshake(), handshake());
         let mut newer = clients.join(&newer, Hangup::No);
         write(&mut newer);
         let older = clients.join(&older, hangup);
@@ -79,7 +79,7 @@ fn an_abandoned_connection_is_fenced_if_it_joins_after_a_newer_write() {
 #[test]
 fn a_delayed_connection_is_served_if_it_is_alive_or_no_newer_one_wrote() {
     let clients = Clients::new();
-    let (first, older, newer) = (shake_hands(), shake_hands(), shake_hands());
+    let (first, older, newer) = (handshake(), handshake(), handshake());
     let mut newer = clients.join(&newer, Hangup::No);
     // A write on `first` does not fence `older`, which connected after it.
     let mut first = clients.join(&first, Hangup::No);
@@ -97,7 +97,7 @@ fn a_delayed_connection_is_served_if_it_is_alive_or_no_newer_one_wrote() {
 #[test]
 fn an_abandoned_connection_is_fenced_even_after_the_newer_writer_closed() {
     let clients = Clients::new();
-    let (older, newer) = (shake_hands(), shake_hands());
+    let (older, newer) = (handshake(), handshake());
     let mut newer = clients.join(&newer, Hangup::No);
     write(&mut newer);
     drop(newer);
@@ -108,7 +108,7 @@ fn an_abandoned_connection_is_fenced_even_after_the_newer_writer_closed() {
 fn the_kernel_loses_its_connection_instead_of_a_request_when_the_engine_stops() {
     for (identify, ends) in [(b"HS", None), (b"HK", Some(ConnectionEnd::SessionClosed))] {
         let clients = Clients::new();
-        let mut client = clients.join(&shake_hands(), Hangup::No);
+        let mut client = clients.join(&handshake(), Hangup::No);
         let request = [&b"\x25\x60\x95\x13\0\0"[..], identify, b"COOKIE..CLIENT..\0\0\0\0"];
         receive(&mut client, &request.concat());
         client.complete();

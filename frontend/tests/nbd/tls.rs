@@ -98,8 +98,11 @@ fn qemu_speaks_both_versions() {
         let image = qemu_args(&server, &writes, version);
         let mut args = vec!["-c", "write -P 7 512 9M", "-c", "read -P 7 512 9M"];
         args.extend(image.iter().map(String::as_str));
-        let said = run("qemu-io", &args);
-        assert!(said.contains("read 9437184/9437184") && !said.contains("failed"), "{said}");
+        let response = run("qemu-io", &args);
+        assert!(
+            response.contains("read 9437184/9437184") && !response.contains("failed"),
+            "{response}"
+        );
     }
 }
 
@@ -111,8 +114,8 @@ fn clients_without_tls_or_without_a_certificate_are_refused() {
         assert!(!output.status.success());
         String::from_utf8(output.stderr).unwrap()
     };
-    let said = refused(&[server.tcp_uri()]);
-    assert!(said.contains("holdfast client create"), "{said}");
+    let response = refused(&[server.tcp_uri()]);
+    assert!(response.contains("holdfast client create"), "{response}");
     assert!(matches!(server.refusal(), HandshakeEnd::TlsRequired));
     fs::remove_file(dir.path().join("client-cert.pem")).unwrap();
     fs::remove_file(dir.path().join("client-key.pem")).unwrap();

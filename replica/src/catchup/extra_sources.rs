@@ -148,14 +148,14 @@ impl Puller {
         if self.connected
             && !self.asked
             && !self.holds(self.lane)
-            && let Some(question) = self.slots_question(self.lane)
+            && let Some(question) = self.next_slots_request(self.lane)
         {
             self.ask(question, now_ms);
         }
         let ready = self.others.iter().filter(|other| other.stage == ExtraSourceStage::Ready);
         for lane in ready.map(|other| other.lane).collect::<Vec<_>>() {
             if !self.holds(lane)
-                && let Some(question) = self.slots_question(lane)
+                && let Some(question) = self.next_slots_request(lane)
             {
                 self.ask_other(lane, ExtraSourceStage::Asked, question, now_ms);
             }

@@ -35,7 +35,7 @@ impl Puller {
     }
 
     /// Reacts to a full disk, and returns whether the pass continues as a scan.
-    pub(super) fn make_room(&mut self, now_ms: u64) -> bool {
+    pub(super) fn handle_full_disk(&mut self, now_ms: u64) -> bool {
         if let Some(opened) = self.opened.clone().filter(|_| !self.scans_for_discards()) {
             self.out.push(PullerAction::DiskStore(DiskStoreCall::DropDeleted(opened)));
         }

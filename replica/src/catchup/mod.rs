@@ -318,7 +318,7 @@ impl Puller {
                 self.source_opened(opened, now_ms)
             }
             (CatchUpState::Filling, CatchUpResponse::Slots { slots, next, applied }) => {
-                self.slots_came(slots, next, applied, now_ms);
+                self.slots_received(slots, next, applied, now_ms);
             }
             (CatchUpState::Recording, CatchUpResponse::Records { records, prev_epoch, commit }) => {
                 self.take_records(records, prev_epoch, commit, now_ms);

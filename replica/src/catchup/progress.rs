@@ -80,7 +80,7 @@ impl ProgressMeter {
     }
 
     /// Counts a reply from a source at `applied`, after which `scanned` slots of the map are done.
-    pub(super) fn slots_came(&mut self, slots: &[SlotCopy], scanned: u64, applied: Lsn) {
+    pub(super) fn slots_received(&mut self, slots: &[SlotCopy], scanned: u64, applied: Lsn) {
         let blocks: u64 = slots.iter().map(|slot| u64::from(slot.mask.count_ones())).sum();
         self.total.replies += 1;
         self.total.bytes += blocks * BLOCK_BYTES as u64;

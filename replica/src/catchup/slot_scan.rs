@@ -65,7 +65,7 @@ impl SlotScan {
 
     /// Advances a source's range to `next` after a reply, and removes the `slots` that now belong
     /// to another range.
-    pub(super) fn came(
+    pub(super) fn record_reply(
         &mut self,
         lane: SourceConnId,
         slots: &mut Vec<SlotCopy>,
@@ -154,7 +154,7 @@ mod tests {
                 let until = next.map_or(u64::MAX, SlotNo::get);
                 let mut slots: Vec<SlotCopy> =
                     left.take_while(|slot| *slot < until).map(copy).collect();
-                walk.came(lane, &mut slots, next);
+                walk.record_reply(lane, &mut slots, next);
                 for slot in slots {
                     assert!(shown.insert(slot.slot.get()), "seed {seed}: {:?} twice", slot.slot);
                 }

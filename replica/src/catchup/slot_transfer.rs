@@ -79,7 +79,7 @@ impl Puller {
     }
 
     /// Returns the next slot request for a source, or `None` if no range is left for it.
-    pub(super) fn slots_question(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
+    pub(super) fn next_slots_request(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
         let mut above = self.above;
         if mutant::active(Mutant::CatchUpOffByOne) {
             above = above.next();
@@ -103,7 +103,7 @@ impl Puller {
     }
 
     /// Validates and queues a reply with slots from the primary source.
-    pub(super) fn slots_came(
+    pub(super) fn slots_received(
         &mut self,
         slots: Vec<SlotCopy>,
         next: Option<SlotNo>,
@@ -122,8 +122,8 @@ impl Puller {
     }
 
     pub(super) fn take_slots(&mut self, mut came: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
-        self.walk.came(came.by, &mut came.slots, next);
-        self.progress.slots_came(&came.slots, self.walk.passed(), came.applied);
+        self.walk.record_reply(came.by, &mut came.slots, next);
+        self.progress.slots_received(&came.slots, self.walk.passed(), came.applied);
         // Other sources may not have tracked the changes, and would send whole slots.
         self.recruited |= came.slots.iter().any(|slot| slot.kept != 0);
         self.held.push_back(came);
@@ -162,7 +162,7 @@ impl Puller {
         }
         match result {
             Ok(()) => self.fill(now_ms),
-            Err(FillError::Full) if self.make_room(now_ms) => self.fill(now_ms),
+            Err(FillError::Full) if self.handle_full_disk(now_ms) => self.fill(now_ms),
             Err(error) => self.fill_failed(error, now_ms),
         }
     }

@@ -35,7 +35,7 @@ fn open(sources: u128, applied: u64) -> Puller {
 }
 
 /// Takes the puller's pending actions and summarises each as a string.
-fn wants(puller: &mut Puller) -> Vec<String> {
+fn take_actions(puller: &mut Puller) -> Vec<String> {
     use {CatchUpRequest::*, DiskStoreCall::*, PullerAction::*};
     let short = |action| match action {
         Connect(_, source) => format!("connect {}", source.node.to_bytes()[15]),
@@ -114,29 +114,29 @@ const PLENTY: Credits = Credits { slots: 1000, wal_bytes: 1 << 30 };
 #[test]
 fn records_are_fetched_until_the_source_has_no_more() {
     let mut puller = puller(1);
-    assert_eq!(wants(&mut puller), ["connect 1"]);
+    assert_eq!(take_actions(&mut puller), ["connect 1"]);
     puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
-    assert_eq!(wants(&mut puller), ["open 10 20"]);
+    assert_eq!(take_actions(&mut puller), ["open 10 20"]);
     puller.answer(puller.lane, opened(10), 2);
-    assert_eq!(wants(&mut puller), ["records 11"]);
+    assert_eq!(take_actions(&mut puller), ["records 11"]);
     puller.answer(puller.lane, records(11, 5, 19), 3);
-    assert!(wants(&mut puller).is_empty(), "the records wait for credits");
+    assert!(take_actions(&mut puller).is_empty(), "the records wait for credits");
     puller.offer(PLENTY, 3);
-    assert_eq!(wants(&mut puller), ["append 5 after 10 commit 15", "records 16"]);
+    assert_eq!(take_actions(&mut puller), ["append 5 after 10 commit 15", "records 16"]);
     assert!(puller.has_unacked());
     puller.answer(puller.lane, records(16, 4, 19), 4);
     puller.offer(PLENTY, 4);
-    assert_eq!(wants(&mut puller), ["append 4 after 15 commit 19", "records 20"]);
+    assert_eq!(take_actions(&mut puller), ["append 4 after 15 commit 19", "records 20"]);
     puller.answer(puller.lane, records(20, 0, 19), 5);
     assert_eq!(
-        wants(&mut puller),
+        take_actions(&mut puller),
         ["append 0 after 19 commit 19", "hang up"],
         "the catch-up ends only once all records are durable"
     );
     puller.acked(Lsn::new(15));
-    assert!(wants(&mut puller).is_empty());
+    assert!(take_actions(&mut puller).is_empty());
     puller.acked(Lsn::new(19));
-    assert_eq!(wants(&mut puller), ["level 19"]);
+    assert_eq!(take_actions(&mut puller), ["level 19"]);
 }
 
 #[test]
@@ -167,29 +167,29 @@ fn the_end_of_the_log_is_committed_where_the_source_has_applied_it() {
 #[test]
 fn slots_are_fetched_after_settling_with_one_reply_prefetched() {
     let mut puller = open(1, 15);
-    assert_eq!(wants(&mut puller), ["connect 1", "open 10 20", "settle"]);
+    assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "settle"]);
     puller.settled_all(Ok(Lsn::new(10)), 3);
-    assert_eq!(wants(&mut puller), ["slots 0 10"]);
+    assert_eq!(take_actions(&mut puller), ["slots 0 10"]);
     puller.answer(puller.lane, slots(&[0, 3], Some(4)), 4);
-    assert_eq!(wants(&mut puller), ["fill 2 18", "slots 4 10"]);
+    assert_eq!(take_actions(&mut puller), ["fill 2 18", "slots 4 10"]);
     puller.answer(puller.lane, slots(&[4], Some(9)), 5);
-    assert!(wants(&mut puller).is_empty(), "only one reply is prefetched during a fill");
+    assert!(take_actions(&mut puller).is_empty(), "only one reply is prefetched during a fill");
     puller.filled(Ok(()), 6);
-    assert_eq!(wants(&mut puller), ["fill 1 18", "slots 9 10"]);
+    assert_eq!(take_actions(&mut puller), ["fill 1 18", "slots 9 10"]);
     puller.filled(Ok(()), 7);
-    assert!(wants(&mut puller).is_empty());
+    assert!(take_actions(&mut puller).is_empty());
     puller.answer(puller.lane, slots(&[], None), 8);
-    assert_eq!(wants(&mut puller), ["fill 0 18"]);
+    assert_eq!(take_actions(&mut puller), ["fill 0 18"]);
     puller.filled(Ok(()), 9);
-    assert_eq!(wants(&mut puller), ["done 15"]);
+    assert_eq!(take_actions(&mut puller), ["done 15"]);
     puller.fill_done(Ok(()), 10);
-    assert_eq!(wants(&mut puller), ["records 16"]);
+    assert_eq!(take_actions(&mut puller), ["records 16"]);
     // The source has applied more records, so another pass starts from the new position.
     puller.answer(puller.lane, records(16, 0, 30), 11);
-    assert_eq!(wants(&mut puller), ["append 0 after 15 commit 15", "open 15 20"]);
+    assert_eq!(take_actions(&mut puller), ["append 0 after 15 commit 15", "open 15 20"]);
     puller.answer(puller.lane, opened(30), 12);
     puller.settled_all(Ok(Lsn::new(15)), 13);
-    assert_eq!(wants(&mut puller), ["settle", "slots 0 15"]);
+    assert_eq!(take_actions(&mut puller), ["settle", "slots 0 15"]);
     puller.answer(puller.lane, slots(&[], None), 14);
     puller.filled(Ok(()), 15);
     puller.fill_done(Ok(()), 16);
@@ -202,7 +202,7 @@ fn slots_are_fetched_after_settling_with_one_reply_prefetched() {
         "hang up",
         "level 30",
     ];
-    assert_eq!(wants(&mut puller), end);
+    assert_eq!(take_actions(&mut puller), end);
 }
 
 #[test]
@@ -210,13 +210,13 @@ fn appends_are_limited_by_credits() {
     let mut puller = open(1, 10);
     puller.answer(puller.lane, records(11, 3, 20), 3);
     let one = Credits::discard_wal_bytes(1);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.offer(Credits { slots: 0, wal_bytes: one - 1 }, 4);
-    assert!(wants(&mut puller).is_empty());
+    assert!(take_actions(&mut puller).is_empty());
     puller.offer(Credits { slots: 0, wal_bytes: 2 * one }, 5);
-    assert_eq!(wants(&mut puller), ["append 2 after 10 commit 12"]);
+    assert_eq!(take_actions(&mut puller), ["append 2 after 10 commit 12"]);
     puller.offer(Credits { slots: 0, wal_bytes: one }, 6);
-    assert_eq!(wants(&mut puller), ["append 1 after 12 commit 13", "records 14"]);
+    assert_eq!(take_actions(&mut puller), ["append 1 after 12 commit 13", "records 14"]);
 }
 
 #[test]
@@ -237,15 +237,15 @@ fn space_is_reserved_when_slot_credits_are_short() {
         CatchUpResponse::Records { records: vec![write], prev_epoch, commit },
         3,
     );
-    let _ = wants(&mut granted);
+    let _ = take_actions(&mut granted);
     let short = Credits { slots: 1, wal_bytes: 1 << 30 };
     granted.offer(short, 4);
-    assert_eq!(wants(&mut granted), ["reserve 2"]);
+    assert_eq!(take_actions(&mut granted), ["reserve 2"]);
     granted.offer(short, 5);
-    assert!(wants(&mut granted).is_empty(), "the reservation is requested only once");
+    assert!(take_actions(&mut granted).is_empty(), "the reservation is requested only once");
     granted.reserved(true, 6);
     granted.offer(short, 6);
-    assert_eq!(wants(&mut granted), ["append 1 after 10 commit 11", "records 12"]);
+    assert_eq!(take_actions(&mut granted), ["append 1 after 10 commit 11", "records 12"]);
 }
 
 #[test]
@@ -262,11 +262,11 @@ fn a_reservation_does_not_overtake_the_records_that_fit() {
     };
     let (records, prev_epoch, commit) = (vec![write(11), write(12)], Epoch::new(1), Lsn::new(12));
     puller.answer(puller.lane, CatchUpResponse::Records { records, prev_epoch, commit }, 3);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.offer(Credits { slots: 1, ..PLENTY }, 4);
-    assert_eq!(wants(&mut puller), ["append 1 after 10 commit 11", "reserve 1"]);
+    assert_eq!(take_actions(&mut puller), ["append 1 after 10 commit 11", "reserve 1"]);
     puller.reserved(false, 5);
-    assert_eq!(wants(&mut puller), ["hang up", "failed: the disk is full"]);
+    assert_eq!(take_actions(&mut puller), ["hang up", "failed: the disk is full"]);
 }
 
 #[test]
@@ -274,9 +274,9 @@ fn a_full_disk_fails_the_catch_up() {
     let mut puller = open(2, 15);
     puller.settled_all(Ok(Lsn::new(10)), 3);
     puller.answer(puller.lane, slots(&[1], None), 4);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.filled(Err(FillError::Full), 5);
-    assert_eq!(wants(&mut puller), ["drop deleted", "hang up", "failed: the disk is full"]);
+    assert_eq!(take_actions(&mut puller), ["drop deleted", "hang up", "failed: the disk is full"]);
 }
 
 /// Drives a puller with two sources to `state`, and discards its actions so far.
@@ -304,7 +304,7 @@ fn at(state: CatchUpState) -> Puller {
         step(&mut puller);
     }
     assert_eq!(puller.state(), state);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller
 }
 
@@ -313,7 +313,7 @@ fn unexpected_or_invalid_replies_fail_the_source() {
     let failed = |mut puller: Puller, answer: CatchUpResponse| {
         let shown = format!("{:?} {answer:?}", puller.state());
         puller.answer(puller.lane, answer, 9);
-        assert_eq!(wants(&mut puller), ["hang up", "connect 2"], "{shown}");
+        assert_eq!(take_actions(&mut puller), ["hang up", "connect 2"], "{shown}");
     };
     for answer in [slots(&[], None), records(11, 1, 11), CatchUpResponse::Failed("no".to_owned())] {
         failed(at(Opening), answer);
@@ -338,10 +338,10 @@ fn unexpected_or_invalid_replies_fail_the_source() {
     // The puller waits for an outstanding disk store call before it tries the next source.
     let mut puller = at(Settling);
     puller.answer(puller.lane, opened(15), 9);
-    assert_eq!(wants(&mut puller), ["hang up"]);
+    assert_eq!(take_actions(&mut puller), ["hang up"]);
     puller.answer(puller.lane, opened(15), 9);
     puller.settled_all(Ok(Lsn::new(10)), 10);
-    assert_eq!(wants(&mut puller), ["connect 2"]);
+    assert_eq!(take_actions(&mut puller), ["connect 2"]);
 }
 
 #[test]
@@ -350,30 +350,30 @@ fn a_source_may_disconnect_in_any_state() {
     for state in immediate {
         let mut puller = at(state);
         puller.source_down(puller.lane, "gone", 9);
-        assert_eq!(wants(&mut puller), ["connect 2"], "{state:?}");
+        assert_eq!(take_actions(&mut puller), ["connect 2"], "{state:?}");
         puller.source_down(puller.lane, "gone", 10);
         assert_eq!(
-            wants(&mut puller),
+            take_actions(&mut puller),
             Vec::<String>::new(),
             "{state:?}: the puller pauses before it retries"
         );
         puller.tick(10 + PAUSE_MS);
-        assert_eq!(wants(&mut puller), ["connect 1"]);
+        assert_eq!(take_actions(&mut puller), ["connect 1"]);
     }
     let mut settling = at(Settling);
     settling.source_down(settling.lane, "gone", 9);
-    assert!(wants(&mut settling).is_empty());
+    assert!(take_actions(&mut settling).is_empty());
     settling.settled_all(Err(Refusal::Full), 10);
-    assert_eq!(wants(&mut settling), ["connect 2"]);
+    assert_eq!(take_actions(&mut settling), ["connect 2"]);
     let mut jumping = at(Jumping);
     jumping.source_down(jumping.lane, "gone", 9);
     jumping.fill_done(Ok(()), 10);
-    assert_eq!(wants(&mut jumping), ["connect 2"]);
+    assert_eq!(take_actions(&mut jumping), ["connect 2"]);
     assert_eq!(jumping.last(), Lsn::new(15), "the completed jump is kept");
     let mut finishing = at(Finishing);
     finishing.source_down(finishing.lane, "gone", 9);
     finishing.acked(Lsn::new(16));
-    assert_eq!(wants(&mut finishing), ["level 16"]);
+    assert_eq!(take_actions(&mut finishing), ["level 16"]);
 }
 
 #[test]
@@ -381,17 +381,17 @@ fn connections_requests_and_settling_time_out_but_disk_writes_do_not() {
     for state in [Connecting, Opening, Filling, Recording] {
         let mut puller = at(state);
         puller.tick(CONNECT_MS - 1);
-        assert!(wants(&mut puller).is_empty());
+        assert!(take_actions(&mut puller).is_empty());
         puller.tick(QUESTION_MS + 9);
-        assert_eq!(wants(&mut puller), ["hang up", "connect 2"], "{state:?}");
+        assert_eq!(take_actions(&mut puller), ["hang up", "connect 2"], "{state:?}");
     }
     let mut settling = at(Settling);
     settling.tick(SETTLE_MS + 9);
-    assert!(wants(&mut settling)[1].starts_with("failed: no usable catch-up source"));
+    assert!(take_actions(&mut settling)[1].starts_with("failed: no usable catch-up source"));
     for state in [Jumping, Finishing] {
         let mut puller = at(state);
         puller.tick(u64::MAX);
-        assert!(wants(&mut puller).is_empty(), "{state:?}");
+        assert!(take_actions(&mut puller).is_empty(), "{state:?}");
     }
 }
 
@@ -399,32 +399,36 @@ fn connections_requests_and_settling_time_out_but_disk_writes_do_not() {
 fn disk_store_rejections_end_the_catch_up_unless_retryable() {
     let mut puller = at(Finishing);
     puller.refused(Refusal::Full, 9);
-    assert_eq!(wants(&mut puller), ["connect 2"]);
+    assert_eq!(take_actions(&mut puller), ["connect 2"]);
     let promised = Epoch::new(9);
     let mut puller = at(Recording);
     puller.refused(Refusal::Fenced { promised }, 9);
     let expected = ["hang up", "failed: epoch 9 was promised to another engine"];
-    assert_eq!(wants(&mut puller), expected);
+    assert_eq!(take_actions(&mut puller), expected);
     let mut puller = at(Settling);
     puller.settled_all(Err(Refusal::Unknown), 9);
-    assert_eq!(wants(&mut puller), ["hang up", "failed: no replica of this volume here"]);
+    assert_eq!(take_actions(&mut puller), ["hang up", "failed: no replica of this volume here"]);
     let mut puller = at(Jumping);
     puller.fill_done(Err(FillError::Malformed("no")), 9);
-    assert_eq!(wants(&mut puller), ["hang up", "connect 2"]);
+    assert_eq!(take_actions(&mut puller), ["hang up", "connect 2"]);
 }
 
 #[test]
 fn a_late_rejection_does_not_fail_the_next_source() {
     let mut puller = at(Recording);
     puller.source_down(puller.lane, "gone", 9);
-    assert_eq!(wants(&mut puller), ["connect 2"]);
+    assert_eq!(take_actions(&mut puller), ["connect 2"]);
     puller.refused(Refusal::Full, 9);
-    assert_eq!(wants(&mut puller), [""; 0], "the connection attempt to the next source continues");
+    assert_eq!(
+        take_actions(&mut puller),
+        [""; 0],
+        "the connection attempt to the next source continues"
+    );
     puller.source_down(puller.lane, "gone", 9);
     assert_eq!(puller.state(), Pausing);
     puller.refused(Refusal::Full, 9);
     puller.tick(9 + PAUSE_MS);
-    assert_eq!(wants(&mut puller), ["connect 1"]);
+    assert_eq!(take_actions(&mut puller), ["connect 1"]);
 }
 
 #[test]
@@ -435,9 +439,9 @@ fn repeated_source_failures_without_progress_end_the_catch_up() {
         assert_eq!(puller.state(), Pausing, "round {round}");
         puller.tick(PAUSE_MS);
     }
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.source_down(puller.lane, "gone", 0);
-    assert_eq!(wants(&mut puller), ["failed: no usable catch-up source: gone"]);
+    assert_eq!(take_actions(&mut puller), ["failed: no usable catch-up source: gone"]);
     let mut puller = at(Recording);
     for _ in 0..2 * SOURCE_PASSES_MAX {
         puller.source_down(puller.lane, "gone", 0);
@@ -459,9 +463,9 @@ fn the_number_of_passes_is_bounded() {
         puller.fill_done(Ok(()), 6);
         puller.answer(puller.lane, records(10 * pass + 1, 0, 10 * pass + 9), 7);
     }
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.answer(puller.lane, opened(10_000), 8);
-    let end = wants(&mut puller);
+    let end = take_actions(&mut puller);
     assert!(
         matches!(end.as_slice(), [hangup, end] if hangup == "hang up" && end.starts_with("failed: no usable catch-up source: catch-up did not converge after 32")),
         "{end:?}"
@@ -475,46 +479,46 @@ fn a_catch_up_waits_until_earlier_appends_are_durable() {
     puller.answer(puller.lane, opened(5), 2);
     puller.answer(puller.lane, records(11, 0, 10), 3);
     assert_eq!(
-        wants(&mut puller),
+        take_actions(&mut puller),
         ["connect 1", "open 10 20", "records 11", "append 0 after 10 commit 10", "hang up"],
         "the catch-up must not report records that are not durable"
     );
     puller.acked(Lsn::new(9));
-    assert!(wants(&mut puller).is_empty());
+    assert!(take_actions(&mut puller).is_empty());
     puller.acked(Lsn::new(10));
-    assert_eq!(wants(&mut puller), ["level 10"]);
+    assert_eq!(take_actions(&mut puller), ["level 10"]);
 }
 
 #[test]
 fn settling_still_times_out_after_the_source_disconnects() {
     let mut puller = open(2, 15);
     puller.source_down(puller.lane, "it died", 3);
-    assert_eq!(wants(&mut puller), ["connect 1", "open 10 20", "settle"]);
+    assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "settle"]);
     puller.tick(SETTLE_MS + 1);
-    assert!(wants(&mut puller).is_empty());
+    assert!(take_actions(&mut puller).is_empty());
     puller.tick(SETTLE_MS + 2);
     let cause = "the end of the replica's own log is not committed yet";
-    assert_eq!(wants(&mut puller), [format!("failed: no usable catch-up source: {cause}")]);
+    assert_eq!(take_actions(&mut puller), [format!("failed: no usable catch-up source: {cause}")]);
 }
 
 #[test]
 fn the_engine_takes_over_when_uncommitted_records_do_not_fit() {
     let mut puller = open(1, 10);
     puller.answer(puller.lane, records(11, 12, 20), 3);
-    assert_eq!(wants(&mut puller), ["connect 1", "open 10 20", "records 11"]);
+    assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "records 11"]);
     let each = Credits::of(&RecordOp::Discard { range: BlockRange::new(BlockNo::new(0), 1) });
     let room = |records| Credits { slots: 0, wal_bytes: records * each.wal_bytes };
     puller.offer(room(9), 4);
     assert_eq!(
-        wants(&mut puller),
+        take_actions(&mut puller),
         ["append 9 after 10 commit 19"],
         "new credits release the records"
     );
     puller.acked(Lsn::new(19));
     puller.offer(room(2), 5);
-    assert_eq!(wants(&mut puller), ["append 2 after 19 commit 20", "hang up"]);
+    assert_eq!(take_actions(&mut puller), ["append 2 after 19 commit 20", "hang up"]);
     puller.acked(Lsn::new(21));
-    assert_eq!(wants(&mut puller), ["level 21"]);
+    assert_eq!(take_actions(&mut puller), ["level 21"]);
 }
 
 /// Returns a puller with three sources that has begun to connect to the two extra ones. The primary
@@ -529,13 +533,13 @@ fn shared() -> Puller {
     puller.answer(puller.lane, CatchUpResponse::Opened(large), 2);
     puller.settled_all(Ok(Lsn::new(10)), 3);
     for answer in 0..u64::from(ANSWERS_ALONE) {
-        let _ = wants(&mut puller);
+        let _ = take_actions(&mut puller);
         puller.answer(puller.lane, slots(&[answer], Some(answer + 1)), 4);
         if answer + 1 < u64::from(ANSWERS_ALONE) {
             puller.filled(Ok(()), 4);
         }
     }
-    assert_eq!(wants(&mut puller), ["connect 2", "connect 3", "fill 1 18", "slots 4 10"]);
+    assert_eq!(take_actions(&mut puller), ["connect 2", "connect 3", "fill 1 18", "slots 4 10"]);
     puller
 }
 
@@ -549,29 +553,32 @@ fn several_sources_each_send_one_range() {
     for lane in [SECOND, THIRD] {
         puller.source_up(lane, Lsn::ZERO, Lsn::ZERO, 5);
         assert_eq!(
-            wants(&mut puller),
+            take_actions(&mut puller),
             ["open 0 15"],
             "an extra source first applies as far as the primary source"
         );
     }
     puller.answer(SECOND, opened(17), 6);
     assert_eq!(
-        wants(&mut puller),
+        take_actions(&mut puller),
         ["slots 52 10"],
         "the second source takes half of the remaining range"
     );
     puller.answer(THIRD, opened(14), 6);
-    assert_eq!(wants(&mut puller), ["hang up"], "a lagging source is disconnected");
+    assert_eq!(take_actions(&mut puller), ["hang up"], "a lagging source is disconnected");
     // Slot 52 is dropped from the first source's reply, because it is in the second one's range.
     puller.answer(puller.lane, slots(&[4, 51, 52], Some(53)), 7);
     puller.answer(SECOND, slots(&[60], None), 7);
-    assert!(wants(&mut puller).is_empty(), "one reply from each source waits for the disk store");
+    assert!(
+        take_actions(&mut puller).is_empty(),
+        "one reply from each source waits for the disk store"
+    );
     puller.filled(Ok(()), 8);
-    assert_eq!(wants(&mut puller), ["fill 2 18"], "no range is left to request");
+    assert_eq!(take_actions(&mut puller), ["fill 2 18"], "no range is left to request");
     puller.filled(Ok(()), 9);
-    assert_eq!(wants(&mut puller), ["fill 1 18"]);
+    assert_eq!(take_actions(&mut puller), ["fill 1 18"]);
     puller.filled(Ok(()), 10);
-    assert_eq!(wants(&mut puller), ["hang up", "done 15"]);
+    assert_eq!(take_actions(&mut puller), ["hang up", "done 15"]);
 }
 
 #[test]
@@ -579,24 +586,24 @@ fn an_extra_source_replaces_a_failed_primary() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.source_down(puller.lane, "gone", 7);
-    assert!(wants(&mut puller).is_empty(), "the new primary source continues its own range");
+    assert!(take_actions(&mut puller).is_empty(), "the new primary source continues its own range");
     puller.answer(SECOND, slots(&[99], None), 8);
     puller.filled(Ok(()), 9);
     assert_eq!(
-        wants(&mut puller),
+        take_actions(&mut puller),
         ["fill 1 18", "slots 4 10"],
         "the new primary source then takes the failed one's range"
     );
     puller.answer(SECOND, slots(&[4], None), 10);
     puller.filled(Ok(()), 11);
     puller.filled(Ok(()), 12);
-    assert_eq!(wants(&mut puller), ["fill 1 18", "hang up", "done 15"]);
+    assert_eq!(take_actions(&mut puller), ["fill 1 18", "hang up", "done 15"]);
     puller.fill_done(Ok(()), 13);
-    assert_eq!(wants(&mut puller), ["records 16"]);
+    assert_eq!(take_actions(&mut puller), ["records 16"]);
     puller.source_down(SECOND, "gone", 14);
-    assert_eq!(wants(&mut puller), ["connect 3"]);
+    assert_eq!(take_actions(&mut puller), ["connect 3"]);
 }
 
 #[test]
@@ -604,14 +611,22 @@ fn the_range_of_a_failed_extra_source_is_reassigned() {
     let mut puller = shared();
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.answer(SECOND, slots(&[7], None), 7);
-    assert_eq!(wants(&mut puller), ["hang up"], "a reply outside the source's range is rejected");
+    assert_eq!(
+        take_actions(&mut puller),
+        ["hang up"],
+        "a reply outside the source's range is rejected"
+    );
     puller.tick(CONNECT_MS + 4);
-    assert_eq!(wants(&mut puller), ["hang up"], "the connection to the third source timed out");
+    assert_eq!(
+        take_actions(&mut puller),
+        ["hang up"],
+        "the connection to the third source timed out"
+    );
     puller.answer(puller.lane, slots(&[4], Some(52)), 8);
     puller.filled(Ok(()), 9);
-    assert_eq!(wants(&mut puller), ["fill 1 18", "slots 52 10"]);
+    assert_eq!(take_actions(&mut puller), ["fill 1 18", "slots 52 10"]);
 }
 
 #[test]
@@ -621,9 +636,9 @@ fn an_extra_source_with_rejected_slots_is_barred() {
     puller.answer(SECOND, opened(15), 6);
     puller.answer(SECOND, slots(&[60], Some(61)), 7);
     puller.filled(Ok(()), 8);
-    let _ = wants(&mut puller);
+    let _ = take_actions(&mut puller);
     puller.filled(Err(FillError::Malformed("no")), 9);
-    assert_eq!(wants(&mut puller), ["hang up", "hang up", "hang up", "connect 2"]);
+    assert_eq!(take_actions(&mut puller), ["hang up", "hang up", "hang up", "connect 2"]);
     assert_eq!(puller.barred, [1]);
 }
 
@@ -634,7 +649,7 @@ fn a_sink_that_cannot_complete_partial_slots_asks_for_whole_ones() {
         puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 0);
         puller.answer(puller.lane, opened(18), 0);
         puller.settled_all(Ok(Lsn::new(10)), 0);
-        assert_eq!(wants(&mut puller).last().unwrap(), request);
+        assert_eq!(take_actions(&mut puller).last().unwrap(), request);
         puller.answer(puller.lane, slots(&[1], None), 0);
         puller.filled(Err(FillError::NoBase), 0);
         puller.tick(PAUSE_MS);

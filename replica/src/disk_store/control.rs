@@ -79,7 +79,7 @@ pub(super) struct ControlHandler<'a> {
 impl ControlHandler<'_> {
     pub(super) fn take_fence(&mut self, tag: Tag, fence: &Fence) {
         match self.try_fence(fence) {
-            Err(refusal) => self.out.say(Event::Promised { tag, result: Err(refusal) }),
+            Err(refusal) => self.out.emit(Event::Promised { tag, result: Err(refusal) }),
             Ok(volume) => {
                 let what = ControlKind::Promise(fence.epoch);
                 let control = ControlOp { tag, volume, id: fence.volume, what };
@@ -125,7 +125,7 @@ impl ControlHandler<'_> {
     pub(super) fn take_truncate(&mut self, tag: Tag, truncate: &Truncate) {
         let Truncate { volume: id, epoch, last } = *truncate;
         match self.may_truncate(id, epoch, last) {
-            Err(refusal) => self.out.say(Event::Truncated { tag, result: Err(refusal) }),
+            Err(refusal) => self.out.emit(Event::Truncated { tag, result: Err(refusal) }),
             Ok(volume) => {
                 self.send(ControlOp { tag, volume, id, what: ControlKind::Truncate(epoch, last) });
             }
@@ -147,7 +147,7 @@ impl ControlHandler<'_> {
 
     pub(super) fn take_create(&mut self, tag: Tag, new: &NewVolume) {
         if let Err(error) = self.try_create(tag, new) {
-            self.out.say(Event::VolumeChanged { tag, result: Err(error) });
+            self.out.emit(Event::VolumeChanged { tag, result: Err(error) });
         }
     }
 
@@ -181,7 +181,7 @@ impl ControlHandler<'_> {
             (None, Ok(at)) => Ok(at),
         };
         match result {
-            Err(error) => self.out.say(Event::VolumeChanged { tag, result: Err(error) }),
+            Err(error) => self.out.emit(Event::VolumeChanged { tag, result: Err(error) }),
             Ok(volume) => {
                 if let Some(volume) = self.replicas.get_mut(volume) {
                     volume.closing = true;
@@ -326,23 +326,23 @@ impl PendingControlOps {
                 if let Some(volume) = replicas.get_mut(control.volume) {
                     volume.heard = volume.heard.max(epoch);
                 }
-                out.say(Event::Promised { tag, result });
+                out.emit(Event::Promised { tag, result });
             }
             ControlKind::Floor(_) => {
                 if let Some(volume) = replicas.get_mut(control.volume) {
                     volume.floored = true;
                 }
-                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+                out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
-            ControlKind::Truncate(..) => out.say(Event::Truncated { tag, result: Ok(()) }),
+            ControlKind::Truncate(..) => out.emit(Event::Truncated { tag, result: Ok(()) }),
             ControlKind::History(..) => {
-                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+                out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
             ControlKind::Create => {
                 if let Some(volume) = replicas.get_mut(control.volume) {
                     volume.created = true;
                 }
-                out.say(Event::VolumeChanged { tag, result: Ok(()) });
+                out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
             // `reap` replies once the replica is removed and its volume id can be reused.
             ControlKind::Delete => self.deletions.push(control),
@@ -360,7 +360,7 @@ impl PendingControlOps {
         while let Some(ControlOp { tag, volume: at, .. }) = self.deletions.pop() {
             let Some(id) = replicas.remove(at, &mut storage.space) else { continue };
             storage.store.remove_volume(id);
-            out.say(Event::VolumeChanged { tag, result: Ok(()) });
+            out.emit(Event::VolumeChanged { tag, result: Ok(()) });
         }
     }
 
@@ -373,7 +373,7 @@ impl PendingControlOps {
     ) {
         let waiting = self.by_checkpoint.drain(..).chain(self.deletions.drain(..));
         for control in waiting.chain(on_their_way) {
-            out.say(control.refused(Refusal::DiskFailed, health));
+            out.emit(control.refused(Refusal::DiskFailed, health));
         }
     }
 }

@@ -43,7 +43,7 @@ struct IndexNode {
     /// Like `next`, but skips older records that this one fully overwrites.
     uncovered: u32,
     mask: BlockMask,
-    does: SlotEffect,
+    effect: SlotEffect,
 }
 
 /// The slab that nodes live in.
@@ -78,10 +78,10 @@ impl IndexNodes {
     /// Returns the first node from `at` onward that a newer node with `mask` does not cover. A
     /// discard covers nothing, because the slot's fate depends on whether data was stored below it.
     /// A fresh slot is never covered, because it must be found in order to be freed.
-    fn uncovered(&self, mut at: u32, mask: BlockMask, does: SlotEffect) -> u32 {
-        while at != NIL && does.stores_data() {
+    fn uncovered(&self, mut at: u32, mask: BlockMask, effect: SlotEffect) -> u32 {
+        while at != NIL && effect.stores_data() {
             let below = &self.slab[at as usize];
-            if below.does == SlotEffect::Fresh || below.mask & !mask != 0 {
+            if below.effect == SlotEffect::Fresh || below.mask & !mask != 0 {
                 break;
             }
             // The new node also covers every node that `below` covers.
@@ -90,7 +90,7 @@ impl IndexNodes {
         at
     }
 
-    fn give(&mut self, at: u32) -> IndexNode {
+    fn release(&mut self, at: u32) -> IndexNode {
         self.free.push(at);
         self.slab[at as usize]
     }
@@ -190,7 +190,7 @@ impl SlotIndex {
         let node = |at: u32| (at != NIL).then(|| &nodes.slab[at as usize]);
         let head = self.slots.get(&slot).and_then(|entry| node(entry.head));
         std::iter::successors(head, move |newer| node(newer.next))
-            .filter(|node| node.does.stores_data())
+            .filter(|node| node.effect.stores_data())
             .map(|node| node.lsn)
     }
 
@@ -209,16 +209,16 @@ impl SlotIndex {
         slot: SlotNo,
         lsn: Lsn,
         mask: BlockMask,
-        does: SlotEffect,
+        effect: SlotEffect,
     ) -> &mut SlotEntry {
         let entry = self.slots.entry(slot).or_insert(SlotEntry::EMPTY);
         let next = entry.head;
         assert!(entry.newest_lsn < lsn, "records are indexed in LSN order");
         let is_covered = entry.newest_mask & !mask == 0;
-        let uncovered = if is_covered { nodes.uncovered(next, mask, does) } else { next };
-        entry.head = nodes.take(IndexNode { lsn, next, uncovered, mask, does });
+        let uncovered = if is_covered { nodes.uncovered(next, mask, effect) } else { next };
+        entry.head = nodes.take(IndexNode { lsn, next, uncovered, mask, effect });
         (entry.newest_lsn, entry.newest_mask) = (lsn, mask);
-        entry.writes += u32::from(does.stores_data());
+        entry.writes += u32::from(effect.stores_data());
         entry
     }
 
@@ -232,10 +232,10 @@ impl SlotIndex {
         let Some(entry) = self.slots.get_mut(&slot) else {
             unreachable!("an unapplied record is in the index")
         };
-        let node = nodes.give(entry.head);
+        let node = nodes.release(entry.head);
         assert_eq!(node.lsn, lsn, "the newest record of a slot is truncated first");
         entry.set_head(nodes, node.next);
-        entry.writes -= u32::from(node.does.stores_data());
+        entry.writes -= u32::from(node.effect.stores_data());
         entry
     }
 
@@ -264,8 +264,8 @@ impl SlotIndex {
             kept => nodes.slab[kept as usize].next = NIL,
         }
         while at != NIL {
-            let node = nodes.give(at);
-            entry.writes -= u32::from(node.does.stores_data());
+            let node = nodes.release(at);
+            entry.writes -= u32::from(node.effect.stores_data());
             at = node.next;
         }
         entry
@@ -283,7 +283,7 @@ impl SlotIndex {
         for (_, entry) in self.slots.drain() {
             let mut at = entry.head;
             while at != NIL {
-                at = nodes.give(at).next;
+                at = nodes.release(at).next;
             }
         }
     }
@@ -336,8 +336,8 @@ mod tests {
         let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
         let slot = SlotNo::new(9);
         for n in 1..=5 {
-            let does = if n == 2 { SlotEffect::Discard } else { SlotEffect::Write };
-            index.push(&mut nodes, slot, Lsn::new(n), 1 << n, does);
+            let effect = if n == 2 { SlotEffect::Discard } else { SlotEffect::Write };
+            index.push(&mut nodes, slot, Lsn::new(n), 1 << n, effect);
         }
         assert_eq!(lsns(&index, &nodes, 9), [5, 4, 3, 2, 1]);
         assert_eq!(lsns_at(&index, &nodes, 9, 3), [3, 2, 1]);
@@ -357,8 +357,8 @@ mod tests {
     fn a_chain_skips_fully_overwritten_records() {
         let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
         let slot = SlotNo::new(3);
-        let mut push = |nodes: &mut IndexNodes, n, mask, does| {
-            index.push(nodes, slot, Lsn::new(n), mask, does);
+        let mut push = |nodes: &mut IndexNodes, n, mask, effect| {
+            index.push(nodes, slot, Lsn::new(n), mask, effect);
         };
         push(&mut nodes, 1, 0b100, SlotEffect::Write);
         for n in 2..=900 {

@@ -211,7 +211,7 @@ impl VolumeLog {
     }
 
     /// Returns the highest LSN that is both settled and durable.
-    pub(super) fn firm(&self) -> Lsn {
+    pub(super) fn settled_and_durable(&self) -> Lsn {
         self.settled.min(self.durable)
     }
 
@@ -226,12 +226,12 @@ impl VolumeLog {
     /// every commit quorum of the older engine.
     pub(super) fn followed(&self) -> Lsn {
         let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);
-        self.firm().max(matched.min(self.durable))
+        self.settled_and_durable().max(matched.min(self.durable))
     }
 
     /// Returns the highest LSN that is settled, durable and not blocked by a hold.
     pub(super) fn appliable(&self) -> Lsn {
-        self.held.map_or(self.firm(), |held| self.firm().min(held))
+        self.held.map_or(self.settled_and_durable(), |held| self.settled_and_durable().min(held))
     }
 
     /// Returns the commit LSN that recovery would learn after a crash.

@@ -293,7 +293,7 @@ impl DiskStore {
             self.clock.clients.call();
         }
         if let Err(refusal) = self.appender().try_append(&mut append) {
-            self.out.say(Event::Refused {
+            self.out.emit(Event::Refused {
                 volume: append.volume,
                 session: append.session,
                 refusal,
@@ -371,7 +371,7 @@ impl DiskStore {
 
     /// Moves the events since the last call into `into`, in order.
     pub fn drain_events(&mut self, into: &mut Vec<Event>) {
-        self.replicas.say_acks(&mut self.out);
+        self.replicas.emit_acks(&mut self.out);
         self.out.drain_events(into);
     }
 
@@ -410,7 +410,7 @@ impl DiskStore {
                 && self.controls.resets.is_empty()
                 && self.readers.reads.is_empty()
                 && !self.peers.is_showing()
-                && self.snapshots.is_at_rest()
+                && self.snapshots.is_quiescent()
                 && !self.peers.is_fetching()
                 && self.log_migration.rests()
                 && self.out.ops.is_empty()

@@ -23,7 +23,7 @@ impl OutputQueues {
         Self { pool, ops: IoQueue::new(), events: Vec::new(), spare_bufs: Vec::new() }
     }
 
-    pub(super) fn say(&mut self, event: Event) {
+    pub(super) fn emit(&mut self, event: Event) {
         self.events.push(event);
     }
 

@@ -68,7 +68,7 @@ impl LogOp {
     }
 
     /// Returns the operation's effect on each slot in its range.
-    pub(super) fn does(&self) -> Option<SlotEffect> {
+    pub(super) fn effect(&self) -> Option<SlotEffect> {
         match self {
             Self::Write { .. } => Some(SlotEffect::Write),
             Self::Fresh { .. } => Some(SlotEffect::Fresh),

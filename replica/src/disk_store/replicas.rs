@@ -104,7 +104,7 @@ impl ReplicaTable {
     }
 
     /// Whether `at` has ever been assigned to a replica.
-    pub(super) fn has_had(&self, at: VolIx) -> bool {
+    pub(super) fn was_assigned(&self, at: VolIx) -> bool {
         (at.0 as usize) < self.all.0.len()
     }
 
@@ -198,7 +198,7 @@ impl ReplicaTable {
     }
 
     /// Whether a write at the end of the log shares the space of an earlier write or grant.
-    pub(super) fn is_spoken_for(&self, volume: &Replica, slot: SlotNo) -> bool {
+    pub(super) fn has_reserved_space(&self, volume: &Replica, slot: SlotNo) -> bool {
         volume.index.get(slot).is_some_and(|entry| entry.grants > 0)
             || volume.has_written(&self.nodes, slot)
     }
@@ -337,14 +337,14 @@ impl ReplicaTable {
     }
 
     /// Emits one acknowledgement per volume for everything that became durable since the last one.
-    pub(super) fn say_acks(&mut self, out: &mut OutputQueues) {
+    pub(super) fn emit_acks(&mut self, out: &mut OutputQueues) {
         while let Some(at) = self.acks_due.pop() {
             if let Some(volume) = self.all.get_mut(at) {
                 volume.ack_due = false;
                 if !volume.closing
                     && let Some(ack) = volume.next_ack()
                 {
-                    out.say(Event::Ack(ack));
+                    out.emit(Event::Ack(ack));
                 }
             }
         }
@@ -358,7 +358,7 @@ impl ReplicaTable {
             {
                 let (volume, session) = (volume.id, stream.session);
                 let refusal = Refusal::DiskFailed;
-                out.say(Event::Refused { volume, session, refusal });
+                out.emit(Event::Refused { volume, session, refusal });
             }
         }
     }
@@ -485,19 +485,19 @@ impl Replica {
             storage.space.expect_pages(pages);
             storage.store.enable_snapshots();
         }
-        let (Some(range), Some(does)) = (op.range(), op.does()) else { return };
+        let (Some(range), Some(effect)) = (op.range(), op.effect()) else { return };
         let has_barrier = self.snapshot_ops.last_barrier().is_some();
         for (slot, mask) in range.slots() {
             let follows_write = has_barrier && self.has_written(nodes, slot);
-            let entry = self.index.push(nodes, slot, lsn, mask, does);
-            if does == SlotEffect::Discard {
+            let entry = self.index.push(nodes, slot, lsn, mask, effect);
+            if effect == SlotEffect::Discard {
                 continue;
             }
             let was_granted = entry.grants > 0;
             entry.grants = entry.grants.saturating_sub(1);
             // The space secured for an earlier record or a grant also covers this record, and a
             // fresh write brings its own physical slot.
-            let has_phys = does == SlotEffect::Fresh
+            let has_phys = effect == SlotEffect::Fresh
                 || match has_barrier {
                     true => follows_write || was_granted && entry.reserved > 0,
                     false => {

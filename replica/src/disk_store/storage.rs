@@ -33,7 +33,7 @@ pub(super) struct Storage {
     pub(super) lent: u64,
     reclaim_timer: ReclaimTimer,
     /// A reusable list for the store's events.
-    said: Vec<StoreEvent>,
+    events: Vec<StoreEvent>,
     growth_tried_ms: u64,
 }
 
@@ -46,22 +46,22 @@ impl Storage {
             waiters: Waiters::default(),
             lent: 0,
             reclaim_timer: ReclaimTimer::new(spare),
-            said: Vec::new(),
+            events: Vec::new(),
             growth_tried_ms: 0,
         }
     }
 
     /// Passes a completion to the store and returns its events. Return the list with
-    /// [`Self::keep_said`].
+    /// [`Self::recycle_events`].
     #[must_use]
     pub(super) fn complete(&mut self, completion: Completion) -> Vec<StoreEvent> {
-        let mut said = std::mem::take(&mut self.said);
-        self.store.complete(completion, &mut said);
-        said
+        let mut events = std::mem::take(&mut self.events);
+        self.store.complete(completion, &mut events);
+        events
     }
 
-    pub(super) fn keep_said(&mut self, emptied: Vec<StoreEvent>) {
-        self.said = emptied;
+    pub(super) fn recycle_events(&mut self, emptied: Vec<StoreEvent>) {
+        self.events = emptied;
     }
 
     /// Loads the leaf of `slot`, which must not be cached, and resumes `waiter` afterwards.
@@ -86,7 +86,7 @@ impl Storage {
 
     /// Returns the number of free slots that are not reserved.
     pub(super) fn available(&self) -> u64 {
-        self.store.free_slots().saturating_sub(self.spoken_for())
+        self.store.free_slots().saturating_sub(self.reserved_slots())
     }
 
     /// Returns the available slots that are not lent to any engine.
@@ -108,15 +108,15 @@ impl Storage {
 
     /// Whether a catch-up may allocate a slot to replace a writable one.
     pub(super) fn can_exchange(&self) -> bool {
-        self.store.can_exchange(self.spoken_for() + self.claimed())
+        self.store.can_exchange(self.reserved_slots() + self.claimed())
     }
 
     /// Whether an apply pass may redirect the blocks of one more slot.
     pub(super) fn can_redirect(&self) -> bool {
-        self.store.can_redirect(self.spoken_for() + self.claimed())
+        self.store.can_redirect(self.reserved_slots() + self.claimed())
     }
 
-    fn spoken_for(&self) -> u64 {
+    fn reserved_slots(&self) -> u64 {
         self.space.reserved() + SlotStore::slots_for_pages(self.space.pages())
     }
 
@@ -187,17 +187,17 @@ impl Storage {
 
     /// Returns a run of free slots to the underlying storage if one is due. `is_unused` means that
     /// the disk is idle.
-    pub(super) fn turn_give_back(&mut self, now_ms: u64, is_unused: bool, out: &mut OutputQueues) {
-        let spoken_for = self.spoken_for();
-        let has_surplus = self.store.surplus(spoken_for) > 0;
+    pub(super) fn turn_reclaim(&mut self, now_ms: u64, is_unused: bool, out: &mut OutputQueues) {
+        let reserved_slots = self.reserved_slots();
+        let has_surplus = self.store.surplus(reserved_slots) > 0;
         if self.reclaim_timer.takes_turn(has_surplus, now_ms, is_unused) {
-            self.store.reclaim(&mut out.ops, spoken_for);
+            self.store.reclaim(&mut out.ops, reserved_slots);
         }
     }
 
     /// Queues the store's operations at the end of a turn that may have reserved slots.
     pub(super) fn flush(&mut self, queue: &mut IoQueue) {
-        self.store.set_spoken_for(self.spoken_for());
+        self.store.set_reserved_slots(self.reserved_slots());
         self.store.flush(queue);
     }
 

@@ -54,13 +54,13 @@ impl DiskStore {
         self.filler().turn_fills(false);
         self.filler().turn_passes();
         self.log_mover().turn_new_log();
-        self.turn_give_back();
+        self.turn_reclaim();
         self.peers.awaited.end_holds(&mut self.replicas);
         self.turn_snapshots();
         self.advance_apply_pass();
         self.turn_snapshots();
         self.awaiter().turn_applied();
-        self.peers.jumps.refuse_hopeless(&self.replicas, &self.health, &mut self.out);
+        self.peers.jumps.reject_impossible(&self.replicas, &self.health, &mut self.out);
         self.replicas.trim_cache();
         self.flush_journal(queue);
         self.storage.flush(queue);
@@ -148,8 +148,8 @@ impl DiskStore {
     }
 
     fn store_completion(&mut self, completion: Completion) {
-        let mut said = self.storage.complete(completion);
-        for event in said.drain(..) {
+        let mut events = self.storage.complete(completion);
+        for event in events.drain(..) {
             match event {
                 StoreEvent::LeafLoaded { map, leaf } => self.wake(map, leaf, None),
                 StoreEvent::LeafFailed { map, leaf, error } => {
@@ -159,7 +159,7 @@ impl DiskStore {
                 StoreEvent::Failed(error) => self.fail(error),
             }
         }
-        self.storage.keep_said(said);
+        self.storage.recycle_events(events);
     }
 
     /// Resumes the tasks waiting for a map leaf that has loaded or failed to load. `failed` is
@@ -251,14 +251,14 @@ impl DiskStore {
         }
     }
 
-    fn turn_give_back(&mut self) {
+    fn turn_reclaim(&mut self) {
         // A shutdown does not wait for this, because the next start resumes it. With a damaged WAL,
         // the unreadable part may refer to slots that appear to be free.
         if self.health.is_dead() || self.apply_pass.is_draining() {
             return;
         }
         let is_unused = self.clock.is_quiet() && self.readers.reads.is_empty();
-        self.storage.turn_give_back(self.clock.now_ms(), is_unused, &mut self.out);
+        self.storage.turn_reclaim(self.clock.now_ms(), is_unused, &mut self.out);
     }
 
     /// Advances the apply pass as far as it can go without waiting.
@@ -397,7 +397,7 @@ impl DiskStore {
         // A running checkpoint must stop. It would otherwise sync, and record data as applied that
         // the failed write or flush may have lost.
         self.storage.store.stop(&error);
-        self.out.say(Event::DiskFailed(error.clone()));
+        self.out.emit(Event::DiskFailed(error.clone()));
         self.controls.refuse_all(self.journal.wal_queue.abandon(), &self.health, &mut self.out);
         self.controls.resets.refuse_all(&error, &mut self.out);
         self.replicas.refuse_streams(&mut self.out);

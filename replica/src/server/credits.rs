@@ -38,12 +38,12 @@ const LARGEST_BYTES: u64 = Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_B
 /// The credits last granted to one stream, and its remaining balance.
 #[derive(Debug)]
 pub(super) struct StreamCredits {
-    told: Credits,
+    advertised: Credits,
     left: Credits,
     /// The recalled slots that are still kept for this stream.
     recalled: u64,
     /// The time of the last update, or `None` if none has been sent.
-    said_ms: Option<u64>,
+    sent_ms: Option<u64>,
     /// The accounting window in which the stream last wrote.
     wrote: Option<u64>,
     /// Whether the stream is in [`DiskCredits::watched`].
@@ -53,10 +53,10 @@ pub(super) struct StreamCredits {
 impl Default for StreamCredits {
     fn default() -> Self {
         Self {
-            told: Credits::NONE,
+            advertised: Credits::NONE,
             left: Credits::NONE,
             recalled: 0,
-            said_ms: None,
+            sent_ms: None,
             wrote: None,
             is_watched: false,
         }
@@ -151,7 +151,7 @@ impl ReplicaServer {
         if let Some(lending) = self.disks.get_mut(&disk_store.disk_id()) {
             lending.slots -= line.left.slots + line.recalled;
             disk_store.set_slots_lent(lending.slots);
-            lending.streams -= u64::from(line.said_ms.is_some());
+            lending.streams -= u64::from(line.sent_ms.is_some());
         }
     }
 
@@ -180,28 +180,37 @@ impl ReplicaServer {
         disk_store.set_slots_lent(lending.slots);
         holders.sort_unstable();
         for conn in holders {
-            self.say_credits(conn, disk_store, now_ms, true);
+            self.send_credits(conn, disk_store, now_ms, true);
         }
     }
 
     /// Sends a stream its credits if its balance is outdated, or unconditionally if `always` is
     /// set.
-    pub(super) fn say_credits(
+    pub(super) fn send_credits(
         &mut self,
         conn: ConnId,
         disk_store: &mut DiskStore,
         now_ms: u64,
         always: bool,
     ) {
-        self.say_if(conn, disk_store, now_ms, |line, now| always || line.is_outdated(now, now_ms));
+        self.send_credits_if(conn, disk_store, now_ms, |line, now| {
+            always || line.is_outdated(now, now_ms)
+        });
     }
 
     /// Sends a stream its credits if its WAL allowance has grown by any amount.
-    pub(super) fn say_more(&mut self, conn: ConnId, disk_store: &mut DiskStore, now_ms: u64) {
-        self.say_if(conn, disk_store, now_ms, |line, now| now.wal_bytes > line.left.wal_bytes);
+    pub(super) fn send_grown_credits(
+        &mut self,
+        conn: ConnId,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
+        self.send_credits_if(conn, disk_store, now_ms, |line, now| {
+            now.wal_bytes > line.left.wal_bytes
+        });
     }
 
-    fn say_if(
+    fn send_credits_if(
         &mut self,
         conn: ConnId,
         disk_store: &mut DiskStore,
@@ -213,7 +222,7 @@ impl ReplicaServer {
         let line = &mut stream.line;
         lending.turn(now_ms);
         let writers = lending.writers.max(lending.writers_before).max(1);
-        let streams = lending.streams + u64::from(line.said_ms.is_none());
+        let streams = lending.streams + u64::from(line.sent_ms.is_none());
         let all = disk_store.credits_of(stream.volume);
         let free = all.slots.saturating_sub(lending.slots - line.left.slots);
         // A stream keeps its slots as long as they are free, because records that use them may
@@ -232,7 +241,7 @@ impl ReplicaServer {
         disk_store.set_slots_lent(lending.slots);
         lending.streams = streams;
         lending.watch(conn, line);
-        (line.told, line.left, line.said_ms) = (now, now, Some(now_ms));
+        (line.advertised, line.left, line.sent_ms) = (now, now, Some(now_ms));
         let as_of = stream.received;
         self.send(conn, FromReplica::Credits { as_of, slots, wal_bytes });
     }
@@ -241,8 +250,8 @@ impl ReplicaServer {
 impl StreamCredits {
     /// Lifts the rate limit for the next update, because the disk store may not report the new
     /// space again.
-    pub(super) fn hurry(&mut self) {
-        self.said_ms = self.said_ms.map(|_| 0);
+    pub(super) fn lift_rate_limit(&mut self) {
+        self.sent_ms = self.sent_ms.map(|_| 0);
     }
 
     /// Whether the balance is too low for the largest record.
@@ -252,12 +261,12 @@ impl StreamCredits {
 
     /// Whether `now` differs enough from the balance to justify an update.
     fn is_outdated(&self, now: Credits, now_ms: u64) -> bool {
-        let differ = |now: u64, left: u64, told: u64| now.abs_diff(left) > told / 4;
-        let differs = differ(now.wal_bytes, self.left.wal_bytes, self.told.wal_bytes)
-            || differ(now.slots, self.left.slots, self.told.slots);
-        let short =
-            self.left.wal_bytes < self.told.wal_bytes / 2 || self.left.slots < self.told.slots / 2;
-        let is_due = self.said_ms.is_none_or(|said_ms| now_ms >= said_ms + CREDITS_EVERY_MS);
+        let differ = |now: u64, left: u64, advertised: u64| now.abs_diff(left) > advertised / 4;
+        let differs = differ(now.wal_bytes, self.left.wal_bytes, self.advertised.wal_bytes)
+            || differ(now.slots, self.left.slots, self.advertised.slots);
+        let short = self.left.wal_bytes < self.advertised.wal_bytes / 2
+            || self.left.slots < self.advertised.slots / 2;
+        let is_due = self.sent_ms.is_none_or(|sent_ms| now_ms >= sent_ms + CREDITS_EVERY_MS);
         differs && (short || is_due)
     }
 }

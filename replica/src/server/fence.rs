@@ -222,7 +222,7 @@ impl ReplicaServer {
         let promised = result.is_ok();
         self.send(conn, FromReplica::Promised(result));
         if promised {
-            self.say_credits(conn, disk_store, now_ms, true);
+            self.send_credits(conn, disk_store, now_ms, true);
         }
     }
 }

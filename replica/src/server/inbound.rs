@@ -158,7 +158,7 @@ impl ReplicaServer {
         }
         if stream.session == ack.session && !pulled {
             self.send(conn, FromReplica::Ack(ack));
-            self.say_credits(conn, disk_store, now_ms, false);
+            self.send_credits(conn, disk_store, now_ms, false);
         }
         None
     }
@@ -195,8 +195,8 @@ impl ReplicaServer {
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if let Some(stream) = self.stream(*conn) {
-                stream.line.hurry();
-                self.say_credits(*conn, disk_store, now_ms, false);
+                stream.line.lift_rate_limit();
+                self.send_credits(*conn, disk_store, now_ms, false);
             }
         }
         self.listed = conns;
@@ -210,7 +210,7 @@ impl ReplicaServer {
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if self.stream(*conn).is_some_and(|stream| stream.line.is_short()) {
-                self.say_more(*conn, disk_store, now_ms);
+                self.send_grown_credits(*conn, disk_store, now_ms);
             }
         }
         self.listed = conns;

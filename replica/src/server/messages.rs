@@ -309,7 +309,7 @@ impl ReplicaServer {
         self.send(conn, FromReplica::Reserved { tag, granted });
         // After a reservation, the engine assumes that it has no slot credits until the next
         // update.
-        self.say_credits(conn, disk_store, now_ms, true);
+        self.send_credits(conn, disk_store, now_ms, true);
     }
 
     pub(super) fn truncated(

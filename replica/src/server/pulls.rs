@@ -88,7 +88,7 @@ impl ReplicaServer {
         self.abort_pull(replica_key, now_ms);
         let session = catch_up.session;
         let Some(report) = disk_store.volume_report(volume) else {
-            return self.tell(by, replica_key, session, Err(Refusal::Unknown.into()));
+            return self.notify(by, replica_key, session, Err(Refusal::Unknown.into()));
         };
         catch_up.sources.truncate(SOURCES_MAX);
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
@@ -162,11 +162,11 @@ impl ReplicaServer {
         self.pulls
             .scans_paused_ms
             .extend(pull.puller.next_discard_scan_ms(now_ms).map(|ms| (replica_key, ms)));
-        self.tell(pull.by, replica_key, pull.puller.job().catch_up.session, result);
+        self.notify(pull.by, replica_key, pull.puller.job().catch_up.session, result);
         self.start_waiting(replica_key.0, now_ms);
     }
 
-    fn tell(
+    fn notify(
         &mut self,
         by: Option<ConnId>,
         (disk, volume): ReplicaKey,
@@ -378,7 +378,7 @@ impl ReplicaServer {
     fn is_level(&mut self, conn: ConnId, level: Lsn, disk_store: &mut DiskStore, now_ms: u64) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);
-            self.say_credits(conn, disk_store, now_ms, true);
+            self.send_credits(conn, disk_store, now_ms, true);
         }
     }
 

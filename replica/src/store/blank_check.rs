@@ -46,22 +46,22 @@ fn mark(page: &mut [u8], fingerprint: Fingerprint) {
     page[MARKED..MARKED + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Inspects a device. Returns `None` if it is empty, or its fingerprint if `leave` permits
+/// Inspects a device. Returns `None` if it is empty, or its fingerprint if `consent` permits
 /// overwriting its contents. Any other device is an error.
 pub(super) fn look(
     disk: &mut dyn Disk,
     file: FileId,
-    leave: &WipeConsent,
+    consent: &WipeConsent,
 ) -> Result<Option<Fingerprint>, StoreError> {
     let pool = BufPool::new(0);
-    let granted = |found: Fingerprint| leave.given.contains(&found).then_some(found);
+    let granted = |found: Fingerprint| consent.given.contains(&found).then_some(found);
     // A description of the superblock area's contents, unless it counts as empty.
     let held = match read_copies(disk, &pool, file)? {
         (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
             return Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION });
         }
         (SuperblockCopy::Valid(ours), _) | (_, SuperblockCopy::Valid(ours)) => {
-            let fingerprint = Fingerprint::of_id(ours.disk.to_bytes(), leave.device);
+            let fingerprint = Fingerprint::of_id(ours.disk.to_bytes(), consent.device);
             return granted(fingerprint).map(Some).ok_or(StoreError::AlreadyFormatted);
         }
         (SuperblockCopy::Erased(fingerprint), _) | (_, SuperblockCopy::Erased(fingerprint)) => {
@@ -81,7 +81,7 @@ pub(super) fn look(
     let found: Vec<String> = signature::find(&ends).iter().map(ToString::to_string).collect();
     let held = if found.is_empty() { held } else { Some(found.join(" and ")) };
     let Some(held) = held else { return Ok(None) };
-    let fingerprint = Fingerprint::of(&ends, leave.device);
+    let fingerprint = Fingerprint::of(&ends, consent.device);
     granted(fingerprint).map(Some).ok_or(StoreError::Occupied { held, fingerprint })
 }
 

@@ -75,7 +75,7 @@ impl LeafCache {
 
     /// Returns a leaf and marks it as accessed.
     pub(super) fn get(&mut self, key: LeafKey) -> Option<&[u8]> {
-        Some(&self.look_at(key)?.page)
+        Some(&self.access(key)?.page)
     }
 
     /// Marks a leaf dirty, and returns it with a flag that is set if it was clean.
@@ -107,10 +107,10 @@ impl LeafCache {
     /// Returns the bitmap of records that have a physical slot. Callers that change a record must
     /// update it.
     pub(super) fn allocated(&mut self, key: LeafKey) -> Option<&mut u64> {
-        Some(&mut self.look_at(key)?.allocated)
+        Some(&mut self.access(key)?.allocated)
     }
 
-    fn look_at(&mut self, key: LeafKey) -> Option<&mut CachedLeaf> {
+    fn access(&mut self, key: LeafKey) -> Option<&mut CachedLeaf> {
         let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
         frame.fresh_in = 0;
         frame.referenced = true;

@@ -197,7 +197,7 @@ impl SlotStore {
     }
 
     /// Queues a dummy read, so that [`Self::complete`] runs and reports the failure.
-    pub(super) fn flush_nudge(&mut self, queue: &mut IoQueue) {
+    pub(super) fn flush_wakeup(&mut self, queue: &mut IoQueue) {
         let file = self.files.superblock;
         let read = Op::Read { file, offset: 0, buf: self.pool.alloc(PAGE_BYTES) };
         queue.push(token(StoreIoPurpose::Nudge, 0), read);

@@ -61,10 +61,10 @@ impl Collector {
             true => self.unlisted.remove(&index),
             false => self.unlisted.insert(index),
         };
-        self.look_again();
+        self.rescan();
     }
 
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn rescan(&mut self) {
         self.is_due = !self.unlisted.is_empty();
     }
 
@@ -119,7 +119,7 @@ impl SlotStore {
                     };
                     self.collector.stuck.insert(index, retry_ms);
                     self.collector.current = None;
-                    self.collector.look_again();
+                    self.collector.rescan();
                 }
             }
         }
@@ -137,7 +137,7 @@ impl SlotStore {
     fn map_to_collect(&mut self) -> Option<u32> {
         if self.collector.current.is_some_and(|index| !self.is_collectable(index)) {
             self.collector.current = None;
-            self.collector.look_again();
+            self.collector.rescan();
         }
         if self.collector.current.is_none() && std::mem::take(&mut self.collector.is_due) {
             let found = self.collector.unlisted().find(|index| self.is_collectable(*index));
@@ -219,7 +219,7 @@ impl SlotStore {
 
     /// Releases the map's interior pages, and reparents its child to its parent.
     fn finish_collecting(&mut self, index: u32, child: Option<u32>) -> Result<(), NotReady> {
-        if !self.is_at_rest(index) {
+        if !self.is_quiescent(index) {
             return Err(NotReady::Loading);
         }
         let parent = self.volumes.parent(index);
@@ -239,14 +239,14 @@ impl SlotStore {
         self.collector.stuck.remove(&index);
         self.collector.finished.insert(index);
         self.collector.current = None;
-        self.collector.look_again();
+        self.collector.rescan();
         Ok(())
     }
 
     /// Follows up on a durable checkpoint, which includes everything collected so far.
     pub(super) fn collected_durably(&mut self) {
         self.collector.finished.clear();
-        self.collector.look_again();
+        self.collector.rescan();
         for index in std::mem::take(&mut self.collector.heirs) {
             let (parent_lsn, _) = self.volumes.frozen_at(self.volumes.parent(index));
             if let Some(head) = self.volumes.get_mut(index) {

@@ -58,7 +58,7 @@ impl SlotStore {
     }
 
     /// Whether no read for the map is in flight.
-    pub(super) fn is_at_rest(&self, index: u32) -> bool {
+    pub(super) fn is_quiescent(&self, index: u32) -> bool {
         let loading = self
             .volumes
             .frozen(index)
@@ -186,7 +186,7 @@ impl SlotStore {
         for index in std::mem::take(&mut self.frozen_loads.resident) {
             let is_old =
                 self.volumes.frozen(index).is_some_and(|it| it.used_ms + UNUSED_MS <= self.now_ms);
-            if !is_old || !self.is_at_rest(index) {
+            if !is_old || !self.is_quiescent(index) {
                 self.frozen_loads.resident.push(index);
             } else if let Some(entry) = self.volumes.get_mut(index)
                 && let Some(frozen) = &mut entry.frozen

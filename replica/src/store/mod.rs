@@ -410,7 +410,7 @@ impl SlotStore {
         self.now_ms = now_ms;
         if is_new_second {
             self.unload_unused();
-            self.collector.look_again();
+            self.collector.rescan();
         }
     }
 
@@ -438,7 +438,7 @@ impl SlotStore {
             self.flush_growth(queue);
             self.flush_removals(queue);
         } else if self.failure_unsaid {
-            self.flush_nudge(queue);
+            self.flush_wakeup(queue);
         }
     }
 

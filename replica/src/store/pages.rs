@@ -66,7 +66,7 @@ impl PagePool {
     }
 
     /// Frees a page.
-    pub(super) fn give(&mut self, page: u64) {
+    pub(super) fn release(&mut self, page: u64) {
         let (slot, bit) = (page / SLOT_PAGES, 1u16 << (page % SLOT_PAGES));
         let Some(mask) = self.slots.get_mut(&slot) else {
             unreachable!("page {page} is not metadata")

@@ -40,7 +40,7 @@ pub(super) struct ReclaimState {
     /// because data is allocated from the lowest slots.
     below: u64,
     /// Whether the warning that space cannot be returned has been logged.
-    said: bool,
+    has_logged: bool,
 }
 
 impl ReclaimState {
@@ -49,7 +49,7 @@ impl ReclaimState {
     }
 
     /// Restarts the scan after more slots have become free.
-    pub(super) fn look_again(&mut self, slots: &SlotAllocator) {
+    pub(super) fn rescan(&mut self, slots: &SlotAllocator) {
         self.below = slots.pages();
     }
 }
@@ -67,7 +67,7 @@ impl SlotStore {
             return;
         };
         self.reclaim_state.possible = true;
-        self.reclaim_state.look_again(&self.slots);
+        self.reclaim_state.rescan(&self.slots);
         let (base, bytes) = (self.superblock.slot_offset(PhysSlot(0)), SLOT_BYTES as u64);
         for hole in holes {
             let first = hole.start.saturating_sub(base) / bytes;
@@ -84,12 +84,12 @@ impl SlotStore {
     }
 
     /// Returns the number of free slots beyond the reserve, which includes the caller's
-    /// `spoken_for`.
-    pub(crate) fn surplus(&self, spoken_for: u64) -> u64 {
+    /// `reserved_slots`.
+    pub(crate) fn surplus(&self, reserved_slots: u64) -> u64 {
         if mutant::active(Mutant::GivenBackBeforeCheckpoint) && !self.deferred.is_empty() {
             return u64::from(RUN_SLOTS_MAX);
         }
-        let kept = STEPS_KEPT * self.growth_step() + self.kept_free() + spoken_for;
+        let kept = STEPS_KEPT * self.growth_step() + self.kept_free() + reserved_slots;
         match self.reclaim_state.possible {
             true => self.slots.total(SlotState::Free).saturating_sub(kept),
             false => 0,
@@ -97,8 +97,8 @@ impl SlotStore {
     }
 
     /// Starts returning one run of surplus slots, unless one is already in flight.
-    pub(crate) fn reclaim(&mut self, queue: &mut IoQueue, spoken_for: u64) {
-        let max = self.surplus(spoken_for).min(u64::from(RUN_SLOTS_MAX)) as u32;
+    pub(crate) fn reclaim(&mut self, queue: &mut IoQueue, reserved_slots: u64) {
+        let max = self.surplus(reserved_slots).min(u64::from(RUN_SLOTS_MAX)) as u32;
         if self.reclaim_state.is_running() || self.failure.is_some() || max < RUN_SLOTS_MIN {
             return;
         }
@@ -143,7 +143,7 @@ impl SlotStore {
         // Stop the scan until more slots are freed.
         self.reclaim_state.below = 0;
         self.slots.set_run(run, SlotState::Free);
-        if !std::mem::replace(&mut self.reclaim_state.said, true) {
+        if !std::mem::replace(&mut self.reclaim_state.has_logged, true) {
             tracing::warn!(disk = %self.disk_id(), "cannot return free space to the underlying storage: {why}");
         }
     }

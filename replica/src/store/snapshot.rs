@@ -187,7 +187,7 @@ impl SlotStore {
         if let Some(frozen) = &mut parent.frozen {
             frozen.pinned_until_ms = 0;
         }
-        self.collector.look_again();
+        self.collector.rescan();
         head
     }
 

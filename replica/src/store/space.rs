@@ -91,7 +91,7 @@ pub(super) struct Growth {
     /// A caller is waiting for space although some slots are free.
     wanted: bool,
     /// The free slots that are reserved, and so do not count as free space.
-    spoken_for: u64,
+    reserved_slots: u64,
 }
 
 /// The range that a growth step allocates.
@@ -116,7 +116,7 @@ impl Growth {
             no_space: false,
             exhausted: false,
             wanted: false,
-            spoken_for: 0,
+            reserved_slots: 0,
         }
     }
 
@@ -258,7 +258,7 @@ impl SlotStore {
     /// requested does not block the log.
     pub(crate) fn may_share(&self, pages: u64, reserved: u64) -> bool {
         let free = self.slots.total(SlotState::Free).saturating_sub(reserved);
-        self.pages_coming() + free * SLOT_PAGES
+        self.next_free_pages() + free * SLOT_PAGES
             >= self.pages_wanted() / 2 + self.copy_pages() + pages
     }
 
@@ -295,7 +295,7 @@ impl SlotStore {
     /// Returns the free slots reserved so that a checkpoint never runs out of space: the pages
     /// needed at the dirty limit, less the pages already free.
     pub(crate) fn headroom(&self) -> u64 {
-        self.pages_wanted().saturating_sub(self.pages_coming()).div_ceil(SLOT_PAGES)
+        self.pages_wanted().saturating_sub(self.next_free_pages()).div_ceil(SLOT_PAGES)
     }
 
     /// Free pages that the next checkpoint may need.
@@ -309,7 +309,7 @@ impl SlotStore {
     }
 
     /// Returns the free pages that the next checkpoint will have.
-    fn pages_coming(&self) -> u64 {
+    fn next_free_pages(&self) -> u64 {
         match &self.checkpoint {
             Some(running) => (self.pages.free() + running.freed_pages.len() as u64)
                 .saturating_sub(running.pages_to_write),
@@ -359,7 +359,7 @@ impl SlotStore {
     /// Returns the dirty limit that free space allows. It is lower than desired when a full disk is
     /// reopened with a larger cache.
     fn dirty_limit_pages(&self) -> u64 {
-        let pages = self.pages_coming() + self.slots.total(SlotState::Free) * SLOT_PAGES;
+        let pages = self.next_free_pages() + self.slots.total(SlotState::Free) * SLOT_PAGES;
         self.dirty_limit_wanted().min(pages.saturating_sub(PAGES_SLACK) * 4 / 5)
     }
 
@@ -395,8 +395,8 @@ impl SlotStore {
     }
 
     /// Sets the number of free slots that are reserved, so that growth stays ahead of them.
-    pub(crate) fn set_spoken_for(&mut self, slots: u64) {
-        self.growth.spoken_for = slots;
+    pub(crate) fn set_reserved_slots(&mut self, slots: u64) {
+        self.growth.reserved_slots = slots;
     }
 
     /// Requests a growth step even though slots are free, because they are all reserved.
@@ -430,7 +430,7 @@ impl SlotStore {
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
         // Most reservations for shared slots are never used, so they may overlap the second step.
-        let needed = self.kept_free() + (STEPS_AHEAD * step).max(step + self.growth.spoken_for);
+        let needed = self.kept_free() + (STEPS_AHEAD * step).max(step + self.growth.reserved_slots);
         let plenty = self.slots.total(SlotState::Free) > needed;
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;
@@ -502,11 +502,11 @@ impl SlotStore {
     pub(super) fn release(&mut self, done: &mut Checkpoint) {
         let Checkpoint { freed_pages: pages, deferred: slots, deferred_blocks: blocks, .. } = done;
         if !slots.is_empty() || !blocks.is_empty() {
-            self.reclaim_state.look_again(&self.slots);
+            self.reclaim_state.rescan(&self.slots);
         }
         blocks.drain(..).for_each(|block| self.release_block(block));
         for page in pages.drain(..) {
-            self.pages.give(page);
+            self.pages.release(page);
         }
         for slot in slots.drain(..) {
             self.slots.set(slot, SlotState::Free);

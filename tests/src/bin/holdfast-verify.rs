@@ -200,7 +200,7 @@ fn run(args: &Args) -> Result<(), String> {
     outcome.map_err(|message| {
         let kept = dir.keep();
         let log = server.log();
-        format!("{message}\nthe last process said:\n{log}\ndata kept in {}", kept.display())
+        format!("{message}\nlog of the last process:\n{log}\ndata kept in {}", kept.display())
     })
 }
 

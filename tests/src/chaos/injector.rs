@@ -231,12 +231,12 @@ impl FaultInjector {
         if let Some(disk) = self.cluster.disk(index) {
             args.extend(["--disk".into(), disk.into_os_string()]);
         }
-        let said = self.cluster.offline(index, &args)?;
-        if said.code != 0 {
+        let output = self.cluster.offline(index, &args)?;
+        if output.code != 0 {
             let name = self.cluster.name(index);
-            return Err(Error::Server(format!("{name}: {}\n{}", said.out, said.err)));
+            return Err(Error::Server(format!("{name}: {}\n{}", output.out, output.err)));
         }
-        Ok(said.out)
+        Ok(output.out)
     }
 
     /// Returns the nodes that are running and not paused.

@@ -102,10 +102,10 @@ impl Cluster {
     /// # Errors
     /// The command's output is not JSON.
     pub fn verify(&self, index: usize) -> Result<(i32, Value)> {
-        let said = self.try_cli(index, &["replica", "verify", VOLUME, "-o", "json"])?;
-        let report = serde_json::from_str(&said.out)
-            .map_err(|error| Error::Tool(format!("{error}: {}\n{}", said.out, said.err)))?;
-        Ok((said.code, report))
+        let output = self.try_cli(index, &["replica", "verify", VOLUME, "-o", "json"])?;
+        let report = serde_json::from_str(&output.out)
+            .map_err(|error| Error::Tool(format!("{error}: {}\n{}", output.out, output.err)))?;
+        Ok((output.code, report))
     }
 
     /// Checks that all replicas exist, are in sync and are identical. Returns the blocks compared.

@@ -89,7 +89,7 @@ impl Connection {
     pub async fn open(endpoint: &Endpoint, name: &str) -> Result<Connection> {
         let (read, mut write) = endpoint.open().await?;
         let mut read = BufReader::with_capacity(READ_BUFFER_BYTES, read);
-        let export = handshake::shake(&mut read, &mut write, name).await?;
+        let export = handshake::negotiate(&mut read, &mut write, name).await?;
         let shared = Rc::new(Shared::default());
         let reader = tokio::task::spawn_local(receive(read, Rc::clone(&shared)));
         Ok(Connection { export, shared, write: Mutex::new(WriteHalfBox(write)), reader })

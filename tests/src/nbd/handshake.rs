@@ -28,7 +28,7 @@ pub(super) fn lost(error: io::Error) -> Error {
 }
 
 /// Negotiates structured replies (when offered) and enters transmission.
-pub(super) async fn shake(
+pub(super) async fn negotiate(
     read: &mut BufReader<ReadHalf>,
     write: &mut WriteHalf,
     name: &str,

@@ -12,10 +12,10 @@ fn one() -> Fixture {
 }
 
 fn ok(fixture: &Fixture, words: &[&str]) -> String {
-    let said = fixture.holdfast(words).unwrap();
-    println!("$ {}\n{}{}", words.join(" "), said.out, said.err);
-    assert_eq!((said.code, said.err.as_str()), (0, ""), "{words:?}");
-    said.out
+    let output = fixture.holdfast(words).unwrap();
+    println!("$ {}\n{}{}", words.join(" "), output.out, output.err);
+    assert_eq!((output.code, output.err.as_str()), (0, ""), "{words:?}");
+    output.out
 }
 
 fn json(fixture: &Fixture, words: &[&str]) -> Value {
@@ -24,12 +24,12 @@ fn json(fixture: &Fixture, words: &[&str]) -> Value {
 
 /// Asserts that a command fails with exit code 1 and one line, and returns that line.
 fn refused(fixture: &Fixture, words: &[&str]) -> String {
-    let said = fixture.holdfast(words).unwrap();
-    println!("$ {}\n{}{}", words.join(" "), said.out, said.err);
-    assert_eq!((said.code, said.out.as_str()), (1, ""), "{said:?}");
-    assert_eq!(said.err.lines().count(), 1, "{said:?}");
-    assert!(said.err.starts_with("holdfast: "), "{said:?}");
-    said.err
+    let output = fixture.holdfast(words).unwrap();
+    println!("$ {}\n{}{}", words.join(" "), output.out, output.err);
+    assert_eq!((output.code, output.out.as_str()), (1, ""), "{output:?}");
+    assert_eq!(output.err.lines().count(), 1, "{output:?}");
+    assert!(output.err.starts_with("holdfast: "), "{output:?}");
+    output.err
 }
 
 fn program(words: &[&str]) -> ToolOutput {
@@ -103,8 +103,8 @@ fn the_life_of_a_volume() {
     let info = tools::succeed(&mut command!("nbdinfo", "--json", &uri)).unwrap();
     assert!(info.contains("\"is_read_only\": true"), "{info}");
     let read = ["-f", "raw", "-r", "-c", "read -P 4 0 32M"];
-    let said = tools::succeed(command!("qemu-io").args(read).arg(&uri)).unwrap();
-    assert!(!said.contains("failed"), "{said}");
+    let output = tools::succeed(command!("qemu-io").args(read).arg(&uri)).unwrap();
+    assert!(!output.contains("failed"), "{output}");
     ok(&fixture, &["volume", "detach", "db-1"]);
     ok(&fixture, &["volume", "delete", "db-1"]);
     assert!(refused(&fixture, &["volume", "show", "db-1"]).contains("db-1"));
@@ -225,9 +225,9 @@ fn usage_errors_exit_with_code_2() {
         &["status", "-o", "yaml"],
         &["--nodes", "0"],
     ] {
-        let said = program(words);
-        assert_eq!((said.code, said.out.as_str()), (2, ""), "{words:?}: {said:?}");
-        assert!(said.err.starts_with("error: "), "{said:?}");
+        let output = program(words);
+        assert_eq!((output.code, output.out.as_str()), (2, ""), "{words:?}: {output:?}");
+        assert!(output.err.starts_with("error: "), "{output:?}");
     }
     let help = program(&["--help"]);
     assert!(help.code == 0 && help.out.contains("Exit codes"), "{help:?}");
@@ -240,10 +240,10 @@ fn usage_errors_exit_with_code_2() {
 #[test]
 fn shell_completion_covers_the_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let said = program(&["completions", shell]);
-        assert_eq!((said.code, said.err.as_str()), (0, ""), "{shell}");
+        let output = program(&["completions", shell]);
+        assert_eq!((output.code, output.err.as_str()), (0, ""), "{shell}");
         for word in ["volume", "attach", "read-only"] {
-            assert!(said.out.contains(word), "{shell}: {word}");
+            assert!(output.out.contains(word), "{shell}: {word}");
         }
     }
     // This repeats what bash does for `holdfast volume at<TAB>`.
@@ -253,8 +253,8 @@ fn shell_completion_covers_the_commands() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("complete");
     std::fs::write(&file, format!("{script}\n{ask}")).unwrap();
-    let said = tools::succeed(&mut command!("bash", file)).unwrap();
-    assert_eq!(said.trim(), "attach");
+    let output = tools::succeed(&mut command!("bash", file)).unwrap();
+    assert_eq!(output.trim(), "attach");
     assert_eq!(program(&["completions", "tcsh"]).code, 2);
 }
 
@@ -280,11 +280,11 @@ fn a_deletion_asks_on_a_terminal() {
         json(&fixture, &["volume", "create", "db", "--size", "1MiB", "--replicas", "1"]);
         let mut shell = command!("sh", "-c", script, "sh", answer, flag);
         shell.env("BIN", holdfast_tests::daemon::binary().unwrap());
-        let said = tools::run(shell.env("HOLDFAST_DATA_DIR", fixture.data_dir())).unwrap();
+        let output = tools::run(shell.env("HOLDFAST_DATA_DIR", fixture.data_dir())).unwrap();
         assert_eq!(
-            (said.code, said.out.contains("db (1MiB)")),
+            (output.code, output.out.contains("db (1MiB)")),
             (code, flag.is_empty()),
-            "{said:?}"
+            "{output:?}"
         );
         let volumes = json(&fixture, &["volume", "list"]);
         let is_db = |it: &Value| it["name"] == "db" && it["phase"] == "active";
@@ -302,9 +302,9 @@ fn errors_are_json_if_the_output_is() {
         ("volume clone demo demo --output json", 1, "failed", "other"),
         ("volume create db --size much -o json", 2, "invalid", "other"),
     ] {
-        let said = fixture.holdfast(&Vec::from_iter(line.split(' '))).unwrap();
-        assert_eq!((said.code, said.out.as_str()), (exit_code, ""), "{said:?}");
-        let error: Value = serde_json::from_str(&said.err).expect(line);
+        let output = fixture.holdfast(&Vec::from_iter(line.split(' '))).unwrap();
+        assert_eq!((output.code, output.out.as_str()), (exit_code, ""), "{output:?}");
+        let error: Value = serde_json::from_str(&output.err).expect(line);
         assert!(error["code"] == code && error["reason"] == reason, "{error}");
         assert_ne!(error["message"].as_str().unwrap(), "");
     }

@@ -20,19 +20,20 @@ fn at_once(cluster: &Cluster, words: impl Fn(usize) -> String + Sync) -> Vec<Too
 fn concurrent_identical_changes_take_effect_once() {
     let cluster = &Cluster::formed(Setup::three());
     let all_succeed = |words: &str| {
-        let said = at_once(cluster, |_| words.to_owned());
-        assert!(said.iter().all(|said| said.code == 0), "{words}: {said:#?}");
+        let output = at_once(cluster, |_| words.to_owned());
+        assert!(output.iter().all(|output| output.code == 0), "{words}: {output:#?}");
     };
     let shown = || cluster.show_at(0, "volume show db");
 
     all_succeed("create db --size 64MiB");
     let id = shown()["id"].as_str().unwrap().to_owned();
     let wanted = |caller: usize| cluster.name(caller % 2);
-    let said = at_once(cluster, |caller| format!("attach db --if-free --node {}", wanted(caller)));
+    let output =
+        at_once(cluster, |caller| format!("attach db --if-free --node {}", wanted(caller)));
     let volume = shown();
-    assert_eq!(volume["attachment"], 1, "{said:#?}");
-    for (caller, said) in said.iter().enumerate() {
-        assert_eq!(said.code == 0, volume["attached"]["node"] == wanted(caller), "{said:?}");
+    assert_eq!(volume["attachment"], 1, "{output:#?}");
+    for (caller, output) in output.iter().enumerate() {
+        assert_eq!(output.code == 0, volume["attached"]["node"] == wanted(caller), "{output:?}");
     }
     all_succeed("resize db --size 128MiB");
     assert_eq!(shown()["size_bytes"], 128 << 20);

@@ -29,9 +29,9 @@ fn a_flipped_bit_is_an_error_and_never_data() {
     bytes[at + 1000] ^= 0x10;
     fs::write(&data, &bytes).unwrap();
 
-    let said = fixture.ask("replica inspect --deep");
-    println!("{}{}", said.out, said.err);
-    assert_ne!(said.code, 0, "inspect must report the corruption");
+    let output = fixture.ask("replica inspect --deep");
+    println!("{}{}", output.out, output.err);
+    assert_ne!(output.code, 0, "inspect must report the corruption");
 
     fixture.start_again().unwrap();
     let copy = fixture.path("copy");

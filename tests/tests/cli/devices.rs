@@ -32,9 +32,9 @@ fn on(disk: &Path, data_dir: &Path) -> Options {
 }
 
 /// The fingerprint in a message.
-fn fingerprint(said: &str) -> &str {
+fn fingerprint(output: &str) -> &str {
     let (_, rest) =
-        said.split_once("--overwrite ").unwrap_or_else(|| panic!("no fingerprint in: {said}"));
+        output.split_once("--overwrite ").unwrap_or_else(|| panic!("no fingerprint in: {output}"));
     &rest[..36]
 }
 
@@ -42,8 +42,8 @@ fn fingerprint(said: &str) -> &str {
 fn nothing_foreign_is_on(device: &Path) {
     let seen = tools::succeed(&mut command!("wipefs", "--no-act", device)).unwrap();
     assert_eq!(seen, "");
-    let said = tools::run(&mut command!("blkid", "--probe", device)).unwrap();
-    assert_eq!((said.code, &*said.out), (2, ""), "{said:?}");
+    let output = tools::run(&mut command!("blkid", "--probe", device)).unwrap();
+    assert_eq!((output.code, &*output.out), (2, ""), "{output:?}");
 }
 
 #[test]
@@ -142,12 +142,12 @@ fn disk_add_overwrites_existing_contents_on_request() {
     let Some(device) = had(LoopDevice::new(&file, BYTES)) else { return };
     put(&file, 32768, b"JFS1");
     let path = device.path().to_str().unwrap();
-    let said = fixture.holdfast(&["disk", "add", path]).unwrap();
-    assert!(said.code == 1 && said.err.contains("jfs"), "{said:?}");
-    let leave = fingerprint(&said.err).to_owned();
+    let output = fixture.holdfast(&["disk", "add", path]).unwrap();
+    assert!(output.code == 1 && output.err.contains("jfs"), "{output:?}");
+    let leave = fingerprint(&output.err).to_owned();
     for wrong in ["yes", path, "00000000-0000-0000-0000-000000000000"] {
-        let said = fixture.holdfast(&["disk", "add", path, "--overwrite", wrong]).unwrap();
-        assert_ne!(said.code, 0, "{said:?}");
+        let output = fixture.holdfast(&["disk", "add", path, "--overwrite", wrong]).unwrap();
+        assert_ne!(output.code, 0, "{output:?}");
     }
     fixture.holdfast(&["disk", "add", path, "--overwrite", &leave]).unwrap().exits(0, "");
     nothing_foreign_is_on(device.path());

@@ -28,12 +28,14 @@ impl Report {
         let mut shell = command!("unshare", "--mount", "--net", "sh", "-ec");
         shell.arg(format!("ip link set lo up; {script}")).current_dir(dir);
         let doctor = format!("{} doctor -o json", binary().unwrap().display());
-        let said = tools::run(shell.env("doctor", doctor).env("filter", WITHOUT_IO_URING)).unwrap();
-        let json: Value = serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{said:?}"));
+        let output =
+            tools::run(shell.env("doctor", doctor).env("filter", WITHOUT_IO_URING)).unwrap();
+        let json: Value =
+            serde_json::from_str(&output.out).unwrap_or_else(|_| panic!("{output:?}"));
         for finding in json["findings"].as_array().unwrap() {
             assert_eq!(finding["remedy"].is_null(), finding["severity"] == "ok", "{finding}");
         }
-        Self { code: said.code, json }
+        Self { code: output.code, json }
     }
 
     #[track_caller]

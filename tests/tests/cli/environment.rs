@@ -33,8 +33,8 @@ fn client_commands_ignore_a_nodes_environment_variables() {
         for words in [&["status"][..], &["volume", "list"], &["node", "list"], &["version"]] {
             let mut ask = command!(binary().unwrap());
             ask.args(words).envs(of_a_node).envs(further.iter().copied()).current_dir("/");
-            let said = tools::run(&mut ask).unwrap();
-            assert_eq!((said.code, &*said.err), (0, ""), "{further:?} {words:?}");
+            let output = tools::run(&mut ask).unwrap();
+            assert_eq!((output.code, &*output.err), (0, ""), "{further:?} {words:?}");
         }
     }
 }
@@ -72,10 +72,10 @@ fn a_user_without_access_gets_a_remedy() {
     for way in [0o700, 0o755] {
         fs::set_permissions(data.parent().unwrap(), fs::Permissions::from_mode(way)).unwrap();
         fs::set_permissions(data, fs::Permissions::from_mode(way)).unwrap();
-        let said = ask();
-        println!("{way:o}: {}", said.err);
-        assert_eq!((said.code, said.err.lines().count()), (1, 1), "{said:?}");
-        assert!(said.err.contains("may not use") && said.err.contains("sudo"), "{said:?}");
+        let output = ask();
+        println!("{way:o}: {}", output.err);
+        assert_eq!((output.code, output.err.lines().count()), (1, 1), "{output:?}");
+        assert!(output.err.contains("may not use") && output.err.contains("sudo"), "{output:?}");
     }
 }
 

@@ -110,7 +110,7 @@ fn a_mount_point_in_fstab_must_be_mounted() {
     let script = "mount --bind \"$0\" /etc/fstab && exec \"$@\"";
     let mut command = command!("unshare", "--mount", "sh", "-c", script, &table);
     command.arg(holdfast.get_program()).args(holdfast.get_args());
-    let said = failed_start(command);
-    assert!(said.contains("/etc/fstab lists a file system for it"), "{said}");
+    let output = failed_start(command);
+    assert!(output.contains("/etc/fstab lists a file system for it"), "{output}");
     assert_eq!(fs::read_dir(&mount).unwrap().count(), 0, "nothing must be created");
 }

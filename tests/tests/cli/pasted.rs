@@ -31,8 +31,8 @@ fn paste(dir: &Path, script: &str) -> String {
 /// Returns the arguments that nbd-client would get. It is not run, because the kernel may lack NBD.
 fn nbd_client(dir: &Path, line: &str) -> Vec<String> {
     let words = line.strip_prefix("nbd-client ").unwrap();
-    let said = paste(dir, &format!("printf '%s\\n' {words}"));
-    said.lines().map(str::to_owned).collect()
+    let output = paste(dir, &format!("printf '%s\\n' {words}"));
+    output.lines().map(str::to_owned).collect()
 }
 
 fn each_line_works(dir: &Path, log: &str, bytes: u64) {

@@ -16,12 +16,12 @@ const LOCK_FILE: &str = "lock";
 pub(crate) fn refused(options: &Options) -> String {
     let mut command = options.command().unwrap();
     command.env("HOLDFAST_LOG", "error");
-    let said = failed_start(command);
+    let output = failed_start(command);
     // Log lines may precede the error.
-    let lines: Vec<&str> = said.lines().filter(|line| line.starts_with("holdfast: ")).collect();
+    let lines: Vec<&str> = output.lines().filter(|line| line.starts_with("holdfast: ")).collect();
     assert_eq!(lines.len(), 1);
     // Progress messages go to standard output, and the two streams interleave in any order.
-    let mut errors = said.lines().filter(|line| !line.ends_with('…'));
+    let mut errors = output.lines().filter(|line| !line.ends_with('…'));
     assert_eq!(errors.next_back(), Some(lines[0]), "the error must be the last line");
     lines[0].to_owned()
 }
@@ -171,8 +171,8 @@ fn offline_tools_refuse_a_missing_directory() {
     for words in [["wal", "dump"], ["replica", "inspect"]] {
         let mut command = std::process::Command::new(holdfast_tests::daemon::binary().unwrap());
         command.args(words).arg("--data-dir").arg(dir.path().join("none"));
-        let said = tools::run(&mut command).unwrap();
-        assert_eq!((said.code, said.err.lines().count()), (1, 1), "{said:?}");
+        let output = tools::run(&mut command).unwrap();
+        assert_eq!((output.code, output.err.lines().count()), (1, 1), "{output:?}");
     }
     assert!(contents(dir.path()).is_empty());
 }

@@ -22,13 +22,13 @@ fn status_describes_the_running_cluster() {
     assert!(volume["commit_lsn"].as_u64().unwrap() >= 6);
     assert_eq!(volume["counters"]["write_bytes"], 1 << 20);
     assert_eq!(volume["counters"]["errors"], 0);
-    let said = fixture.ask("status");
-    println!("{}", said.out);
-    assert_eq!(said.code, 0);
-    assert!(said.out.starts_with("healthy: 1 node, 1 disk, 1 volume\n"), "{}", said.out);
-    assert!(!said.out.contains("last start") && !said.out.contains("EPOCH"), "{}", said.out);
+    let output = fixture.ask("status");
+    println!("{}", output.out);
+    assert_eq!(output.code, 0);
+    assert!(output.out.starts_with("healthy: 1 node, 1 disk, 1 volume\n"), "{}", output.out);
+    assert!(!output.out.contains("last start") && !output.out.contains("EPOCH"), "{}", output.out);
     for word in ["demo", "serving", "64MiB", "thread pool"] {
-        assert!(said.out.contains(word), "{word}\n{}", said.out);
+        assert!(output.out.contains(word), "{word}\n{}", output.out);
     }
 }
 
@@ -47,12 +47,12 @@ fn dump_and_inspect_read_a_stopped_node() {
         &["replica", "inspect", "--deep"],
         &["replica", "inspect", "--deep", "-o", "json"],
     ] {
-        let said = fixture.holdfast(words).unwrap();
-        println!("{}\n{}", words.join(" "), said.out);
-        assert_eq!((said.code, said.err.as_str()), (0, ""), "{words:?}");
-        assert!(!said.out.is_empty(), "{words:?}");
+        let output = fixture.holdfast(words).unwrap();
+        println!("{}\n{}", words.join(" "), output.out);
+        assert_eq!((output.code, output.err.as_str()), (0, ""), "{words:?}");
+        assert!(!output.out.is_empty(), "{words:?}");
         if words.contains(&"json") {
-            for line in said.out.lines().filter(|_| words[0] == "wal") {
+            for line in output.out.lines().filter(|_| words[0] == "wal") {
                 serde_json::from_str::<Value>(line).unwrap();
             }
         }

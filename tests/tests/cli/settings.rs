@@ -64,10 +64,11 @@ fn an_invalid_config_file_is_a_usage_error() {
     ] {
         fs::write(&file, text).unwrap();
         let mut command = node();
-        let said = tools::run(command.arg("--config").arg(&file).current_dir(dir.path())).unwrap();
-        assert_eq!(said.code, 2, "{said:?}");
-        assert!(said.err.starts_with("holdfast: ") && said.err.contains(word), "{said:?}");
-        assert!(said.err.contains("node.toml"), "{said:?}");
+        let output =
+            tools::run(command.arg("--config").arg(&file).current_dir(dir.path())).unwrap();
+        assert_eq!(output.code, 2, "{output:?}");
+        assert!(output.err.starts_with("holdfast: ") && output.err.contains(word), "{output:?}");
+        assert!(output.err.contains("node.toml"), "{output:?}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing must be created");
 }
@@ -96,7 +97,7 @@ fn a_taken_port_is_named() {
         for other in ["--listen", "--nbd", "--api"] {
             command.args([other, if other == option { &address } else { "127.0.0.1:0" }]);
         }
-        let said = failed_start(command);
-        assert!(said.contains(&address) && said.contains(option), "{option}: {said}");
+        let output = failed_start(command);
+        assert!(output.contains(&address) && output.contains(option), "{option}: {output}");
     }
 }

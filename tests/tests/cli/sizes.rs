@@ -9,14 +9,15 @@ fn one() -> Fixture {
 }
 
 fn create(fixture: &Fixture, name: &str, size: &str) -> ToolOutput {
-    let said = fixture.holdfast(&["volume", "create", name, "--size", size, "-o", "json"]).unwrap();
-    println!("$ volume create {name} --size '{size}'\n{}{}", said.out, said.err);
-    said
+    let output =
+        fixture.holdfast(&["volume", "create", name, "--size", size, "-o", "json"]).unwrap();
+    println!("$ volume create {name} --size '{size}'\n{}{}", output.out, output.err);
+    output
 }
 
-fn bytes(said: &ToolOutput) -> u64 {
-    assert_eq!(said.code, 0, "{said:?}");
-    let volume: Value = serde_json::from_str(&said.out).unwrap();
+fn bytes(output: &ToolOutput) -> u64 {
+    assert_eq!(output.code, 0, "{output:?}");
+    let volume: Value = serde_json::from_str(&output.out).unwrap();
     volume["size_bytes"].as_u64().unwrap()
 }
 
@@ -37,16 +38,16 @@ fn sizes_accept_decimal_and_binary_units() {
     .into_iter()
     .enumerate()
     {
-        let said = create(&fixture, &format!("v{index}"), size);
-        assert_eq!(bytes(&said), expected, "{size}");
+        let output = create(&fixture, &format!("v{index}"), size);
+        assert_eq!(bytes(&output), expected, "{size}");
         let explained = size.ends_with(['M', 'G', 'T']);
-        assert_eq!(said.err.contains("for 1024^"), explained, "{size}: {}", said.err);
+        assert_eq!(output.err.contains("for 1024^"), explained, "{size}: {}", output.err);
         // Volumes are thinly provisioned, so a size above this node's 1 GiB only causes a warning.
         assert_eq!(
-            said.err.contains("writes will fail"),
+            output.err.contains("writes will fail"),
             expected > 1 << 30,
             "{size}: {}",
-            said.err
+            output.err
         );
     }
 }
@@ -63,9 +64,9 @@ fn an_invalid_size_is_refused_with_an_example() {
         ("1000001", 2, "1003520"),
         ("65TiB", 1, "64 TiB"),
     ] {
-        let said = create(&fixture, "x", size);
-        assert_eq!((said.code, said.out.as_str()), (code, ""), "{size}: {said:?}");
-        assert!(said.err.contains(words), "{size}: {said:?}");
+        let output = create(&fixture, "x", size);
+        assert_eq!((output.code, output.out.as_str()), (code, ""), "{size}: {output:?}");
+        assert!(output.err.contains(words), "{size}: {output:?}");
     }
     let resize = fixture.ask("volume resize demo --size 20GB");
     assert!(resize.code == 0 && resize.out.contains("20000002048 bytes"), "{resize:?}");

@@ -41,6 +41,6 @@ fn a_group_that_does_not_exist_is_named() {
     let options = Options::new(dir.path().join("data")).with(["--socket-group", "no-such-group"]);
     let mut daemon = Daemon::spawn(&options).unwrap();
     assert!(!daemon.wait(START_MAX).unwrap().success());
-    let said = daemon.all_output().unwrap();
-    assert!(said.contains("there is no group no-such-group"), "{said}");
+    let output = daemon.all_output().unwrap();
+    assert!(output.contains("there is no group no-such-group"), "{output}");
 }

@@ -26,8 +26,8 @@ fn three() -> Fixture {
 }
 
 fn is_healthy(fixture: &Fixture) -> bool {
-    let said = fixture.ask("volume show demo -o json");
-    let Ok(volume) = serde_json::from_str::<Value>(&said.out) else { return false };
+    let output = fixture.ask("volume show demo -o json");
+    let Ok(volume) = serde_json::from_str::<Value>(&output.out) else { return false };
     let level = |replica: &Value| replica["voter"] == true && replica["state"] == "streaming";
     let replicas = volume["replicas"].as_array().unwrap();
     volume["state"] == "serving" && replicas.len() == 3 && replicas.iter().all(level)
@@ -59,13 +59,13 @@ fn three_voters_and_three_replicas() {
     let verify = fixture.show("replica verify demo");
     assert_eq!(verify["verdict"], "identical", "{verify:#}");
     assert!(verify["blocks_compared"].as_u64().unwrap() >= 2048, "{verify:#}");
-    let said = fixture.ask("replica verify demo");
-    assert_eq!(said.code, 0);
-    assert!(said.out.contains("identical") && said.out.contains("node3"), "{}", said.out);
+    let output = fixture.ask("replica verify demo");
+    assert_eq!(output.code, 0);
+    assert!(output.out.contains("identical") && output.out.contains("node3"), "{}", output.out);
     for words in [&["status"][..], &["node", "list"], &["volume", "show", "demo"]] {
-        let said = fixture.holdfast(words).unwrap();
-        println!("{}", said.out);
-        assert!(said.code == 0 && said.out.contains("node2"), "{said:?}");
+        let output = fixture.holdfast(words).unwrap();
+        println!("{}", output.out);
+        assert!(output.code == 0 && output.out.contains("node2"), "{output:?}");
     }
     let ids: Vec<u32> = children(fixture.daemon.id()).unwrap().iter().map(|c| c.id).collect();
     fixture.daemon.stop().unwrap();
@@ -87,9 +87,9 @@ fn a_demo_describes_itself_and_uses_less_space_than_its_volume_size() {
     for verb in ["creating", "starting"] {
         let (mut daemon, _) = Daemon::start(&Options::three(&data)).unwrap();
         let log = daemon.log();
-        let said = log.find(&format!("{verb} 3 nodes in {}", data.display()));
+        let output = log.find(&format!("{verb} 3 nodes in {}", data.display()));
         let did = log.find("disk open").unwrap();
-        assert!(said.is_some_and(|said| said < did), "{log}");
+        assert!(output.is_some_and(|output| output < did), "{log}");
         daemon.stop().unwrap();
     }
     let taken = taken(&data);
@@ -137,9 +137,9 @@ fn an_orphaned_child_exits_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let binary = holdfast_tests::daemon::binary().unwrap();
     let mut node = command!(binary, "node", "--parent", "1", "--data-dir", dir.path().join("x"));
-    let said = tools::run(&mut node).unwrap();
-    assert_eq!(said.code, 1, "{said:?}");
-    assert!(said.err.contains("is gone"), "{said:?}");
+    let output = tools::run(&mut node).unwrap();
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(output.err.contains("is gone"), "{output:?}");
     assert!(!dir.path().join("x").exists());
 }
 
@@ -229,7 +229,7 @@ fn the_quick_start_fails_if_its_nodes_cannot_start() {
         fs::create_dir(data.join(node)).unwrap();
         fs::write(data.join(node).join("notes.txt"), "mine").unwrap();
     }
-    let said = failed_start(Options::three(&data).with_small_log().command().unwrap());
-    assert!(said.contains("node1 | holdfast: ") && said.contains("other files"), "{said}");
-    assert!(said.contains("node1, node2 cannot start"), "{said}");
+    let output = failed_start(Options::three(&data).with_small_log().command().unwrap());
+    assert!(output.contains("node1 | holdfast: ") && output.contains("other files"), "{output}");
+    assert!(output.contains("node1, node2 cannot start"), "{output}");
 }

@@ -60,9 +60,9 @@ fn lists_the_volume() {
 fn refuses_an_unknown_export() {
     let fixture = serve();
     let uri = fixture.tcp().replace("/demo", "/nothing");
-    let said = tools::run(&mut command!("nbdinfo", uri)).unwrap();
-    assert_ne!(said.code, 0);
-    assert!(said.err.contains("nothing"), "{said:?}");
+    let output = tools::run(&mut command!("nbdinfo", uri)).unwrap();
+    assert_ne!(output.code, 0);
+    assert!(output.err.contains("nothing"), "{output:?}");
     // The server keeps serving after the refusal.
     tools::succeed(&mut command!("nbdinfo", "--size", fixture.tcp())).unwrap();
 }

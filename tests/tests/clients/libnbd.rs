@@ -8,8 +8,8 @@ use std::path::Path;
 fn script(name: &str, fixture: &Fixture) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/commands.py");
     for uri in [fixture.unix(), fixture.tcp()] {
-        let said = tools::succeed(&mut command!("/usr/bin/python3", "-B", &file, name, uri));
-        println!("{}", said.unwrap());
+        let output = tools::succeed(&mut command!("/usr/bin/python3", "-B", &file, name, uri));
+        println!("{}", output.unwrap());
     }
 }
 

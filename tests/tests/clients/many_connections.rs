@@ -24,8 +24,8 @@ fn seventy_volumes_with_four_connections_each() {
         fixture.run(&format!("volume attach {name}"));
         clients.arg(fixture.tcp().replace("/demo", &format!("/{name}")));
     }
-    let said = tools::succeed(&mut clients).unwrap();
-    assert_eq!(said.trim(), format!("{} connections", 4 * VOLUMES));
+    let output = tools::succeed(&mut clients).unwrap();
+    assert_eq!(output.trim(), format!("{} connections", 4 * VOLUMES));
 }
 
 #[test]
@@ -45,11 +45,11 @@ fn one_connection_too_many_is_refused_with_the_reason() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut said = String::new();
-    BufReader::new(clients.stdout.take().unwrap()).read_line(&mut said).unwrap();
-    println!("{said}");
-    let taken: usize = said.split(' ').next().unwrap().parse().unwrap();
-    assert!((20..300).contains(&taken), "{said}");
+    let mut output = String::new();
+    BufReader::new(clients.stdout.take().unwrap()).read_line(&mut output).unwrap();
+    println!("{output}");
+    let taken: usize = output.split(' ').next().unwrap().parse().unwrap();
+    assert!((20..300).contains(&taken), "{output}");
     // libnbd does not show the server's reason, but QEMU does.
     let one_more = tools::run(&mut command!("qemu-img", "info", &uri)).unwrap();
     println!("{}", one_more.err);

@@ -19,22 +19,22 @@ fn a_volume_without_a_quorum_refuses_clients_with_the_reason_until_it_recovers()
     let socket = cluster.dir(0).join("nbd.sock");
     let uri = format!("nbd+unix:///{VOLUME}?socket={}", socket.display());
     soon("the socket", || std::os::unix::net::UnixStream::connect(&socket).is_ok());
-    let said = tools::run(&mut command!("qemu-img", "info", &uri)).unwrap();
-    println!("{}", said.err);
-    assert_ne!(said.code, 0);
+    let output = tools::run(&mut command!("qemu-img", "info", &uri)).unwrap();
+    println!("{}", output.err);
+    assert_ne!(output.code, 0);
     let reason = "is waiting for a majority of its replicas: node2, node3 are unavailable";
-    assert!(said.err.contains(reason), "{said:?}\n{}", cluster.logs());
+    assert!(output.err.contains(reason), "{output:?}\n{}", cluster.logs());
     // The volume's state also shows the reason, without any client.
     cluster.until_volume(0, |volume| volume["state"].as_str().is_some_and(|s| s.contains(reason)));
 
     // A client that connects just before the quorum returns is served as soon as it does.
     cluster.start(1).unwrap();
     soon("a read", || {
-        let said =
+        let output =
             tools::run(&mut command!("qemu-io", "-f", "raw", "-c", "read 0 4k", &uri)).unwrap();
         // A client may be refused in the handshake, but gets no I/O error once it is admitted.
-        assert!(said.code == 0 || said.err.contains("server reported"), "{said:?}");
-        said.code == 0
+        assert!(output.code == 0 || output.err.contains("server reported"), "{output:?}");
+        output.code == 0
     });
     cluster.start(2).unwrap();
 }
@@ -45,8 +45,8 @@ struct Idle(Process, BufReader<ChildStdout>);
 impl Idle {
     fn start(mut command: std::process::Command) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let said = BufReader::new(child.stdout.take().unwrap());
-        let mut idle = Self(Process(child), said);
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let mut idle = Self(Process(child), output);
         idle.has_read();
         idle
     }

@@ -34,9 +34,9 @@ fn the_replicas_of_a_disk_vote_again_on_another_node() {
 
     let here = spare[1];
     let add = ["disk", "add", disk.to_str().unwrap()];
-    let said = cluster.try_cli(here, &add).unwrap();
+    let output = cluster.try_cli(here, &add).unwrap();
     let owner = format!("belongs to node {}", cluster.name(lost));
-    assert!(said.code != 0 && said.err.contains(&owner), "{} {}", said.out, said.err);
+    assert!(output.code != 0 && output.err.contains(&owner), "{} {}", output.out, output.err);
     let take = [&add[..], &["--take-over"]].concat();
     cluster.cli(here, &take).unwrap();
     accept_loss(cluster, here, cluster.name(kept)).exits(1, "nothing is lost");

@@ -53,8 +53,8 @@ fn disks_are_replaced_under_load_beside_the_engine_and_elsewhere() {
 #[test]
 fn a_single_node_replaces_its_disk_and_defaults_to_one_replica() {
     let cluster = &demo_cluster(Setup { nodes: 1, ..Setup::three().sharded() });
-    let said = cluster.ask(0, "volume create idle --size 8MiB");
-    assert!(said.code == 0 && !said.err.contains("degraded"), "{}", said.err);
+    let output = cluster.ask(0, "volume create idle --size 8MiB");
+    assert!(output.code == 0 && !output.err.contains("degraded"), "{}", output.err);
     // The replica moves away from its engine's shard, and then back.
     replace_disks_under_load(cluster, &[0, 0]);
     let idle = cluster.show_at(0, "volume show idle");

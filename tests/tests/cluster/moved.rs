@@ -48,10 +48,10 @@ fn a_copy_of_a_running_node_exits_with_the_reason() {
     cluster.wait_formed().unwrap();
     let mut second = cluster.start_copy(1, &copy, 20).unwrap();
     let ended = second.wait(COME_UP_MAX).unwrap();
-    let said = second.log();
-    assert!(!ended.success(), "{said}");
+    let output = second.log();
+    assert!(!ended.success(), "{output}");
     let names_all = ["is already running", "copy of its data directory", copy.to_str().unwrap()];
-    assert!(names_all.iter().all(|words| said.contains(words)), "{said}");
+    assert!(names_all.iter().all(|words| output.contains(words)), "{output}");
     // The original node is unaffected.
     assert!(!cluster.has_ended(1).unwrap());
     write_on(cluster, 0, 2);

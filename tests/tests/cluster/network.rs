@@ -23,9 +23,9 @@ fn under_load(setup: Setup, act: impl AsyncFn(&Arc<Cluster>, &Client) -> Result<
     let report = block_on(async {
         let client = Client::new(load);
         client.serve(cluster.target(0));
-        goes_on(&client, LOAD).await;
+        assert_progress(&client, LOAD).await;
         let engine = act(cluster, &client).await.unwrap();
-        goes_on(&client, LOAD).await;
+        assert_progress(&client, LOAD).await;
         client.pause().await;
         assert!(cluster.identical(engine).unwrap() > 0);
         assert!(
@@ -39,7 +39,7 @@ fn under_load(setup: Setup, act: impl AsyncFn(&Arc<Cluster>, &Client) -> Result<
 }
 
 /// Lets the load run for `during`, and asserts that operations are still answered afterwards.
-async fn goes_on(client: &Client, during: Duration) {
+async fn assert_progress(client: &Client, during: Duration) {
     tokio::time::sleep(during).await;
     let before = client.report().operations();
     let enough = client.answers(OPERATIONS_MIN, COME_UP_MAX).await;
@@ -64,7 +64,7 @@ fn an_engine_cut_off_from_the_quorum_writes_nothing_and_is_replaced() {
         })
         .await?;
         client.serve(cluster.target(1));
-        goes_on(client, LOAD).await;
+        assert_progress(client, LOAD).await;
         network.heal()?;
         Ok(1)
     });
@@ -77,9 +77,9 @@ fn a_replica_that_cannot_send_or_cannot_receive_does_not_block_io() {
             client.pause().await;
             cluster.identical(0)?;
             client.serve(cluster.target(0));
-            goes_on(client, Duration::ZERO).await;
+            assert_progress(client, Duration::ZERO).await;
             cluster.network().cut_one_way(from, to)?;
-            goes_on(client, CUT).await;
+            assert_progress(client, CUT).await;
             cluster.network().heal()?;
         }
         Ok(0)
@@ -92,11 +92,11 @@ fn the_metadata_group_is_cut_in_two() {
         let network = cluster.network();
         // First two nodes lose each other but still reach the third. Then one node is isolated.
         network.cut(1, 2)?;
-        goes_on(client, CUT).await;
+        assert_progress(client, CUT).await;
         network.heal()?;
         network.cut(2, 0)?;
         network.cut(2, 1)?;
-        goes_on(client, CUT).await;
+        assert_progress(client, CUT).await;
         network.heal()?;
         Ok(0)
     });
@@ -113,9 +113,9 @@ fn attached_volumes_are_served_without_a_metadata_quorum() {
         client.serve(cluster.target(engine));
         // This kills three of five voters, but only one of three replicas.
         let killed = [without[0], without[1], with[1]];
-        goes_on(client, Duration::ZERO).await;
+        assert_progress(client, Duration::ZERO).await;
         killed.iter().try_for_each(|node| cluster.kill(*node))?;
-        goes_on(client, CUT).await;
+        assert_progress(client, CUT).await;
         assert_ne!(cluster.ask(engine, "volume create other --size 64MiB").code, 0);
         killed.iter().try_for_each(|node| cluster.start(*node))?;
         Ok(engine)

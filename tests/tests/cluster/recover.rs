@@ -72,8 +72,8 @@ fn a_volume_is_recovered_from_its_last_disk() {
     );
     // The node has deleted the old replica.
     cluster.stop(1).unwrap();
-    let said = cluster.offline(1, &["replica".into(), "inspect".into()]).unwrap();
-    assert!(said.code == 0 && !said.out.contains("history"), "{} {}", said.out, said.err);
+    let output = cluster.offline(1, &["replica".into(), "inspect".into()]).unwrap();
+    assert!(output.code == 0 && !output.out.contains("history"), "{} {}", output.out, output.err);
 }
 
 fn disks(paths: &[std::path::PathBuf]) -> Vec<OsString> {
@@ -123,8 +123,8 @@ fn writes_lost_in_a_recovery_do_not_return_with_their_nodes() {
     let hint = format!("holdfast volume recover {VOLUME}");
     let health = cluster.show_at(asked, "volume show demo")["health"].clone();
     assert!(health["reason"].as_str().unwrap().contains(&hint), "{health}");
-    let said = cluster.run_at(asked, "volume recover demo");
-    assert!(said.contains(&format!("{hint} --accept-data-loss --from {name}")), "{said}");
+    let output = cluster.run_at(asked, "volume recover demo");
+    assert!(output.contains(&format!("{hint} --accept-data-loss --from {name}")), "{output}");
 
     accept_loss(cluster, asked, name).exits(0, "");
     cluster.wait_served(asked).unwrap();

@@ -32,7 +32,7 @@ fn survive(name: &str, dir: &Path, options: Options, rounds: u64, seed: u64) -> 
     });
     outcome.unwrap_or_else(|message| {
         let log = server.log();
-        panic!("{name}: {message}\nthe last process said:\n{log}\nin {}", dir.display())
+        panic!("{name}: {message}\nlog of the last process:\n{log}\nin {}", dir.display())
     })
 }
 

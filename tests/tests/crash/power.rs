@@ -66,7 +66,7 @@ fn survives_on(backend: &str, seed: u64) {
             report.verdict(OPERATIONS_MIN)
         });
         if let Err(message) = outcome {
-            panic!("{backend}: {message}\nthe last process said:\n{}", server.daemon.log());
+            panic!("{backend}: {message}\nlog of the last process:\n{}", server.daemon.log());
         }
     });
 }

@@ -137,7 +137,7 @@ impl Database {
         let mut client = Client::new((self.kind.client)(&self.dir));
         client.say(self.kind.count);
         let (count, last) = (client.hear(), client.hear());
-        assert_eq!(count, last, "{}: as many as the last one says", self.kind.name);
+        assert_eq!(count, last, "{}: the count differs from the last number", self.kind.name);
         count.parse().unwrap()
     }
 

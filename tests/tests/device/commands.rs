@@ -109,8 +109,11 @@ fn an_unprivileged_user_is_told_that_devices_need_root() {
         command.uid(65534);
     }
     match tools::run(command.args(["device", "attach", "db"])) {
-        Ok(said) => {
-            assert!(said.code == 1 && said.err.contains("a block device needs root"), "{said:?}");
+        Ok(output) => {
+            assert!(
+                output.code == 1 && output.err.contains("a block device needs root"),
+                "{output:?}"
+            );
         }
         // That user may be unable to access the binary's directory.
         Err(error) => println!("skipped: {error}"),

@@ -23,9 +23,9 @@ fn a_service_waits_for_its_node_and_does_not_reclaim_a_volume_after_a_takeover()
         manager.set_read_timeout(Some(COME_UP_MAX)).unwrap();
         let hear = |what: &str| {
             until(what, || {
-                let mut said = [0; 1024];
-                manager.recv(&mut said).unwrap();
-                said.starts_with(what.as_bytes())
+                let mut output = [0; 1024];
+                manager.recv(&mut output).unwrap();
+                output.starts_with(what.as_bytes())
             });
         };
         let start = || {

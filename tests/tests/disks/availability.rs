@@ -143,8 +143,8 @@ fn a_node_starts_without_a_disk_and_opens_it_when_it_is_back() {
 fn control_characters_are_refused_in_new_paths_and_escaped_in_old_ones() {
     let mut fixture = Fixture::start(["--size", "8MiB"]).unwrap();
     let bad = fixture.path("a\x1b[2J\r");
-    let said = fixture.holdfast(&["disk", "add", bad.to_str().unwrap()]).unwrap();
-    assert!(said.code == 1 && said.err.contains(r"a\u{1b}[2J\r"), "{said:?}");
+    let output = fixture.holdfast(&["disk", "add", bad.to_str().unwrap()]).unwrap();
+    assert!(output.code == 1 && output.err.contains(r"a\u{1b}[2J\r"), "{output:?}");
     let new = || Options::new(fixture.path("new")).with_small_log();
     let as_disk = new().with(["--disk".as_ref(), bad.as_os_str()]);
     for options in [as_disk, Options::new(&bad), Options::three(&bad)] {

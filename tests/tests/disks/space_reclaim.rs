@@ -38,8 +38,8 @@ fn all_of(uri: &str, what: &str, mib: std::ops::Range<u64>) {
     for at in mib.step_by(PIECE_MIB as usize) {
         qemu_io.arg("-c").arg(format!("{what} {at}M {PIECE_MIB}M"));
     }
-    let said = tools::succeed(qemu_io.arg(uri)).unwrap();
-    assert!(!said.contains("failed"), "{what}: {said}");
+    let output = tools::succeed(qemu_io.arg(uri)).unwrap();
+    assert!(!output.contains("failed"), "{what}: {output}");
 }
 
 fn write_all(uri: &str) {

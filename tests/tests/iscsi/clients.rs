@@ -61,8 +61,8 @@ fn qemu_reads_what_it_wrote_and_nbd_sees_the_same() {
         commands.iter().for_each(|text| {
             io.args(["-c", text]);
         });
-        let said = ok(io.args(image.iter().filter(|word| !word.is_empty())));
-        assert!(!said.contains("verification failed") && !said.contains("error"), "{said}");
+        let output = ok(io.args(image.iter().filter(|word| !word.is_empty())));
+        assert!(!output.contains("verification failed") && !output.contains("error"), "{output}");
     }
     let both = ok(command!("qemu-img", "compare", "-f", "raw", "-F", "raw", &url, fixture.unix())
         .env("LC_ALL", "C"));

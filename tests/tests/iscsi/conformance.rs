@@ -68,7 +68,7 @@ fn every_test_of_libiscsi_passes() {
             Verdict::Skipped => {
                 skipped.insert(test.split('.').next().unwrap());
             }
-            Verdict::Failed(said) => failed.push(format!("{test}\n{said}")),
+            Verdict::Failed(output) => failed.push(format!("{test}\n{output}")),
         }
     }
     println!("{} tests, {passed} passed, skipped: {skipped:?}", all.len());

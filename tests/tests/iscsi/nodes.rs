@@ -30,9 +30,9 @@ fn io(url: &str, what: &str) -> tools::ToolOutput {
 }
 
 fn succeeds(cluster: &Cluster, url: &str, what: &str) {
-    let said = io(url, what);
-    let is_wrong = said.out.contains("verification failed") || said.out.contains("error");
-    assert!(said.code == 0 && !is_wrong, "{what} at {url}: {said:?}\n{}", cluster.logs());
+    let output = io(url, what);
+    let is_wrong = output.out.contains("verification failed") || output.out.contains("error");
+    assert!(output.code == 0 && !is_wrong, "{what} at {url}: {output:?}\n{}", cluster.logs());
 }
 
 /// The disk's serial number.

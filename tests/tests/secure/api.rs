@@ -49,11 +49,11 @@ fn each_role_has_exactly_its_permissions() {
         (&format!("cluster export {}", rig.path("export")), "----a"),
     ] {
         for (token, may) in tokens.iter().zip(may.chars()) {
-            let said = rig.with_token(token, line);
-            let is_forbidden = said.code != 0 && said.err.contains("has the role");
+            let output = rig.with_token(token, line);
+            let is_forbidden = output.code != 0 && output.err.contains("has the role");
             assert!(
-                if may == '-' { is_forbidden } else { said.code == 0 },
-                "{line}, {may}: {said:?}"
+                if may == '-' { is_forbidden } else { output.code == 0 },
+                "{line}, {may}: {output:?}"
             );
         }
     }

@@ -11,7 +11,7 @@ fn clean_up_commands_succeed_when_their_object_is_gone() {
     let disk = rig.shows("disk list")[0]["id"].as_str().unwrap().to_owned();
     let gone = "0123abcd-0000-4000-8000-000000000000";
     rig.does("volume create idle --size 1MiB --replicas 1");
-    for (line, said) in [
+    for (line, output) in [
         ("volume delete gone", "no volume gone"),
         (&format!("volume delete demo --if-id {gone}"), "with the id"),
         ("volume detach gone", "no volume gone"),
@@ -32,7 +32,7 @@ fn clean_up_commands_succeed_when_their_object_is_gone() {
         ("token revoke gone", "no token gone"),
         ("client revoke gone", "no client gone"),
     ] {
-        rig.ask(0, line).exits(0, said);
+        rig.ask(0, line).exits(0, output);
     }
     // These commands must fail, because what the user wanted to remove may still exist.
     refused(rig.ask(0, "volume detach demo --if-node gone"), "no node gone");

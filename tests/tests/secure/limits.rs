@@ -24,7 +24,7 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-fn stall(rig: &SecureCluster, port: u16, said: &[u8]) -> TcpStream {
+fn stall(rig: &SecureCluster, port: u16, output: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(rig.at(0, port)).unwrap();
     stream.set_read_timeout(Some(COME_UP_MAX)).unwrap();
     if port == NBD_PORT {
@@ -34,7 +34,7 @@ fn stall(rig: &SecureCluster, port: u16, said: &[u8]) -> TcpStream {
         stream.read_exact(&mut heard).unwrap();
         assert_eq!(heard[30..34], [0, 0, 0, 1]);
     }
-    stream.write_all(said).unwrap();
+    stream.write_all(output).unwrap();
     stream
 }
 

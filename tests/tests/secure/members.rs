@@ -27,6 +27,6 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     rig.start(away).unwrap();
     rig.logs_soon(away, "is not listed");
     rig.start(witness).unwrap();
-    soon("it is led", || rig.ask(away, "status").out.contains("led by node4"));
+    soon("node4 as the leader", || rig.ask(away, "status").out.contains("led by node4"));
     done(rig.ask(away, "cluster rotate-keys"));
 }

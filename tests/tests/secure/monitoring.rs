@@ -52,10 +52,13 @@ fn expiry_is_announced_in_status_events_and_metrics() {
     rig.does("token create newcomer --role join");
     let user = rig.does("token create app --role user --volume demo");
     soon("the events", || rig.does("events").contains("token soon"));
-    for said in [rig.does("status"), rig.does("events")] {
-        assert_eq!(said.matches("client billing: its certificate expires within a day").count(), 1);
-        has(&said, "token soon: it expires within 30 days");
-        assert!(!said.contains("later") && !said.contains("newcomer"), "{said}");
+    for output in [rig.does("status"), rig.does("events")] {
+        assert_eq!(
+            output.matches("client billing: its certificate expires within a day").count(),
+            1
+        );
+        has(&output, "token soon: it expires within 30 days");
+        assert!(!output.contains("later") && !output.contains("newcomer"), "{output}");
     }
     assert!(!done(rig.with_token(&user, "status")).contains("billing"));
 

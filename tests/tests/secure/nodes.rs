@@ -94,9 +94,9 @@ fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
     rig.start(1).unwrap();
     let mut asked = holdfast(&format!("volume list --api http://{}", rig.at(1, API_PORT)));
     soon("a refusal", || {
-        let said = run(&mut asked);
-        assert_ne!(said.code, 0);
-        said.err.contains("needs TLS and a token") || rig.has_ended(1).unwrap()
+        let output = run(&mut asked);
+        assert_ne!(output.code, 0);
+        output.err.contains("needs TLS and a token") || rig.has_ended(1).unwrap()
     });
 }
 

@@ -163,9 +163,9 @@ pub(crate) fn mistyped(token: &str) -> String {
 
 /// The files at or below `path` that contain `words`, one per line.
 pub(crate) fn files_with(words: &str, path: impl AsRef<Path>) -> String {
-    let said = run(command!("grep", "-rlaF", "-e", words, path.as_ref()).env("LC_ALL", "C"));
-    assert!(path.as_ref().exists(), "{said:?}");
-    said.out
+    let output = run(command!("grep", "-rlaF", "-e", words, path.as_ref()).env("LC_ALL", "C"));
+    assert!(path.as_ref().exists(), "{output:?}");
+    output.out
 }
 
 pub(crate) fn run(command: &mut Command) -> ToolOutput {
@@ -173,15 +173,15 @@ pub(crate) fn run(command: &mut Command) -> ToolOutput {
 }
 
 #[track_caller]
-pub(crate) fn done(said: ToolOutput) -> String {
-    assert_eq!(said.code, 0, "{}\n{}", said.out, said.err);
-    said.out.trim().to_owned()
+pub(crate) fn done(output: ToolOutput) -> String {
+    assert_eq!(output.code, 0, "{}\n{}", output.out, output.err);
+    output.out.trim().to_owned()
 }
 
 #[track_caller]
-pub(crate) fn refused(said: ToolOutput, words: &str) {
-    assert_ne!(said.code, 0, "{said:?}");
-    has(&(said.out + &said.err), words);
+pub(crate) fn refused(output: ToolOutput, words: &str) {
+    assert_ne!(output.code, 0, "{output:?}");
+    has(&(output.out + &output.err), words);
 }
 
 #[track_caller]

@@ -47,9 +47,9 @@ impl Planted {
     fn found(&self, dir: &Path) -> Vec<String> {
         let list = tempfile::NamedTempFile::new().unwrap();
         fs::write(&list, &self.0).unwrap();
-        let said =
+        let output =
             run(command!("grep", "-rlaF", "-f", list.path()).current_dir(dir).env("LC_ALL", "C"));
-        let mut names: Vec<_> = said.out.lines().map(str::to_owned).collect();
+        let mut names: Vec<_> = output.out.lines().map(str::to_owned).collect();
         names.sort();
         names
     }
@@ -90,11 +90,12 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
     done(run(&mut command!("nbdcopy", rig.uri(&client, "demo"), "null:")));
     let mut number = 0;
     let mut keep = |command: &mut std::process::Command| {
-        let said = run(command.env("HOLDFAST_LOG", "trace").current_dir(rig.root()));
+        let output = run(command.env("HOLDFAST_LOG", "trace").current_dir(rig.root()));
         number += 1;
         println!("said-{number}: {command:?}");
-        fs::write(rig.path(&format!("said-{number}")), [&*said.out, &said.err].concat()).unwrap();
-        said
+        fs::write(rig.path(&format!("said-{number}")), [&*output.out, &output.err].concat())
+            .unwrap();
+        output
     };
     fs::write(rig.path("misspelt.toml"), format!("join_token = {join}\n")).unwrap();
     // This succeeds, because there is no such node, and its remark names the node.

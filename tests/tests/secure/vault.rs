@@ -86,7 +86,7 @@ async fn the_real_vault_wraps_rotates_and_refuses() {
 }
 
 /// Returns the error for a server that sends this reply and then stalls.
-async fn said_of(reply: fn(Request) -> Vec<u8>) -> String {
+async fn error_for(reply: fn(Request) -> Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let source = format!("vault:http://{}/v1/transit/keys/a", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -106,12 +106,12 @@ async fn a_misbehaving_server_causes_an_error_that_contains_no_secret() {
             &json!({ "errors": [headers["x-vault-namespace"], headers["x-vault-token"], body["plaintext"]] }),
         )
     };
-    has(&said_of(echo).await, "400 team … …;");
-    has(&said_of(|_| answer(307, &json!(null))).await, "name the active server");
-    has(&said_of(|_| answer(200, &json!("a page"))).await, "must name a transit engine");
-    has(&said_of(|_| answer(200, &json!("x".repeat(1 << 20)))).await, "length limit");
+    has(&error_for(echo).await, "400 team … …;");
+    has(&error_for(|_| answer(307, &json!(null))).await, "name the active server");
+    has(&error_for(|_| answer(200, &json!("a page"))).await, "must name a transit engine");
+    has(&error_for(|_| answer(200, &json!("x".repeat(1 << 20)))).await, "length limit");
     let long =
         |_| answer(200, &json!({ "data": { "ciphertext": format!("vault:v1:{:A<344}", "") } }));
-    has(&said_of(long).await, "aes256-gcm96");
-    has(&said_of(|_| Vec::new()).await, "no answer within");
+    has(&error_for(long).await, "aes256-gcm96");
+    has(&error_for(|_| Vec::new()).await, "no answer within");
 }

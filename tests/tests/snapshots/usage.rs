@@ -104,6 +104,6 @@ fn clones_of_a_deleted_volume_keep_their_sharing_in_a_drain_and_a_split_is_annou
         rig.run(&format!("disk tag {disk} for-{volume}"));
         rig.run(&format!("volume place {volume} --tags for-{volume}"));
     }
-    let said = rig.try_run(&format!("disk drain {new} --no-wait")).err;
-    assert!(said.contains("warning: moving needs") && said.contains("frees 8 MiB"), "{said}");
+    let output = rig.try_run(&format!("disk drain {new} --no-wait")).err;
+    assert!(output.contains("warning: moving needs") && output.contains("frees 8 MiB"), "{output}");
 }

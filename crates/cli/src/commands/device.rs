@@ -139,7 +139,7 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
         certificates.map_err(|error| AttachFailure::Never(error.to_string().into()))?;
     let attached = attach(&order)?;
     if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
-        give_way(&client, name).await?;
+        back_off_if_contended(&client, name).await?;
     }
     if let Some(dir) = &args.mount {
         let dir = absolute(dir).map_err(|error| AttachFailure::Never(error.to_string().into()))?;
@@ -160,7 +160,7 @@ pub(super) fn number(volume: &VolumeStatus) -> u64 {
 /// volume from one node at once get the same attachment, because the second request looks like a
 /// retry. Each checks after connecting, so the later one sees the earlier one and backs off before
 /// it writes.
-async fn give_way(client: &Client, name: &str) -> Result<(), AttachFailure> {
+async fn back_off_if_contended(client: &Client, name: &str) -> Result<(), AttachFailure> {
     let why = match client.volume(name).await {
         Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
         Ok(_) => {

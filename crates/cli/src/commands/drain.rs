@@ -40,7 +40,8 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             "the drain of {name} cannot finish: {cause}. It stays draining until `holdfast {cancel}`"
         )
     };
-    let (mut said, mut progressed, mut unblocked) = (String::new(), Instant::now(), Instant::now());
+    let (mut reported, mut progressed, mut unblocked) =
+        (String::new(), Instant::now(), Instant::now());
     loop {
         // The status also lists the deleted volumes whose replicas hold snapshots.
         let status = client.status().await?;
@@ -58,9 +59,9 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             return Err(format!("the drain of {name} was cancelled").into());
         }
         let left = format!("draining {name}: {}", left.join("; "));
-        if left != said {
+        if left != reported {
             remark(&left);
-            (said, progressed, unblocked) = (left, Instant::now(), Instant::now());
+            (reported, progressed, unblocked) = (left, Instant::now(), Instant::now());
         }
         match obstacle(client, target).await? {
             Some(cause) if unblocked.elapsed() >= STUCK_MAX => return Err(give_up(&cause).into()),

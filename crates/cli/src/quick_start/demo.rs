@@ -21,7 +21,7 @@ const REPLICAS: u8 = 3;
 /// The polling interval while the nodes start.
 const POLL: Duration = Duration::from_millis(100);
 /// The interval at which a long wait logs its reason.
-const SAY_AFTER: Duration = Duration::from_secs(10);
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// Waits for the cluster, creates and attaches the volume if necessary, waits until it is served,
 /// and prints the banner.
@@ -142,17 +142,17 @@ impl NodeClients {
 
 /// Paces a polling loop, and periodically logs what it is waiting for.
 struct WaitProgress {
-    said: Instant,
+    reported_at: Instant,
 }
 
 impl WaitProgress {
     fn new() -> Self {
-        Self { said: Instant::now() }
+        Self { reported_at: Instant::now() }
     }
 
     async fn pause(&mut self, what: &str, reason: &str) {
-        if self.said.elapsed() >= SAY_AFTER {
-            self.said = Instant::now();
+        if self.reported_at.elapsed() >= REPORT_AFTER {
+            self.reported_at = Instant::now();
             tracing::warn!("waiting for {what}: {reason}");
         }
         sleep(POLL).await;

@@ -200,7 +200,7 @@ impl KnownIds {
 const KINDS: u8 = 14;
 /// Kind bytes from this value upwards select `repair_command`. The separate range preserves the
 /// meaning of existing corpus inputs.
-const LATER: u8 = 240;
+const REPAIR_KINDS_FROM: u8 = 240;
 
 fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
     let id = input.pick(&known.nodes);
@@ -219,7 +219,7 @@ fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
 fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
     let kind = input.u8();
     let volume = input.pick(&known.volumes);
-    if kind >= LATER {
+    if kind >= REPAIR_KINDS_FROM {
         return repair_command(kind, volume, input, known);
     }
     match kind % KINDS {
@@ -392,15 +392,15 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
             (number, index - 1, command(input, &known))
         });
         let before = first.catalogue().clone();
-        let said = first.apply(index, request, since, command.clone());
-        assert_eq!(said, second.apply(index, request, since, command.clone()), "nodes differ");
+        let applied = first.apply(index, request, since, command.clone());
+        assert_eq!(applied, second.apply(index, request, since, command.clone()), "nodes differ");
         assert!(first.catalogue() == second.catalogue(), "nodes hold different catalogues");
-        match &said {
+        match &applied {
             ProposalResult::Done(result) => {
                 see(&command, result, labels);
                 // A successful retry returns the cached result of an earlier change.
                 if repeated.is_none() || result.is_err() {
-                    judge(&before, &command, result, first.catalogue());
+                    check_transition(&before, &command, result, first.catalogue());
                 }
             }
             ProposalResult::Expired => labels.see(format_args!("expired")),
@@ -421,7 +421,7 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
 }
 
 /// Asserts that one command made only legal changes to the catalogue.
-fn judge(
+fn check_transition(
     before: &Catalogue,
     command: &Command,
     result: &Result<CommandOutcome, Rejected>,
@@ -458,7 +458,7 @@ fn judge(
         assert!(number(after) >= number(before), "the attachment number decreased");
         match recovered {
             true => assert_eq!((new.set.members.len(), new.set.learners.len()), (1, 0)),
-            false => one_member(old, new),
+            false => check_single_change(old, new),
         }
     }
 }
@@ -472,7 +472,7 @@ fn are_apart(volume: &Volume) -> bool {
 }
 
 /// Asserts that at most one member changed, so that every old majority intersects every new one.
-fn one_member(old: &Volume, new: &Volume) {
+fn check_single_change(old: &Volume, new: &Volume) {
     if old.phase != holdfast_meta::LifecyclePhase::Active || new.phase != old.phase {
         return;
     }

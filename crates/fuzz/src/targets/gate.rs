@@ -46,9 +46,9 @@ const ALL: [PeerIdentity; 5] = [
 
 fn run(input: &[u8], labels: &mut Labels) {
     let mut input = Input::new(input);
-    let (who, said) = (input.pick(&ALL), input.rest());
+    let (who, client_bytes) = (input.pick(&ALL), input.rest());
     let shown = match who {
-        PeerIdentity::Answerer => return reply(said, labels),
+        PeerIdentity::Answerer => return reply(client_bytes, labels),
         PeerIdentity::Plain | PeerIdentity::Nameless => None,
         PeerIdentity::Stranger => Some(STRANGER.shown.clone()),
         PeerIdentity::Member => Some(MEMBER.shown.clone()),
@@ -62,7 +62,7 @@ fn run(input: &[u8], labels: &mut Labels) {
                 let config = tls::client_config(Arc::new(KeyPossessionVerifier), shown);
                 sure(far.connect_tls(config, sure(SERVER_NAME.try_into())).await);
             }
-            say(&mut far, said).await;
+            say(&mut far, client_bytes).await;
         };
         tokio::join!(async move { gate.admit(&mut near, "host:1").await }, call)
     });
@@ -87,8 +87,8 @@ fn run(input: &[u8], labels: &mut Labels) {
 
 /// Parses an admission reply, and checks that a node can still issue its certificate after it
 /// adopts the trust store and keys in the reply.
-fn reply(mut said: &[u8], labels: &mut Labels) {
-    match block_on(admission::reply(&mut said)) {
+fn reply(mut client_bytes: &[u8], labels: &mut Labels) {
+    match block_on(admission::reply(&mut client_bytes)) {
         Ok(AdmissionReply::Keys(trust_store, keys)) => {
             let mut key_store = STRANGER.key_store.clone();
             key_store.follow(NODE, &trust_store);

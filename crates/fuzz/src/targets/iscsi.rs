@@ -88,13 +88,13 @@ fn run(input: &[u8], labels: &mut Labels) {
         defers_reads: false,
     };
     let targets = SingleExport { has_secrets: traits & 4 != 0 };
-    let mut said = Vec::new();
+    let mut client_bytes = Vec::new();
     if mode == RAW {
-        said.extend_from_slice(input.rest());
+        client_bytes.extend_from_slice(input.rest());
     } else {
-        pdu_generator::login(&mut input, &mut said);
+        pdu_generator::login(&mut input, &mut client_bytes);
     }
-    let Some(negotiated) = log_in(&said, behavior.piece, &targets, labels) else { return };
+    let Some(negotiated) = log_in(&client_bytes, behavior.piece, &targets, labels) else { return };
     let rest = match mode {
         RAW | RAW_REQUESTS => PduGenerator::raw(input.rest()),
         _ => PduGenerator::new(input, &negotiated),
@@ -105,14 +105,14 @@ fn run(input: &[u8], labels: &mut Labels) {
 /// Runs the login and returns the negotiated session, whose `leftover` holds the bytes that
 /// followed the login.
 fn log_in(
-    said: &[u8],
+    client_bytes: &[u8],
     piece: usize,
     targets: &SingleExport,
     labels: &mut Labels,
 ) -> Option<Box<NegotiatedSession>> {
     let mut negotiation = LoginNegotiation::new([7; 17]);
     let mut told = 0;
-    let mut pieces = said.chunks(piece);
+    let mut pieces = client_bytes.chunks(piece);
     loop {
         let progress = negotiation.step(targets);
         told += negotiation.output().len();
@@ -194,7 +194,7 @@ fn drive(
     checker: &mut ResponseChecker,
 ) -> SessionEnd {
     let now = Instant::now();
-    let mut said = early.to_vec();
+    let mut client_bytes = early.to_vec();
     let mut at = 0;
     loop {
         session.complete();
@@ -221,10 +221,10 @@ fn drive(
             device.release();
             continue;
         }
-        if at == said.len() {
-            said.clear();
+        if at == client_bytes.len() {
+            client_bytes.clear();
             at = 0;
-            if !generator.generate(checker, &mut said) {
+            if !generator.generate(checker, &mut client_bytes) {
                 // Complete the requests in flight before ending the session.
                 if device.held() > 0 {
                     device.release();
@@ -233,7 +233,7 @@ fn drive(
                 return SessionEnd::Lost;
             }
         }
-        let mut piece = &said[at..(at + behavior.piece).min(said.len())];
+        let mut piece = &client_bytes[at..(at + behavior.piece).min(client_bytes.len())];
         let received = piece.read_vectored(&mut session.read_buffers()).unwrap_or_default();
         session.received(received);
         at += received;

@@ -107,27 +107,28 @@ fn run(input: &[u8], labels: &mut Labels) {
         defers_reads: traits & 4 != 0,
     };
     let exports = FuzzExports { read_only: traits & 8 != 0 };
-    let mut said = Vec::new();
+    let mut client_bytes = Vec::new();
     if mode != RAW {
-        client::greeting(&mut input, &mut said);
+        client::greeting(&mut input, &mut client_bytes);
     }
     match mode {
-        RAW | RAW_REQUESTS => said.extend_from_slice(input.rest()),
+        RAW | RAW_REQUESTS => client_bytes.extend_from_slice(input.rest()),
         _ => {
-            let mode = agreed_mode(&said, &exports);
-            client::requests(&mut input, mode, &mut said);
+            let mode = agreed_mode(&client_bytes, &exports);
+            client::requests(&mut input, mode, &mut client_bytes);
         }
     }
-    let Some((negotiated, used)) = run_handshake(&said, behavior.piece, &exports, labels) else {
+    let Some((negotiated, used)) = run_handshake(&client_bytes, behavior.piece, &exports, labels)
+    else {
         return;
     };
-    run_session(&negotiated, &said[used..], behavior, &exports, labels);
+    run_session(&negotiated, &client_bytes[used..], behavior, &exports, labels);
 }
 
 /// Predicts the reply mode that this handshake negotiates.
-fn agreed_mode(said: &[u8], exports: &FuzzExports) -> Mode {
+fn agreed_mode(client_bytes: &[u8], exports: &FuzzExports) -> Mode {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
-    negotiation.received(said);
+    negotiation.received(client_bytes);
     loop {
         match negotiation.step(exports) {
             None => {}
@@ -139,14 +140,14 @@ fn agreed_mode(said: &[u8], exports: &FuzzExports) -> Mode {
 
 /// Runs the handshake, and returns its result and the number of client bytes that it consumed.
 fn run_handshake(
-    said: &[u8],
+    client_bytes: &[u8],
     piece: usize,
     exports: &FuzzExports,
     labels: &mut Labels,
 ) -> Option<(Negotiated, usize)> {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
     let mut told = Vec::new();
-    let mut pieces = said.chunks(piece);
+    let mut pieces = client_bytes.chunks(piece);
     let mut received = 0;
     let end = loop {
         let progress = negotiation.step(exports);
@@ -169,7 +170,7 @@ fn run_handshake(
             Some(HandshakeProgress::End(end)) => break Err(end),
         }
     };
-    look_at_answers(&told, end.is_ok(), labels);
+    check_answers(&told, end.is_ok(), labels);
     match end {
         Ok(mut negotiated) => {
             let format = negotiated.mode;
@@ -182,7 +183,7 @@ fn run_handshake(
             let used = received - negotiated.leftover.len();
             assert_eq!(
                 negotiated.leftover,
-                said[used..received],
+                client_bytes[used..received],
                 "the handshake lost bytes that it had read ahead"
             );
             negotiated.leftover.clear();
@@ -200,7 +201,7 @@ fn run_handshake(
 }
 
 /// Validates the server's greeting and option replies.
-fn look_at_answers(told: &[u8], agreed: bool, labels: &mut Labels) {
+fn check_answers(told: &[u8], agreed: bool, labels: &mut Labels) {
     let number = |at: usize| u64::from_be_bytes(array(&told[at..]));
     assert_eq!((number(0), number(8)), (INIT_MAGIC, OPTION_MAGIC), "invalid greeting");
     let mut at = 18;
@@ -268,12 +269,12 @@ fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
 /// Runs the transmission phase, and checks the replies and the final device contents.
 fn run_session(
     negotiated: &Negotiated,
-    said: &[u8],
+    client_bytes: &[u8],
     behavior: TransportBehavior,
     exports: &FuzzExports,
     labels: &mut Labels,
 ) {
-    let asked = ClientScript::of(negotiated.mode, said);
+    let asked = ClientScript::of(negotiated.mode, client_bytes);
     let pool = BufPool::new(0);
     let device = Rc::new(FuzzDevice::new(geometry(exports.read_only), pool.clone(), behavior));
     let far = Peer::new(Hangup::No);
@@ -308,11 +309,11 @@ fn run_session(
     }
 }
 
-/// Feeds `said` to the server and passes its replies to `listener` until the connection ends.
+/// Feeds `client_bytes` to the server and passes its replies to `listener` until the connection ends.
 fn drive(
     server: &mut Transmission,
     device: &FuzzDevice,
-    mut said: &[u8],
+    mut client_bytes: &[u8],
     behavior: TransportBehavior,
     listener: &mut ReplyChecker,
 ) -> ConnectionEnd {
@@ -342,14 +343,14 @@ fn drive(
         }
         if server.is_full() || server.leaving().is_some() {
             device.release();
-        } else if said.is_empty() {
+        } else if client_bytes.is_empty() {
             server.hang_up();
             server.leave(ConnectionEnd::Closed);
         } else {
-            let mut piece = &said[..behavior.piece.min(said.len())];
+            let mut piece = &client_bytes[..behavior.piece.min(client_bytes.len())];
             let received = piece.read_vectored(&mut server.read_buffers()).unwrap_or_default();
             server.received(received);
-            said = &said[received..];
+            client_bytes = &client_bytes[received..];
             if let Err(end) = server.take_requests(now) {
                 return end;
             }

@@ -58,8 +58,9 @@ impl Catalogue {
             later.set.learners.push(member);
             let (history, promised) = (held.history, Epoch::ZERO);
             let replica_label = ReplicaLabel::of(self, &later, unconfirmed.incarnation);
-            let said = LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
-            return Ok(vec![Command::ReportReplicas { disk, replicas: vec![said] }]);
+            let report =
+                LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
+            return Ok(vec![Command::ReportReplicas { disk, replicas: vec![report] }]);
         }
         // A node holds one listed replica of a volume, and the recovery gives up all others anyway.
         let mut steps = Vec::new();

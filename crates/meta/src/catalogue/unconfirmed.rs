@@ -93,9 +93,9 @@ impl Catalogue {
                 self.put_disk(disk)?;
             }
         }
-        for said in replicas {
-            if let Some(mut volume) = self.volume(said.volume).cloned() {
-                self.learn(&mut volume, disk, said);
+        for report in replicas {
+            if let Some(mut volume) = self.volume(report.volume).cloned() {
+                self.learn(&mut volume, disk, report);
                 self.volumes.put(volume);
             }
         }
@@ -109,10 +109,10 @@ impl Catalogue {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 
-    fn learn(&mut self, held: &mut Volume, disk: &DiskSpec, said: &LabelReport) {
+    fn learn(&mut self, held: &mut Volume, disk: &DiskSpec, report: &LabelReport) {
         let Some(unconfirmed) = &mut held.unconfirmed else { return };
         let known = (unconfirmed.incarnation, held.set.generation);
-        if let Some(replica_label) = said
+        if let Some(replica_label) = report
             .replica_label
             .as_ref()
             .filter(|replica_label| unconfirmed.is_open || replica_label.rank() > known)
@@ -126,27 +126,27 @@ impl Catalogue {
             (unconfirmed.incarnation, unconfirmed.is_open) = (replica_label.incarnation, false);
         }
         // The replica's log has reached this size, and volumes never shrink.
-        held.size_bytes = held.size_bytes.max(said.blocks * BLOCK_BYTES as u64);
+        held.size_bytes = held.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
         // The survivor of a volume recovery may not have begun the new history yet. Nothing can
         // have been written in that history without it.
         let begins =
-            || matches!(held.set.members.as_slice(), [only] if only.replica == said.replica);
-        if said.history != held.history && !begins() {
+            || matches!(held.set.members.as_slice(), [only] if only.replica == report.replica);
+        if report.history != held.history && !begins() {
             return;
         }
         if unconfirmed.is_open {
             let is_new =
-                held.set.all().all(|copy| copy.replica != said.replica && copy.node != disk.node);
+                held.set.all().all(|copy| copy.replica != report.replica && copy.node != disk.node);
             if is_new && held.set.members.len() < MEMBERS_MAX {
-                held.set.members.push(member(disk, said.replica));
+                held.set.members.push(member(disk, report.replica));
                 held.replicas = held.set.members.len() as u8;
             }
             return;
         }
         // A replica that has no label and has been used since cannot confirm that this set is
         // current.
-        if said.replica_label.is_some() || said.promised <= unconfirmed.epoch {
-            unconfirmed.reported.insert(said.replica);
+        if report.replica_label.is_some() || report.promised <= unconfirmed.epoch {
+            unconfirmed.reported.insert(report.replica);
         }
         if 2 * reported(unconfirmed, &held.set) > held.set.members.len() {
             held.unconfirmed = None;
@@ -166,29 +166,29 @@ impl Catalogue {
 
     pub(super) fn adopt(
         &mut self,
-        said: &LabelReport,
+        report: &LabelReport,
         member: ReplicaMember,
         floor: Epoch,
     ) -> Result<CommandOutcome, Rejected> {
-        if let Some(held) = self.volume(said.volume) {
+        if let Some(held) = self.volume(report.volume) {
             return match held.phase {
                 LifecyclePhase::Active => Ok(CommandOutcome::Volume(held.summary())),
                 LifecyclePhase::Deleting => Err(Rejected::Deleting(held.id)),
             };
         }
         self.check_volume_limit()?;
-        let mut volume = self.volume_from_report(said, member);
+        let mut volume = self.volume_from_report(report, member);
         volume.epoch = volume.epoch.max(floor);
         check_size(volume.size_bytes)?;
         check_block(volume.logical_block_bytes)?;
         let unconfirmed = UnconfirmedVolume {
-            incarnation: said
+            incarnation: report
                 .replica_label
                 .as_ref()
                 .map_or(Incarnation::FIRST, |replica_label| replica_label.incarnation),
-            epoch: said.promised,
+            epoch: report.promised,
             reported: BTreeSet::new(),
-            is_open: said.replica_label.is_none(),
+            is_open: report.replica_label.is_none(),
         };
         self.volumes.put(Volume { unconfirmed: Some(unconfirmed), ..volume.clone().into() });
         if self.feature_level() >= crate::FeatureLevel::V6 {
@@ -198,20 +198,20 @@ impl Catalogue {
         Ok(CommandOutcome::Volume(volume))
     }
 
-    fn volume_from_report(&self, said: &LabelReport, member: ReplicaMember) -> VolumeSummary {
+    fn volume_from_report(&self, report: &LabelReport, member: ReplicaMember) -> VolumeSummary {
         let only = ReplicaSet::first(vec![member]);
-        let logged_bytes = (said.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
-        let replica_label = said.replica_label.as_ref();
+        let logged_bytes = (report.blocks * BLOCK_BYTES as u64).max(BLOCK_BYTES as u64);
+        let replica_label = report.replica_label.as_ref();
         VolumeSummary {
-            id: said.volume,
-            name: self.free_name(replica_label, said.volume),
+            id: report.volume,
+            name: self.free_name(replica_label, report.volume),
             size_bytes: replica_label
                 .map_or(0, |replica_label| replica_label.size_bytes)
                 .max(logged_bytes),
             logical_block_bytes: replica_label
                 .map_or(512, |replica_label| replica_label.logical_block_bytes),
-            history: said.history,
-            epoch: said.promised,
+            history: report.history,
+            epoch: report.promised,
             attached: None,
             set: replica_label.map_or(only, |replica_label| replica_label.set.clone()),
             replicas: replica_label.map_or(1, |replica_label| replica_label.replicas),

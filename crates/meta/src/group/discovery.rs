@@ -187,13 +187,13 @@ impl GroupInner {
             search.missed = None;
             return;
         }
-        let (since, said) = search.missed.get_or_insert((Instant::now(), None));
+        let (since, logged_at) = search.missed.get_or_insert((Instant::now(), None));
         if since.elapsed() < QUORUM_WARNING_DELAY
-            || said.is_some_and(|said| said.elapsed() < LOG_INTERVAL)
+            || logged_at.is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL)
         {
             return;
         }
-        *said = Some(Instant::now());
+        *logged_at = Some(Instant::now());
         tracing::warn!(
             asked = strange.join("; "),
             "found only {count} of {} voters of the metadata group, and a majority is needed; \

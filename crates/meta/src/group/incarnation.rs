@@ -50,8 +50,8 @@ impl Incarnation {
     /// Splits received bytes into the sender's incarnation and the message.
     pub(crate) fn strip_from(bytes: &[u8]) -> Result<(Self, &[u8]), RefusalReason> {
         match bytes.split_first_chunk::<HEADER_BYTES>() {
-            Some((&[VERSION, ref said @ ..], message)) => {
-                Ok((Self(u64::from_le_bytes(*said)), message))
+            Some((&[VERSION, ref reported @ ..], message)) => {
+                Ok((Self(u64::from_le_bytes(*reported)), message))
             }
             None if bytes.first() == Some(&VERSION) => {
                 Err(RefusalReason::Malformed(format!("{} bytes", bytes.len())))
@@ -70,10 +70,13 @@ mod tests {
         let message = vec![1, 7, 8];
         assert_eq!(Incarnation::FIRST.prepend_to(message.clone()), message);
         assert_eq!(Incarnation::strip_from(&message).unwrap(), (Incarnation::FIRST, &message[..]));
-        let said = Incarnation(0x0102).prepend_to(message.clone());
-        assert_eq!(said, [2, 2, 1, 0, 0, 0, 0, 0, 0, 1, 7, 8]);
-        assert_eq!(Incarnation::strip_from(&said).unwrap(), (Incarnation(0x0102), &message[..]));
-        assert!(Incarnation::strip_from(&said[..8]).is_err());
+        let reported = Incarnation(0x0102).prepend_to(message.clone());
+        assert_eq!(reported, [2, 2, 1, 0, 0, 0, 0, 0, 0, 1, 7, 8]);
+        assert_eq!(
+            Incarnation::strip_from(&reported).unwrap(),
+            (Incarnation(0x0102), &message[..])
+        );
+        assert!(Incarnation::strip_from(&reported[..8]).is_err());
         assert_eq!(Incarnation::strip_from(&[]).unwrap(), (Incarnation::FIRST, &[][..]));
     }
 }

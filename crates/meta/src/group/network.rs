@@ -287,9 +287,9 @@ impl RaftNetwork<Types> for RaftPeer {
         let request = GroupRequest::Vote { vote: rpc.vote.into(), last };
         match self.ask(request, option.hard_ttl()).await? {
             GroupResponse::Voted { vote, granted, last } => {
-                let said =
+                let reported =
                     ReportedRaftState { last: last.map(Into::into), vote: Some(vote.into()) };
-                self.shared.peer_history.note(self.target.0, said);
+                self.shared.peer_history.note(self.target.0, reported);
                 Ok(VoteResponse {
                     vote: vote.into(),
                     vote_granted: granted,

@@ -45,10 +45,10 @@ impl ReportedRaftState {
 pub(crate) struct PeerHistory(Mutex<BTreeMap<NodeId, ReportedRaftState>>);
 
 impl PeerHistory {
-    pub(crate) fn note(&self, node: NodeId, said: ReportedRaftState) {
+    pub(crate) fn note(&self, node: NodeId, reported: ReportedRaftState) {
         let mut all = self.0.lock();
         let held = all.entry(node).or_default();
-        *held = held.merge(said);
+        *held = held.merge(reported);
     }
 
     pub(crate) fn of(&self, node: NodeId) -> ReportedRaftState {
@@ -58,8 +58,11 @@ impl PeerHistory {
 }
 
 /// The response to `GroupRequest::Recall`.
-pub(crate) fn answer(said: ReportedRaftState) -> GroupResponse {
-    GroupResponse::Recalled { last: said.last.map(Into::into), vote: said.vote.map(Into::into) }
+pub(crate) fn answer(reported: ReportedRaftState) -> GroupResponse {
+    GroupResponse::Recalled {
+        last: reported.last.map(Into::into),
+        vote: reported.vote.map(Into::into),
+    }
 }
 
 impl NetworkContext {
@@ -75,32 +78,32 @@ impl NetworkContext {
                 shared.ask(Some(id), &at, GroupRequest::Recall, QUERY_TIMEOUT).await
             });
         }
-        let mut said = ReportedRaftState::default();
+        let mut reported = ReportedRaftState::default();
         while let Some(answered) = asked.join_next().await {
             // A peer of an earlier release keeps no history.
             if let Ok(Ok(GroupResponse::Recalled { last, vote })) = answered {
                 let (last, vote) = (last.map(LogIdRepr::into), vote.map(VoteRepr::into));
-                said = said.merge(ReportedRaftState { last, vote });
+                reported = reported.merge(ReportedRaftState { last, vote });
             }
         }
-        said
+        reported
     }
 }
 
 /// Restores this node's remembered vote before Raft starts. Returns the last acknowledged entry if
 /// the log has lost it.
 pub(super) async fn take_over(
-    said: ReportedRaftState,
+    reported: ReportedRaftState,
     log: &mut LogStore,
     node: NodeId,
 ) -> Result<Option<LogId>, StorageError> {
-    if let Some(vote) = said.vote
+    if let Some(vote) = reported.vote
         && log.read_vote().await?.is_none_or(|held| held < vote)
     {
         log.save_vote(&vote).await?;
     }
     let held = log.get_log_state().await?.last_log_id;
-    let owed = said.last.filter(|last| Some(*last) > held);
+    let owed = reported.last.filter(|last| Some(*last) > held);
     if let Some(last) = owed {
         tracing::error!(
             %node,

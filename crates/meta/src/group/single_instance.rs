@@ -50,8 +50,8 @@ impl NetworkContext {
                     return Err(self.duplicate_instance_error(at));
                 }
                 // A duplicate may run at the address that peers have for this node.
-                let said = found.members.get(&me).filter(|at| !at.is_empty());
-                next.extend(said.filter(|at| asked.insert((*at).clone())).cloned());
+                let reported = found.members.get(&me).filter(|at| !at.is_empty());
+                next.extend(reported.filter(|at| asked.insert((*at).clone())).cloned());
                 if found.cluster == *self.cluster.borrow()
                     && found.incarnation > *self.incarnation.borrow()
                 {

@@ -16,7 +16,7 @@ pub(super) struct StartupState {
     pub(super) log: LogStore,
     pub(super) machine: StateMachine,
     pub(super) bootstrap: Bootstrap,
-    /// The members that the log lists, else those that formed the cluster.
+    /// The members that the log lists, or the cluster's initial members if it lists none.
     pub(super) members: BTreeMap<NodeId, String>,
     /// Further addresses at which members may be found.
     pub(super) contacts: BTreeSet<String>,

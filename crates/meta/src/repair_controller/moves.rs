@@ -297,7 +297,7 @@ impl<'a> MovePlanner<'a> {
                             && (is_full || around.replicas_in_zone(to.node) <= crowd)
                             && self.accepts_replica(placed, Some(copy), to)
                             && (!is_full
-                                || self.has_room(to, needed(to) + self.logged_bytes(copy, freed)))
+                                || self.has_space(to, needed(to) + self.logged_bytes(copy, freed)))
                             && (must || needed(to) <= freed)
                             && self.with(to.id, needed(to)) <= most
                     })
@@ -403,10 +403,10 @@ impl<'a> MovePlanner<'a> {
         (placed.copies.iter().all(is_level) || moves.is_some_and(relieves))
             && on_node.is_none_or(|other| Some(other) == moves && other.disk != to.id)
             && self.observed.is_open(self.catalogue, to, on_node.is_some())
-            && self.has_room(to, self.needed_bytes(placed, to.id))
+            && self.has_space(to, self.needed_bytes(placed, to.id))
     }
 
-    fn has_room(&self, to: &Disk, bytes: u64) -> bool {
+    fn has_space(&self, to: &Disk, bytes: u64) -> bool {
         has_free_space(self.catalogue, self.rules, to.id, self.observed.spaces.get(&to.id), bytes)
     }
 

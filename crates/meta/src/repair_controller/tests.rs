@@ -408,7 +408,7 @@ impl RepairFixture {
         }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         self.what_is_missing().is_empty()
     }
 
@@ -512,7 +512,7 @@ fn volumes_heal_automatically_and_then_nothing_moves() {
         let homes: Vec<_> = world.volumes().iter().filter_map(|volume| volume.attached).collect();
         world.up.extend(homes.iter().map(|home| (home.node, true)));
         let began = world.now;
-        while !world.is_whole() {
+        while !world.is_healthy() {
             world.tick(rng);
             assert!(world.now < began + 400, "seed {seed}: {}", world.what_is_missing());
         }
@@ -520,7 +520,7 @@ fn volumes_heal_automatically_and_then_nothing_moves() {
         let before = world.commands;
         (0..100).for_each(|_| world.tick(rng));
         assert_eq!(world.commands, before, "seed {seed}: the repair controller never becomes idle");
-        assert!(world.is_whole(), "seed {seed}");
+        assert!(world.is_healthy(), "seed {seed}");
         assert!(
             world.volumes().iter().all(|v| world.catalogue.maintenance_attachment(v.id).is_none()),
             "{seed}"

@@ -85,7 +85,7 @@ impl FreeSpaceGate {
 
     /// Retries `write` as long as it fails for lack of space and waiting is allowed. This blocks.
     fn write(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        let mut said: Option<Instant> = None;
+        let mut logged_at: Option<Instant> = None;
         loop {
             let done = write();
             let is_full = |error: &io::Error| {
@@ -102,8 +102,8 @@ impl FreeSpaceGate {
                 }
             };
             waiting.since.get_or_insert_with(Instant::now);
-            if said.is_none_or(|said| said.elapsed() > LOG_INTERVAL) {
-                said = Some(Instant::now());
+            if logged_at.is_none_or(|logged_at| logged_at.elapsed() > LOG_INTERVAL) {
+                logged_at = Some(Instant::now());
                 tracing::error!(
                     %error,
                     "the metadata store cannot be written; this node cannot take part in metadata \

@@ -55,10 +55,10 @@ pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
     let (of, left) =
         (voters.clone().count(), voters.filter(|copy| copy.is_authoritative()).count());
     let needed = of - of / 2;
-    let said = format!("{left} of {of} voting replicas can confirm which writes were committed");
+    let summary = format!("{left} of {of} voting replicas can confirm which writes were committed");
     match left >= needed {
-        true => LossVerdict::Intact(format!("{said}, and {needed} are enough: nothing is lost")),
-        false => LossVerdict::Lost(format!("{said}, but {needed} are needed")),
+        true => LossVerdict::Intact(format!("{summary}, and {needed} are enough: nothing is lost")),
+        false => LossVerdict::Lost(format!("{summary}, but {needed} are needed")),
     }
 }
 
@@ -194,13 +194,13 @@ mod tests {
         let ahead = copy(1, true, Some(remains(3, 50, 45)));
         let behind = copy(2, false, Some(remains(3, 40, 40)));
         let all = [ahead.clone(), behind.clone(), copy(3, true, None)];
-        let said = loss(&ahead, &all).unwrap();
-        assert!(said.starts_with("an unknown number of writes"), "{said}");
-        let said = loss(&behind, &all).unwrap();
-        assert!(said.contains("records 41 to 45, which were committed"), "{said}");
+        let summary = loss(&ahead, &all).unwrap();
+        assert!(summary.starts_with("an unknown number of writes"), "{summary}");
+        let summary = loss(&behind, &all).unwrap();
+        assert!(summary.contains("records 41 to 45, which were committed"), "{summary}");
         assert!(
-            said.contains("on node1 holds up to record 50 of epoch 3; in addition, an unknown"),
-            "{said}"
+            summary.contains("on node1 holds up to record 50 of epoch 3; in addition, an unknown"),
+            "{summary}"
         );
     }
 

@@ -14,9 +14,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the events at or after `since_ms`, oldest first.
 pub(super) async fn since(cluster: &Cluster, since_ms: u64) -> Vec<Event> {
     let mut all = Vec::new();
-    for (node, said) in cluster.query_all(PeerQuery::Events { since_ms }, QUERY_TIMEOUT).await {
+    for (node, response) in cluster.query_all(PeerQuery::Events { since_ms }, QUERY_TIMEOUT).await {
         // A node may be unreachable, or run an earlier release without an event log.
-        let Ok(PeerResponse::Events(events)) = said else { continue };
+        let Ok(PeerResponse::Events(events)) = response else { continue };
         all.extend(events.into_iter().map(|event| Event {
             at: format_time(event.at_ms),
             at_ms: event.at_ms,

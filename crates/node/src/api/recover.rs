@@ -84,15 +84,15 @@ pub(super) async fn recover(
         attempts += 1;
         match propose_all(&context.cluster, steps).await {
             Ok(()) => {
-                let said = describe(kept, &copies);
+                let summary = describe(kept, &copies);
                 context
                     .cluster
                     .events
-                    .record(format!("volume {name}: recovered with possible data loss; {said}"));
-                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {said}");
+                    .record(format!("volume {name}: recovered with possible data loss; {summary}"));
+                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {summary}");
                 let begun =
                     wait_for_new_history(&context.cluster, &volume, &kept.at, history).await;
-                let mut notice = said;
+                let mut notice = summary;
                 snapshots::check_after_recovery(context, volume.id, &kept.at).await;
                 if catalogue.snapshots_of(volume.id).next().is_some() {
                     notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
@@ -281,16 +281,16 @@ async fn engine(cluster: &Cluster, volume: &Volume) -> EngineActivity {
 fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
     let stays = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
     let (lsn, epoch) = (stays.lsn, stays.epoch);
-    let mut said = format!(
+    let mut summary = format!(
         "the volume continues from the replica on {}, at LSN {lsn} of epoch {epoch}",
         kept.node
     );
     let better = data_loss::best(copies)
         .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > stays));
     if let Some(better) = better {
-        said += &format!(", although the replica on {} was more up to date", better.node);
+        summary += &format!(", although the replica on {} was more up to date", better.node);
     }
-    said
+    summary
 }
 
 /// Waits until the replica has persisted the new history. Returns `false` on timeout.

@@ -133,15 +133,15 @@ impl Cluster {
         &self,
         volume: &Volume,
     ) -> Result<bool, SnapshotCallError> {
-        let ask = |member: &ReplicaMember| self.clone().replica_has_room(volume.id, *member);
+        let ask = |member: &ReplicaMember| self.clone().replica_has_space(volume.id, *member);
         let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
         let quorum = asked.len() / 2 + 1;
         let (mut with_room, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
         while let Some(Ok(answer)) = asked.join_next().await {
             match answer {
-                Ok(has_room) => {
+                Ok(has_space) => {
                     answered += 1;
-                    with_room += usize::from(has_room);
+                    with_room += usize::from(has_space);
                 }
                 Err(cause) => error = cause,
             }
@@ -152,7 +152,7 @@ impl Cluster {
         if answered >= quorum { Ok(false) } else { Err(error) }
     }
 
-    async fn replica_has_room(
+    async fn replica_has_space(
         self,
         volume: VolumeId,
         ReplicaMember { node, replica, .. }: ReplicaMember,
@@ -165,7 +165,7 @@ impl Cluster {
                 SnapshotResponse::HasRoom(false) if Instant::now() < deadline => {
                     sleep(backoff.next_delay()).await;
                 }
-                SnapshotResponse::HasRoom(has_room) => return Ok(has_room),
+                SnapshotResponse::HasRoom(has_space) => return Ok(has_space),
                 _ => return Err(QueryError::Unexpected.into()),
             }
         }

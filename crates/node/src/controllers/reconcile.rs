@@ -132,12 +132,12 @@ impl Reconciler {
         }
         let shard = &self.cluster.shard;
         for volume in status.unfloored.iter().copied() {
-            let told = match self.cluster.volume(volume) {
+            let delivered = match self.cluster.volume(volume) {
                 Some(now) => shard.floor_leases(volume, now.epoch).await,
                 // The volume was deleted, so no engine reads from it.
                 None => shard.forget_leases(volume).await,
             };
-            told.map_err(|_| NodeError::shard_gone())?;
+            delivered.map_err(|_| NodeError::shard_gone())?;
         }
         for (disk, id, replica) in unsure {
             match self.cluster.volume(id) {

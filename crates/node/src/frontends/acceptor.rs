@@ -221,8 +221,8 @@ async fn serve_here(
     let Some(Slot { device, connections }) = slot else {
         return tracing::debug!(peer, %volume, "volume was detached during a handshake");
     };
-    let (told, now) = (&negotiated.geometry, device.geometry());
-    if told.size_bytes > now.size_bytes || now.read_only && !told.read_only {
+    let (advertised, now) = (&negotiated.geometry, device.geometry());
+    if advertised.size_bytes > now.size_bytes || now.read_only && !advertised.read_only {
         // The client learns the new geometry when it reconnects.
         return tracing::debug!(peer, %volume, "volume changed during a handshake");
     }

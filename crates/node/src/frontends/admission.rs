@@ -347,8 +347,8 @@ impl Exports for Admission {
         }
         let catalogue = self.control.cluster.catalogue();
         let asked = ExportSelector::parse(name);
-        let standing = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
-        let volume = match standing {
+        let lookup = asked.as_ref().map(|asked| (asked, asked.look_up(&catalogue)));
+        let volume = match lookup {
             Some((_, ExportLookup::Valid(volume))) => volume,
             Some((_, ExportLookup::AttachmentUnknown))
                 if !self

@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_numbered_name_is_valid_only_during_its_attachment() {
         let mut catalogue = catalogue();
-        let standing = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
+        let lookup = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
             .unwrap()
             .look_up(catalogue)
         {
@@ -129,28 +129,28 @@ mod tests {
         };
         let node = NodeId::from_u128(1);
         assert_eq!(
-            standing(&catalogue, "db@0"),
+            lookup(&catalogue, "db@0"),
             "AttachmentEnded",
             "attachment number 0 is never valid"
         );
-        assert_eq!(standing(&catalogue, "db@1"), "AttachmentUnknown");
+        assert_eq!(lookup(&catalogue, "db@1"), "AttachmentUnknown");
         let take = Command::AttachNumbered { volume: VOLUME, node, read_only: false };
         catalogue.apply(&take).unwrap();
-        assert_eq!(standing(&catalogue, "db@1"), "db");
-        assert_eq!(standing(&catalogue, "db"), "db");
+        assert_eq!(lookup(&catalogue, "db@1"), "db");
+        assert_eq!(lookup(&catalogue, "db"), "db");
         assert_eq!(
-            (&*standing(&catalogue, "x@1"), &*standing(&catalogue, "x")),
+            (&*lookup(&catalogue, "x@1"), &*lookup(&catalogue, "x")),
             ("AttachmentEnded", "NoVolume")
         );
         catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
         assert_eq!(
-            standing(&catalogue, "db@1"),
+            lookup(&catalogue, "db@1"),
             "AttachmentEnded",
             "a detach ends the attachment permanently"
         );
         catalogue.apply(&take).unwrap();
         assert_eq!(
-            (&*standing(&catalogue, "db@1"), &*standing(&catalogue, "db@2")),
+            (&*lookup(&catalogue, "db@1"), &*lookup(&catalogue, "db@2")),
             ("AttachmentEnded", "db")
         );
     }

@@ -87,7 +87,8 @@ impl Portals {
 pub(crate) async fn refresh(cluster: &Cluster, portals: &Arc<Portals>, mut nodes: Vec<NodeId>) {
     let is_asked = |node: &NodeId| {
         let others = portals.others.lock();
-        *node != cluster.me.id && others.get(node).is_none_or(|said| said.at.elapsed() > CACHE_TTL)
+        *node != cluster.me.id
+            && others.get(node).is_none_or(|cached| cached.at.elapsed() > CACHE_TTL)
     };
     nodes.retain(is_asked);
     let mut asked = JoinSet::new();

@@ -158,9 +158,10 @@ async fn decide(
         tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(DecisionError::Unavailable);
     }
-    let told = cluster.clone();
-    let tell = cluster.shard.of_volume(volume).run(move |_| async move { refresh(&told, volume) });
-    tell.await.map_err(|_| DecisionError::Unavailable)?;
+    let handles = cluster.clone();
+    let refreshing =
+        cluster.shard.of_volume(volume).run(move |_| async move { refresh(&handles, volume) });
+    refreshing.await.map_err(|_| DecisionError::Unavailable)?;
     Ok(())
 }
 
@@ -214,10 +215,12 @@ pub(crate) async fn follow(
         };
         let fence = now.0.fence;
         if last.as_ref() != Some(&now) {
-            let told = cluster.clone();
-            let tell =
-                cluster.shard.of_volume(volume).run(move |_| async move { refresh(&told, volume) });
-            if tell.await.is_err() {
+            let handles = cluster.clone();
+            let refreshing = cluster
+                .shard
+                .of_volume(volume)
+                .run(move |_| async move { refresh(&handles, volume) });
+            if refreshing.await.is_err() {
                 return std::future::pending().await;
             }
             last = Some(now);

@@ -128,12 +128,12 @@ mod tests {
         histogram.sum_us = 1_500_000;
         let mut page = MetricsPage::default();
         page.family("t_seconds", MetricKind::Histogram, "T.").histogram(&[("v", "a")], &histogram);
-        let said: Vec<&str> = page.0.lines().skip(2).collect();
-        assert_eq!(said.len(), 18);
-        assert_eq!(said[0], "t_seconds_bucket{v=\"a\",le=\"0.00005\"} 2");
-        assert_eq!(said[2], "t_seconds_bucket{v=\"a\",le=\"0.00025\"} 5");
-        assert_eq!(said[14], "t_seconds_bucket{v=\"a\",le=\"30\"} 5");
-        assert_eq!(said[15], "t_seconds_bucket{v=\"a\",le=\"+Inf\"} 6");
-        assert_eq!(said[16..], ["t_seconds_sum{v=\"a\"} 1.5", "t_seconds_count{v=\"a\"} 6"]);
+        let lines: Vec<&str> = page.0.lines().skip(2).collect();
+        assert_eq!(lines.len(), 18);
+        assert_eq!(lines[0], "t_seconds_bucket{v=\"a\",le=\"0.00005\"} 2");
+        assert_eq!(lines[2], "t_seconds_bucket{v=\"a\",le=\"0.00025\"} 5");
+        assert_eq!(lines[14], "t_seconds_bucket{v=\"a\",le=\"30\"} 5");
+        assert_eq!(lines[15], "t_seconds_bucket{v=\"a\",le=\"+Inf\"} 6");
+        assert_eq!(lines[16..], ["t_seconds_sum{v=\"a\"} 1.5", "t_seconds_count{v=\"a\"} 6"]);
     }
 }

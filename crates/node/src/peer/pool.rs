@@ -110,7 +110,8 @@ impl PeerPool {
             to,
             purpose: HelloPurpose::Meta,
         };
-        let (links, address, (tell, told)) = (self.clone(), address.to_owned(), oneshot::channel());
+        let (links, address, (sender, receiver)) =
+            (self.clone(), address.to_owned(), oneshot::channel());
         tokio::spawn(async move {
             let dialled = links.identity.gate.negotiate(&address, &hello).await;
             let dialled = dialled.map(|(stream, node, version)| IdleConnection {
@@ -119,11 +120,11 @@ impl PeerPool {
                 level: level_of(version),
                 cluster,
             });
-            if let Err(Ok(unused)) = tell.send(dialled.map_err(QueryError::from)) {
+            if let Err(Ok(unused)) = sender.send(dialled.map_err(QueryError::from)) {
                 links.put_idle(&address, unused);
             }
         });
-        told.await.map_err(|_| QueryError::ShuttingDown)?
+        receiver.await.map_err(|_| QueryError::ShuttingDown)?
     }
 
     /// How many connections to `address` are kept.

@@ -158,8 +158,8 @@ async fn orphans(cluster: &Cluster) -> Result<Vec<OrphanReplica>, AnswerError> {
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
         let unknown =
             |held: &&VolumeReport| catalogue.volume(held.volume).is_none() && !is_dropped(held);
-        let said = disk.replicas.iter().filter(unknown).map(label_report);
-        orphaned.extend(said.map(|said| OrphanReplica { disk: disk.disk, label: said }));
+        let report = disk.replicas.iter().filter(unknown).map(label_report);
+        orphaned.extend(report.map(|report| OrphanReplica { disk: disk.disk, label: report }));
     }
     Ok(orphaned)
 }

@@ -25,8 +25,8 @@ pub(super) async fn answer(
             Ok(SnapshotResponse::List(shard.snapshots(disk(replica).await?, volume).await?))
         }
         SnapshotQuery::HasRoom { replica } => {
-            let has_room = shard.has_room_for_snapshot(disk(replica).await?, volume).await?;
-            Ok(SnapshotResponse::HasRoom(has_room))
+            let has_space = shard.has_space_for_snapshot(disk(replica).await?, volume).await?;
+            Ok(SnapshotResponse::HasRoom(has_space))
         }
         SnapshotQuery::Request { replica, request } => {
             let reply = shard.snapshot_request(disk(replica).await?, volume, request).await?;

@@ -105,16 +105,16 @@ pub(super) fn catalogue_from_labels(
 /// Warns where the node's replicas are newer than the catalogue, or cannot confirm it.
 pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<String> {
     let catalogue = export.catalogue();
-    let mut said = Vec::new();
+    let mut warnings = Vec::new();
     for held in found.iter().flat_map(|found| &found.disk.replicas) {
         match catalogue.volume(held.volume) {
-            Some(volume) => said.extend(compared(catalogue, export, volume, held)),
+            Some(volume) => warnings.extend(compared(catalogue, export, volume, held)),
             None => {
                 let name = held
                     .replica_label
                     .as_ref()
                     .map(|replica_label| format!(" ({})", replica_label.name));
-                said.push(format!(
+                warnings.push(format!(
                     "this node has a replica of volume {}{}, which is not in the catalogue \
                      because it was created later or deleted; once the cluster is running, \
                      `holdfast volume adopt` restores it",
@@ -125,13 +125,13 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
         }
     }
     for held in found.iter().flat_map(|found| &found.suspect) {
-        said.push(format!(
+        warnings.push(format!(
             "the replica of volume {} on this node may lack acknowledged writes: its log is \
              damaged, or it was being rebuilt",
             name(catalogue, held)
         ));
     }
-    said
+    warnings
 }
 
 fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {

@@ -244,9 +244,9 @@ mod tests {
         let second = audit.begun(event("second")).await;
         let _ = audit.persist(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
         let all = audit.since(0).await.unwrap();
-        let said: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();
+        let lines: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();
         assert_eq!(
-            said[..3],
+            lines[..3],
             [("cut [2J off", "begun"), ("second", "done"), ("try", "refused: no")]
         );
         assert!(

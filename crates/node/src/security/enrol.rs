@@ -44,7 +44,7 @@ pub(crate) async fn join(
     let (name, address, cluster) =
         (me.name.clone(), me.peer.clone(), security.cluster.meta.cluster());
     let applicant = Applicant { token, cluster, node: me.id, name, address };
-    let mut said = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         for seed in addresses(security, seeds) {
@@ -62,7 +62,7 @@ pub(crate) async fn join(
             if security.gate.key_store().is_enrolled(me.id) {
                 return Ok(());
             }
-            if said.len() < CAUSES_MAX && said.insert(cause.clone()) {
+            if logged.len() < CAUSES_MAX && logged.insert(cause.clone()) {
                 tracing::warn!(seed, cause, "not admitted to the cluster yet; retrying");
             }
         }

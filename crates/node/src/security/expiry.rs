@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_warning_begins_30_days_ahead_and_ends_30_days_after() {
-        let said = |right, until_s, now_s| {
+        let message = |right, until_s, now_s| {
             let grant =
                 Grant { proof: Fingerprint([0; 32]), right, made_s: 0, until_s, generation: 1 };
             warning("ops", &grant, now_s).unwrap_or_default()
@@ -80,11 +80,11 @@ mod tests {
             (end, "token ops: it expired at"),
             (end + 30 * DAY_S, "token ops: it expired at"),
         ] {
-            assert!(said(Right::Admin, end, now_s).starts_with(start), "{start}");
+            assert!(message(Right::Admin, end, now_s).starts_with(start), "{start}");
         }
-        assert_eq!(said(Right::Admin, end, end - 30 * DAY_S - 1), "");
-        assert_eq!(said(Right::Admin, end, end + 30 * DAY_S + 1), "");
-        assert_eq!(said(Right::Admin, u64::MAX, end), "");
-        assert_eq!(said(Right::Join, end, end - 1), "");
+        assert_eq!(message(Right::Admin, end, end - 30 * DAY_S - 1), "");
+        assert_eq!(message(Right::Admin, end, end + 30 * DAY_S + 1), "");
+        assert_eq!(message(Right::Admin, u64::MAX, end), "");
+        assert_eq!(message(Right::Join, end, end - 1), "");
     }
 }

@@ -56,9 +56,9 @@ impl KeyHolders {
             if self.valid(candidate, now).is_some() || !self.probing.insert(candidate) {
                 continue;
             }
-            let said = ask(candidate);
+            let response = ask(candidate);
             self.probes.spawn(async move {
-                (candidate, KeyProbe { asked: now, lacks: said.await.err() })
+                (candidate, KeyProbe { asked: now, lacks: response.await.err() })
             });
             if self.answers.get(&candidate).is_none_or(|last| last.lacks.is_none()) {
                 awaited.push(candidate);

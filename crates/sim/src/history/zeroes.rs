@@ -24,7 +24,7 @@ pub(super) fn assign(
         clusters.values().filter(|cluster| !cluster.is_zeroes() && cluster.took_effect()).collect();
     for read in reads {
         if let Some(value) = values.iter().find(|value| value.holds(*read)) {
-            return Err(format!("{read} read zeroes within {}", value.told()));
+            return Err(format!("{read} read zeroes within {}", value.describe()));
         }
     }
     // This is the time by which a discard's zeroes had certainly been overwritten.

@@ -76,8 +76,8 @@ impl Cluster {
         match next.first_end.0 < self.last_begin.begun {
             true => Err(format!(
                 "{} was read after the write that decided it, {}",
-                self.told(),
-                next.told()
+                self.describe(),
+                next.describe()
             )),
             false => Ok(()),
         }
@@ -97,7 +97,7 @@ impl Cluster {
         self.first_end.0.max(self.last_begin.begun)
     }
 
-    pub(super) fn told(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         format!(
             "write {} ({}; over first for {}, still seen by {})",
             self.id.0, self.write, self.first_end.1, self.last_begin
@@ -117,7 +117,7 @@ pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), String> {
     backward.sort_by_key(Cluster::low);
     for pair in forward.windows(2) {
         if pair[1].low() < pair[0].high() {
-            return Err(format!("{} and {} overlap", pair[0].told(), pair[1].told()));
+            return Err(format!("{} and {} overlap", pair[0].describe(), pair[1].describe()));
         }
     }
     // Forward zones do not overlap, so only the last that begins before a backward
@@ -131,7 +131,7 @@ pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), String> {
         if let Some(holder) = holder
             && zone.high() < holder.high()
         {
-            return Err(format!("{} lies within {}", zone.told(), holder.told()));
+            return Err(format!("{} lies within {}", zone.describe(), holder.describe()));
         }
     }
     Ok(())

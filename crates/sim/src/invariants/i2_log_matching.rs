@@ -24,9 +24,9 @@ pub fn check_log(
     report: &VolumeReport,
 ) -> Result<(), Violation> {
     let end = RecordId { lsn: report.last_lsn, epoch: epoch_at(&report.epochs, report.last_lsn) };
-    let told = || format!("{} on node {node}", report.volume);
+    let describe = || format!("{} on node {node}", report.volume);
     ensure(I2LogMatching, reference_log.knows(end), || {
-        format!("{}: its log ends with {end:?}, which no engine has sent", told())
+        format!("{}: its log ends with {end:?}, which no engine has sent", describe())
     })?;
     let expected = reference_log.spans(end);
     // A replica retains only the newest spans.
@@ -37,7 +37,7 @@ pub fn check_log(
         || {
             format!(
                 "{}: its log up to {end:?} has epochs {:?}, not {expected:?}",
-                told(),
+                describe(),
                 report.epochs
             )
         },

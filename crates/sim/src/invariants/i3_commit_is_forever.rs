@@ -18,7 +18,7 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
     })?;
     ensure(I3CommitIsForever, promise.last_epoch == volume.epoch_at(last), || {
         format!(
-            "{}: LSN {last} is said to be of epoch {}, it was sent under {}",
+            "{}: LSN {last} is reported with epoch {}, but was sent under {}",
             volume.id,
             promise.last_epoch,
             volume.epoch_at(last)

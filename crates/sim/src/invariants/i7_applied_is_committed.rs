@@ -56,8 +56,11 @@ pub fn check_report(
         )
     })?;
     ensure(I7AppliedIsCommitted, report.commit_lsn <= committed.lsn, || {
-        let told = report.commit_lsn;
-        format!("{} on node {node}: its commit LSN {told} exceeds {committed:?}", report.volume)
+        let announced_commit = report.commit_lsn;
+        format!(
+            "{} on node {node}: its commit LSN {announced_commit} exceeds {committed:?}",
+            report.volume
+        )
     })
 }
 

@@ -60,7 +60,7 @@ pub struct VolumeModel {
     /// The last LSN that was acknowledged, and is therefore committed.
     pub acked: Lsn,
     /// The last commit LSN that was sent to the replica.
-    pub told: Lsn,
+    pub announced_commit: Lsn,
     /// The last LSN that the replica has reported in an acknowledgement or a promise.
     pub answered: Lsn,
     log: BTreeMap<Lsn, LogEntry>,
@@ -81,7 +81,7 @@ impl VolumeModel {
             promised: Epoch::ZERO,
             sent: Lsn::ZERO,
             acked: Lsn::ZERO,
-            told: Lsn::ZERO,
+            announced_commit: Lsn::ZERO,
             answered: Lsn::ZERO,
             log: BTreeMap::new(),
             versions: vec![Vec::new(); blocks as usize],
@@ -130,7 +130,7 @@ impl VolumeModel {
         self.sent = self.sent.next();
         let lsn = self.sent;
         self.log.insert(lsn, LogEntry { epoch, sent });
-        let floor = oldest_read.min(self.told);
+        let floor = oldest_read.min(self.announced_commit);
         match sent {
             SentOp::Write(range, id) => self.push_versions(range, lsn, id, floor),
             SentOp::Discard(range) => self.push_versions(range, lsn, WriteId::ZEROES, floor),
@@ -230,7 +230,7 @@ mod tests {
         let mut volume = volume();
         let range = BlockRange::new(BlockNo::new(0), 4);
         for id in 1..=20 {
-            volume.told = Lsn::new(id);
+            volume.announced_commit = Lsn::new(id);
             volume.send(Epoch::new(1), SentOp::Write(range, WriteId(id)), Lsn::new(5));
         }
         assert_eq!(readable(&volume, 5, 6), [5, 6]);

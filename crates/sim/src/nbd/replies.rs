@@ -77,7 +77,7 @@ struct PartialReply {
 pub struct Replies {
     mode: Mode,
     input: Vec<u8>,
-    under: BTreeMap<u64, PartialReply>,
+    pending: BTreeMap<u64, PartialReply>,
 }
 
 impl Replies {
@@ -85,7 +85,7 @@ impl Replies {
     /// handshake.
     #[must_use]
     pub fn new(mode: Mode, leftover: Vec<u8>) -> Self {
-        Self { mode, input: leftover, under: BTreeMap::new() }
+        Self { mode, input: leftover, pending: BTreeMap::new() }
     }
 
     /// Registers a request. Its replies must repeat `cookie`, and extended replies also `offset`.
@@ -95,14 +95,14 @@ impl Replies {
     pub fn expect(&mut self, cookie: u64, offset: u64, expected: ExpectedReply) {
         let (data, filled) = (Vec::new(), BTreeMap::new());
         let partial = PartialReply { offset, expected, data, filled, extents: None };
-        let before = self.under.insert(cookie, partial);
+        let before = self.pending.insert(cookie, partial);
         assert!(before.is_none(), "cookie {cookie} twice");
     }
 
     /// Returns the number of requests without a complete reply.
     #[must_use]
     pub fn missing(&self) -> usize {
-        self.under.len()
+        self.pending.len()
     }
 
     /// Returns whether all received bytes have been parsed.
@@ -125,9 +125,9 @@ impl Replies {
         let mut whole = None;
         while whole.is_none() {
             let (bytes, reply) = match self.mode {
-                Mode::Simple => take_simple(&mut self.under, &self.input[used..])?,
+                Mode::Simple => take_simple(&mut self.pending, &self.input[used..])?,
                 Mode::Structured | Mode::Extended => {
-                    take_chunk(self.mode, &mut self.under, &self.input[used..])?
+                    take_chunk(self.mode, &mut self.pending, &self.input[used..])?
                 }
             };
             if bytes == 0 {
@@ -144,7 +144,7 @@ impl Replies {
 type PendingReply = BTreeMap<u64, PartialReply>;
 type Taken = (usize, Option<(u64, NbdReply)>);
 
-fn take_simple(under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
+fn take_simple(pending: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
     if input.len() < SIMPLE_BYTES {
         return Ok((0, None));
     }
@@ -152,7 +152,7 @@ fn take_simple(under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> 
     if magic != SIMPLE_REPLY_MAGIC {
         return Err(format!("invalid simple reply magic {magic:x}"));
     }
-    let Some(partial) = under.get(&cookie) else {
+    let Some(partial) = pending.get(&cookie) else {
         return Err(format!("a reply to {cookie:x}, which is not in flight"));
     };
     let outcome = match (error, partial.expected) {
@@ -161,7 +161,7 @@ fn take_simple(under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> 
             let Some(data) = input[SIMPLE_BYTES..].get(..len as usize) else {
                 return Ok((0, None));
             };
-            under.remove(&cookie);
+            pending.remove(&cookie);
             let data = data.to_vec();
             return Ok((SIMPLE_BYTES + data.len(), Some((cookie, NbdReply::Data(data)))));
         }
@@ -170,7 +170,7 @@ fn take_simple(under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> 
         }
         (error, _) => NbdReply::Error(error),
     };
-    under.remove(&cookie);
+    pending.remove(&cookie);
     Ok((SIMPLE_BYTES, Some((cookie, outcome))))
 }
 
@@ -184,7 +184,7 @@ struct Chunk {
     offset: Option<u64>,
 }
 
-fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
+fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
     let (magic, header_bytes) = match mode {
         Mode::Extended => (EXTENDED_REPLY_MAGIC, EXTENDED_BYTES),
         Mode::Simple | Mode::Structured => (STRUCTURED_REPLY_MAGIC, STRUCTURED_BYTES),
@@ -203,7 +203,7 @@ fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Take
         offset: extended.then(|| u64_at(input, 16)),
     };
     let len = if extended { u64_at(input, 24) } else { u64::from(u32_at(input, 16)) };
-    let Some(partial) = under.get_mut(&head.cookie) else {
+    let Some(partial) = pending.get_mut(&head.cookie) else {
         return Err(format!("a chunk for {:x}, which is not in flight", head.cookie));
     };
     if len > partial.expected.data_bytes() as u64 + OTHER_BYTES_MAX {
@@ -224,7 +224,7 @@ fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Take
     if !done {
         return Ok((used, None));
     }
-    let Some(partial) = under.remove(&head.cookie) else {
+    let Some(partial) = pending.remove(&head.cookie) else {
         unreachable!("the cookie was looked up above")
     };
     let outcome = match error {
@@ -237,14 +237,14 @@ fn take_chunk(mode: Mode, under: &mut PendingReply, input: &[u8]) -> Result<Take
 impl PartialReply {
     /// Adds a chunk to the reply. For an error chunk, returns the error number.
     fn take(&mut self, mode: Mode, kind: u16, body: &[u8]) -> Result<Option<u32>, String> {
-        let odd =
+        let invalid =
             format!("a chunk of type {kind} with {} bytes for {:?}", body.len(), self.expected);
         match (kind, self.expected) {
             (chunk::NONE, _) if body.is_empty() => {}
             (chunk::ERROR, _) if body.len() >= 6 => {
                 let (error, len) = (u32_at(body, 0), u16_at(body, 4));
                 if error == 0 || usize::from(len) != body.len() - 6 {
-                    return Err(odd);
+                    return Err(invalid);
                 }
                 return Ok(Some(error));
             }
@@ -261,7 +261,7 @@ impl PartialReply {
             {
                 let pairs = body[4..].chunks(8).map(|pair| match pair.len() {
                     8 => Ok((u64::from(u32_at(pair, 0)), u64::from(u32_at(pair, 4)))),
-                    _ => Err(odd.clone()),
+                    _ => Err(invalid.clone()),
                 });
                 let extents = pairs.collect::<Result<Vec<_>, _>>()?;
                 self.extents = Some(checked(u32_at(body, 0), extents, len, one)?);
@@ -271,15 +271,15 @@ impl PartialReply {
             {
                 let pairs = body[8..].chunks(16).map(|pair| match pair.len() {
                     16 => Ok((u64_at(pair, 0), u64_at(pair, 8))),
-                    _ => Err(odd.clone()),
+                    _ => Err(invalid.clone()),
                 });
                 let extents = pairs.collect::<Result<Vec<_>, _>>()?;
                 if extents.len() != u32_at(body, 4) as usize {
-                    return Err(odd);
+                    return Err(invalid);
                 }
                 self.extents = Some(checked(u32_at(body, 0), extents, len, one)?);
             }
-            _ => return Err(odd),
+            _ => return Err(invalid),
         }
         Ok(None)
     }
@@ -289,14 +289,14 @@ impl PartialReply {
         let ExpectedReply::Data { offset, unfragmented, .. } = self.expected else {
             unreachable!("only read replies have offsets")
         };
-        let odd = || format!("{len} bytes at {at} for {:?}", self.expected);
-        let start = at.checked_sub(offset).map(|start| start as usize).ok_or_else(odd)?;
+        let invalid = || format!("{len} bytes at {at} for {:?}", self.expected);
+        let start = at.checked_sub(offset).map(|start| start as usize).ok_or_else(invalid)?;
         let all = self.expected.data_bytes();
-        let end = start.checked_add(len).filter(|end| *end <= all).ok_or_else(odd)?;
+        let end = start.checked_add(len).filter(|end| *end <= all).ok_or_else(invalid)?;
         let before = self.filled.range(..end).next_back();
         let overlaps = before.is_some_and(|(_, before_end)| *before_end > start);
         if len == 0 || overlaps || (unfragmented && !self.filled.is_empty()) {
-            return Err(odd());
+            return Err(invalid());
         }
         self.data.resize(all, 0);
         self.filled.insert(start, end);

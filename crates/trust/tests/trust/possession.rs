@@ -8,7 +8,7 @@ use rustls::{
 };
 use std::sync::Arc;
 
-fn shake(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
+fn negotiate(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
     let client = tls::client_config(Arc::new(KeyPossessionVerifier), Some(client.into()));
     let server = tls::server_config(Arc::new(KeyPossessionVerifier), server.into());
     let mut says =
@@ -28,7 +28,7 @@ fn shake(client: CertifiedKey, server: CertifiedKey) -> Result<(), Error> {
 fn a_certificate_without_its_key_passes_on_neither_side() {
     let own = || KeyStore::generate().unwrap().certify(&[], NOW).unwrap();
     let borrowed = || CertifiedKey::new(own().cert, own().key);
-    assert_eq!(shake(own(), own()), Ok(()));
-    assert_eq!(shake(borrowed(), own()), Err(CertificateError::BadSignature.into()));
-    assert_eq!(shake(own(), borrowed()), Err(CertificateError::BadSignature.into()));
+    assert_eq!(negotiate(own(), own()), Ok(()));
+    assert_eq!(negotiate(borrowed(), own()), Err(CertificateError::BadSignature.into()));
+    assert_eq!(negotiate(own(), borrowed()), Err(CertificateError::BadSignature.into()));
 }

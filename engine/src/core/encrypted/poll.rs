@@ -180,8 +180,8 @@ impl ReadHandler<'_> {
     /// Starts a poll for the versions of a read's blocks. The read waits for its result.
     pub(super) fn poll(&mut self, reader: (OpId, OpPart), wanted: BlockRange) {
         let EncryptionState::Keyed(keyed) = &mut *self.encryption else { return };
-        let has_room = keyed.polls.open.len() < POLLS_MAX;
-        let Some(mut range) = has_room.then(|| keyed.version_cache.pin(wanted)).flatten() else {
+        let has_space = keyed.polls.open.len() < POLLS_MAX;
+        let Some(mut range) = has_space.then(|| keyed.version_cache.pin(wanted)).flatten() else {
             return self.requests.queues.stalled.push_back(reader);
         };
         range.count = range.count.min(self.log.size().committed() - range.start.get());

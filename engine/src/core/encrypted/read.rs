@@ -47,11 +47,13 @@ impl Keyed {
         if auths.len() as u64 != range.count {
             return Err(RejectReason::Forged(0));
         }
-        let said = || auths.iter().map(|block_auth| cache.hash_of(block_auth));
-        if cache.sum(said()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
+        let reported = || auths.iter().map(|block_auth| cache.hash_of(block_auth));
+        if cache.sum(reported()) == Some(then.sum) || active(Mutant::VersionUnchecked) {
             return Ok(());
         }
-        let Some(nth) = said().zip(cache.hashes(range)).position(|(said, now)| said != now) else {
+        let Some(nth) =
+            reported().zip(cache.hashes(range)).position(|(reported, now)| reported != now)
+        else {
             return Ok(());
         };
         let may_have_returned =

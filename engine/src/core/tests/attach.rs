@@ -96,10 +96,10 @@ fn a_suspect_log_does_not_vote_but_its_promise_counts() {
 
     let mut rig = TestEngine::fencing(1);
     promised(&mut rig, 0, Ok(suspect(10)));
-    let said = rig.turn();
+    let commands = rig.turn();
     assert!(
-        said.len() == 1 && said[0].contains("damaged at or below its durable mark"),
-        "{said:?}"
+        commands.len() == 1 && commands[0].contains("damaged at or below its durable mark"),
+        "{commands:?}"
     );
 }
 
@@ -126,9 +126,12 @@ fn the_engine_stops_only_when_its_quorum_is_lost_permanently() {
     assert_eq!(rig.turn(), ["reply 1 1 done", "commit 0 12", "commit 1 12"]);
     rig.write(2, 0, 4096, 7);
     rig.lost(0);
-    let said = rig.turn();
-    assert_eq!(said[0], "reply 1 2 Io");
-    assert!(said[1].starts_with("stopped: member 0 is lost (the disk has failed)"), "{said:?}");
+    let commands = rig.turn();
+    assert_eq!(commands[0], "reply 1 2 Io");
+    assert!(
+        commands[1].starts_with("stopped: member 0 is lost (the disk has failed)"),
+        "{commands:?}"
+    );
     rig.write(3, 0, 4096, 7);
     assert_eq!(rig.turn(), ["reply 1 3 Io"]);
 }
@@ -156,8 +159,11 @@ fn the_engine_stops_if_a_member_has_applied_records_that_the_best_log_lacks() {
     let applied_lsn = Lsn::new(12);
     promised(&mut rig, 0, Ok(Promise { applied_lsn, ..TestEngine::promise_of(&[(3, 1)], 12) }));
     rig.promise(1, &[(3, 1), (4, 11)], 11);
-    let said = rig.turn();
-    assert!(said[0].starts_with("stopped: member 0 contradicts the committed log"), "{said:?}");
+    let commands = rig.turn();
+    assert!(
+        commands[0].starts_with("stopped: member 0 contradicts the committed log"),
+        "{commands:?}"
+    );
 }
 
 #[test]

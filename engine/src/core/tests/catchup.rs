@@ -123,8 +123,8 @@ fn sources_are_complete_members() {
     assert_eq!(rig.turn(), [""; 0], "no source is available");
     rig.promise(1, &[(4, 1), (5, 11)], 13);
     rig.ack_now(1, 13);
-    let said = rig.turn();
-    assert_eq!(said.last().unwrap(), "catch up 2/5 settle 12 from 1");
+    let commands = rig.turn();
+    assert_eq!(commands.last().unwrap(), "catch up 2/5 settle 12 from 1");
 }
 
 #[test]
@@ -234,8 +234,8 @@ fn applied_records_are_announced_as_committed() {
     // In a set of two, one promise suffices, so the engine has already adopted the shorter log.
     rig.turn();
     rig.core.handle(EngineEvent::Promised { member: MemberId(1), result: Ok(promise) });
-    let said = rig.turn();
-    assert!(said[0].starts_with("stopped: member 1 contradicts"), "{said:?}");
+    let commands = rig.turn();
+    assert!(commands[0].starts_with("stopped: member 1 contradicts"), "{commands:?}");
 
     let mut rig = TestEngine::fencing(3);
     rig.promise(0, &[(4, 1)], 5);
@@ -276,17 +276,17 @@ fn a_suspect_member_is_fenced_again_until_it_has_been_reset() {
     let refused = Err(Refusal::Suspect);
     rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: refused });
     let suspect = Promise { suspect: true, ..TestEngine::promise_of(&[(4, 1), (5, 11)], 12) };
-    let mut said = Vec::new();
+    let mut commands = Vec::new();
     for asked in 0..3 {
         rig.tick(Duration::from_secs(2));
         let turn = rig.turn();
         assert_eq!(turn[0], "fence 2 epoch 5", "{asked}");
-        said.extend(turn);
+        commands.extend(turn);
         rig.core.handle(EngineEvent::Promised { member: MemberId(2), result: Ok(suspect.clone()) });
     }
-    said.extend(rig.turn());
-    assert!(!said.iter().any(|said| said.contains("append 2")), "{said:?}");
-    assert!(said.iter().any(|said| said.starts_with("propose 0 1 ")), "{said:?}");
+    commands.extend(rig.turn());
+    assert!(!commands.iter().any(|commands| commands.contains("append 2")), "{commands:?}");
+    assert!(commands.iter().any(|commands| commands.starts_with("propose 0 1 ")), "{commands:?}");
     rig.tick(Duration::from_secs(2));
     rig.turn();
     rig.promise(2, &[(4, 1)], 10);

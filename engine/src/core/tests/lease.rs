@@ -25,8 +25,8 @@ fn a_read_waits_for_leases_of_a_quorum_and_a_write_does_not() {
     assert_eq!(rig.turn().len(), 3, "only the write's appends are sent");
     rig.request(1, 4, Op::Flush);
     rig.acks([0, 1], 12);
-    let said = rig.turn();
-    assert_eq!(said[..2], ["reply 1 3 done", "reply 1 4 done"], "a flush needs no lease");
+    let commands = rig.turn();
+    assert_eq!(commands[..2], ["reply 1 3 done", "reply 1 4 done"], "a flush needs no lease");
     rig.write(5, 512, 512, 7);
     assert_eq!(rig.turn(), ["read 0 0+1 at 12"], "the read for a sub-block write needs no lease");
     rig.lease(2, LONG_MS);
@@ -157,8 +157,8 @@ fn a_detach_waits_for_an_uncommitted_resize() {
     rig.core.handle(EngineEvent::Detach { deadline });
     assert_eq!(rig.turn(), [""; 0]);
     rig.ack(0, 12);
-    let said = rig.turn();
-    assert_eq!(said[1..], ["commit 0 12", "release 0 epoch 5", "stopped: it was detached"]);
+    let commands = rig.turn();
+    assert_eq!(commands[1..], ["commit 0 12", "release 0 epoch 5", "stopped: it was detached"]);
 }
 
 /// An earlier engine's lease may still be valid, and a release must not shorten it.

@@ -9,9 +9,9 @@ const SOON: Option<Duration> = Some(Duration::from_millis(80));
 const MS: Duration = Duration::from_millis(1);
 
 fn replies(rig: &mut TestEngine) -> Vec<String> {
-    let mut said = rig.turn();
-    said.retain(|line| line.starts_with("reply"));
-    said
+    let mut commands = rig.turn();
+    commands.retain(|line| line.starts_with("reply"));
+    commands
 }
 
 #[test]
@@ -76,13 +76,13 @@ fn a_large_request_that_makes_progress_never_times_out() {
     // Another session's write is queued behind the large request.
     let data = rig.data(0, 4096, 1);
     rig.request_by(2, 2, Op::Write { offset: 0, data }, SOON);
-    let mut said = Vec::new();
+    let mut commands = Vec::new();
     while rig.core.in_flight() > 0 {
-        said.extend(replies(&mut rig));
+        commands.extend(replies(&mut rig));
         rig.tick(Duration::from_secs(20));
         rig.ack(0, rig.core.last_lsn().get());
     }
-    said.extend(replies(&mut rig));
-    said.sort();
-    assert_eq!(said, ["reply 1 1 done", "reply 2 2 done"]);
+    commands.extend(replies(&mut rig));
+    commands.sort();
+    assert_eq!(commands, ["reply 1 1 done", "reply 2 2 done"]);
 }

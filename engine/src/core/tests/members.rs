@@ -159,10 +159,10 @@ fn a_best_log_that_ends_below_its_fetched_lsn_is_a_contradiction() {
     let mut rig = TestEngine::fencing(1);
     let promise = Promise { fetched_lsn: Lsn::new(11), ..TestEngine::promise_of(&[(4, 1)], 10) };
     rig.core.handle(EngineEvent::Promised { member: MemberId(0), result: Ok(promise) });
-    let said = rig.turn();
+    let commands = rig.turn();
     assert!(
-        said[0].contains("the most up-to-date log ends at LSN 10, but LSN 11 was committed"),
-        "{said:?}"
+        commands[0].contains("the most up-to-date log ends at LSN 10, but LSN 11 was committed"),
+        "{commands:?}"
     );
 }
 

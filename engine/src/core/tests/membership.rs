@@ -32,9 +32,9 @@ fn join(rig: &mut TestEngine) -> Vec<String> {
 fn a_learner_is_promoted_when_a_voter_is_missing() {
     let mut rig = TestEngine::serving(3);
     news(&mut rig, 2, &[3], &[], &[]);
-    let said = join(&mut rig);
+    let commands = join(&mut rig);
     assert_eq!(
-        said,
+        commands,
         ["append 3 after 5/11 commit 11: "],
         "the learner is not promoted while there are three voters"
     );
@@ -56,8 +56,8 @@ fn a_leaving_member_votes_until_its_replacement_does() {
     rig.tick(SHRINK_AFTER);
     assert_eq!(rig.turn(), [""; 0], "a leaving member stays until it has a replacement");
     news(&mut rig, 2, &[3], &[], &[1]);
-    let said = join(&mut rig);
-    assert_eq!(said, ["append 3 after 5/11 commit 11: ", "propose 0 1 2 3 after generation 2"]);
+    let commands = join(&mut rig);
+    assert_eq!(commands, ["append 3 after 5/11 commit 11: ", "propose 0 1 2 3 after generation 2"]);
     rig.decided(3, &[0, 1, 2, 3], true);
     assert_eq!(rig.turn(), ["propose 0 2 3 after generation 3"]);
     rig.decided(4, &[0, 2, 3], true);

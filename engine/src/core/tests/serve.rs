@@ -15,15 +15,15 @@ use std::time::Duration;
 fn a_write_is_answered_when_a_quorum_has_it() {
     let mut rig = TestEngine::serving(5);
     rig.write(9, 8192, 4096, 7);
-    let said = rig.turn();
-    assert_eq!(said.len(), 5);
-    assert_eq!(said[0], "append 0 after 5/11 commit 11: 12 write 2+1 7*4096");
+    let commands = rig.turn();
+    assert_eq!(commands.len(), 5);
+    assert_eq!(commands[0], "append 0 after 5/11 commit 11: 12 write 2+1 7*4096");
     rig.acks([4, 2], 12);
     assert_eq!(rig.turn(), [""; 0]);
     rig.ack(3, 12);
-    let said = rig.turn();
-    assert_eq!(said[0], "reply 1 9 done");
-    assert_eq!(said.len(), 6, "every member gets a commit notice: {said:?}");
+    let commands = rig.turn();
+    assert_eq!(commands[0], "reply 1 9 done");
+    assert_eq!(commands.len(), 6, "every member gets a commit notice: {commands:?}");
 }
 
 #[test]
@@ -33,15 +33,15 @@ fn the_commit_lsn_is_sent_with_the_next_append_or_after_a_delay() {
     rig.write(1, 0, 4096, 1);
     assert_eq!(rig.turn_at_once().len(), 3);
     rig.acks([1, 2], 12);
-    let said = rig.turn_at_once();
+    let commands = rig.turn_at_once();
     assert_eq!(
-        said,
+        commands,
         ["reply 1 1 done", "commit 0 12"],
         "only the local member is notified at once"
     );
     rig.write(2, 0, 4096, 2);
-    let said = rig.turn_at_once();
-    assert!(said.iter().all(|line| line.contains("commit 12")), "{said:?}");
+    let commands = rig.turn_at_once();
+    assert!(commands.iter().all(|line| line.contains("commit 12")), "{commands:?}");
     rig.acks([1, 2], 13);
     assert_eq!(rig.turn_at_once(), ["reply 1 2 done", "commit 0 13"]);
     assert_eq!(rig.turn_at_once(), [""; 0]);
@@ -91,8 +91,8 @@ fn reads_use_the_commit_lsn_and_the_nearest_complete_member() {
     assert_eq!(rig.turn(), ["read 0 0+1 at 11"], "12 is on one member only");
     rig.ack(2, 12);
     rig.request(1, 3, Op::Read { offset: 512, len: 8192 });
-    let said = rig.turn();
-    assert!(said.contains(&"read 1 0+3 at 12".into()), "member 0 lacks 12: {said:?}");
+    let commands = rig.turn();
+    assert!(commands.contains(&"read 1 0+3 at 12".into()), "member 0 lacks 12: {commands:?}");
     rig.read_done(1, 3);
     rig.read_done(3, 7);
     assert_eq!(rig.turn(), ["reply 1 2 4096 bytes 3*4096", "reply 1 3 8192 bytes 7*8192"]);
@@ -113,9 +113,9 @@ fn a_failed_read_is_tried_on_every_member() {
     rig.request(1, 2, Op::Read { offset: 0, len: 4096 });
     rig.turn();
     rig.read_fails(ReadError::Refused(Refusal::Fenced { promised: Epoch::new(6) }));
-    let said = rig.turn();
-    assert_eq!(said[0], "reply 1 2 Stopped");
-    assert!(said[1].starts_with("stopped: epoch 6"));
+    let commands = rig.turn();
+    assert_eq!(commands[0], "reply 1 2 Stopped");
+    assert!(commands[1].starts_with("stopped: epoch 6"));
 }
 
 #[test]
@@ -296,8 +296,8 @@ fn the_window_bounds_what_is_uncommitted() {
     let records = UNCOMMITTED_BYTES_MAX / (256 << 10);
     assert_eq!(rig.records.len(), records);
     rig.ack(0, 11 + records as u64 / 2);
-    let said = rig.turn();
-    assert_eq!(said[0], "reply 0 0 done");
+    let commands = rig.turn();
+    assert_eq!(commands[0], "reply 0 0 done");
     assert_eq!(rig.records.len(), records * 3 / 2);
 }
 
@@ -308,9 +308,9 @@ fn detaching_finishes_what_was_submitted() {
     let deadline = rig.now + Duration::from_secs(10);
     rig.core.handle(EngineEvent::Detach { deadline });
     rig.write(2, 0, 4096, 1);
-    let said = rig.turn();
-    assert_eq!(said[0], "reply 1 2 Stopped");
-    assert!(said[1].starts_with("append 0"));
+    let commands = rig.turn();
+    assert_eq!(commands[0], "reply 1 2 Stopped");
+    assert!(commands[1].starts_with("append 0"));
     rig.ack(0, 12);
     assert_eq!(
         rig.turn(),
@@ -338,8 +338,8 @@ fn a_member_that_falls_behind_the_window_is_not_waited_for() {
         rig.turn();
         lsn += 2 * 128;
         rig.acks([0, 1], lsn);
-        let said = rig.turn();
-        let told: Vec<_> = said.iter().filter(|line| line.starts_with("commit")).collect();
+        let commands = rig.turn();
+        let told: Vec<_> = commands.iter().filter(|line| line.starts_with("commit")).collect();
         assert_eq!(told.len(), if round < 2 { 3 } else { 2 }, "{told:?}");
     }
     assert!(rig.core.log.window().bytes() <= crate::core::WINDOW_BYTES_MAX);

@@ -48,8 +48,8 @@ fn an_absent_member_is_removed_and_added_again_when_it_returns() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 
     rig.rejoin(1, &[(4, 1), (5, 11)], 11);
-    let said = rig.turn();
-    assert_eq!(said[1], "catch up 1/4 settle 12 from 0");
+    let commands = rig.turn();
+    assert_eq!(commands[1], "catch up 1/4 settle 12 from 0");
     rig.caught_up(1, 4, 12);
     assert_eq!(rig.turn(), ["append 1 after 5/12 commit 12: ", "propose 0 1 after generation 3"]);
     rig.decided(4, &[0, 1], true);
@@ -87,10 +87,13 @@ fn a_new_member_is_proposed_once_it_has_all_committed_records() {
     rig.promise(1, &[(4, 1), (5, 11)], 11);
     rig.credits(1, PLENTY);
     rig.ack_now(0, 12);
-    let said = rig.turn();
-    assert!(said.iter().all(|line| !line.starts_with("propose")), "it lacks record 12: {said:?}");
-    let said = rig.turn();
-    assert!(said.is_empty(), "{said:?}");
+    let commands = rig.turn();
+    assert!(
+        commands.iter().all(|line| !line.starts_with("propose")),
+        "it lacks record 12: {commands:?}"
+    );
+    let commands = rig.turn();
+    assert!(commands.is_empty(), "{commands:?}");
     rig.send_write(2, 0, 4096, 7);
     rig.ack_now(0, 13);
     assert_eq!(rig.turn(), [""; 0], "the joint quorum applies before the proposal");
@@ -146,10 +149,10 @@ fn a_refusal_leaves_the_set_as_it_is_and_another_set_stops_the_engine() {
     rig.tick(SHRINK_AFTER);
     assert_eq!(rig.turn(), ["propose 0 1 after generation 1"]);
     rig.decided(7, &[1, 2], false);
-    let said = rig.turn();
+    let commands = rig.turn();
     assert!(
-        said[0].starts_with("stopped: the replica set was changed to generation 7"),
-        "{said:?}"
+        commands[0].starts_with("stopped: the replica set was changed to generation 7"),
+        "{commands:?}"
     );
 }
 
@@ -319,16 +322,16 @@ fn a_slow_member_is_demoted_and_promoted_again_when_it_keeps_up() {
         lsn += 1;
         rig.send_write(lsn, 0, 4096, 7);
         rig.acks_now([0, 1], lsn);
-        let mut said = rig.turn();
+        let mut commands = rig.turn();
         rig.tick(late);
-        said.append(&mut rig.turn());
+        commands.append(&mut rig.turn());
         rig.ack_now(2, lsn);
         rig.tick(ONE);
-        said.append(&mut rig.turn());
-        said.retain(|line| line.starts_with("propose") || line.starts_with("append 2"));
-        said
+        commands.append(&mut rig.turn());
+        commands.retain(|line| line.starts_with("propose") || line.starts_with("append 2"));
+        commands
     };
-    let proposed = |said: &[String]| said.iter().any(|line| line.starts_with("propose"));
+    let proposed = |commands: &[String]| commands.iter().any(|line| line.starts_with("propose"));
     let (slow, quick) = (SHRINK_AFTER / 5, SHRINK_AFTER / 100);
     let mut rounds = 0;
     while !proposed(&write(&mut rig, slow)) {

@@ -176,8 +176,8 @@ fn a_write_that_runs_out_of_space_half_way_fails_and_keeps_order() {
     let mut rig = TestEngine::serving(1);
     rig.credits(0, credits(4, 1 << 30));
     rig.write(1, 0, 512 * 1024, 1);
-    let said = rig.turn();
-    assert_eq!(said[1], "reserve 0 64+64", "the reservation follows the append");
+    let commands = rig.turn();
+    assert_eq!(commands[1], "reserve 0 64+64", "the reservation follows the append");
     assert_eq!(rig.records.len(), 1);
     rig.reserved(false);
     assert_eq!(rig.turn(), [""; 0], "the write fails once its sequenced part is committed");
@@ -199,9 +199,9 @@ fn write_zeroes_reserves_only_its_edge_blocks() {
     rig.read_done(1, 8);
     assert_eq!(rig.turn(), ["reserve 0 0+1"]);
     rig.reserved(true);
-    let said = rig.turn();
+    let commands = rig.turn();
     assert_eq!(
-        said,
+        commands,
         [
             "append 0 after 5/11 commit 11: 12 write 0+1 7*512+0*3584, 13 discard 1+255",
             "reserve 0 256+1"
@@ -227,7 +227,7 @@ fn a_reservation_ends_at_a_record_boundary() {
         let last = rig.records.last().unwrap().lsn.get();
         rig.ack(0, last);
     }
-    asked.retain(|said| said.contains("reserve"));
+    asked.retain(|commands| commands.contains("reserve"));
     assert_eq!(asked, ["reserve 0 3+8189", "reserve 0 8192+8192", "reserve 0 16384+3"]);
 }
 
@@ -288,8 +288,9 @@ fn a_member_that_has_not_answered_is_not_asked_again() {
     assert_eq!(rig.turn(), ["reserve 0 0+1", "reserve 1 0+1", "reserve 2 0+1"]);
     rig.reserved(true);
     rig.reserved(true);
-    let said = rig.turn();
-    let asked: Vec<_> = said.iter().filter(|said| said.starts_with("reserve")).collect();
+    let commands = rig.turn();
+    let asked: Vec<_> =
+        commands.iter().filter(|commands| commands.starts_with("reserve")).collect();
     assert_eq!(
         asked,
         ["reserve 0 256+1", "reserve 1 256+1"],
@@ -305,11 +306,11 @@ fn a_member_that_has_not_answered_is_not_asked_again() {
     );
     rig.reserved(true);
     rig.reserved(false);
-    let said = rig.turn();
-    assert!(!said.iter().any(|said| said.contains("NoSpace")), "{said:?}");
+    let commands = rig.turn();
+    assert!(!commands.iter().any(|commands| commands.contains("NoSpace")), "{commands:?}");
     rig.reserved(true);
     // Member 2 had no slot for the first edge when that was sequenced.
     rig.ack(2, 13);
-    let said = rig.turn();
-    assert!(said.iter().any(|said| said.contains("write 256+1")), "{said:?}");
+    let commands = rig.turn();
+    assert!(commands.iter().any(|commands| commands.contains("write 256+1")), "{commands:?}");
 }

@@ -75,7 +75,7 @@ impl Nexus {
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
                 let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
-                let look = self.mapped.look(
+                let look = self.mapped.plan_query(
                     lba * block_bytes,
                     self.scan.ahead(lba),
                     last,

@@ -182,7 +182,7 @@ impl ApplyBatch {
         let freed_max = if is_short { FREED_MAX_SHORT } else { FREED_MAX };
         let mut pages_max = storage.store.map_pages_left();
         let mut looked = 0;
-        'volumes: while replicas.has_had(VolIx(self.volume)) {
+        'volumes: while replicas.was_assigned(VolIx(self.volume)) {
             let at = VolIx(self.volume);
             if self.chosen == Lsn::ZERO && replicas.has_snapshot_ops() {
                 let leading = apply_leading(at, upto, replicas, storage);

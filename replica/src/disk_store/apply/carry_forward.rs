@@ -89,7 +89,7 @@ impl CarryForwarder<'_> {
             }
             self.carry.tasks.try_remove(number);
         }
-        while self.replicas.has_had(VolIx(self.carry.volume)) {
+        while self.replicas.was_assigned(VolIx(self.carry.volume)) {
             let at = VolIx(self.carry.volume);
             let Some((lsn, of)) = self.next_to_carry(at) else {
                 self.carry.volume += 1;

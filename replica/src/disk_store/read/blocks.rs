@@ -166,7 +166,7 @@ impl ReadHandler<'_> {
     ) {
         match self.replicas.may_read(volume, epoch, at) {
             Err(refusal) => {
-                self.out.say(Event::Read { tag, result: Err(refusal.into()) });
+                self.out.emit(Event::Read { tag, result: Err(refusal.into()) });
             }
             Ok(volume) => {
                 let mut task =
@@ -354,7 +354,7 @@ impl ReadHandler<'_> {
         let was_joined =
             task.error.take_if(|_| task.pieces.iter().any(|it| it.extra > 0)).is_some();
         if (was_joined || task.error.is_none() && !task.mismatches.is_empty())
-            && self.look_again(number)
+            && self.retry_read(number)
         {
             return;
         }
@@ -373,7 +373,7 @@ impl ReadHandler<'_> {
             },
         };
         *if task.has_missed { &mut self.reads.misses } else { &mut self.reads.hits } += 1;
-        self.out.say(Event::Read { tag: task.tag, result });
+        self.out.emit(Event::Read { tag: task.tag, result });
         if self.reads.spare.len() < SPARE_TASKS_MAX {
             task.clear();
             self.reads.spare.push(task);
@@ -382,10 +382,10 @@ impl ReadHandler<'_> {
 
     /// Retries a read after a mismatch. Returns `false` if the mismatch has repeated or no retries
     /// remain.
-    fn look_again(&mut self, number: usize) -> bool {
+    fn retry_read(&mut self, number: usize) -> bool {
         let Some(task) = self.reads.tasks.get_mut(number) else { return false };
         task.retries += 1;
-        if task.retries > READ_RETRIES_MAX || task.is_hopeless() {
+        if task.retries > READ_RETRIES_MAX || task.has_repeated_mismatch() {
             return false;
         }
         std::mem::swap(&mut task.before, &mut task.mismatches);
@@ -448,7 +448,7 @@ impl ReadTask {
     }
 
     /// Whether a block failed verification twice with the same location and checksum.
-    fn is_hopeless(&self) -> bool {
+    fn has_repeated_mismatch(&self) -> bool {
         self.mismatches.iter().any(|mismatch| self.before.contains(mismatch))
     }
 

@@ -38,7 +38,7 @@ impl DiskStore {
         {
             if self.health.has_failed() {
                 let error = Refusal::DiskFailed.into();
-                return self.out.say(match kind {
+                return self.out.emit(match kind {
                     Some(_) => Event::Read { tag, result: Err(error) },
                     None => Event::Status { tag, result: Err(error) },
                 });

@@ -50,7 +50,7 @@ impl StatusReader<'_> {
         range: BlockRange,
     ) {
         match self.replicas.may_read(volume, epoch, at) {
-            Err(refusal) => self.out.say(Event::Status { tag, result: Err(refusal.into()) }),
+            Err(refusal) => self.out.emit(Event::Status { tag, result: Err(refusal.into()) }),
             Ok(volume) => {
                 let extents = Extents::new();
                 let task = StatusTask { tag, volume, at, range, resolved: 0, extents };
@@ -69,7 +69,7 @@ impl StatusReader<'_> {
             let Some(held) = self.held_blocks(task.volume, task.at, block.slot()) else {
                 if self.replicas.get(task.volume).is_none() {
                     let result = Err(Refusal::Unknown.into());
-                    self.out.say(Event::Status { tag: task.tag, result });
+                    self.out.emit(Event::Status { tag: task.tag, result });
                     return;
                 }
                 let at = task.volume;
@@ -88,7 +88,7 @@ impl StatusReader<'_> {
             }
             task.resolved += count as u64;
         }
-        self.out.say(Event::Status { tag: task.tag, result: Ok(task.extents) });
+        self.out.emit(Event::Status { tag: task.tag, result: Ok(task.extents) });
     }
 
     /// Returns the blocks of a slot that hold data, or `None` if its map leaf is not cached or the
@@ -125,7 +125,7 @@ impl StatusReader<'_> {
             None if gone => Refusal::Unknown.into(),
             None => ReadError::Corrupt { block: slot.first_block().get() },
         };
-        self.out.say(Event::Status { tag: task.tag, result: Err(error) });
+        self.out.emit(Event::Status { tag: task.tag, result: Err(error) });
     }
 }
 

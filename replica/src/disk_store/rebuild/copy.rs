@@ -160,7 +160,7 @@ impl Copier<'_> {
     /// Starts serving a request, or rejects it if too many are in progress.
     pub(crate) fn start_copy(&mut self, tag: Tag, volume: VolIx, what: CopyKind) {
         if self.copies.tasks.len() >= COPY_TASKS_MAX {
-            return self.out.say(what.answer_error(tag, Refusal::Full.into()));
+            return self.out.emit(what.answer_error(tag, Refusal::Full.into()));
         }
         let number = self.copies.tasks.insert(CopyTask {
             tag,
@@ -209,7 +209,7 @@ impl Copier<'_> {
     pub(crate) fn resume_copy(&mut self, number: usize) {
         let Some(mut task) = self.copies.tasks.try_remove(number) else { return };
         if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
-            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+            return self.out.emit(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
         let (at, runs) = (task.volume, &mut task.runs);
         let looked = match &mut task.what {
@@ -219,7 +219,7 @@ impl Copier<'_> {
         };
         let missing = match looked {
             Ok(missing) => missing,
-            Err(error) => return self.out.say(task.what.answer_error(task.tag, error)),
+            Err(error) => return self.out.emit(task.what.answer_error(task.tag, error)),
         };
         task.waiting = if missing.is_none() { task.runs.len() as u32 } else { 0 };
         let waiting = task.waiting;
@@ -286,7 +286,7 @@ impl Copier<'_> {
         let Some(mut task) = self.copies.tasks.try_remove(number) else { return };
         let bad: Vec<CopyCrcMismatch> = task.runs.iter().filter_map(|run| run.bad).collect();
         if task.error.is_none() && !bad.is_empty() {
-            if self.gives_up_applied(&mut task) {
+            if self.truncate_if_applied(&mut task) {
                 // The reply is cut short, and the sink requests the rest again.
             } else if let Some(same) = bad.iter().find(|bad| task.before.contains(bad)) {
                 task.error = Some(ReadError::Corrupt { block: same.block });
@@ -295,15 +295,15 @@ impl Copier<'_> {
             }
         }
         if let Some(error) = task.error {
-            return self.out.say(task.what.answer_error(task.tag, error));
+            return self.out.emit(task.what.answer_error(task.tag, error));
         }
         if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
-            return self.out.say(task.what.answer_error(task.tag, Refusal::Unknown.into()));
+            return self.out.emit(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
         if bad.is_empty() {
             (task.retries, task.before) = (0, Vec::new());
             if let Some(event) = self.answer_copy(&mut task) {
-                return self.out.say(event);
+                return self.out.emit(event);
             }
         } else {
             task.retries += 1;
@@ -322,11 +322,11 @@ impl Copier<'_> {
 
     /// Handles a mismatch in a record that is applied or being applied, and so may have been
     /// overwritten legitimately. Returns whether the reply was cut short before that record.
-    fn gives_up_applied(&self, task: &mut CopyTask) -> bool {
+    fn truncate_if_applied(&self, task: &mut CopyTask) -> bool {
         let Some(volume) = self.replicas.get(task.volume) else { return false };
         let CopyKind::Records(records) = &mut task.what else { return false };
         let bad = task.runs.iter().find(|run| run.bad.is_some());
-        bad.is_some_and(|bad| records.gives_up_applied(bad.item, volume.log.floor()))
+        bad.is_some_and(|bad| records.truncate_if_applied(bad.item, volume.log.floor()))
     }
 
     fn answer_copy(&mut self, task: &mut CopyTask) -> Option<Event> {
@@ -364,7 +364,7 @@ impl Copier<'_> {
             None if gone => Refusal::Unknown.into(),
             None => ReadError::Corrupt { block: slot.first_block().get() },
         };
-        self.out.say(task.what.answer_error(task.tag, error));
+        self.out.emit(task.what.answer_error(task.tag, error));
     }
 }
 

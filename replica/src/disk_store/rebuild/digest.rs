@@ -105,7 +105,7 @@ impl Copier<'_> {
     ) -> Result<Option<SlotNo>, ReadError> {
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
         let (id, log) = (volume.id, &volume.log);
-        let behind = log.firm() < task.at
+        let behind = log.settled_and_durable() < task.at
             || !volume.is_exact_at(task.at)
             || volume.snapshot_ops.reverts_upto(task.at);
         let map = match task.snapshot {

@@ -190,7 +190,7 @@ impl FillHandler<'_> {
         });
         let (volume, target) = match taken {
             Err(error) => {
-                return self.out.say(Event::Filled { tag, result: Err(error) });
+                return self.out.emit(Event::Filled { tag, result: Err(error) });
             }
             Ok(volume) => volume,
         };
@@ -343,7 +343,7 @@ impl FillHandler<'_> {
             None if task.is_incomplete => Err(FillError::Full),
             None => Ok(()),
         };
-        self.out.say(Event::Filled { tag: task.tag, result });
+        self.out.emit(Event::Filled { tag: task.tag, result });
     }
 
     /// Allocates physical slots and starts writing to them. Returns a slot if its map leaf must be

@@ -85,18 +85,18 @@ impl Jumps {
         for PendingJump { tag, volume, to, .. } in staged {
             let Some(volume) = replicas.get_mut(volume) else {
                 let result = Err(Refusal::Unknown.into());
-                out.say(Event::FillDone { tag, result });
+                out.emit(Event::FillDone { tag, result });
                 continue;
             };
             let SourceState { applied, applied_epoch, mut epochs, blocks, .. } = to;
             epochs.drain(..epochs.len().saturating_sub(EPOCHS_KEPT));
             volume.log.step(LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }));
-            out.say(Event::FillDone { tag, result: Ok(()) });
+            out.emit(Event::FillDone { tag, result: Ok(()) });
         }
     }
 
     /// Rejects the jumps whose disk has failed or whose replica is gone.
-    pub(crate) fn refuse_hopeless(
+    pub(crate) fn reject_impossible(
         &mut self,
         replicas: &ReplicaTable,
         health: &DiskStoreHealth,
@@ -105,13 +105,13 @@ impl Jumps {
         if health.has_failed() {
             for jump in std::mem::take(&mut self.pending) {
                 let result = Err(Refusal::DiskFailed.into());
-                out.say(Event::FillDone { tag: jump.tag, result });
+                out.emit(Event::FillDone { tag: jump.tag, result });
             }
         }
         let gone = |jump: &PendingJump| replicas.get(jump.volume).is_none() && !jump.staged;
         for jump in self.pending.extract_if(.., |jump| gone(jump)) {
             let result = Err(Refusal::Unknown.into());
-            out.say(Event::FillDone { tag: jump.tag, result });
+            out.emit(Event::FillDone { tag: jump.tag, result });
         }
     }
 }
@@ -132,7 +132,7 @@ impl FillHandler<'_> {
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
-        self.out.say(Event::FillDone { tag, result });
+        self.out.emit(Event::FillDone { tag, result });
     }
 
     /// Validates a jump. Returns `None` if the log has already reached that LSN.

@@ -176,7 +176,7 @@ impl FillHandler<'_> {
         };
         match self.may_fill(id).and_then(well_formed) {
             Ok(at) => self.passes.waiting.push((tag, at, PassStep::Begin(opened))),
-            Err(error) => self.out.say(Event::PassBegun { tag, result: Err(error) }),
+            Err(error) => self.out.emit(Event::PassBegun { tag, result: Err(error) }),
         }
     }
 
@@ -214,7 +214,7 @@ impl FillHandler<'_> {
                     .map(|result| Event::FillDone { tag, result }),
             };
             match event {
-                Some(event) => self.out.say(event),
+                Some(event) => self.out.emit(event),
                 None => self.passes.waiting.push((tag, at, step)),
             }
         }

@@ -119,7 +119,7 @@ impl RecordsTask {
 
     /// Whether the unreadable item `number` is applied or being applied. If so, the reply ends
     /// before it.
-    pub(crate) fn gives_up_applied(&mut self, number: u32, floor: Lsn) -> bool {
+    pub(crate) fn truncate_if_applied(&mut self, number: u32, floor: Lsn) -> bool {
         let lsn = self.items[number as usize].lsn;
         if lsn <= floor {
             self.end = Some(lsn);
@@ -180,7 +180,7 @@ impl Copier<'_> {
     ) {
         match self.replicas.may_show(self.health, id) {
             Err(refusal) => {
-                self.out.say(Event::SourceSlots { tag, result: Err(refusal.into()) });
+                self.out.emit(Event::SourceSlots { tag, result: Err(refusal.into()) });
             }
             Ok(at) => {
                 let (next, items) = (Some(from), Vec::new());
@@ -280,7 +280,7 @@ impl Copier<'_> {
     pub(crate) fn take_source_records(&mut self, tag: Tag, id: VolumeId, from: Lsn) {
         match self.replicas.may_show(self.health, id) {
             Err(refusal) => {
-                self.out.say(Event::SourceRecords { tag, result: Err(refusal.into()) });
+                self.out.emit(Event::SourceRecords { tag, result: Err(refusal.into()) });
             }
             Ok(at) => {
                 let prev_epoch = Epoch::ZERO;

@@ -102,7 +102,7 @@ pub(crate) struct ApplyWaitHandler<'a> {
 impl ApplyWaitHandler<'_> {
     pub(crate) fn take_source_open(&mut self, tag: Tag, id: VolumeId, above: Lsn, settle: Lsn) {
         if let Err(refusal) = self.try_source_open(tag, id, above, settle) {
-            self.out.say(Event::SourceOpened { tag, result: Err(refusal.into()) });
+            self.out.emit(Event::SourceOpened { tag, result: Err(refusal.into()) });
         }
     }
 
@@ -120,7 +120,7 @@ impl ApplyWaitHandler<'_> {
         let until = settle.max(volume.fetched);
         if volume.log.applied() <= above || volume.log.applied() >= until {
             let event = self.opened(tag, at);
-            self.out.say(event);
+            self.out.emit(event);
             return Ok(());
         }
         if volume.log.last() < until {
@@ -132,7 +132,7 @@ impl ApplyWaitHandler<'_> {
         if self.awaited.opens.len() >= OPENS_MAX {
             let PendingSourceOpen { tag, .. } = self.awaited.opens.remove(0);
             let result = Err(Refusal::Full.into());
-            self.out.say(Event::SourceOpened { tag, result });
+            self.out.emit(Event::SourceOpened { tag, result });
         }
         self.awaited.opens.push(PendingSourceOpen { tag, volume: at, until });
         Ok(())
@@ -162,13 +162,13 @@ impl ApplyWaitHandler<'_> {
         let at = match self.replicas.may_show(self.health, id) {
             Ok(at) => at,
             Err(refusal) => {
-                return self.out.say(Event::SettledAll { tag, result: Err(refusal) });
+                return self.out.emit(Event::SettledAll { tag, result: Err(refusal) });
             }
         };
         self.clock.note_activity();
         if let Some(before) = self.awaited.settling.iter().position(|(_, volume)| *volume == at) {
             let (tag, _) = self.awaited.settling.swap_remove(before);
-            self.out.say(Event::SettledAll { tag, result: Err(Refusal::Full) });
+            self.out.emit(Event::SettledAll { tag, result: Err(Refusal::Full) });
         }
         self.awaited.settling.push((tag, at));
     }
@@ -189,7 +189,7 @@ impl ApplyWaitHandler<'_> {
                 }
             };
             self.awaited.settling.swap_remove(at);
-            self.out.say(Event::SettledAll { tag, result });
+            self.out.emit(Event::SettledAll { tag, result });
         }
     }
 
@@ -211,7 +211,7 @@ impl ApplyWaitHandler<'_> {
                     Event::SourceOpened { tag, result }
                 }
             };
-            self.out.say(event);
+            self.out.emit(event);
         }
     }
 }

@@ -61,7 +61,7 @@ impl ControlHandler<'_> {
             Ok(())
         };
         if let Err(error) = begin() {
-            self.out.say(Event::VolumeChanged { tag, result: Err(error) });
+            self.out.emit(Event::VolumeChanged { tag, result: Err(error) });
         }
     }
 }

@@ -58,7 +58,7 @@ struct Reset {
 impl ControlHandler<'_> {
     pub(crate) fn take_floor(&mut self, tag: Tag, id: VolumeId, replica: ReplicaId, epoch: Epoch) {
         match self.copy_of(id, replica) {
-            Err(error) => self.out.say(Event::VolumeChanged { tag, result: Err(error) }),
+            Err(error) => self.out.emit(Event::VolumeChanged { tag, result: Err(error) }),
             Ok(at) => {
                 let Some(volume) = self.replicas.get_mut(at) else { return };
                 let floor = volume.log.promised().max(epoch);
@@ -85,7 +85,7 @@ impl ControlHandler<'_> {
                 Some(_) => return self.begin_reset(tag, at),
             },
         };
-        self.out.say(Event::VolumeChanged { tag, result });
+        self.out.emit(Event::VolumeChanged { tag, result });
     }
 
     pub(crate) fn take_abandon(&mut self, tag: Tag, id: VolumeId, replica: ReplicaId) {
@@ -96,7 +96,7 @@ impl ControlHandler<'_> {
             }
             Ok(_) => Ok(()),
         };
-        self.out.say(Event::VolumeChanged { tag, result });
+        self.out.emit(Event::VolumeChanged { tag, result });
     }
 
     fn begin_reset(&mut self, tag: Tag, at: VolIx) {
@@ -176,14 +176,14 @@ impl Resets {
                     Err(DiskStoreError::Damaged("the replica was deleted meanwhile".to_owned()))
                 }
             };
-            out.say(Event::VolumeChanged { tag: reset.tag, result });
+            out.emit(Event::VolumeChanged { tag: reset.tag, result });
         }
     }
 
     /// Fails all pending resets after a disk failure.
     pub(crate) fn refuse_all(&mut self, error: &DiskError, out: &mut OutputQueues) {
         for reset in self.0.drain(..) {
-            out.say(Event::VolumeChanged { tag: reset.tag, result: Err(error.clone().into()) });
+            out.emit(Event::VolumeChanged { tag: reset.tag, result: Err(error.clone().into()) });
         }
     }
 }

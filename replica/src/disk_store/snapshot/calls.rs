@@ -33,7 +33,7 @@ impl DiskStore {
     ///
     /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
     /// which blocks all later records.
-    pub fn has_room_for_snapshot(&mut self, volume: VolumeId) -> bool {
+    pub fn has_space_for_snapshot(&mut self, volume: VolumeId) -> bool {
         let pages = self.storage.store.page_count(volume);
         self.replicas.may_show(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0

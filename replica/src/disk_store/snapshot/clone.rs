@@ -35,7 +35,7 @@ impl SnapshotHandler<'_> {
             match self.try_clone(&mut clone) {
                 Ok(()) => self.tasks.clones.push(clone),
                 Err(error) => {
-                    self.out.say(Event::VolumeChanged { tag: clone.tag, result: Err(error) })
+                    self.out.emit(Event::VolumeChanged { tag: clone.tag, result: Err(error) })
                 }
             }
         }
@@ -119,7 +119,7 @@ impl SnapshotHandler<'_> {
             if let Some(replica) = clone.added.and_then(|at| self.replicas.get_mut(at)) {
                 (replica.created, replica.closing) = (true, false);
             }
-            self.out.say(Event::VolumeChanged { tag: clone.tag, result: Ok(()) });
+            self.out.emit(Event::VolumeChanged { tag: clone.tag, result: Ok(()) });
         }
     }
 }

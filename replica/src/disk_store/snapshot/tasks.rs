@@ -84,7 +84,7 @@ impl SnapshotTasks {
     }
 
     /// Whether no disk operation is in flight and no clone waits for a checkpoint.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_quiescent(&self) -> bool {
         self.tasks.iter().all(|(_, task)| task.in_flight.is_none()) && !self.has_unsaved_clones()
     }
 
@@ -143,7 +143,7 @@ impl SnapshotHandler<'_> {
         let task =
             SnapshotTask { tag, volume, work, changed: Vec::new(), leaves: 0, in_flight: None };
         if self.tasks.tasks.len() >= TASKS_MAX {
-            return self.out.say(task.answer(Err(Refusal::Full.into())));
+            return self.out.emit(task.answer(Err(Refusal::Full.into())));
         }
         self.tasks.tasks.insert(task);
         self.tasks.has_more = true;
@@ -174,7 +174,7 @@ impl SnapshotHandler<'_> {
                 Some(Ok(Some(reply))) => Ok(reply),
                 Some(Err(Stop::Failed(error))) => Err(error),
             };
-            self.out.say(task.answer(result));
+            self.out.emit(task.answer(result));
             false
         });
         self.tasks.tasks = tasks;
@@ -353,7 +353,7 @@ impl SnapshotHandler<'_> {
         if is_repair {
             self.storage.store.resume_collector();
         }
-        self.out.say(task.answer(match &result {
+        self.out.emit(task.answer(match &result {
             Err(error) => Err(error.clone().into()),
             Ok(OpResult::Read(data)) if block_crc(data) == crc => {
                 Ok(SnapshotReply::Block(data.to_vec()))

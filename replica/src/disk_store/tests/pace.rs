@@ -48,10 +48,16 @@ fn at_a_time(eighths: u64, before: impl FnOnce(&mut TestStore)) -> usize {
 
 #[test]
 fn a_pass_speeds_up_as_the_wal_fills() {
-    let calm = at_a_time(3, |_| {});
+    let relaxed = at_a_time(3, |_| {});
     let urgent = at_a_time(7, |_| {});
-    assert!(calm < APPLY_IN_FLIGHT_MAX * 2 / 3, "{calm} slots at a time with a small backlog");
-    assert!(urgent > 2 * calm, "{urgent} slots at a time near the limit, {calm} well below it");
+    assert!(
+        relaxed < APPLY_IN_FLIGHT_MAX * 2 / 3,
+        "{relaxed} slots at a time with a small backlog"
+    );
+    assert!(
+        urgent > 2 * relaxed,
+        "{urgent} slots at a time near the limit, {relaxed} well below it"
+    );
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn a_full_disk_refuses_overwrites_of_shared_slots_but_discards_and_deletes() {
         slot += 1;
     }
     assert!(!rig.reserve(subject.id, range(0, 1)).1, "overwriting a shared slot needs a free slot");
-    assert!(!rig.disk_store.has_room_for_snapshot(subject.id));
+    assert!(!rig.disk_store.has_space_for_snapshot(subject.id));
     assert!(rig.create_clone(VolumeId::from_u128(2), snapshot).unwrap_err().contains("too full"));
     subject.discard(&mut rig, 100 * 16 + 1, 100 * 16 - 2);
     subject.check(&mut rig);

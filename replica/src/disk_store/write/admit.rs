@@ -96,7 +96,7 @@ impl Appender<'_> {
                 _ => continue,
             };
             for (slot, _) in range.slots() {
-                if barriers == 0 && self.replicas.is_spoken_for(volume, slot) {
+                if barriers == 0 && self.replicas.has_reserved_space(volume, slot) {
                     continue;
                 }
                 if barriers == 0 && volume.snapshot_ops.last_barrier().is_none() {

@@ -47,7 +47,7 @@ pub(crate) struct ReserveHandler<'a> {
 impl ReserveHandler<'_> {
     pub(crate) fn take_reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
         let Ok(volume) = self.replicas.serving(volume) else {
-            return self.out.say(Event::Reserved { tag, granted: false });
+            return self.out.emit(Event::Reserved { tag, granted: false });
         };
         let call = ReserveCall { tag, volume, range, granted: 0, checkpoints: 0 };
         let call = self.storage.reserves.calls.insert(call);
@@ -66,7 +66,7 @@ impl ReserveHandler<'_> {
             let Some(volume) = self.replicas.get(at) else {
                 return self.deny_reserve(number);
             };
-            let has_phys = self.replicas.is_spoken_for(volume, slot)
+            let has_phys = self.replicas.has_reserved_space(volume, slot)
                 || volume.snapshot_ops.last_barrier().is_none()
                     && match self.storage.store.lookup(volume.id, slot) {
                         MapLookup::Miss => {
@@ -100,7 +100,7 @@ impl ReserveHandler<'_> {
             volume.index.entry(slot).grants += 1;
         }
         self.storage.reserves.calls.try_remove(number);
-        self.out.say(Event::Reserved { tag, granted: true });
+        self.out.emit(Event::Reserved { tag, granted: true });
     }
 
     fn note_granted(&mut self, number: usize, granted: usize) {
@@ -123,7 +123,7 @@ impl ReserveHandler<'_> {
         for (slot, _) in granted {
             self.storage.space.take_grant_back(self.replicas, call.volume, slot);
         }
-        self.out.say(Event::Reserved { tag: call.tag, granted: false });
+        self.out.emit(Event::Reserved { tag: call.tag, granted: false });
     }
 
     pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {

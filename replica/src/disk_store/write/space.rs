@@ -44,7 +44,7 @@ pub(crate) struct SlotReservations {
     /// Whether an append was rejected for lack of slots and will be retried.
     refused: bool,
     /// Credits at the end of the last turn.
-    told: Option<Credits>,
+    advertised: Option<Credits>,
     /// Whether a volume's share was low and has grown since the last turn.
     share_grew: bool,
 }
@@ -200,13 +200,14 @@ impl SlotReservations {
     /// Emits `Event::CreditsGrew` if credits were low and have increased.
     pub(crate) fn compare_credits(&mut self, now: Credits, out: &mut OutputQueues) {
         let mut grew = std::mem::take(&mut self.share_grew);
-        if let Some(told) = self.told.replace(now) {
-            let slots = told.slots < SHORT_SLOTS && now.slots > told.slots;
-            let bytes = told.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > told.wal_bytes;
+        if let Some(advertised) = self.advertised.replace(now) {
+            let slots = advertised.slots < SHORT_SLOTS && now.slots > advertised.slots;
+            let bytes =
+                advertised.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > advertised.wal_bytes;
             grew |= slots || bytes;
         }
         if grew {
-            out.say(Event::CreditsGrew);
+            out.emit(Event::CreditsGrew);
         }
     }
 }

@@ -8,7 +8,7 @@ use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Fence, FromReplica, StreamSession, ToReplica};
 
 /// Returns the credit updates since the last call, as (connection, `as_of`, slots, WAL bytes).
-fn said(rig: &mut TestNode) -> Vec<(u64, u64, u64, u64)> {
+fn credit_updates(rig: &mut TestNode) -> Vec<(u64, u64, u64, u64)> {
     let credits = |out| match out {
         ServerOutput::Send(ConnId(conn), FromReplica::Credits { as_of, slots, wal_bytes }) => {
             Some((conn, as_of.get(), slots, wal_bytes))
@@ -26,7 +26,7 @@ fn slot_credits_are_lent_exclusively() {
     let all = rig.disk_store.credits().slots;
     rig.connect(1, A);
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(1)));
-    let first = said(&mut rig);
+    let first = credit_updates(&mut rig);
     let [(1, 0, slots, _)] = first.as_slice() else { panic!("{first:?}") };
     assert!(*slots >= all / 4 && *slots <= all / 2 && *slots <= SLOTS_LENT_MAX, "{slots} of {all}");
     let mut lent = *slots;
@@ -34,7 +34,7 @@ fn slot_credits_are_lent_exclusively() {
         rig.server.open_stream(ConnId(conn), volume, replica(volume), B, &rig.disk_store).unwrap();
         let fence = Fence { volume, ..fence(5, B) };
         rig.send(conn, ToReplica::Fence(fence, StreamSession(1)));
-        let next = said(&mut rig);
+        let next = credit_updates(&mut rig);
         let [(_, 0, slots, _)] = next.as_slice() else { panic!("{next:?}") };
         lent += slots;
         assert!(*slots > 0 && lent <= all, "{lent} of {all}");
@@ -50,20 +50,20 @@ fn slot_credits_are_lent_exclusively() {
 #[test]
 fn records_are_deducted_from_credits_and_updates_carry_their_lsn() {
     let (mut rig, mut engine) = TestNode::attached();
-    let _ = said(&mut rig);
+    let _ = credit_updates(&mut rig);
     let lent = rig.server.slots_lent(rig.disk_store.disk_id());
     rig.now_ms += 1;
     engine.send(&mut rig, vec![write(0, 1, 1), write(31, 2, 1)]);
     assert_eq!(rig.server.slots_lent(rig.disk_store.disk_id()), lent - 3);
-    assert_eq!(said(&mut rig), [], "a small change sends no credit update");
+    assert_eq!(credit_updates(&mut rig), [], "a small change sends no credit update");
     // These writes cause some updates, but not one each.
-    let mut told = Vec::new();
+    let mut advertised = Vec::new();
     for start in 0..12 {
         engine.send(&mut rig, vec![write(start * 64 + 1, 24, 1)]);
-        told.extend(said(&mut rig));
+        advertised.extend(credit_updates(&mut rig));
     }
-    assert!(!told.is_empty() && told.len() < 12, "{told:?}");
-    for (_, as_of, ..) in &told {
+    assert!(!advertised.is_empty() && advertised.len() < 12, "{advertised:?}");
+    for (_, as_of, ..) in &advertised {
         assert!(*as_of > 2 && *as_of <= engine.last);
     }
     // After the minimum interval, a changed balance is sent even if most of the credits are left.
@@ -71,9 +71,9 @@ fn records_are_deducted_from_credits_and_updates_carry_their_lsn() {
     for start in 0..12 {
         rig.now_ms += CREDITS_EVERY_MS;
         engine.send(&mut rig, vec![write(start * 64 + 1, 24, 1)]);
-        late.extend(said(&mut rig));
+        late.extend(credit_updates(&mut rig));
     }
-    assert!(late.len() >= told.len(), "{late:?} {told:?}");
+    assert!(late.len() >= advertised.len(), "{late:?} {advertised:?}");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn an_engine_that_respects_its_credits_is_never_refused_or_stalled() {
     let (mut rig, mut engine) = TestNode::attached();
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     engine.session = 2;
-    let first = said(&mut rig);
+    let first = credit_updates(&mut rig);
     let [(1, 0, _, wal_bytes)] = first.as_slice() else { panic!("{first:?}") };
     // Track the balance as an engine does: the last update minus the records sent since.
     let (mut left, each) = (*wal_bytes, 50 * holdfast_types::BLOCK_BYTES as u64);
@@ -94,7 +94,7 @@ fn an_engine_that_respects_its_credits_is_never_refused_or_stalled() {
             committed = Lsn::new(engine.last);
             rig.send(1, ToReplica::Commit(committed));
             rig.disk_store.drain();
-            for (_, as_of, _, wal_bytes) in said(&mut rig) {
+            for (_, as_of, _, wal_bytes) in credit_updates(&mut rig) {
                 left = wal_bytes - (engine.last - as_of) * each;
             }
         }
@@ -130,9 +130,9 @@ fn the_periodic_review_unblocks_an_engine_without_credits() {
     }
     rig.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
     engine.session = 2;
-    let told = said(&mut rig).pop().unwrap().3;
+    let advertised = credit_updates(&mut rig).pop().unwrap().3;
     // The engine uses up the credits that it got as the only writer. Then the others start writing.
-    let (mut left, each) = (told, 60 * holdfast_types::BLOCK_BYTES as u64);
+    let (mut left, each) = (advertised, 60 * holdfast_types::BLOCK_BYTES as u64);
     while left >= each {
         let append = engine.append(vec![write(left / each % 50 * 64 + 1, 60, 1)]);
         rig.send(1, ToReplica::Append(Append { commit_lsn: Lsn::ZERO, ..append }));
@@ -149,20 +149,20 @@ fn the_periodic_review_unblocks_an_engine_without_credits() {
         rig.disk_store.advance_commit(*volume, Lsn::new(other.last));
     }
     rig.disk_store.drain();
-    let heard = said(&mut rig);
-    assert!(heard.iter().all(|(conn, ..)| *conn != 1), "{heard:?}");
+    let updates = credit_updates(&mut rig);
+    assert!(updates.iter().all(|(conn, ..)| *conn != 1), "{updates:?}");
     // All engines are idle now, so only the periodic review can send an update.
     rig.tick(100);
     rig.server.review(&mut rig.disk_store, rig.now_ms);
-    let heard = said(&mut rig);
+    let updates = credit_updates(&mut rig);
     let helps = |(conn, as_of, _, wal_bytes): &(u64, u64, u64, u64)| {
         *conn == 1 && *as_of == engine.last && *wal_bytes >= each
     };
-    assert!(heard.iter().any(helps), "{heard:?}");
+    assert!(updates.iter().any(helps), "{updates:?}");
     rig.now_ms += 100;
     rig.server.review(&mut rig.disk_store, rig.now_ms);
-    let heard = said(&mut rig);
-    assert!(heard.iter().all(|(conn, ..)| *conn != 1), "the engine needs no update: {heard:?}");
+    let updates = credit_updates(&mut rig);
+    assert!(updates.iter().all(|(conn, ..)| *conn != 1), "the engine needs no update: {updates:?}");
 }
 
 #[test]
@@ -174,16 +174,16 @@ fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
     rig.server.open_stream(ConnId(2), other, replica(other), B, &rig.disk_store).unwrap();
     rig.send(2, ToReplica::Fence(Fence { volume: other, ..fence(5, B) }, StreamSession(1)));
     let mut busy = Engine { conn: 2, epoch: 5, session: 1, last: 0, last_epoch: 0 };
-    let _ = said(&mut rig);
+    let _ = credit_updates(&mut rig);
     rig.now_ms += CREDITS_EVERY_MS;
     // The other volume halves the idle one's share, which would be worth an update.
     rig.send(2, ToReplica::Append(Append { volume: other, ..busy.append(vec![write(0, 1, 1)]) }));
     rig.server.event(crate::Event::CreditsGrew, &mut rig.disk_store, rig.now_ms);
-    let heard = said(&mut rig);
-    assert!(heard.iter().all(|(conn, ..)| *conn != 1), "{heard:?}");
+    let updates = credit_updates(&mut rig);
+    assert!(updates.iter().all(|(conn, ..)| *conn != 1), "{updates:?}");
     idle.send(&mut rig, vec![write(0, 1, 1)]);
-    let heard = said(&mut rig);
-    assert!(heard.iter().any(|(conn, ..)| *conn == 1), "{heard:?}");
+    let updates = credit_updates(&mut rig);
+    assert!(updates.iter().any(|(conn, ..)| *conn == 1), "{updates:?}");
 }
 
 #[test]
@@ -193,9 +193,9 @@ fn lent_slots_go_to_another_volume_only_after_a_recall() {
     let mut engine = rig.attach(1, 5, A);
     let (tag, all) = (rig.tag(), rig.disk_store.credits().slots);
     rig.disk_store.reserve(tag, other, range(0, (all - 8) * 16));
-    let _ = said(&mut rig);
+    let _ = credit_updates(&mut rig);
     rig.server.review(&mut rig.disk_store, rig.now_ms);
-    assert!(matches!(said(&mut rig)[..], [(1, _, 0, _), ..]));
+    assert!(matches!(credit_updates(&mut rig)[..], [(1, _, 0, _), ..]));
     engine.send(&mut rig, vec![write(0, 1, 1)]);
     rig.settle();
     assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn.get(), engine.last);

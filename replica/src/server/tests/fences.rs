@@ -27,13 +27,13 @@ fn a_promise_is_sent_once_durable_and_followed_by_credits() {
         rig.outputs_now().as_slice(),
         [EngineFenced { volume: VOLUME, promised }] if promised.get() == 5
     );
-    let said = rig.outputs();
+    let outputs = rig.outputs();
     let [
         Send(ConnId(1), Promised(Ok(promise))),
         Send(ConnId(1), FromReplica::Credits { as_of: Lsn::ZERO, slots, wal_bytes }),
-    ] = said.as_slice()
+    ] = outputs.as_slice()
     else {
-        panic!("{said:?}")
+        panic!("{outputs:?}")
     };
     assert_eq!((promise.epoch.get(), promise.lease_owed_ms, promise.blocks), (5, 0, 4096));
     assert!(*slots > 0 && *wal_bytes >= 1 << 20, "{slots} {wal_bytes}");
@@ -59,7 +59,7 @@ fn a_newer_engine_ends_the_older_engines_stream_and_notifies_it_at_once() {
     assert_eq!((first.get(), promised.get()), (6, 6));
     // Further messages on the old stream are ignored.
     old.send(&mut rig, vec![write(0, 1, 2)]);
-    assert_matches!(rig.says().as_slice(), [Send(ConnId(2), Promised(Ok(_)))]);
+    assert_matches!(rig.replies().as_slice(), [Send(ConnId(2), Promised(Ok(_)))]);
     assert!(rig.others.is_empty(), "{:?}", rig.others);
 }
 
@@ -71,8 +71,8 @@ fn the_lease_wait_is_computed_when_the_promise_is_sent() {
     rig.connect(2, B);
     rig.send(2, ToReplica::Fence(fence(6, B), StreamSession(1)));
     rig.now_ms += 300;
-    let said = rig.says();
-    let owed = said.iter().find_map(|out| match out {
+    let outputs = rig.replies();
+    let owed = outputs.iter().find_map(|out| match out {
         Send(ConnId(2), Promised(Ok(promise))) => Some(promise.lease_owed_ms),
         _ => None,
     });
@@ -110,17 +110,17 @@ fn a_newer_session_of_an_engine_replaces_an_older_one_but_not_vice_versa() {
     let (mut rig, _) = TestNode::attached();
     rig.connect(2, A);
     rig.send(2, ToReplica::Fence(fence(5, A), StreamSession(2)));
-    let out = rig.says();
+    let out = rig.replies();
     assert_matches!(out.as_slice(), [Close(ConnId(1), _), Send(ConnId(2), Promised(Ok(_))),]);
     for session in [1, 2] {
         rig.connect(3 + session, A);
         rig.send(3 + session, ToReplica::Fence(fence(5, A), StreamSession(session)));
-        assert_matches!(rig.says().as_slice(), [Close(ConnId(conn), _)] if *conn == 3 + session);
+        assert_matches!(rig.replies().as_slice(), [Close(ConnId(conn), _)] if *conn == 3 + session);
     }
     // A newer session is also accepted on the same connection.
     assert_eq!(rig.promise(2, 5, 7, A).epoch.get(), 5);
     rig.send(2, ToReplica::Fence(fence(5, A), StreamSession(7)));
-    assert_matches!(rig.says().as_slice(), [Close(ConnId(2), _)]);
+    assert_matches!(rig.replies().as_slice(), [Close(ConnId(2), _)]);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_rejected_fence_does_not_affect_the_current_engine() {
     rig.connect(2, B);
     let refused = |rig: &mut TestNode, fence: Fence, session: u64| {
         rig.send(2, ToReplica::Fence(fence, StreamSession(session)));
-        match rig.says().as_slice() {
+        match rig.replies().as_slice() {
             [Send(ConnId(2), Promised(Err(refusal)))] => *refusal,
             other => panic!("{other:?}"),
         }
@@ -159,7 +159,7 @@ fn local_and_remote_engines_fence_each_other() {
     rig.server.local_fence(&fence, &mut rig.disk_store, now_ms);
     rig.disk_store.fence(tag, &fence);
     assert_matches!(
-        rig.says().as_slice(),
+        rig.replies().as_slice(),
         [Send(ConnId(1), Refused(_, Refusal::Fenced { .. })), Close(ConnId(1), _),]
     );
     assert!(
@@ -172,7 +172,7 @@ fn local_and_remote_engines_fence_each_other() {
     let mut local = super::rig::Engine { conn: 0, epoch: 6, session: 1, last: 1, last_epoch: 5 };
     let append = local.append(vec![write(1, 1, 2)]);
     rig.disk_store.append(append);
-    assert!(rig.says().is_empty());
+    assert!(rig.replies().is_empty());
     assert_matches!(rig.others.as_slice(), [Event::Ack(ack)] if ack.durable_lsn.get() == 2);
     // When a remote engine fences the replica, stopping the local engine is the first output.
     rig.others.clear();
@@ -230,7 +230,7 @@ fn a_disk_failure_is_reported_on_every_stream_and_closes_it() {
     rig.disk.fail = Some(Fail::AllButReads);
     engine.send(&mut rig, vec![write(0, 1, 2)]);
     assert_matches!(
-        rig.says().as_slice(),
+        rig.replies().as_slice(),
         [
             Send(ConnId(1), Refused(StreamSession(1), Refusal::DiskFailed)),
             Send(ConnId(2), Refused(_, Refusal::DiskFailed)),

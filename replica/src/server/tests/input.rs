@@ -113,13 +113,13 @@ fn malformed_records_are_rejected_and_the_stream_stays_usable() {
     for record in ops {
         let shown = format!("{record:?}");
         rig.send(1, ToReplica::Append(Append { records: vec![record], ..append() }));
-        let said = rig.says();
+        let outputs = rig.replies();
         assert!(
             matches!(
-                said.as_slice(),
+                outputs.as_slice(),
                 [Send(ConnId(1), Refused(StreamSession(1), Refusal::Mismatch { .. }))]
             ),
-            "{shown}: {said:?}"
+            "{shown}: {outputs:?}"
         );
     }
     let prev = Append { prev_lsn: Lsn::new(u64::MAX), prev_epoch: Epoch::new(5), ..append() };
@@ -127,7 +127,7 @@ fn malformed_records_are_rejected_and_the_stream_stays_usable() {
     let history = holdfast_types::HistoryId::from_u128(1);
     rig.send(1, ToReplica::Append(Append { history, ..append() }));
     assert_matches!(
-        rig.says().as_slice(),
+        rig.replies().as_slice(),
         [
             Send(_, Refused(_, Refusal::Mismatch { .. })),
             Send(_, Refused(_, Refusal::History { .. }))
@@ -150,7 +150,7 @@ fn a_duplicate_request_tag_closes_the_stream() {
     // A request of another kind may use the same tag.
     rig.send(1, read());
     rig.send(1, ToReplica::Reserve { tag: StreamTag(7), range: range(0, 1) });
-    assert_eq!(rig.says().len(), 2);
+    assert_eq!(rig.replies().len(), 2);
     rig.send(1, read());
     rig.send(1, read());
     let out = rig.outputs();
@@ -175,7 +175,7 @@ fn invalid_or_concurrent_catch_up_requests_close_the_connection() {
         let conn = ConnId(number);
         rig.open_source(conn, B);
         rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
-        let out = rig.says();
+        let out = rig.replies();
         assert!(is_closed(&out, number), "{out:?}");
     }
     let conn = ConnId(50);
@@ -184,12 +184,12 @@ fn invalid_or_concurrent_catch_up_requests_close_the_connection() {
         let question = CatchUpRequest::Records { from: Lsn::new(1) };
         rig.server.question(conn, question, &mut rig.disk_store, rig.now_ms);
     }
-    assert!(is_closed(&rig.says(), 50));
+    assert!(is_closed(&rig.replies(), 50));
     // A stream ignores catch-up requests, and a catch-up connection ignores stream messages.
     rig.question(ConnId(1), CatchUpRequest::Records { from: Lsn::new(1) });
     rig.open_source(ConnId(51), B);
     rig.send(51, ToReplica::Commit(Lsn::ZERO));
-    assert!(rig.says().is_empty());
+    assert!(rig.replies().is_empty());
 }
 
 #[test]

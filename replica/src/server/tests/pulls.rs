@@ -67,15 +67,15 @@ impl Pair {
     /// Relays messages between sink and source until the sink is idle, and returns its other
     /// outputs. `meddle` runs before each request reaches the source.
     fn run(&mut self, mut meddle: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<ServerOutput> {
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         for _ in 0..1000 {
-            let out = self.sink.says();
+            let out = self.sink.replies();
             if out.is_empty() {
-                return said;
+                return outputs;
             }
-            said.extend(self.carry(out, &mut meddle));
+            outputs.extend(self.carry(out, &mut meddle));
         }
-        panic!("the exchange never ends; {said:?}");
+        panic!("the exchange never ends; {outputs:?}");
     }
 
     /// Delivers the sink's requests in `out` to the source and the replies to the sink. Returns the
@@ -85,7 +85,7 @@ impl Pair {
         out: Vec<ServerOutput>,
         meddle: &mut impl FnMut(&mut TestNode, &mut Engine),
     ) -> Vec<ServerOutput> {
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         for out in out {
             let Self { source, sink, .. } = self;
             match out {
@@ -111,7 +111,7 @@ impl Pair {
                 Hangup(pull) => source.close(1000 + pull.0),
                 // An acknowledgement only repeats the result of the catch-up.
                 Send(_, FromReplica::Ack(_)) => {}
-                out => said.push(out),
+                out => outputs.push(out),
             }
         }
         for out in self.source.outputs() {
@@ -121,7 +121,7 @@ impl Pair {
                 sink.server.answer(PullId(conn - 1000), answer, &mut sink.disk_store, now_ms);
             }
         }
-        said
+        outputs
     }
 
     fn is_level(&mut self) {
@@ -131,8 +131,8 @@ impl Pair {
     }
 }
 
-fn caught_up(said: &[ServerOutput]) -> u64 {
-    match said {
+fn caught_up(outputs: &[ServerOutput]) -> u64 {
+    match outputs {
         [Send(ConnId(1), CaughtUp(StreamSession(1), Ok(last)))] => last.get(),
         other => panic!("{other:?}"),
     }
@@ -161,15 +161,15 @@ fn an_engine_gets_new_credits_after_a_catch_up() {
     // The credits sent with the promise predate the catch-up, so the engine deducts all fetched
     // records from them. Without an update, it could run out and never send a record again.
     pair.catch_up(&[COMPLETE]);
-    let mut said = Vec::new();
+    let mut outputs = Vec::new();
     loop {
         let out = pair.sink.outputs();
         if out.is_empty() {
             break;
         }
-        said.extend(pair.carry(out, &mut quiet));
+        outputs.extend(pair.carry(out, &mut quiet));
     }
-    let [.., Send(_, level), Send(_, credits)] = said.as_slice() else { panic!("{said:?}") };
+    let [.., Send(_, level), Send(_, credits)] = outputs.as_slice() else { panic!("{outputs:?}") };
     assert_matches!(level, CaughtUp(_, Ok(last)) if last.get() == 40);
     let all = pair.sink.disk_store.credits_of(VOLUME).wal_bytes;
     assert_matches!(
@@ -207,25 +207,25 @@ fn sources_are_tried_in_order_and_then_again() {
     pair.tried.clear();
     pair.write(vec![write(1, 1, 1)]);
     pair.catch_up(&[lost, gone]);
-    let mut said = pair.run(quiet);
+    let mut outputs = pair.run(quiet);
     for round in 1..SOURCE_PASSES_MAX {
-        assert!(said.is_empty() && pair.tried.len() == 2 * round as usize, "{said:?}");
+        assert!(outputs.is_empty() && pair.tried.len() == 2 * round as usize, "{outputs:?}");
         pair.sink.tick(PAUSE_MS - 1);
-        assert!(pair.sink.says().is_empty(), "the retry waits for its delay");
+        assert!(pair.sink.replies().is_empty(), "the retry waits for its delay");
         pair.sink.tick(1);
-        said = pair.run(quiet);
+        outputs = pair.run(quiet);
     }
     let cause = "unreachable".to_owned();
     let expected = Err(CatchUpError::NoSource(cause));
-    assert_matches!(said.as_slice(), [Send(_, CaughtUp(_, result))] if *result == expected);
+    assert_matches!(outputs.as_slice(), [Send(_, CaughtUp(_, result))] if *result == expected);
     pair.catch_up(&[]);
-    let said = pair.run(quiet);
-    assert_matches!(said.as_slice(), [Send(_, CaughtUp(_, Err(CatchUpError::NoSource(_))))]);
+    let outputs = pair.run(quiet);
+    assert_matches!(outputs.as_slice(), [Send(_, CaughtUp(_, Err(CatchUpError::NoSource(_))))]);
 }
 
 /// The connection that the sink has asked for.
 fn connecting(rig: &mut TestNode) -> PullId {
-    match rig.says().as_slice() {
+    match rig.replies().as_slice() {
         [Connect { pull, .. }] => *pull,
         other => panic!("{other:?}"),
     }
@@ -238,16 +238,16 @@ fn a_superseded_catch_up_is_aborted_without_a_result() {
     pair.catch_up(&[COMPLETE]);
     let first = connecting(&mut pair.sink);
     pair.catch_up(&[COMPLETE]);
-    let out = pair.sink.says();
+    let out = pair.sink.replies();
     let [Hangup(hung), Connect { pull: second, .. }] = out.as_slice() else { panic!("{out:?}") };
     assert_eq!(*hung, first);
     // The aborted catch-up's connection is ignored.
     let Pair { sink, .. } = &mut pair;
     sink.server.source_up(first, &mut sink.disk_store, sink.now_ms);
-    assert!(sink.says().is_empty());
+    assert!(sink.replies().is_empty());
     // A newer session of the same engine aborts the catch-up.
     sink.send(1, ToReplica::Fence(fence(5, A), StreamSession(2)));
-    let out = sink.says();
+    let out = sink.replies();
     assert_matches!(out.as_slice(), [Hangup(hung), Send(_, Promised(Ok(_)))] if hung == second);
     let catch_up = |session, epoch| ToReplica::CatchUp(catch_up(session, epoch, 0, &[COMPLETE]));
     // A newer engine aborts it too. That engine's own catch-up survives when the old stream closes.
@@ -260,14 +260,14 @@ fn a_superseded_catch_up_is_aborted_without_a_result() {
     assert_eq!(sink.server.pulls().len(), 1, "{third:?} ended with its stream");
     // Closing the requesting stream aborts the catch-up.
     sink.close(2);
-    assert!(matches!(sink.says().as_slice(), [Hangup(_)]));
+    assert!(matches!(sink.replies().as_slice(), [Hangup(_)]));
     // A fence by the local engine aborts the catch-up.
     let _ = sink.attach(3, 7, B);
     sink.send(3, catch_up(1, 7));
     let _ = connecting(sink);
     let now_ms = sink.now_ms;
     sink.server.local_fence(&fence(8, HERE), &mut sink.disk_store, now_ms);
-    assert!(sink.says().iter().any(|out| matches!(out, Hangup(_))));
+    assert!(sink.replies().iter().any(|out| matches!(out, Hangup(_))));
     assert!(sink.server.pulls().is_empty());
 }
 
@@ -307,10 +307,10 @@ fn the_local_engine_can_order_a_catch_up() {
     let _ = sink.outputs();
     let catch_up = catch_up(4, 6, ahead.last, &[COMPLETE]);
     sink.server.local_catch_up(VOLUME, catch_up, &mut sink.disk_store, now_ms);
-    let said = pair.run(quiet);
+    let outputs = pair.run(quiet);
     let session = StreamSession(4);
     assert_matches!(
-        said.as_slice(),
+        outputs.as_slice(),
         [ServerOutput::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }]
             if *s == session && last.get() == 2
     );
@@ -322,11 +322,11 @@ fn a_failed_disk_ends_a_pull() {
     let mut pair = Pair::applied();
     pair.catch_up(&[COMPLETE]);
     pair.sink.disk.fail = Some(Fail::AllButReads);
-    let said = pair.run(quiet);
+    let outputs = pair.run(quiet);
     let failed = Err(CatchUpError::Refused(Refusal::DiskFailed));
     assert!(
-        matches!(said.first(), Some(Send(_, CaughtUp(_, result))) if *result == failed),
-        "{said:?}"
+        matches!(outputs.first(), Some(Send(_, CaughtUp(_, result))) if *result == failed),
+        "{outputs:?}"
     );
     assert!(pair.sink.server.pulls().is_empty());
 }
@@ -338,7 +338,7 @@ fn a_catch_up_retries_after_its_source_fails_during_a_pass() {
         pair.catch_up(&[COMPLETE, COMPLETE]);
         let mut asked = 0;
         // The source closes all its connections before it replies.
-        let said = pair.run(|source, _| {
+        let outputs = pair.run(|source, _| {
             asked += 1;
             if asked == questions {
                 let now_ms = source.now_ms;
@@ -346,7 +346,7 @@ fn a_catch_up_retries_after_its_source_fails_during_a_pass() {
             }
         });
         // The sink notices only through its request timeout.
-        let mut all = said;
+        let mut all = outputs;
         if all.is_empty() {
             pair.sink.tick(crate::catchup::QUESTION_MS);
             all = pair.run(quiet);
@@ -368,15 +368,15 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
         rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
         let fence = Fence { volume, ..fence(5, A) };
         rig.send(number, ToReplica::Fence(fence, StreamSession(1)));
-        let _ = rig.says();
+        let _ = rig.replies();
         rig.send(number, ToReplica::CatchUp(catch_up(1, 5, 0, &[COMPLETE])));
-        let connects = rig.says().len();
+        let connects = rig.replies().len();
         assert_eq!(connects, usize::from(number < PULLS_PER_DISK as u64));
     }
     let waiting = rig.server.pulls().iter().filter(|pull| pull.state == "waiting").count();
     assert_eq!(waiting, 3);
     rig.close(1);
-    let out = rig.says();
+    let out = rig.replies();
     let expected = VolumeId::from_u128(50 + PULLS_PER_DISK as u128);
     assert_matches!(out.as_slice(), [Hangup(_), Connect { volume, .. }] if *volume == expected);
     // Catch-ups with unreachable sources eventually fail, which lets the waiting ones start.
@@ -384,7 +384,7 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
         rig.tick(CONNECT_MS);
         rig.tick(PAUSE_MS);
     }
-    let out = rig.says();
+    let out = rig.replies();
     let ended = out.iter().filter(|out| matches!(out, Send(_, CaughtUp(..))));
     assert_eq!(ended.count(), PULLS_PER_DISK);
     assert_eq!(rig.server.pulls().len(), 2);

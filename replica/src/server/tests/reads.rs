@@ -18,10 +18,10 @@ fn read_and_status_replies_carry_the_request_tag() {
     let (mut rig, mut engine) = TestNode::attached();
     engine.commit(&mut rig, vec![write(2, 2, 9)]);
     rig.send(1, read(11, 1, range(1, 3)));
-    let said = rig.says();
-    let [Send(ConnId(1), ReadDone { tag: StreamTag(11), result: Ok(data) })] = said.as_slice()
+    let outputs = rig.replies();
+    let [Send(ConnId(1), ReadDone { tag: StreamTag(11), result: Ok(data) })] = outputs.as_slice()
     else {
-        panic!("{said:?}")
+        panic!("{outputs:?}")
     };
     let bytes: Vec<u8> = data.iter().flat_map(|buf| buf.iter().copied()).collect();
     assert_eq!(bytes.len(), 3 * BLOCK_BYTES);
@@ -35,9 +35,9 @@ fn read_and_status_replies_carry_the_request_tag() {
             range: range(0, 8),
         },
     );
-    let said = rig.says();
-    let [Send(_, StatusDone { tag: StreamTag(12), result: Ok(runs) })] = said.as_slice() else {
-        panic!("{said:?}")
+    let outputs = rig.replies();
+    let [Send(_, StatusDone { tag: StreamTag(12), result: Ok(runs) })] = outputs.as_slice() else {
+        panic!("{outputs:?}")
     };
     assert_eq!(runs.as_slice(), [(2, false), (2, true), (4, false)]);
 }
@@ -55,7 +55,7 @@ fn requests_beyond_the_log_or_the_volume_are_rejected() {
     );
     rig.send(1, ToReplica::Reserve { tag: StreamTag(4), range: range(BLOCKS, 1) });
     let mut refused: Vec<u64> = rig
-        .says()
+        .replies()
         .into_iter()
         .map(|out| match out {
             Send(
@@ -72,7 +72,7 @@ fn requests_beyond_the_log_or_the_volume_are_rejected() {
     // After a resize, the same range can be read.
     engine.commit(&mut rig, vec![holdfast_wire::RecordOp::Resize { blocks: BLOCKS + 64 }]);
     rig.send(1, read(5, 2, range(BLOCKS - 1, 2)));
-    assert_matches!(rig.says().as_slice(), [Send(_, ReadDone { result: Ok(_), .. })]);
+    assert_matches!(rig.replies().as_slice(), [Send(_, ReadDone { result: Ok(_), .. })]);
 }
 
 /// The records that a catch-up appends bypass the stream.
@@ -82,14 +82,14 @@ fn a_stream_sees_a_resize_that_a_catch_up_fetched() {
     engine.commit(&mut rig, vec![write(0, 1, 9)]);
     let grown = engine.append(vec![holdfast_wire::RecordOp::Resize { blocks: BLOCKS + 64 }]);
     rig.disk_store.append(grown);
-    rig.says();
+    rig.replies();
     rig.send(1, ToReplica::Reserve { tag: StreamTag(1), range: range(BLOCKS, 1) });
     rig.send(1, read(2, 2, range(BLOCKS, 1)));
-    let said = rig.says();
+    let outputs = rig.replies();
     let fits = |out: &ServerOutput| {
         matches!(out, Send(_, Reserved { granted: true, .. } | ReadDone { result: Ok(_), .. }))
     };
-    assert!(said.len() == 2 && said.iter().all(fits), "{said:?}");
+    assert!(outputs.len() == 2 && outputs.iter().all(fits), "{outputs:?}");
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn reads_beyond_the_byte_limit_are_queued_and_complete() {
         let in_hand = rig.server.stream(ConnId(1)).unwrap().read_bytes;
         assert_eq!(in_hand, each * (tag + 1).min(fit), "the remaining reads are queued");
     }
-    let said = rig.says();
-    assert_eq!(said.len() as u64, reads);
+    let outputs = rig.replies();
+    assert_eq!(outputs.len() as u64, reads);
     assert_eq!(rig.server.stream(ConnId(1)).unwrap().read_bytes, 0);
     assert!(rig.server.stream(ConnId(1)).unwrap().asked.is_empty());
 }
@@ -117,14 +117,14 @@ fn reserved_space_is_released_on_request_or_disconnect() {
     let before = rig.disk_store.credits().slots;
     let reserve = |tag| ToReplica::Reserve { tag: StreamTag(tag), range: range(0, 160) };
     rig.send(1, reserve(1));
-    let said = rig.outputs();
+    let outputs = rig.outputs();
     // The credit update that follows the reply excludes the reserved slots.
     let [
         Send(_, Reserved { tag: StreamTag(1), granted: true }),
         Send(_, FromReplica::Credits { slots, .. }),
-    ] = said.as_slice()
+    ] = outputs.as_slice()
     else {
-        panic!("{said:?}")
+        panic!("{outputs:?}")
     };
     assert_eq!(rig.disk_store.credits().slots, before - 10);
     assert!(*slots <= before - 10);
@@ -150,11 +150,11 @@ fn a_new_fence_drops_outstanding_requests() {
     rig.send(1, read(1, 0, range(0, 8)));
     rig.send(1, ToReplica::Reserve { tag: StreamTag(1), range: range(0, 160) });
     rig.send(1, ToReplica::Fence(super::rig::fence(5, A), StreamSession(2)));
-    assert_matches!(rig.says().as_slice(), [Send(_, Promised(Ok(_)))]);
+    assert_matches!(rig.replies().as_slice(), [Send(_, Promised(Ok(_)))]);
     assert_eq!(rig.disk_store.credits().slots, before);
     assert_eq!(rig.server.stream(ConnId(1)).unwrap().read_bytes, 0);
     rig.send(1, read(1, 0, range(0, 8)));
-    assert_eq!(rig.says().len(), 1);
+    assert_eq!(rig.replies().len(), 1);
 }
 
 #[test]
@@ -169,10 +169,10 @@ fn a_truncation_is_answered_once_it_is_durable() {
     };
     rig.send(1, truncate(1));
     assert!(rig.outputs_now().is_empty());
-    assert_matches!(rig.says().as_slice(), [Send(_, Truncated(Ok(())))]);
+    assert_matches!(rig.replies().as_slice(), [Send(_, Truncated(Ok(())))]);
     rig.send(1, truncate(0));
-    assert_matches!(rig.says().as_slice(), [Send(_, Truncated(Err(Refusal::Mismatch { .. })))]);
+    assert_matches!(rig.replies().as_slice(), [Send(_, Truncated(Err(Refusal::Mismatch { .. })))]);
     rig.send(1, truncate(u64::MAX));
-    assert_matches!(rig.says().as_slice(), [Send(_, Truncated(Ok(())))]);
+    assert_matches!(rig.replies().as_slice(), [Send(_, Truncated(Ok(())))]);
     assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(1));
 }

@@ -150,7 +150,7 @@ impl TestNode {
     }
 
     /// Like [`Self::outputs`], but omits credit updates.
-    pub(crate) fn says(&mut self) -> Vec<ServerOutput> {
+    pub(crate) fn replies(&mut self) -> Vec<ServerOutput> {
         let mut out = self.outputs();
         out.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Credits { .. })));
         out
@@ -187,10 +187,10 @@ impl TestNode {
     /// Sends a fence on a stream, and returns the replica's promise.
     pub(crate) fn promise(&mut self, conn: u64, epoch: u64, session: u64, node: NodeId) -> Promise {
         self.send(conn, ToReplica::Fence(fence(epoch, node), StreamSession(session)));
-        let mut said = self.says();
-        said.retain(|out| matches!(out, ServerOutput::Send(..)));
-        said.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Refused(..))));
-        match said.as_slice() {
+        let mut outputs = self.replies();
+        outputs.retain(|out| matches!(out, ServerOutput::Send(..)));
+        outputs.retain(|out| !matches!(out, ServerOutput::Send(_, FromReplica::Refused(..))));
+        match outputs.as_slice() {
             [ServerOutput::Send(ConnId(to), FromReplica::Promised(Ok(promise)))] if *to == conn => {
                 promise.clone()
             }
@@ -252,9 +252,9 @@ impl Engine {
     /// Sends records, and commits them once they are durable.
     pub(crate) fn commit(&mut self, rig: &mut TestNode, ops: Vec<RecordOp>) {
         self.send(rig, ops);
-        let said = rig.says();
+        let outputs = rig.replies();
         let acked = |out: &ServerOutput| matches!(out, ServerOutput::Send(_, FromReplica::Ack(ack)) if ack.durable_lsn.get() == self.last);
-        assert!(said.iter().any(acked), "{said:?}");
+        assert!(outputs.iter().any(acked), "{outputs:?}");
         rig.send(self.conn, ToReplica::Commit(Lsn::new(self.last)));
     }
 }

@@ -12,9 +12,9 @@ use holdfast_wire::{
 
 fn ask(rig: &mut TestNode, question: CatchUpRequest) -> CatchUpResponse {
     rig.server.question(ConnId(9), question, &mut rig.disk_store, rig.now_ms);
-    let mut said = rig.says();
-    match said.pop() {
-        Some(ServerOutput::Answer(ConnId(9), answer)) if said.is_empty() => answer,
+    let mut outputs = rig.replies();
+    match outputs.pop() {
+        Some(ServerOutput::Answer(ConnId(9), answer)) if outputs.is_empty() => answer,
         other => panic!("{other:?}"),
     }
 }
@@ -23,7 +23,7 @@ fn ask(rig: &mut TestNode, question: CatchUpRequest) -> CatchUpResponse {
 fn a_source_answers_from_its_log_and_from_its_slots() {
     let (mut rig, mut engine) = TestNode::attached();
     engine.commit(&mut rig, vec![write(0, 1, 1), write(40, 2, 2)]);
-    let _ = rig.says();
+    let _ = rig.replies();
     rig.open_source(ConnId(9), B);
     let (above, settle) = (Lsn::ZERO, Lsn::new(2));
     let CatchUpResponse::Opened(opened) = ask(&mut rig, CatchUpRequest::Open { above, settle })
@@ -80,11 +80,11 @@ fn source_connections_are_limited_per_disk_and_to_one_per_node() {
 fn a_reply_for_a_closed_connection_is_dropped() {
     let (mut rig, mut engine) = TestNode::attached();
     engine.commit(&mut rig, vec![write(0, 1, 1)]);
-    let _ = rig.says();
+    let _ = rig.replies();
     rig.open_source(ConnId(9), B);
     let question = CatchUpRequest::Records { from: Lsn::new(1) };
     rig.server.question(ConnId(9), question, &mut rig.disk_store, rig.now_ms);
     rig.close(9);
-    assert!(rig.says().is_empty());
+    assert!(rig.replies().is_empty());
     assert!(rig.others.is_empty());
 }

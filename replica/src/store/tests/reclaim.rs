@@ -29,7 +29,7 @@ fn formatted() -> ModelledStore {
 }
 
 /// Returns all surplus space to the disk, and then counts the punched slots.
-fn give_all_back(rig: &mut ModelledStore) -> u64 {
+fn reclaim_all(rig: &mut ModelledStore) -> u64 {
     let mut queue = IoQueue::new();
     loop {
         rig.store.reclaim(&mut queue, 0);
@@ -54,7 +54,7 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
         rig.discard(volume, slot);
     }
     let lost = |rig: &ModelledStore| written.iter().any(|slot| rig.disk.punched.contains(&slot.0));
-    give_all_back(&mut rig);
+    reclaim_all(&mut rig);
     assert!(!lost(&rig), "before the checkpoint");
     rig.store.begin_checkpoint(rig.log);
     while rig.store.checkpoint.is_some() {
@@ -65,7 +65,7 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
         rig.turn();
     }
     rig.idle();
-    assert!(give_all_back(&mut rig) > 0);
+    assert!(reclaim_all(&mut rig) > 0);
     rig.fsck();
 }
 
@@ -73,7 +73,7 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
 fn a_punched_slot_is_not_free_until_it_is_reallocated() {
     let mut rig = formatted();
     let (free, slots) = (rig.store.free_slots(), rig.store.slots());
-    let holes = give_all_back(&mut rig);
+    let holes = reclaim_all(&mut rig);
     assert!(holes > SLOTS / 2, "{holes}");
     assert_eq!(rig.store.slots(), slots - holes);
     assert!(rig.store.free_slots() < free - holes / 2 && rig.store.can_grow());

@@ -51,7 +51,7 @@ impl Shared {
         let bytes = match answer {
             Ok(bytes) => bytes,
             Err(error) => {
-                if !self.says_full(command, &error) {
+                if !self.is_allowed_enospc(command, &error) {
                     return Err(error);
                 }
                 // The write may be partly applied, but nothing more of it can take effect.
@@ -101,7 +101,7 @@ impl Shared {
     }
 
     /// Returns whether the error is an allowed `ENOSPC` for a command that needs space.
-    fn says_full(&self, command: u16, error: &Error) -> bool {
+    fn is_allowed_enospc(&self, command: u16, error: &Error) -> bool {
         let takes_space = command == wire::CMD_WRITE || command == wire::CMD_WRITE_ZEROES;
         let full = matches!(error, Error::Refused { errno: wire::ENOSPC, .. });
         self.state.borrow().may_be_full && takes_space && full

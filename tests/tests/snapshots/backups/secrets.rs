@@ -20,7 +20,7 @@ fn secrets_stay_hidden_and_a_target_survives_a_rewrap() {
     let add = format!("backup target add vault {}", access(&store));
     let mut add = rig.command(&add.replace("--secret-access-key-file secret", ""));
     add.env("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY).env("AWS_SESSION_TOKEN", SESSION_TOKEN);
-    let mut said = tools::succeed(&mut add).unwrap();
+    let mut printed = tools::succeed(&mut add).unwrap();
     rig.run("backup create demo --name one");
     let sample = &model[4096..][..32];
     assert!(store.objects("").iter().all(|(_, data)| !contains(data, sample)));
@@ -38,7 +38,7 @@ fn secrets_stay_hidden_and_a_target_survives_a_rewrap() {
     rig.until("backup status", |all| all.to_string().contains("ExpiredToken"));
     let refused = tools::run(&mut add).unwrap();
     has(&refused.err, &["ExpiredToken"]);
-    said += &refused.err;
+    printed += &refused.err;
     for line in [
         "backup target list",
         "backup list",
@@ -49,17 +49,17 @@ fn secrets_stay_hidden_and_a_target_survives_a_rewrap() {
         "audit",
     ] {
         for output in [rig.try_run(line), rig.try_run(&format!("{line} -o json"))] {
-            said += &(output.out + &output.err);
+            printed += &(output.out + &output.err);
         }
     }
     let bundle = rig.run("support-bundle");
     has(&bundle, &["s3://bucket/holdfast", "ExpiredToken"]);
-    said += &(bundle + &rig.run("cluster export") + &rig.log(0));
+    printed += &(bundle + &rig.run("cluster export") + &rig.log(0));
     let key = (0..64).step_by(2).map(|at| u8::from_str_radix(&KEY[at..at + 2], 16).unwrap());
     let key = serde_json::to_string(&key.collect::<Vec<_>>()).unwrap();
-    let said: String = said.split_whitespace().collect();
+    let printed: String = printed.split_whitespace().collect();
     for secret in [KEY, &key, SECRET_ACCESS_KEY, SESSION_TOKEN] {
-        assert!(!said.contains(secret), "{secret}");
+        assert!(!printed.contains(secret), "{secret}");
     }
     store.set(|faults| (faults.expired_key, faults.full) = (None, false));
     rig.run("backup delete demo@two");

@@ -55,7 +55,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
 
 /// Attaches the device, and retries for as long as the nodes take to start.
 async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
-    let (mut said, mut used_since) = (String::new(), None);
+    let (mut reported, mut used_since) = (String::new(), None);
     loop {
         match have(args).await {
             Ok(_) => return Ok(()),
@@ -66,7 +66,7 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
                 return Err(why);
             }
             Err(AttachFailure::NotYet(why) | AttachFailure::Used(why)) => {
-                say(&mut said, format!("waiting: {why}"))
+                report_state(&mut reported, format!("waiting: {why}"))
             }
         }
         sleep(AGAIN).await;
@@ -75,7 +75,7 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
 
 /// Monitors the device, and returns when it has failed or has been detached.
 async fn watch(name: &str) -> Result<ExitCode, Failure> {
-    let (mut said, mut lived) = (String::new(), true);
+    let (mut reported, mut lived) = (String::new(), true);
     while let Some(device) = find(name) {
         // This reaps killed helpers, which are children of this process.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
@@ -84,14 +84,16 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             (LinkState::Over { why }, ..) => {
                 return Err(format!("the device has failed: {why}").into());
             }
-            (LinkState::Connected, true, _) => say(&mut said, "connected".to_owned()),
-            (LinkState::Waiting { why, .. }, true, _) => say(&mut said, format!("waiting: {why}")),
+            (LinkState::Connected, true, _) => report_state(&mut reported, "connected".to_owned()),
+            (LinkState::Waiting { why, .. }, true, _) => {
+                report_state(&mut reported, format!("waiting: {why}"))
+            }
             // `device detach` removes the record just after the helper exits, so this waits one
             // more interval.
             (_, false, _) if lived => {}
             (_, false, DeviceKind::Nbd | DeviceKind::Nvme | DeviceKind::Ublk) => {
                 if let Err(why) = attach(&record.order) {
-                    say(&mut said, format!("waiting: {why}"));
+                    report_state(&mut reported, format!("waiting: {why}"));
                 }
             }
             (_, false, DeviceKind::Fuse) => {
@@ -126,16 +128,16 @@ async fn leave(name: &str) -> Result<(), Failure> {
 }
 
 fn is_machine_stopping() -> bool {
-    let said = Command::new("systemctl").arg("is-system-running").output();
-    said.is_ok_and(|said| said.stdout == b"stopping\n")
+    let reported = Command::new("systemctl").arg("is-system-running").output();
+    reported.is_ok_and(|reported| reported.stdout == b"stopping\n")
 }
 
 /// Reports `state` to the user and the service manager, unless it repeats the previous report.
-fn say(said: &mut String, state: String) {
-    if *said != state {
+fn report_state(reported: &mut String, state: String) {
+    if *reported != state {
         remark(&state);
         notify(&format!("STATUS={}", state.replace('\n', " ")));
-        *said = state;
+        *reported = state;
     }
 }
 

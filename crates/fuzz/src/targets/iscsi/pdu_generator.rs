@@ -19,7 +19,7 @@ const COMMANDS: [u8; 24] = [
 const DATA_BYTES: [usize; 8] = [0, 512, 1024, 4096, 24, 8192, 3, 65_536];
 
 /// Appends a login request with the negotiation keys that the input selects.
-pub(super) fn login(input: &mut Input<'_>, said: &mut Vec<u8>) {
+pub(super) fn login(input: &mut Input<'_>, client_bytes: &mut Vec<u8>) {
     let (flags, keys) = (input.u8(), input.u8());
     let mut text = TextPairs::default();
     if flags & 1 == 0 {
@@ -51,20 +51,20 @@ pub(super) fn login(input: &mut Input<'_>, said: &mut Vec<u8>) {
     let header = PduHeader::new(request::LOGIN | 0x40, stages)
         .with_u32(at::CMD_SN, FIRST)
         .with_data_bytes(text.bytes().len());
-    unit(header, text.bytes(), (false, false), said);
+    unit(header, text.bytes(), (false, false), client_bytes);
 }
 
-fn unit(header: PduHeader, data: &[u8], digests: (bool, bool), said: &mut Vec<u8>) {
-    said.extend_from_slice(header.bytes());
+fn unit(header: PduHeader, data: &[u8], digests: (bool, bool), client_bytes: &mut Vec<u8>) {
+    client_bytes.extend_from_slice(header.bytes());
     if digests.0 {
-        said.extend(digest(crc32c::crc32c(header.bytes())));
+        client_bytes.extend(digest(crc32c::crc32c(header.bytes())));
     }
-    let from = said.len();
-    said.extend_from_slice(data);
-    said.resize(said.len() + padding(data.len()), 0);
+    let from = client_bytes.len();
+    client_bytes.extend_from_slice(data);
+    client_bytes.resize(client_bytes.len() + padding(data.len()), 0);
     if digests.1 && !data.is_empty() {
-        let sum = crc32c::crc32c(&said[from..]);
-        said.extend(digest(sum));
+        let sum = crc32c::crc32c(&client_bytes[from..]);
+        client_bytes.extend(digest(sum));
     }
 }
 
@@ -86,7 +86,11 @@ impl<'a> PduGenerator<'a> {
     }
 
     /// Appends the next PDU. Returns false when the input is exhausted.
-    pub(super) fn generate(&mut self, checker: &mut ResponseChecker, said: &mut Vec<u8>) -> bool {
+    pub(super) fn generate(
+        &mut self,
+        checker: &mut ResponseChecker,
+        client_bytes: &mut Vec<u8>,
+    ) -> bool {
         let (input, next, task, digests) = match self {
             Self::Raw(bytes) => {
                 // Any four bytes could be parsed as a task tag, so allow responses to all of them.
@@ -95,8 +99,8 @@ impl<'a> PduGenerator<'a> {
                     checker.open.insert(u32::from_be_bytes(tag));
                 }
                 checker.open.insert(0);
-                said.extend_from_slice(std::mem::take(bytes));
-                return !said.is_empty();
+                client_bytes.extend_from_slice(std::mem::take(bytes));
+                return !client_bytes.is_empty();
             }
             Self::Fluent { input, next, task, digests } => (input, next, task, *digests),
         };
@@ -114,7 +118,7 @@ impl<'a> PduGenerator<'a> {
                 .with_u32(at::DATA_SN, u32::from(flags & 0x0f == 2))
                 .with_u32(at::BUFFER_OFFSET, wanted.offset)
                 .with_data_bytes(len as usize);
-            unit(header, &vec![flags; len as usize], digests, said);
+            unit(header, &vec![flags; len as usize], digests, client_bytes);
             return true;
         }
         let at_once = if flags & 0x40 != 0 { 0x40 } else { 0 };
@@ -158,7 +162,7 @@ impl<'a> PduGenerator<'a> {
             *next = next.plus(1);
         }
         checker.open.insert(*task);
-        unit(header, &data, digests, said);
+        unit(header, &data, digests, client_bytes);
         true
     }
 }

@@ -17,7 +17,7 @@ use std::ops::Range;
 /// The maximum number of options before the one that ends the handshake.
 const OPTIONS_MAX: usize = 48;
 /// No further request is generated once the stream has this length.
-const SAID_BYTES_MAX: usize = 1 << 20;
+const STREAM_BYTES_MAX: usize = 1 << 20;
 /// A request that announces a larger payload is a protocol violation.
 const PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 const SECTOR_BYTES: u64 = 512;
@@ -95,7 +95,7 @@ fn name(input: &mut Input<'_>) -> &'static str {
 
 /// Appends requests until the input is exhausted or the stream reaches its size limit.
 pub(super) fn requests(input: &mut Input<'_>, mode: Mode, out: &mut Vec<u8>) {
-    while !input.is_empty() && out.len() < SAID_BYTES_MAX {
+    while !input.is_empty() && out.len() < STREAM_BYTES_MAX {
         let command = match input.u8() {
             // Command 8 is undefined. All other bytes map to the standard commands.
             kind @ 0..=8 => u16::from(kind),
@@ -159,14 +159,15 @@ pub(super) struct ClientScript {
 }
 
 impl ClientScript {
-    pub(super) fn of(mode: Mode, said: &[u8]) -> Self {
+    pub(super) fn of(mode: Mode, client_bytes: &[u8]) -> Self {
         let (magic, header_bytes) = match mode {
             Mode::Simple | Mode::Structured => (REQUEST_MAGIC, REQUEST_BYTES),
             Mode::Extended => (EXTENDED_REQUEST_MAGIC, EXTENDED_REQUEST_BYTES),
         };
-        let mut all = Self { bytes: said.to_vec(), requests: Vec::new(), end: ExpectedEnd::Closed };
+        let mut all =
+            Self { bytes: client_bytes.to_vec(), requests: Vec::new(), end: ExpectedEnd::Closed };
         let mut at = 0;
-        while let Some(header) = said.get(at..at + header_bytes) {
+        while let Some(header) = client_bytes.get(at..at + header_bytes) {
             if u32::from_be_bytes(array(header)) != magic {
                 all.end = ExpectedEnd::Violation;
                 break;
@@ -195,7 +196,7 @@ impl ClientScript {
             all.bytes[at + 8..at + 16].copy_from_slice(&header.cookie.to_be_bytes());
             let payload = at + header_bytes..at + header_bytes + payload as usize;
             at = payload.end;
-            if at > said.len() {
+            if at > client_bytes.len() {
                 break;
             }
             all.requests.push(SentRequest { header, payload });

@@ -84,8 +84,9 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     ];
     let of = |tls| {
         sessions.map(|pieces| {
-            let said = pieces.iter().flat_map(|piece| [&[piece.len() as u8], *piece].concat());
-            [STARTTLS, tls].into_iter().chain(said).collect()
+            let client_bytes =
+                pieces.iter().flat_map(|piece| [&[piece.len() as u8], *piece].concat());
+            [STARTTLS, tls].into_iter().chain(client_bytes).collect()
         })
     };
     [of(0), of(1)].concat()

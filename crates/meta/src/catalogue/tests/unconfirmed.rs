@@ -4,7 +4,7 @@ use super::*;
 use crate::{Incarnation, LabelReport, ReplicaLabel};
 
 /// The report of node `n`'s replica, if its label was written from this catalogue.
-fn said(catalogue: &Catalogue, n: u128) -> LabelReport {
+fn label_report(catalogue: &Catalogue, n: u128) -> LabelReport {
     let volume = catalogue.volume(VOLUME).unwrap();
     LabelReport {
         volume: VOLUME,
@@ -16,8 +16,8 @@ fn said(catalogue: &Catalogue, n: u128) -> LabelReport {
     }
 }
 
-fn remind(n: u128, said: LabelReport) -> Command {
-    Command::ReportReplicas { disk: disk(n), replicas: vec![said] }
+fn remind(n: u128, label_report: LabelReport) -> Command {
+    Command::ReportReplicas { disk: disk(n), replicas: vec![label_report] }
 }
 
 /// `demo` on nodes 1, 2 and 3, in a cluster that has an id.
@@ -44,8 +44,8 @@ fn no_epoch_is_granted_before_a_majority_reports_its_labels() {
         reject(&mut catalogue, &grant(1, 100)),
         Rejected::VolumeUnconfirmed { heard: 0, of: 3 }
     );
-    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
-    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
+    catalogue.apply(&remind(2, label_report(&old, 2))).unwrap();
+    catalogue.apply(&remind(2, label_report(&old, 2))).unwrap();
     assert_eq!(
         reject(&mut catalogue, &grant(1, 100)),
         Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
@@ -56,7 +56,7 @@ fn no_epoch_is_granted_before_a_majority_reports_its_labels() {
         member: ReplicaMember { ready: false, ..member(4) },
     };
     assert!(matches!(reject(&mut catalogue, &add), Rejected::VolumeUnconfirmed { .. }));
-    catalogue.apply(&remind(3, said(&old, 3))).unwrap();
+    catalogue.apply(&remind(3, label_report(&old, 3))).unwrap();
     assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
     catalogue.apply(&grant(1, 100)).unwrap();
 }
@@ -81,8 +81,8 @@ fn a_newer_label_corrects_the_replica_set() {
         .unwrap();
 
     let mut catalogue = brought_back(&old);
-    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
-    catalogue.apply(&remind(2, said(&later, 2))).unwrap();
+    catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
+    catalogue.apply(&remind(2, label_report(&later, 2))).unwrap();
     let held = catalogue.volume(VOLUME).unwrap();
     assert_eq!(held.set.members, later.volume(VOLUME).unwrap().set.members);
     assert_eq!(
@@ -94,7 +94,7 @@ fn a_newer_label_corrects_the_replica_set() {
         reject(&mut catalogue, &grant(1, 100)),
         Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
     );
-    catalogue.apply(&remind(4, said(&later, 4))).unwrap();
+    catalogue.apply(&remind(4, label_report(&later, 4))).unwrap();
     catalogue.apply(&grant(1, 100)).unwrap();
 }
 
@@ -105,7 +105,7 @@ fn an_unlabelled_replica_confirms_the_set_only_if_unused_since() {
     let silent = |n, promised| LabelReport {
         replica_label: None,
         promised: Epoch::new(promised),
-        ..said(&old, n)
+        ..label_report(&old, n)
     };
     catalogue.apply(&remind(1, silent(1, 2))).unwrap();
     catalogue.apply(&remind(2, silent(2, 1))).unwrap();
@@ -127,12 +127,12 @@ fn the_survivor_of_a_recovery_may_still_report_the_old_history() {
         .apply(&Command::RecoverVolume { volume, epoch, generation, replica: replica(2), history })
         .unwrap();
     let mut catalogue = brought_back(&later);
-    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
+    catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
     assert!(
         catalogue.unconfirmed_volume(VOLUME).is_some(),
         "a replica of an abandoned history does not confirm the volume"
     );
-    catalogue.apply(&remind(2, said(&old, 2))).unwrap();
+    catalogue.apply(&remind(2, label_report(&old, 2))).unwrap();
     assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
     assert_eq!(catalogue.volume(VOLUME).unwrap().history, history);
 }
@@ -145,7 +145,7 @@ fn a_node_that_lost_its_metadata_reclaims_its_disk_under_a_new_id() {
     catalogue.apply(&Command::PutNode(node(5))).unwrap();
     let by = |disk: &DiskSpec| Command::ReportReplicas {
         disk: disk.clone(),
-        replicas: vec![said(&old, 2)],
+        replicas: vec![label_report(&old, 2)],
     };
     let held = Rejected::DiskElsewhere { disk: disk_id(2), node: node_id(2) };
     assert_eq!(reject(&mut catalogue, &by(&stranger)), held);
@@ -167,11 +167,14 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     for n in 1..=3 {
         catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(n) }).unwrap();
     }
-    catalogue.apply(&remind(1, said(&old, 1))).unwrap();
+    catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
     assert!(catalogue.volume(VOLUME).is_none(), "a report alone must not adopt the volume");
-    let adopt =
-        |said| Command::Adopt { report: Box::new(said), member: member(1), floor: Epoch::new(100) };
-    let held = volume(catalogue.apply(&adopt(said(&old, 1))));
+    let adopt = |label_report| Command::Adopt {
+        report: Box::new(label_report),
+        member: member(1),
+        floor: Epoch::new(100),
+    };
+    let held = volume(catalogue.apply(&adopt(label_report(&old, 1))));
     assert_eq!((held.name.as_str(), held.epoch.get(), held.attached), ("demo", 100, None));
     assert_eq!(held.set.members.len(), 3);
     assert!(catalogue.unconfirmed_volume(VOLUME).is_some());
@@ -188,7 +191,7 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
         volume: id,
         replica: replica(10 + n),
         replica_label: None,
-        ..said(&old, n)
+        ..label_report(&old, n)
     };
     let alone = ReplicaMember { replica: replica(11), ..member(1) };
     let adopt = Command::Adopt { report: Box::new(bare(1)), member: alone, floor: Epoch::new(100) };

@@ -63,7 +63,7 @@ pub(super) fn rest(world: &mut RepairFixture, rng: &mut ChaCha8Rng, seed: u64) {
         quiet = if world.commands == before { quiet + 1 } else { 0 };
         assert!(world.now < began + REST_TICKS, "seed {seed}: {:?}", world.moved);
     }
-    assert!(world.is_whole(), "seed {seed}: {}", world.what_is_missing());
+    assert!(world.is_healthy(), "seed {seed}: {}", world.what_is_missing());
 }
 
 /// Checks that no replica returned to a disk that it had left, even indirectly.

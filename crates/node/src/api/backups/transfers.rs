@@ -40,7 +40,7 @@ async fn ask(cluster: &Cluster, node: NodeId, query: BackupQuery) -> Vec<Transfe
     }
 }
 
-/// Sends `query` to the volume's engine's node, and returns its report of one transfer.
+/// Sends `query` to the node that runs the volume's engine, and returns its transfer report.
 pub(super) async fn report(
     cluster: &Cluster,
     volume: &Volume,

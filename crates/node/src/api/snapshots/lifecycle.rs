@@ -6,7 +6,7 @@ use crate::{
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
-        create::{self, CreateError, check_room},
+        create::{self, CreateError, check_space},
         engine_node,
     },
 };
@@ -50,7 +50,7 @@ pub(super) async fn delete(context: &NodeContext, text: &str) -> Result<(), Erro
 /// Returns the volume's name when the revert is committed.
 pub(super) async fn revert(context: &NodeContext, text: &str) -> Result<VolumeName, ErrorBody> {
     let (snapshot, volume) = current(&context.cluster, text).await?;
-    let checked = check_room(context.cluster.clone(), volume.clone()).await;
+    let checked = check_space(context.cluster.clone(), volume.clone()).await;
     checked.map_err(|error| failed(&context.cluster, error))?;
     let engine = engine_node(&context.cluster, &volume).await;
     propose(context, SnapshotChange::Revert { snapshot: snapshot.id, engine }).await?;

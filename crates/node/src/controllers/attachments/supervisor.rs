@@ -107,7 +107,8 @@ impl AttachmentSupervisor {
         let wanted =
             catalogue.volume(volume).and_then(|it| DesiredAttachment::of(it, catalogue, me));
         if let Some(task) = self.volumes.get(&volume).filter(|task| !task.desired.is_closed()) {
-            task.desired.send_if_modified(|told| std::mem::replace(told, wanted.clone()) != wanted);
+            task.desired
+                .send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
             task.touched.send_replace(());
         } else if wanted.is_some() {
             let inputs =

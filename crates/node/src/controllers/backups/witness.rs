@@ -66,7 +66,7 @@ pub(super) fn report(repository: VolumeId, seen: Seen) -> BackupCheck {
     }
 }
 
-fn is_news(seen: Seen, stored: Seen) -> bool {
+fn needs_storing(seen: Seen, stored: Seen) -> bool {
     let allowed = if seen.has_stopped() { 0 } else { LOG_OBJECTS_UNSTORED_MAX };
     seen.root > stored.root
         || seen.log_next() > stored.log_next() + allowed
@@ -100,7 +100,7 @@ impl Witness for TargetWitness {
         let mut all = self.observations.seen.lock();
         let own = all.entry((self.target.clone(), id)).or_default();
         *own = (self.url.clone(), if own.0 == self.url { own.1.merge(seen) } else { seen });
-        if is_news(seen, stored) {
+        if needs_storing(seen, stored) {
             self.observations.has_news.notify_one();
         }
     }
@@ -129,7 +129,7 @@ pub(super) async fn run(backups: &Backups) {
                 return false;
             };
             let stored = stored(volume, target);
-            news.extend(is_news(*seen, stored).then(|| (volume, key.clone(), *seen)));
+            news.extend(needs_storing(*seen, stored).then(|| (volume, key.clone(), *seen)));
             stored.merge(*seen) != stored
         });
         for (volume, (target, repository), seen) in news {

@@ -85,11 +85,12 @@ impl Reconciler {
                 .capacity_and_open_time(disk.disk)
                 .map_or(0, |(capacity, _)| capacity),
         };
-        let said = reminders.iter().map(|(said, state)| (said.replica, *state)).collect::<Vec<_>>();
-        let replicas = reminders.into_iter().map(|(said, _)| said).collect();
+        let report =
+            reminders.iter().map(|(report, state)| (report.replica, *state)).collect::<Vec<_>>();
+        let replicas = reminders.into_iter().map(|(report, _)| report).collect();
         let answered = self.propose(Command::ReportReplicas { disk: known, replicas }).await;
         if answered {
-            self.reported_labels.extend(said);
+            self.reported_labels.extend(report);
         }
         answered
     }

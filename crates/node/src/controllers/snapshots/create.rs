@@ -95,7 +95,7 @@ async fn attempt(
     } else if existing.iter().all(|it| it.lsn().is_some()) {
         return Ok(snapshots);
     }
-    each(volumes.iter().map(|volume| check_room(cluster.clone(), volume.clone()))).await?;
+    each(volumes.iter().map(|volume| check_space(cluster.clone(), volume.clone()))).await?;
     if snapshots.is_empty() {
         snapshots = begin(cluster, &volumes, label).await?;
     }
@@ -129,7 +129,7 @@ fn existing<'a>(
 }
 
 /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
-pub(crate) async fn check_room(cluster: Cluster, volume: Volume) -> Result<(), CreateError> {
+pub(crate) async fn check_space(cluster: Cluster, volume: Volume) -> Result<(), CreateError> {
     match cluster.quorum_has_room_for_snapshot(&volume).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(CreateError::NoSpace(volume.name)),

@@ -56,12 +56,12 @@ impl LocalEngine<'_> {
     }
 
     /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
-    pub(crate) async fn check_room(&self) -> Result<(), StepError> {
-        let has_room = self.cluster.quorum_has_room_for_snapshot(&self.record()?).await?;
-        has_room.then_some(()).ok_or(StepError::NoSpace)
+    pub(crate) async fn check_space(&self) -> Result<(), StepError> {
+        let has_space = self.cluster.quorum_has_room_for_snapshot(&self.record()?).await?;
+        has_space.then_some(()).ok_or(StepError::NoSpace)
     }
 
-    /// The caller has passed [`Self::check_room`].
+    /// The caller has passed [`Self::check_space`].
     pub(crate) async fn create(&self, id: SnapshotId, label: Vec<u8>) -> Result<(), StepError> {
         self.run(SnapshotAction::Create { id, label, paused: false }).await
     }
@@ -73,7 +73,7 @@ impl LocalEngine<'_> {
     pub(crate) async fn revert(&self, id: SnapshotId) -> Result<(), StepError> {
         /// The engine requires increasing serial numbers across all tasks that request reverts.
         static SERIAL: AtomicU64 = AtomicU64::new(1);
-        self.check_room().await?;
+        self.check_space().await?;
         self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
     }
 

@@ -1,7 +1,7 @@
 //! Chooses the first replicas of a clone, among the disks that have its origin.
 
 use super::{
-    create::{CreateError, check_room},
+    create::{CreateError, check_space},
     engine_node,
 };
 use crate::cluster::Cluster;
@@ -62,7 +62,7 @@ pub(crate) async fn choose_members(
     near: Option<NodeId>,
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
-    check_room(cluster.clone(), source.clone()).await?;
+    check_space(cluster.clone(), source.clone()).await?;
     let mut holders = holders(cluster, snapshot, source).await?;
     let catalogue = cluster.catalogue();
     holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);

@@ -448,12 +448,12 @@ impl World {
             Arrival::Closed => self.client_lost(index),
             Arrival::Message(Packet::Bytes(bytes)) => {
                 let Some(nbd) = &mut self.clients[index].nbd else { return Ok(()) };
-                let heard = nbd.parse(&bytes).map_err(|what| Violation {
+                let events = nbd.parse(&bytes).map_err(|what| Violation {
                     invariant: I9NoSilentCorruption,
-                    what: format!("client {index} cannot follow its node: {what}"),
+                    what: format!("client {index} cannot parse its node's reply: {what}"),
                 })?;
-                for heard in heard {
-                    self.client_parses(index, end.conn, heard)?;
+                for events in events {
+                    self.client_parses(index, end.conn, events)?;
                 }
             }
             Arrival::Message(packet) => unreachable!("a client received {packet:?}"),
@@ -465,9 +465,9 @@ impl World {
         &mut self,
         index: usize,
         conn: NetConn,
-        heard: ClientEvent,
+        events: ClientEvent,
     ) -> Result<(), Violation> {
-        match heard {
+        match events {
             ClientEvent::Welcome(size_bytes, block_bytes) => {
                 self.trace.note(&[71, index as u64, conn.0], || {
                     format!("client {index} is welcome on {}", conn.0)

@@ -54,13 +54,13 @@ impl NbdClientState {
 
     /// Parses bytes from the node, and returns the events that they complete.
     pub(super) fn parse(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, String> {
-        let mut heard = Vec::new();
+        let mut events = Vec::new();
         match self {
             Self::Greeting(mode, greeting) => {
                 greeting.received(bytes);
                 match greeting.step().map_err(|error| error.to_string())? {
                     None => {}
-                    Some(Err(_)) => heard.push(ClientEvent::Refused),
+                    Some(Err(_)) => events.push(ClientEvent::Refused),
                     Some(Ok(AgreedExport {
                         size_bytes,
                         block_bytes,
@@ -68,7 +68,7 @@ impl NbdClientState {
                         leftover,
                         ..
                     })) => {
-                        heard.push(ClientEvent::Welcome(size_bytes, block_bytes));
+                        events.push(ClientEvent::Welcome(size_bytes, block_bytes));
                         let (mode, replies) = (*mode, Replies::new(*mode, leftover));
                         *self = Self::Open { mode, allocation, replies };
                     }
@@ -83,11 +83,11 @@ impl NbdClientState {
                         NbdReply::Extents(extents) => Ok(ClientReply::Runs(runs(&extents)?)),
                         NbdReply::Error(error) => Err(error),
                     };
-                    heard.push(ClientEvent::Answer(tag, result));
+                    events.push(ClientEvent::Answer(tag, result));
                 }
             }
         }
-        Ok(heard)
+        Ok(events)
     }
 
     /// Encodes a request, and registers its expected reply.

@@ -139,10 +139,10 @@ impl World {
                 self.outbound_closed(node, process, conn, "silent");
             }
         }
-        self.give_up_greetings(node, process);
+        self.expire_handshakes(node, process);
     }
 
-    fn give_up_greetings(&mut self, node: usize, process: &mut Process) {
+    fn expire_handshakes(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
         let late: Vec<NetConn> = process
             .outbound

@@ -32,7 +32,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 impl World {
     /// How long an engine's node waits before it starts another one.
-    pub(super) fn rest_ns(&mut self, node: usize, reason: &StopReason) -> u64 {
+    pub(super) fn restart_delay_ns(&mut self, node: usize, reason: &StopReason) -> u64 {
         match reason {
             StopReason::Contradiction { .. } => REST_LONG_NS,
             _ => self.machines[node].rng.within(REST_NS / 4..REST_NS),

@@ -78,13 +78,17 @@ enum HandOverStep {
 
 impl Process {
     /// Returns the device for a volume's local clients: the engine's request queue or a relay.
-    pub(super) fn device(&self, volume: VolumeId, told: &Geometry) -> Option<Rc<dyn BlockDevice>> {
-        if let Some(request_queue) = self.request_queue(volume, told) {
+    pub(super) fn device(
+        &self,
+        volume: VolumeId,
+        advertised: &Geometry,
+    ) -> Option<Rc<dyn BlockDevice>> {
+        if let Some(request_queue) = self.request_queue(volume, advertised) {
             return Some(request_queue);
         }
         let passing = self.routes.passing.get(&volume)?;
         let relay: Rc<dyn BlockDevice> = passing.relay.clone();
-        (relay.geometry().size_bytes >= told.size_bytes).then_some(relay)
+        (relay.geometry().size_bytes >= advertised.size_bytes).then_some(relay)
     }
 
     /// Returns the connection over which this node relays a volume.
@@ -300,10 +304,10 @@ impl World {
     fn offer(&mut self, process: &mut Process) -> bool {
         let mut any = false;
         for volume in process.connections.keys().copied().collect::<Vec<_>>() {
-            let told = geometry(0, 0);
-            let Some(device) = process.device(volume, &told) else { continue };
+            let advertised = geometry(0, 0);
+            let Some(device) = process.device(volume, &advertised) else { continue };
             let offered = process.routes.offered.get(&volume);
-            if process.is_leaving(volume) && process.request_queue(volume, &told).is_some()
+            if process.is_leaving(volume) && process.request_queue(volume, &advertised).is_some()
                 || offered.is_some_and(|offered| Rc::ptr_eq(offered, &device))
             {
                 continue;
@@ -377,8 +381,8 @@ impl World {
         let known = process.view.volume(volume);
         let here = known.is_some_and(|known| known.attached.is_some_and(|at| at.node == me));
         let relays = from == me || process.view.relays(volume).any(|relays| relays == from);
-        let told = geometry(0, 0);
-        let request_queue = process.request_queue(volume, &told).filter(|_| here && relays);
+        let advertised = geometry(0, 0);
+        let request_queue = process.request_queue(volume, &advertised).filter(|_| here && relays);
         let Some(request_queue) = request_queue.filter(|_| !process.is_leaving(volume)) else {
             return Err("the volume is not served here, or not to that node".to_owned());
         };

@@ -193,7 +193,7 @@ impl World {
             return Ok(0);
         }
         if let Some(asked) = walking.questions.pop() {
-            if let Err(why) = self.put_question(node, volume.id, walking, asked) {
+            if let Err(why) = self.send_walk_request(node, volume.id, walking, asked) {
                 walking.walk.answered(asked.0, WalkResponse::Failed(why));
             }
             return Ok(0);
@@ -247,7 +247,7 @@ impl World {
         Some(&mut self.machines[to].process.as_mut()?.core)
     }
 
-    fn put_question(
+    fn send_walk_request(
         &mut self,
         node: usize,
         volume: VolumeId,

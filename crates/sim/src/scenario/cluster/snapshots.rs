@@ -240,7 +240,7 @@ impl World {
         let voters = self.metadata.catalogue().volume(id).map(|it| it.set.members.clone());
         let has_space = |voter: holdfast_meta::ReplicaMember| {
             let (core, disk) = self.shard_at(self.site_of(voter.node, voter.disk)?)?;
-            core.of_disk(disk).has_room_for_snapshot(disk, id).ok()
+            core.of_disk(disk).has_space_for_snapshot(disk, id).ok()
         };
         voters.into_iter().flatten().map(has_space).collect()
     }

@@ -136,7 +136,11 @@ impl World {
     }
 
     /// Delivers an event to an engine, and executes the resulting commands.
-    pub(super) fn tell(&mut self, number: usize, event: EngineEvent) -> Result<(), Violation> {
+    pub(super) fn deliver_event(
+        &mut self,
+        number: usize,
+        event: EngineEvent,
+    ) -> Result<(), Violation> {
         if self.engines[number].over {
             return Ok(());
         }
@@ -273,7 +277,7 @@ impl World {
         let context = Context { arrived: self.now(), io_timeout: None };
         let request = Request { tag: id.0, context, op: Op::Write { offset, data } };
         self.engines[number].writes.insert(id.0, id);
-        self.tell(number, EngineEvent::Request { session: SessionId(1), request })
+        self.deliver_event(number, EngineEvent::Request { session: SessionId(1), request })
     }
 
     /// Advances time for all running engines. As in the driver, an idle engine gets no tick.
@@ -288,7 +292,7 @@ impl World {
         for number in 0..self.engines.len() {
             let (now, boot_ms) = (self.now(), self.now_ms);
             if !self.engines[number].core.is_idle() {
-                self.tell(number, EngineEvent::Tick { now, boot_ms })?;
+                self.deliver_event(number, EngineEvent::Tick { now, boot_ms })?;
             }
         }
         Ok(())
@@ -319,6 +323,6 @@ impl World {
             }
             _ => EngineEvent::SetDecided { generation, members: voters, accepted: false },
         };
-        self.tell(number, event)
+        self.deliver_event(number, event)
     }
 }

@@ -34,8 +34,8 @@ impl World {
         }
         engine.members[at].conn = Some(conn);
         let member = MemberId(at as u8);
-        self.tell(number, EngineEvent::Lease { member, until_ms: u64::MAX - 1 })?;
-        self.tell(number, EngineEvent::MemberUp { member })
+        self.deliver_event(number, EngineEvent::Lease { member, until_ms: u64::MAX - 1 })?;
+        self.deliver_event(number, EngineEvent::MemberUp { member })
     }
 
     /// Drops a connection and its messages in transit.
@@ -52,7 +52,7 @@ impl World {
         let replica = &mut self.replicas[at];
         replica.server.close(ConnId(conn), &mut replica.disk_store, self.now_ms);
         self.run_until_idle()?;
-        self.tell(number, EngineEvent::MemberDown { member: MemberId(at as u8) })
+        self.deliver_event(number, EngineEvent::MemberDown { member: MemberId(at as u8) })
     }
 
     /// Drops a connection if a truncation is in transit on it.
@@ -126,7 +126,7 @@ impl World {
                 unreachable!("this scenario has no reads")
             }
         };
-        self.tell(number, event)
+        self.deliver_event(number, event)
     }
 
     /// Delivers a member's acknowledgement from an earlier epoch to an engine.
@@ -137,7 +137,7 @@ impl World {
         let sent = self.reference_log.last_of(epoch).map_or(Lsn::ZERO, |last| last.lsn);
         let late = late.filter(|ack| ack.durable_lsn <= sent);
         let Some(ack) = late.max_by_key(|ack| ack.durable_lsn) else { return Ok(()) };
-        self.tell(number, EngineEvent::Ack { member: MemberId(at as u8), ack })
+        self.deliver_event(number, EngineEvent::Ack { member: MemberId(at as u8), ack })
     }
 
     /// Cuts the power of a replica's machine, and restarts it.
@@ -151,7 +151,7 @@ impl World {
             let stream = &mut self.engines[number].members[at];
             if stream.conn.is_some() {
                 *stream = Default::default();
-                self.tell(number, EngineEvent::MemberDown { member: MemberId(at as u8) })?;
+                self.deliver_event(number, EngineEvent::MemberDown { member: MemberId(at as u8) })?;
             }
         }
         let from_here = self.pulls.iter().filter(|(_, (source, _))| *source == at);

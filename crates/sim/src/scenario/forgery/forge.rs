@@ -146,7 +146,7 @@ impl Case {
             let zeroes = Op::WriteZeroes { offset: 0, len: 4096, keep_allocated: true };
             self.check(world.call(zeroes)?.is_err(), "a write was accepted without the key")?;
         }
-        world.tell(EngineEvent::Damaged { block: self.block })?;
+        world.deliver_event(EngineEvent::Damaged { block: self.block })?;
         world.settle()?;
         self.check(
             world.digests(self.block.slot())?.pop() == before,

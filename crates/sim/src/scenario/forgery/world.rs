@@ -129,7 +129,7 @@ impl ForgeryWorld {
             ..config(NodeId::from_u128(3), BLOCKS, &self.pool)
         }));
         self.counters.epochs += 1;
-        self.tell(EngineEvent::Attach(Attach {
+        self.deliver_event(EngineEvent::Attach(Attach {
             epoch: Epoch::new(self.counters.epochs),
             generation: Generation::new(1),
             members: self.members().iter().collect(),
@@ -145,9 +145,9 @@ impl ForgeryWorld {
                 .for_each(|engine| engine.handle(EngineEvent::MemberUp { member }));
         }
         for member in self.members().iter() {
-            self.tell(EngineEvent::Lease { member, until_ms: u64::MAX })?;
+            self.deliver_event(EngineEvent::Lease { member, until_ms: u64::MAX })?;
             let credits = Credits { slots: 1 << 40, wal_bytes: 1 << 40 };
-            self.tell(EngineEvent::Credits { member, as_of: Lsn::ZERO, credits })?;
+            self.deliver_event(EngineEvent::Credits { member, as_of: Lsn::ZERO, credits })?;
         }
         self.settle()
     }
@@ -157,7 +157,7 @@ impl ForgeryWorld {
         self.counters.operations += 1;
         let context = Context { arrived: self.now, io_timeout: None };
         let request = Request { tag: self.counters.operations, context, op };
-        self.tell(EngineEvent::Request { session: SessionId(1), request })?;
+        self.deliver_event(EngineEvent::Request { session: SessionId(1), request })?;
         Ok(self.counters.operations)
     }
 
@@ -189,7 +189,7 @@ impl ForgeryWorld {
         }
         let nth = self.rng.within(0..self.late.len() as u64) as usize;
         let question = match self.late.swap_remove(nth) {
-            DelayedMessage::Answer(event) => return self.tell(event).map(|()| true),
+            DelayedMessage::Answer(event) => return self.deliver_event(event).map(|()| true),
             DelayedMessage::Question(question) => question,
         };
         let (EngineCommand::Read { member, tag, epoch, at, range }
@@ -206,7 +206,7 @@ impl ForgeryWorld {
         Ok(true)
     }
 
-    pub(super) fn tell(&mut self, event: EngineEvent) -> Result<(), Violation> {
+    pub(super) fn deliver_event(&mut self, event: EngineEvent) -> Result<(), Violation> {
         let (mut events, mut commands) = (vec![event], Vec::new());
         while let Some(engine) = self.engine.as_mut().filter(|_| !events.is_empty()) {
             events.drain(..).for_each(|event| engine.handle(event));

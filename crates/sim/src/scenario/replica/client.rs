@@ -69,7 +69,7 @@ impl World {
                     engine.stuck = !engine.stuck;
                 }
             }
-            180..188 => self.tell_commit(id),
+            180..188 => self.announce_commit(id),
             // A draining disk store expects to stop, so it would not finish a log move.
             188..190 if self.node().disk_store.new_log_progress().is_none() => {
                 self.node().disk_store.drain()
@@ -104,11 +104,11 @@ impl World {
     }
 
     /// Sends the commit LSN to the disk store, unless the engine withholds it.
-    pub(super) fn tell_commit(&mut self, id: VolumeId) {
+    pub(super) fn announce_commit(&mut self, id: VolumeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         let Some(node) = &mut self.node else { return };
         if node.engines.get(&id).is_some_and(|engine| !engine.stuck) {
-            volume.told = volume.acked;
+            volume.announced_commit = volume.acked;
             node.disk_store.advance_commit(id, volume.acked);
         }
     }
@@ -220,7 +220,7 @@ impl World {
         let window = volume.sent.get() - volume.acked.get();
         let credits = self.node().disk_store.credits_of(id);
         if credits.wal_bytes < bytes || window >= RECORDS_MAX {
-            self.tell_commit(id);
+            self.announce_commit(id);
             return Ok(());
         }
         if credits.slots < slots && !reserved {
@@ -287,7 +287,7 @@ impl World {
         let prev_lsn = volume.sent;
         let prev_epoch = volume.epoch_at(prev_lsn);
         if tell {
-            volume.told = volume.acked;
+            volume.announced_commit = volume.acked;
         }
         let mut records = Vec::with_capacity(sent.len());
         for sent in sent {
@@ -312,7 +312,7 @@ impl World {
             });
             records.push(Record { lsn, epoch: engine.epoch, op });
         }
-        let (last, history, commit_lsn) = (volume.sent, volume.history, volume.told);
+        let (last, history, commit_lsn) = (volume.sent, volume.history, volume.announced_commit);
         self.node().disk_store.append(Append {
             volume: id,
             history,

@@ -142,7 +142,7 @@ impl World {
             if let Some(engine) = self.node().engines.get_mut(&id) {
                 engine.stuck = false;
             }
-            self.tell_commit(id);
+            self.announce_commit(id);
         }
         self.node().disk_store.drain();
         self.turn_until("the disk store drains", |world| {

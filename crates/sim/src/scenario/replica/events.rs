@@ -264,7 +264,13 @@ impl World {
         let mut block = range.start.get();
         for bytes in segments.iter().flat_map(|segment| segment.chunks(BLOCK_BYTES)) {
             let number = BlockNo::new(block);
-            i6_reads_are_linearizable::check_block(volume, number, at, volume.told, bytes)?;
+            i6_reads_are_linearizable::check_block(
+                volume,
+                number,
+                at,
+                volume.announced_commit,
+                bytes,
+            )?;
             block += 1;
         }
         ensure(I8PersistBeforePromise, block == range.end().get(), || {
@@ -308,7 +314,12 @@ impl World {
             for number in block..block + count {
                 if !data {
                     let number = BlockNo::new(number);
-                    i9_no_silent_corruption::check_hole(volume, number, at, volume.told)?;
+                    i9_no_silent_corruption::check_hole(
+                        volume,
+                        number,
+                        at,
+                        volume.announced_commit,
+                    )?;
                 }
             }
             block += count;

@@ -80,7 +80,7 @@ impl World {
     fn help_log_move(&mut self) {
         let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
         self.node().engines.values_mut().for_each(|engine| engine.stuck = false);
-        ids.into_iter().for_each(|id| self.tell_commit(id));
+        ids.into_iter().for_each(|id| self.announce_commit(id));
         self.now_ms += HELPED_TURN_MS;
         let now_ms = self.now_ms;
         self.node().disk_store.tick(now_ms);

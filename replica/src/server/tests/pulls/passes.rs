@@ -28,14 +28,14 @@ impl Pair {
     /// Runs one catch-up, and returns the progress that it reported at each step.
     fn pass(&mut self, mut meddle: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<CatchUpProgress> {
         self.catch_up(&[COMPLETE]);
-        let (mut seen, mut said) = (Vec::new(), Vec::new());
+        let (mut seen, mut outputs) = (Vec::new(), Vec::new());
         while let Some(pull) = self.sink.server.pulls().first() {
             assert!(seen.len() < 50, "the catch-up does not end: {pull:?}");
             seen.push(pull.progress);
-            let out = self.sink.says();
-            said.extend(self.carry(out, &mut meddle));
+            let out = self.sink.replies();
+            outputs.extend(self.carry(out, &mut meddle));
         }
-        caught_up(&said);
+        caught_up(&outputs);
         assert!(seen.iter().all(|it| it.bytes == 0 || it.bytes < it.expected_bytes), "{seen:?}");
         seen
     }

@@ -80,7 +80,7 @@ impl Task<'_> {
     /// Replaces the markers by one that holds the volume's present contents, and records `stage`.
     pub(super) async fn mark(&self, stage: InflowStage) -> Result<()> {
         let (id, replicas) = (SnapshotId::random(), self.replicas());
-        replicas.check_room().await?;
+        replicas.check_space().await?;
         // The marker is noted first, so that it is deleted even if this call is cancelled.
         self.markers.lock().push_back(id);
         replicas.create(id, Inflow { stage, ..self.inflow.clone() }.to_marker()).await?;
