@@ -133,7 +133,11 @@ impl LeaseHolder {
 
     /// Describes the last grant of `from` for the node's `siblings` other shards, each of which
     /// must pass it to [`Self::follow`] at most once.
-    pub fn share(&mut self, from: NodeId, siblings: usize) -> Option<Arc<LeaseUpdate>> {
+    pub fn update_for_siblings(
+        &mut self,
+        from: NodeId,
+        siblings: usize,
+    ) -> Option<Arc<LeaseUpdate>> {
         let peer = self.peers.get_mut(&from).filter(|_| siblings > 0)?;
         peer.shared = Some(Arc::new(LeaseUpdate {
             from,

@@ -211,9 +211,9 @@ impl Overlay {
         {
             return Ok(bytes.slice((start - first) as usize..(end - first) as usize));
         }
-        let share = READ_AHEAD_BYTES / self.objects.len() as u64;
+        let budget = READ_AHEAD_BYTES / self.objects.len() as u64;
         let ahead = if sequential {
-            (start + share).min(object.byte_range(0..object.frames()).end)
+            (start + budget).min(object.byte_range(0..object.frames()).end)
         } else {
             0
         };

@@ -242,8 +242,8 @@ mod tests {
         assert_eq!(settings.store.wal_segments, Some(8));
         assert_eq!(settings.store.capacity, Some(2 << 30));
         assert_eq!(settings.timing.lease_ms, 700);
-        let share = client_bytes_default() >> 20;
-        assert!(u64::from(settings.clients.client_memory_mib.unwrap()) <= share.max(64));
+        let budget = client_bytes_default() >> 20;
+        assert!(u64::from(settings.clients.client_memory_mib.unwrap()) <= budget.max(64));
         assert_eq!(settings.network.listen, "127.0.0.1:10820".parse().unwrap());
         assert_eq!(settings.network.nbd.0, Some("127.0.0.1:10810".parse().unwrap()));
         assert_eq!(settings.network.api.0, Some("127.0.0.1:10830".parse().unwrap()));

@@ -13,7 +13,7 @@ use openraft::{EntryPayload, LeaderId};
 /// Why a snapshot cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(transparent)]
-pub struct BadSnapshot(snapshot::DecodeError);
+pub struct BadRaftSnapshot(snapshot::DecodeError);
 
 /// Why a peer's message cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,13 +35,13 @@ pub enum ProposalResult {
 
 impl FuzzStateMachine {
     /// Decodes a snapshot, or returns why it is invalid.
-    pub fn load(snapshot: &[u8]) -> Result<Self, BadSnapshot> {
-        snapshot::decode(snapshot).map(Self).map_err(BadSnapshot)
+    pub fn load(snapshot: &[u8]) -> Result<Self, BadRaftSnapshot> {
+        snapshot::decode(snapshot).map(Self).map_err(BadRaftSnapshot)
     }
 
     /// Encodes the state as a snapshot.
     #[must_use]
-    pub fn snapshot(&self) -> Vec<u8> {
+    pub fn raft_snapshot(&self) -> Vec<u8> {
         snapshot::encode(&self.0)
     }
 

@@ -32,7 +32,7 @@ macro_rules! as_text {
 }
 pub(crate) use as_text;
 
-/// A volume's name: `[a-z0-9][a-z0-9-]{0,62}`. The read-only export of a snapshot is a volume named
+/// A volume's name: `[a-z0-9][a-z0-9-]{0,62}`. The read-only view of a snapshot is a volume named
 /// `VOLUME@SNAPSHOT`. [`FromStr`] refuses that form, so that users cannot create such a volume.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -74,9 +74,9 @@ fn nearest(name: &str) -> String {
 }
 
 impl VolumeName {
-    /// Parses the name of a volume or of a snapshot's export.
+    /// Parses the name of a volume or of a snapshot's view.
     #[must_use]
-    pub fn parse_export(text: &str) -> Option<Self> {
+    pub fn parse_with_snapshot(text: &str) -> Option<Self> {
         match text.split_once('@') {
             Some((volume, snapshot)) => {
                 Some(volume.parse::<Self>().ok()?.at(&snapshot.parse().ok()?))
@@ -85,15 +85,15 @@ impl VolumeName {
         }
     }
 
-    /// `VOLUME@SNAPSHOT`, which names a snapshot of this volume and its export.
+    /// `VOLUME@SNAPSHOT`, which names a snapshot of this volume and its view.
     #[must_use]
     pub fn at(&self, snapshot: &SnapshotName) -> Self {
         Self(format!("{self}@{snapshot}"))
     }
 
-    /// Whether this is the name of a snapshot's export.
+    /// Whether this is the name of a snapshot's view.
     #[must_use]
-    pub fn is_snapshot_export(&self) -> bool {
+    pub fn is_snapshot_view(&self) -> bool {
         self.0.contains('@')
     }
 }
@@ -148,7 +148,7 @@ impl TryFrom<String> for VolumeName {
     type Error = BadName;
 
     fn try_from(s: String) -> Result<Self, BadName> {
-        Self::parse_export(&s).ok_or(BadName(s))
+        Self::parse_with_snapshot(&s).ok_or(BadName(s))
     }
 }
 

@@ -40,7 +40,7 @@ pub enum ReplicaAction {
         new: NewVolume,
         /// The snapshot on the same disk that the clone starts from.
         origin: SnapshotId,
-        /// Whether the clone is the export of that snapshot.
+        /// Whether the clone is the view of that snapshot.
         read_only: bool,
     },
     /// Delete the replica, and then propose `ReplicaGone`.
@@ -154,7 +154,7 @@ fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
         Some(origin) => ReplicaAction::CreateClone {
             new: NewVolume { blocks: origin.size_bytes / BLOCK_BYTES as u64, ..new },
             origin: origin.snapshot,
-            read_only: volume.name.is_snapshot_export(),
+            read_only: volume.name.is_snapshot_view(),
         },
         None => ReplicaAction::Create(new),
     }

@@ -269,7 +269,7 @@ counts! {
     /// Replicas of clones that were added on other disks.
     clone_replicas_added,
     /// Replicas of read-only clones that were compared with their origin.
-    exports_compared,
+    snapshot_views_compared,
     /// Origins that a disk was allowed to merge.
     origins_released,
     /// Snapshots of one replica that were compared with the committed state.

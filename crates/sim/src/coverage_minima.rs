@@ -166,7 +166,7 @@ const CLUSTER: &[(&str, u64)] = &[
     ("clone_replicas_added", 50),
     ("origins_deleted", 80),
     ("origins_released", 20),
-    ("exports_compared", 1_000),
+    ("snapshot_views_compared", 1_000),
     ("snapshots_compared", 25_000),
     ("changes_compared", 5_000),
     ("reachability_checks", 3_000),

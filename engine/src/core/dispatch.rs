@@ -92,7 +92,9 @@ impl EngineCore {
             EngineEvent::Detach { deadline } => self.detach(deadline)?,
             EngineEvent::Qos(config) => self.requests.throttle.configure(config),
             EngineEvent::LiftThrottle { until } => self.requests.throttle.lift(until),
-            EngineEvent::Share { member, share } => self.requests.throttle.share(member, share),
+            EngineEvent::DiskShare { member, share } => {
+                self.requests.throttle.set_disk_share(member, share)
+            }
         }
         Ok(())
     }

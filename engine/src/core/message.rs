@@ -246,7 +246,7 @@ pub enum EngineEvent {
         until: Instant,
     },
     /// Answers [`EngineCommand::Load`].
-    Share {
+    DiskShare {
         /// The member that answered.
         member: MemberId,
         /// The volume's share of that member's disk.
@@ -362,7 +362,7 @@ pub enum EngineCommand {
         /// The engine's epoch.
         epoch: Epoch,
     },
-    /// Reports the volume's load on a member's disk. Answered by [`EngineEvent::Share`].
+    /// Reports the volume's load on a member's disk. Answered by [`EngineEvent::DiskShare`].
     Load {
         /// The member that receives the report.
         member: MemberId,

@@ -23,7 +23,7 @@ pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// A request costs as much as one more request for each multiple of this size.
 const BYTES_PER_REQUEST: usize = 32 << 10;
 /// A share is dropped unless its replica confirms it within this time.
-const SHARE_LIFETIME: Duration = Duration::from_millis(500);
+const DISK_SHARE_LIFETIME: Duration = Duration::from_millis(500);
 
 /// The bit that marks the id of a session whose requests use only the disk capacity that clients
 /// leave idle, such as the reads of a backup. They are exempt from the volume's limits.
@@ -42,7 +42,7 @@ pub struct QosConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ThrottleCause {
     Limit,
-    Share,
+    DiskShare,
 }
 
 /// What a started request adds to the volume's load.
@@ -145,8 +145,8 @@ impl Throttle {
         let in_flight = self.meter.depth();
         let cause = match self.depth_max {
             _ if in_debt_until.is_some() => ThrottleCause::Limit,
-            _ if yields_until.is_some() => ThrottleCause::Share,
-            Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::Share,
+            _ if yields_until.is_some() => ThrottleCause::DiskShare,
+            Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::DiskShare,
             _ => return true,
         };
         self.cause = Some(cause);
@@ -192,7 +192,7 @@ impl Throttle {
     #[inline]
     pub(super) fn tick(&mut self, now: Instant, waiting: usize, stats: &mut VolumeStats) -> bool {
         // Requests that wait for the volume's own limits do not count as demand on the disks.
-        let demand = if self.cause == Some(ThrottleCause::Share) { waiting } else { 0 };
+        let demand = if self.cause == Some(ThrottleCause::DiskShare) { waiting } else { 0 };
         let elapsed_ns = self.meter.advance(now, demand);
         if let Some(cause) = self.cause {
             stats.throttled(cause, elapsed_ns);
@@ -227,7 +227,7 @@ impl Throttle {
     }
 
     /// Records a member's reply to a load report.
-    pub(super) fn share(&mut self, member: MemberId, share: DiskShare) {
+    pub(super) fn set_disk_share(&mut self, member: MemberId, share: DiskShare) {
         if let (Some(now), Some(held)) =
             (self.meter.now(), self.shares.get_mut(usize::from(member.0)))
         {
@@ -237,7 +237,8 @@ impl Throttle {
     }
 
     fn apply_shares(&mut self, now: Instant) {
-        let current = self.shares.iter().flatten().filter(|(_, at)| now < *at + SHARE_LIFETIME);
+        let current =
+            self.shares.iter().flatten().filter(|(_, at)| now < *at + DISK_SHARE_LIFETIME);
         self.depth_max = current.clone().filter_map(|(share, _)| share.depth).min();
         let rate = current.filter_map(|(share, _)| share.background_bytes_per_s).min();
         self.background_bytes.set_smooth_rate(rate.unwrap_or(0));

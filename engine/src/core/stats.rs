@@ -87,7 +87,7 @@ impl VolumeStats {
     pub(super) fn throttled(&mut self, cause: ThrottleCause, ns: u64) {
         match cause {
             ThrottleCause::Limit => self.counters.limited_ns += ns,
-            ThrottleCause::Share => self.counters.yielded_ns += ns,
+            ThrottleCause::DiskShare => self.counters.yielded_ns += ns,
         }
     }
 

@@ -16,7 +16,7 @@ use holdfast_wire::{BlockCrcs, Credits, RecordOp};
 
 /// A long write yields to the next write whenever it reaches a multiple of this block number, so
 /// that zeroing a whole volume does not block other writes.
-const SHARE_BLOCKS: u64 = (4 << 20) / BLOCK_BYTES as u64;
+const YIELD_BLOCKS: u64 = (4 << 20) / BLOCK_BYTES as u64;
 
 /// The outcome of an attempt to sequence a write.
 enum SequenceOutcome {
@@ -223,7 +223,7 @@ impl Sequencer<'_> {
             // their replies in LSN order.
             let next = cut.range.end();
             let ends = self.requests.ops.write(id).is_none_or(|write| write.end() == next);
-            if !ends && next.get().is_multiple_of(SHARE_BLOCKS) {
+            if !ends && next.get().is_multiple_of(YIELD_BLOCKS) {
                 return SequenceOutcome::Shared;
             }
         }

@@ -232,7 +232,9 @@ impl ShardState {
 async fn hold_own(inner: Rc<ShardState>) {
     loop {
         let now_ms = inner.clock.now_ms();
-        inner.siblings.share(inner.core.borrow_mut().renew_own_lease(now_ms, &mut NoopObserver));
+        inner
+            .siblings
+            .broadcast(inner.core.borrow_mut().renew_own_lease(now_ms, &mut NoopObserver));
         sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
     }
 }
@@ -278,7 +280,12 @@ async fn renew(
     let grant = timeout(silence, asked).await.unwrap_or(Err(GreetingError::TimedOut))?;
     // This stops any engines that were fenced, which the next renewal confirms.
     let now_ms = inner.clock.now_ms();
-    inner.siblings.share(inner.core.borrow_mut().granted(now_ms, node, &grant, &mut NoopObserver));
+    inner.siblings.broadcast(inner.core.borrow_mut().granted(
+        now_ms,
+        node,
+        &grant,
+        &mut NoopObserver,
+    ));
     inner.peer_is(node, true, None);
     sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
     Ok(())

@@ -44,7 +44,7 @@ impl Siblings {
     }
 
     /// Passes a grant to the other shards without waiting for any of them.
-    pub(super) fn share(&self, update: Option<Arc<LeaseUpdate>>) {
+    pub(super) fn broadcast(&self, update: Option<Arc<LeaseUpdate>>) {
         let Some(update) = update else { return };
         for follower in &*self.followers {
             // A shard whose queue is full misses the update. A later one makes up for it.

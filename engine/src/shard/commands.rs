@@ -89,7 +89,7 @@ impl AttachedVolume {
             EngineCommand::Release { epoch, .. } => server.local_release(volume, epoch),
             EngineCommand::Load { member, load } => {
                 let share = disk_store.report_load(volume, load, now.boot_ms);
-                self.request_queue.queue_event(EngineEvent::Share { member, share });
+                self.request_queue.queue_event(EngineEvent::DiskShare { member, share });
             }
             EngineCommand::ProposeSet { .. }
             | EngineCommand::Dropped { .. }

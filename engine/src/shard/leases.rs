@@ -36,7 +36,7 @@ impl ShardCore {
     ) -> Option<Arc<LeaseUpdate>> {
         let fenced = self.leases.granted(now_ms, from, grant);
         self.act_on_grant(from, &fenced, observer);
-        self.leases.share(from, self.siblings)
+        self.leases.update_for_siblings(from, self.siblings)
     }
 
     /// Renews the node's lease from itself, which covers the replicas that its engines reach on

@@ -120,7 +120,7 @@ impl MemberStream {
             FromReplica::Credits { as_of, slots, wal_bytes } => {
                 EngineEvent::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
             }
-            FromReplica::Share(share) => EngineEvent::Share { member, share },
+            FromReplica::Share(share) => EngineEvent::DiskShare { member, share },
             FromReplica::CaughtUp(session, result) => {
                 EngineEvent::CaughtUp { member, session, result }
             }

@@ -9,7 +9,7 @@
 //!   flight and hold back the rest. [`Connections::resume_with`] resumes them on another device. Clients
 //!   see only a short delay, except that an identified connection is closed and must reconnect.
 
-use super::memory::{DeviceShare, MemoryBudget, MemoryPool, STALLED_MAX, StallWatcher};
+use super::memory::{DeviceUsage, MemoryBudget, MemoryPool, STALLED_MAX, StallWatcher};
 use holdfast_block::{ArrivalOrder, BlockDevice, PeerProbe, Session, Writer, Writers};
 use std::{
     cell::{Cell, RefCell},
@@ -48,7 +48,7 @@ pub struct Connections {
 struct RegistryState {
     memory: MemoryPool,
     /// The memory that these connections have borrowed in total.
-    share: Rc<DeviceShare>,
+    usage: Rc<DeviceUsage>,
     entries: RefCell<Vec<Rc<ConnectionEntry>>>,
     writers: Writers,
     directive: RefCell<Directive>,
@@ -205,7 +205,7 @@ impl Connections {
 
     /// Opens a memory budget for a new connection.
     pub(crate) fn memory_budget(&self) -> MemoryBudget {
-        self.shared.memory.open(self.shared.share.clone())
+        self.shared.memory.open(self.shared.usage.clone())
     }
 
     pub(crate) fn join(

@@ -96,7 +96,7 @@ struct PoolState {
 
 /// The memory that all connections of one device have borrowed.
 #[derive(Debug, Default)]
-pub(crate) struct DeviceShare {
+pub(crate) struct DeviceUsage {
     borrowed: Cell<usize>,
     /// The last queue pass in which one of these connections could not be served. The device's
     /// other connections wait behind it in that pass.
@@ -117,7 +117,7 @@ pub(crate) struct MemoryBudget(Rc<BudgetAccount>);
 #[derive(Debug)]
 struct BudgetAccount {
     pool: Rc<PoolState>,
-    share: Rc<DeviceShare>,
+    usage: Rc<DeviceUsage>,
     own: Cell<usize>,
     borrowed: Cell<usize>,
     /// The number of bytes that the connection is waiting for, or zero.
@@ -161,11 +161,11 @@ impl MemoryPool {
         self.pool.queue.borrow().len()
     }
 
-    pub(crate) fn open(&self, share: Rc<DeviceShare>) -> MemoryBudget {
+    pub(crate) fn open(&self, usage: Rc<DeviceUsage>) -> MemoryBudget {
         self.pool.node.connections.fetch_add(1, Relaxed);
         MemoryBudget(Rc::new(BudgetAccount {
             pool: self.pool.clone(),
-            share,
+            usage,
             own: Cell::new(0),
             borrowed: Cell::new(0),
             wanted: Cell::new(0),
@@ -191,7 +191,7 @@ impl PoolState {
     }
 
     fn fits(&self, account: &BudgetAccount, bytes: usize) -> bool {
-        let borrowed = account.share.borrowed.get();
+        let borrowed = account.usage.borrowed.get();
         let needed = if borrowed == 0 { bytes } else { borrowed + bytes };
         needed <= self.free_bytes()
     }
@@ -199,13 +199,13 @@ impl PoolState {
     fn lend(&self, account: &BudgetAccount, bytes: usize) {
         self.lent.set(self.lent.get() + bytes);
         account.borrowed.set(account.borrowed.get() + bytes);
-        account.share.borrowed.set(account.share.borrowed.get() + bytes);
+        account.usage.borrowed.set(account.usage.borrowed.get() + bytes);
     }
 
     fn take_back(&self, account: &BudgetAccount, bytes: usize) {
         self.lent.set(self.lent.get() - bytes);
         account.borrowed.set(account.borrowed.get() - bytes);
-        account.share.borrowed.set(account.share.borrowed.get() - bytes);
+        account.usage.borrowed.set(account.usage.borrowed.get() - bytes);
     }
 
     /// Grants memory to waiting connections, in order, as far as it is available.
@@ -222,14 +222,14 @@ impl PoolState {
             if bytes == 0 {
                 return false;
             }
-            if is_reserved || account.share.waits.get() == pass {
+            if is_reserved || account.usage.waits.get() == pass {
                 return true;
             }
             if !self.fits(account, bytes) {
-                account.share.waits.set(pass);
+                account.usage.waits.set(pass);
                 // Reserve nothing for a device that has loans: it waits for its own requests to
                 // end.
-                is_reserved = self.keeps.get() && account.share.borrowed.get() == 0;
+                is_reserved = self.keeps.get() && account.usage.borrowed.get() == 0;
                 return true;
             }
             self.lend(account, bytes);

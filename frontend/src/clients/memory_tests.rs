@@ -69,7 +69,7 @@ fn small_requests_are_not_starved_by_large_ones() {
 #[test]
 fn a_stuck_device_takes_at_most_half_of_the_pool() {
     let memory = memory(256 * MIB, 17);
-    let stuck: Rc<DeviceShare> = Rc::default();
+    let stuck: Rc<DeviceUsage> = Rc::default();
     let clients: Vec<_> = (0..16).map(|_| memory.open(stuck.clone())).collect();
     let taken = clients.iter().filter(|client| client.take(32 * MIB).is_some()).count();
     assert_eq!(taken, 4);

@@ -48,32 +48,32 @@ pub(super) struct VolumeTotals {
 
 impl UnappliedTotals {
     /// Accounts for a new, unsettled record, and returns its charge.
-    pub(super) fn add(&mut self, share: &mut VolumeTotals, op: &LogOp) -> u64 {
+    pub(super) fn add(&mut self, totals: &mut VolumeTotals, op: &LogOp) -> u64 {
         if let LogOp::Write { payload: Some(payload), .. } = op {
             self.cached += payload.len() as u64;
         }
         let charge = op.charge();
         self.unapplied += charge;
-        self.active += u64::from(share.unapplied == 0);
-        share.unapplied += charge;
+        self.active += u64::from(totals.unapplied == 0);
+        totals.unapplied += charge;
         charge
     }
 
     /// Accounts for newly settled records with a total charge of `charge`.
-    pub(super) fn settle(&mut self, share: &mut VolumeTotals, charge: u64) {
+    pub(super) fn settle(&mut self, totals: &mut VolumeTotals, charge: u64) {
         self.settled += charge;
-        share.settled += charge;
+        totals.settled += charge;
     }
 
     /// Removes the charge of a record that leaves the log.
-    pub(super) fn remove(&mut self, share: &mut VolumeTotals, record: &LogRecord, settled: bool) {
+    pub(super) fn remove(&mut self, totals: &mut VolumeTotals, record: &LogRecord, settled: bool) {
         let charge = record.op.charge();
         self.unapplied -= charge;
-        share.unapplied -= charge;
-        self.active -= u64::from(share.unapplied == 0);
+        totals.unapplied -= charge;
+        self.active -= u64::from(totals.unapplied == 0);
         if settled {
             self.settled -= charge;
-            share.settled -= charge;
+            totals.settled -= charge;
         } else if is_logged(record) {
             self.carry -= carry_charge(record);
         }

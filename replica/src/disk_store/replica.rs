@@ -55,7 +55,7 @@ pub(super) struct Replica {
     /// The replica's label ([`super::DiskStore::set_replica_label`]).
     pub(super) replica_label: Arc<[u8]>,
     /// The charge of its unapplied records.
-    pub(super) share: VolumeTotals,
+    pub(super) totals: VolumeTotals,
     /// When its hold ends.
     pub(super) held_until_ms: Option<u64>,
     /// The last acknowledgement sent.
@@ -91,7 +91,7 @@ impl Replica {
             fetched: Lsn::ZERO,
             fetched_stored: Lsn::ZERO,
             replica_label: Arc::default(),
-            share: VolumeTotals::default(),
+            totals: VolumeTotals::default(),
             held_until_ms: None,
             acked: None,
             ack_due: false,

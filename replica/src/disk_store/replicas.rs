@@ -203,12 +203,12 @@ impl ReplicaTable {
             || volume.has_written(&self.nodes, slot)
     }
 
-    /// Returns the WAL bytes left in the volume's share, or `None` if its share imposes no limit.
-    pub(super) fn share_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
+    /// Returns the WAL bytes left in the volume's quota, or `None` if its quota imposes no limit.
+    pub(super) fn wal_quota_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
         let volume = self.get(at)?;
-        let share = &volume.share;
-        let settled = if volume.log.held().is_some() { 0 } else { share.settled };
-        let stuck = share.unapplied - settled;
+        let totals = &volume.totals;
+        let settled = if volume.log.held().is_some() { 0 } else { totals.settled };
+        let stuck = totals.unapplied - settled;
         let left = limits.unapplied_max.saturating_sub(self.totals.unapplied);
         let left = left.min(limits.ring_capacity.saturating_sub(stuck));
         (stuck > 0).then(|| left.saturating_sub(stuck) / 2)
@@ -223,9 +223,9 @@ impl ReplicaTable {
         let log = std::mem::replace(&mut volume.log, empty);
         let mut count = 0;
         for (lsn, record) in log.records() {
-            let charge = self.totals.add(&mut volume.share, &record.op);
+            let charge = self.totals.add(&mut volume.totals, &record.op);
             if lsn <= log.settled() {
-                self.totals.settle(&mut volume.share, charge);
+                self.totals.settle(&mut volume.totals, charge);
             } else {
                 self.totals.carry += carry_charge(record);
             }
@@ -249,7 +249,7 @@ impl ReplicaTable {
         let Some(volume) = self.all.get_mut(at) else {
             unreachable!("the replica that accepted the record exists")
         };
-        let charge = self.totals.add(&mut volume.share, &record.op);
+        let charge = self.totals.add(&mut volume.totals, &record.op);
         self.totals.outgoing += charge;
         volume.index_record(&mut self.nodes, storage, lsn, &record.op);
         if matches!(record.op, LogOp::Snapshot(_)) {
@@ -270,7 +270,7 @@ impl ReplicaTable {
     }
 
     /// Accounts for the records settled since `before`, which no longer need carry-forward space.
-    /// If there were any, returns the previous value of `share_left`.
+    /// If there were any, returns the previous value of `wal_quota_left`.
     #[must_use]
     pub(super) fn settled_since(
         &mut self,
@@ -294,8 +294,8 @@ impl ReplicaTable {
         if charge == 0 {
             return None;
         }
-        let left = self.share_left(at, limits);
-        self.totals.settle(&mut self.all.get_mut(at)?.share, charge);
+        let left = self.wal_quota_left(at, limits);
+        self.totals.settle(&mut self.all.get_mut(at)?.totals, charge);
         left
     }
 
@@ -396,7 +396,7 @@ impl ReplicaTable {
             if let LogOp::Snapshot(SnapshotOp::Delete { id }) = &record.op {
                 self.deleted_snapshots.push((volume.id, *id));
             }
-            self.totals.remove(&mut volume.share, &record, true);
+            self.totals.remove(&mut volume.totals, &record, true);
             *charge += record.op.charge();
         }
         volume.log.step(LogTransition::Applied(target));
@@ -437,7 +437,7 @@ impl ReplicaTable {
                 }
             }
             space.hold_fresh(entry, &record);
-            self.totals.remove(&mut volume.share, &record, false);
+            self.totals.remove(&mut volume.totals, &record, false);
         }
         volume.log.step(LogTransition::Truncate(last));
         space.forget_pages(volume.snapshot_ops.keep(volume.log.applied(), last));
@@ -453,7 +453,7 @@ impl ReplicaTable {
         let settled = volume.log.settled();
         while let Some((lsn, record)) = volume.log.pop() {
             space.hold_fresh(entry, &record);
-            self.totals.remove(&mut volume.share, &record, lsn <= settled);
+            self.totals.remove(&mut volume.totals, &record, lsn <= settled);
         }
         space.release_all(&volume.index);
         space.forget_pages(volume.snapshot_ops.keep(Lsn::ZERO, Lsn::ZERO));

@@ -87,7 +87,7 @@ impl DiskStore {
         self.peers.awaited.end_old_tracking(&mut self.replicas, now_ms);
         for id in self.creditor().holds_in_the_way() {
             self.replicas.end_hold(id);
-            self.storage.space.short_share_grew();
+            self.storage.space.short_wal_quota_grew();
         }
         self.storage.tick(now_ms);
     }

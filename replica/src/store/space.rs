@@ -256,7 +256,7 @@ impl SlotStore {
     /// Whether `pages` more pages may become shared while `reserved` slots are promised. This may
     /// take half of the checkpoint headroom, so that a snapshot that had enough space when it was
     /// requested does not block the log.
-    pub(crate) fn may_share(&self, pages: u64, reserved: u64) -> bool {
+    pub(crate) fn may_share_pages(&self, pages: u64, reserved: u64) -> bool {
         let free = self.slots.total(SlotState::Free).saturating_sub(reserved);
         self.next_free_pages() + free * SLOT_PAGES
             >= self.pages_wanted() / 2 + self.copy_pages() + pages

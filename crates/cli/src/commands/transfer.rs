@@ -30,7 +30,7 @@ const CERTIFICATE_LIFETIME_S: u64 = 7 * 86_400;
 ///
 /// A secure cluster admits a remote client only with a certificate, which cannot predate its volume.
 /// Without `certificates`, one is therefore issued for this copy and then revoked.
-async fn with_export(
+async fn with_nbd_export(
     client: &Client,
     status: &Status,
     volume: &VolumeStatus,

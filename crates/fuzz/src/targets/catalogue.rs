@@ -62,9 +62,11 @@ fn run(input: &[u8], labels: &mut Labels) {
         mode::COMMANDS => commands(&mut input, FuzzStateMachine::default(), labels),
         mode::SNAPSHOT => {
             let body = input.rest();
-            BODY_VERSIONS.iter().for_each(|version| snapshot(&with_header(*version, body), labels));
+            BODY_VERSIONS
+                .iter()
+                .for_each(|version| raft_snapshot(&with_header(*version, body), labels));
         }
-        mode::RAW => snapshot(input.rest(), labels),
+        mode::RAW => raft_snapshot(input.rest(), labels),
         mode::REQUEST => {
             let message = versioned(input.rest());
             match request(&message) {
@@ -114,7 +116,7 @@ fn with_header(version: u32, body: &[u8]) -> Vec<u8> {
     snapshot
 }
 
-fn snapshot(bytes: &[u8], labels: &mut Labels) {
+fn raft_snapshot(bytes: &[u8], labels: &mut Labels) {
     let machine = match FuzzStateMachine::load(bytes) {
         Ok(machine) => machine,
         Err(why) => {
@@ -124,8 +126,8 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
         }
     };
     labels.see(format_args!("snapshot: taken"));
-    let again = machine.snapshot();
-    let back = FuzzStateMachine::load(&again).map(|machine| machine.snapshot());
+    let again = machine.raft_snapshot();
+    let back = FuzzStateMachine::load(&again).map(|machine| machine.raft_snapshot());
     assert!(back.as_ref() == Ok(&again), "the snapshot does not round-trip");
     if again[8] == 12 {
         labels.see(format_args!("snapshot: tagged"));
@@ -143,7 +145,7 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
         let command = command(&mut Input::new(&front), &known);
         machine.apply(INDEX + u64::from(kind), (1 << 100) + u128::from(kind), INDEX, command);
     }
-    let _ = machine.snapshot();
+    let _ = machine.raft_snapshot();
 }
 
 fn stored(bytes: &[u8], labels: &mut Labels) {
@@ -409,8 +411,8 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
             assert!(before == *first.catalogue(), "a retried proposal changed the catalogue");
         }
         if how % 16 == 2 {
-            let snapshot = second.snapshot();
-            assert_eq!(snapshot, first.snapshot(), "snapshots differ");
+            let snapshot = second.raft_snapshot();
+            assert_eq!(snapshot, first.raft_snapshot(), "snapshots differ");
             match FuzzStateMachine::load(&snapshot) {
                 Ok(machine) => second = machine,
                 Err(why) => panic!("the catalogue rejects its own snapshot: {why}"),
@@ -582,7 +584,7 @@ fn seeds() -> Vec<Vec<u8>> {
         index += 1;
         machine.apply(index, u128::from(index), 0, command(&mut Input::new(&front), &known));
     }
-    let bytes = machine.snapshot();
+    let bytes = machine.raft_snapshot();
     let mut body = vec![mode::SNAPSHOT];
     body.extend_from_slice(&bytes[HEADER_BYTES..]);
     let mut raw = vec![mode::RAW];

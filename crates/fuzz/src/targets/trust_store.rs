@@ -77,7 +77,9 @@ fn run(input: &[u8], labels: &mut Labels) {
     }
     let reached = machine.catalogue().trust_store().generation().min(2) as usize;
     labels.see(format_args!("{}", ["plain", "secured", "rotated"][reached]));
-    assert!(sure(FuzzStateMachine::load(&machine.snapshot())).catalogue() == machine.catalogue());
+    assert!(
+        sure(FuzzStateMachine::load(&machine.raft_snapshot())).catalogue() == machine.catalogue()
+    );
 }
 
 fn command(kind: Kind, input: &mut Input<'_>, catalogue: &Catalogue) -> Command {

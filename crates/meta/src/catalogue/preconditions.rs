@@ -96,7 +96,7 @@ impl Catalogue {
             VolumeChange::Delete => self.delete_volume(volume),
             VolumeChange::Resize { size_bytes } => self.resize(volume, size_bytes),
             VolumeChange::Share { node, read_only } => {
-                self.share(&held, Attachment { node, read_only })
+                self.attach_shared(&held, Attachment { node, read_only })
             }
             VolumeChange::Release { node } => self.release(&held, node),
             VolumeChange::AddPath { node } => {

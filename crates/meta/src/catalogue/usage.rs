@@ -41,7 +41,7 @@ impl Catalogue {
     }
 
     /// Adds a user to a volume that is detached, or shared with the same access mode.
-    pub(super) fn share(
+    pub(super) fn attach_shared(
         &mut self,
         held: &Volume,
         by: Attachment,

@@ -33,21 +33,21 @@ pub(super) enum IndexKey {
     Encrypted,
     /// The volume has state that release 0.1 cannot store.
     Level2,
-    /// The volume is a clone or the export of this snapshot.
+    /// The volume is a clone or the view of this snapshot.
     Origin(SnapshotId),
     /// Some of the volume's first replicas have yet to be cloned from this snapshot.
     Pins(SnapshotId),
-    /// The volume is the export of a snapshot, and is not attached.
-    IdleExport,
+    /// The volume is the view of a snapshot, and is not attached.
+    IdleSnapshotView,
     /// The volume is retained and checked, and no revert of it is pending or has succeeded.
     Unreverted,
     /// The volume uses a backup target, or has had a backup.
     Backups,
-    /// The volume is an export from which backups of this volume are read.
+    /// The volume is a snapshot view from which backups of this volume are read.
     JobsOf(VolumeId),
     /// The volume has a waiting or running restore drill.
     DrillRequested,
-    /// The volume is the export that a restore drill of this volume reads.
+    /// The volume is the view that a restore drill of this volume reads.
     DrillOf(VolumeId),
 }
 
@@ -55,8 +55,8 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
-        let is_idle_export = volume.is_internal() && !volume.has_transfer();
-        keys.extend(is_idle_export.then_some(IndexKey::IdleExport));
+        let is_idle_view = volume.is_internal() && !volume.has_transfer();
+        keys.extend(is_idle_view.then_some(IndexKey::IdleSnapshotView));
     }
     if volume.is_retained() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));

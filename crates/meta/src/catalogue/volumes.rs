@@ -120,8 +120,8 @@ impl Catalogue {
         for snapshot in self.snapshots_of(id).map(|it| it.id).collect::<Vec<_>>() {
             self.snapshots.remove(snapshot);
         }
-        if let Some(export) = self.drill_export(id).cloned() {
-            self.drop_drill_job(export);
+        if let Some(view) = self.drill_view(id).cloned() {
+            self.drop_drill_job(view);
         }
         let deleted = Volume {
             phase: LifecyclePhase::Deleting,

@@ -9,7 +9,9 @@ use super::receive::RaftSnapshotReceiver;
 use super::startup::{StartupState, stopped};
 use super::timing;
 use super::{MetaConfig, MetaError, MetaStatus, Transport, Tuning};
-use crate::raft::{LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::SNAPSHOT_BYTES_MAX};
+use crate::raft::{
+    LogId, Metrics, Raft, RaftId, ReplicatedState, snapshot::RAFT_SNAPSHOT_BYTES_MAX,
+};
 use crate::store::{MetaStore, key};
 use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
@@ -324,7 +326,7 @@ fn raft_config(config: &MetaConfig, tuning: Tuning) -> Result<openraft::Config, 
         election_timeout_min,
         election_timeout_max,
         // This is only an upper bound. `RaftPeer` applies the timeout for the actual size.
-        install_snapshot_timeout: timing::snapshot_chunk_timeout(SNAPSHOT_BYTES_MAX as u64)
+        install_snapshot_timeout: timing::snapshot_chunk_timeout(RAFT_SNAPSHOT_BYTES_MAX as u64)
             .as_millis() as u64,
         max_payload_entries: APPEND_ENTRIES,
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,

@@ -1,7 +1,7 @@
 //! Receives a snapshot in chunks. It is validated before Raft sees it, because a peer's input must
 //! not be able to stop this node.
 
-use crate::raft::snapshot::{self, SNAPSHOT_BYTES_MAX};
+use crate::raft::snapshot::{self, RAFT_SNAPSHOT_BYTES_MAX};
 use crate::raft::{LogId, StoredMembership};
 
 /// The chunks that have arrived of the current snapshot.
@@ -38,10 +38,10 @@ impl RaftSnapshotReceiver {
         if self.id != id || self.bytes.len() as u64 != offset {
             return ChunkOutcome::Misplaced;
         }
-        if self.bytes.len() + data.len() > SNAPSHOT_BYTES_MAX {
+        if self.bytes.len() + data.len() > RAFT_SNAPSHOT_BYTES_MAX {
             *self = Self::default();
             return ChunkOutcome::Bad(format!(
-                "a snapshot must not exceed {SNAPSHOT_BYTES_MAX} bytes"
+                "a snapshot must not exceed {RAFT_SNAPSHOT_BYTES_MAX} bytes"
             ));
         }
         self.bytes.extend_from_slice(data);

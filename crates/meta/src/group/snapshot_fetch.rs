@@ -6,7 +6,7 @@ use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse, RefusalReason};
 use super::network::{CallError, NetworkContext};
 use super::receive::{ChunkOutcome, RaftSnapshotReceiver};
-use crate::raft::{LogId, StorageError, Vote, snapshot::SNAPSHOT_BYTES_MAX};
+use crate::raft::{LogId, StorageError, Vote, snapshot::RAFT_SNAPSHOT_BYTES_MAX};
 use crate::store::{LogStore, StateMachine};
 use holdfast_types::{Backoff, NodeId};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
@@ -117,7 +117,7 @@ impl NetworkContext {
         let failed = |cause: &str| CallError(format!("{at}: {cause}"), None);
         let (mut receiving, mut id, mut offset) =
             (RaftSnapshotReceiver::default(), String::new(), 0);
-        while offset <= SNAPSHOT_BYTES_MAX as u64 {
+        while offset <= RAFT_SNAPSHOT_BYTES_MAX as u64 {
             let request = GroupRequest::Fetch { index, id: id.clone(), offset };
             let answer = self.ask(to, at, request, FETCH_TIMEOUT).await?;
             let GroupResponse::Part { id: named, data, done } = answer else {

@@ -21,7 +21,7 @@ const HEADER_BYTES: usize = 20;
 /// exceeds the size of a catalogue that has reached all of its limits.
 pub(crate) const BODY_BYTES_MAX: usize = 256 << 20;
 /// Largest snapshot.
-pub(crate) const SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES + BODY_BYTES_MAX;
+pub(crate) const RAFT_SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES + BODY_BYTES_MAX;
 
 /// Why a snapshot cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -267,7 +267,7 @@ impl<'a> MovePlanner<'a> {
             })
             .collect();
         sources.sort_by_key(|disk| !full(disk));
-        let mut shares: BTreeMap<&Tags, u32> = BTreeMap::new();
+        let mut means: BTreeMap<&Tags, u32> = BTreeMap::new();
         sources.into_iter().find_map(|from| {
             // Ignore unattributed space: logged writes would move with their replica, and deleted
             // data is freed without a move.
@@ -285,8 +285,9 @@ impl<'a> MovePlanner<'a> {
                 let least = self.observed.spaces.get(&from.id)?.used_bytes / NEGLIGIBLE_DIVISOR;
                 let around = self.placement_context(placed, copy);
                 let (rules, crowd) = (around.rules, around.replicas_in_zone(copy.node));
-                let share = *shares.entry(&rules.tags).or_insert_with(|| self.share(rules));
-                if freed <= least || !must && (before <= share || self.is_near(placed, copy)) {
+                let mean =
+                    *means.entry(&rules.tags).or_insert_with(|| self.mean_utilization(rules));
+                if freed <= least || !must && (before <= mean || self.is_near(placed, copy)) {
                     return None;
                 }
                 // Find the emptiest disk that can take the replica.
@@ -304,7 +305,7 @@ impl<'a> MovePlanner<'a> {
                 };
                 // A full disk accepts a target above the average, but only once no disk is busy.
                 let any = || to(most).filter(|_| must && self.busy.is_empty());
-                let to = to(share.min(most)).or_else(any)?;
+                let to = to(mean.min(most)).or_else(any)?;
                 let left = self.observed.spaces.get(&from.id)?.without(freed).millionths();
                 let why = if is_full { MoveReason::Full } else { MoveReason::Even };
                 let fuller = left.max(self.with(to.id, needed(to)));
@@ -338,7 +339,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// The combined utilisation, in millionths, of the disks that have the tags of `rules`.
-    fn share(&self, rules: &PlacementRules) -> u32 {
+    fn mean_utilization(&self, rules: &PlacementRules) -> u32 {
         let tagged = |disk: &DiskId| is_tagged(self.catalogue, rules, *disk);
         let spaces = self.observed.spaces.iter().filter(|(disk, _)| tagged(disk));
         let add = |sum: DiskUtilization, (_, space): (&DiskId, &DiskUtilization)| DiskUtilization {

@@ -1,6 +1,6 @@
 //! The Raft log and vote.
 
-use super::snapshots::RaftSnapshotCoverage;
+use super::raft_snapshots::RaftSnapshotCoverage;
 use super::{LOG, MetaStore, SINGLETONS, StoreError, key, value};
 use crate::raft::repr::{EntryRepr, LogIdRepr, VoteRepr};
 use crate::raft::{Entry, LogId, StorageError, Types, Vote};

@@ -1,7 +1,7 @@
 //! The state machine and its snapshots. The state is in memory, so a restart loads the snapshot and
 //! replays the log that follows it.
 
-use super::snapshots::{RaftSnapshotCoverage, RaftSnapshotStore, StoredRaftSnapshot};
+use super::raft_snapshots::{RaftSnapshotCoverage, RaftSnapshotStore, StoredRaftSnapshot};
 use super::{MetaStore, StoreError, key};
 use crate::Catalogue;
 use crate::raft::{

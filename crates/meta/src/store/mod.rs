@@ -10,8 +10,8 @@ mod error;
 mod file;
 mod log;
 mod machine;
+mod raft_snapshots;
 mod reset;
-mod snapshots;
 mod value;
 
 #[cfg(test)]

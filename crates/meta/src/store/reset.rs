@@ -1,6 +1,6 @@
 //! Store operations for cluster recovery: replay, reset and replacement.
 
-use super::snapshots::RaftSnapshotStore;
+use super::raft_snapshots::RaftSnapshotStore;
 use super::{FILE, LOG, LogStore, MetaStore, SINGLETONS, StoreError, create, fill, key, value};
 use crate::MetaError;
 use crate::group::Incarnation;

@@ -10,7 +10,7 @@ const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 5;
 /// The maximum body size, which fits a snapshot. It bounds the allocation that corruption can
 /// cause.
-const BODY_BYTES_MAX: usize = crate::raft::snapshot::SNAPSHOT_BYTES_MAX + 64;
+const BODY_BYTES_MAX: usize = crate::raft::snapshot::RAFT_SNAPSHOT_BYTES_MAX + 64;
 
 /// Why a stored value cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

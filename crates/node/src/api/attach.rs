@@ -124,7 +124,7 @@ pub(super) async fn attach(
 }
 
 /// Adds a node to a volume's shared attachment, and waits until the volume is served.
-pub(super) async fn share(
+pub(super) async fn attach_shared(
     cluster: &Cluster,
     name: &str,
     expect: &Expect,

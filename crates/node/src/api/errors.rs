@@ -142,7 +142,7 @@ pub(super) fn attached(node: &str) -> ErrorBody {
 
 /// Looks up a volume by name in the local catalogue.
 pub(super) fn volume(cluster: &Cluster, name: &str) -> Result<Volume, ErrorBody> {
-    if VolumeName::parse_export(name).is_none() {
+    if VolumeName::parse_with_snapshot(name).is_none() {
         parse::<VolumeName>(name)?;
     }
     cluster.catalogue().find_volume(name).cloned().ok_or_else(|| no_volume(name))

@@ -27,9 +27,9 @@ pub(super) async fn volume(
     }
 }
 
-/// The id that the API reports. An export uses its snapshot's id, which is stable across exports.
+/// The id that the API reports. A snapshot view uses its snapshot's id, which is stable across views.
 pub(super) fn shown_id(volume: &Volume) -> String {
-    volume.exported().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
+    volume.view_origin().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
 }
 
 fn expected(cluster: &Cluster, expect: &Expect) -> Result<Precondition, ErrorBody> {

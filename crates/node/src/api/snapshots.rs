@@ -2,12 +2,12 @@
 
 pub(super) mod clones;
 mod diff;
-pub(super) mod exports;
 pub(super) mod groups;
 mod lifecycle;
 mod listing;
 mod preview;
 pub(super) mod status;
+pub(super) mod views;
 
 use super::{ApiService, errors, schedules};
 use crate::{
@@ -92,14 +92,14 @@ impl SnapshotApi for ApiService {
         attach: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let (name, expect) = exports::resolve(&self.context.cluster, &snapshot, expect).await?;
+            let (name, expect) = views::resolve(&self.context.cluster, &snapshot, expect).await?;
             self.attach_volume(name, expect, attach).await
         })
     }
 
     fn detach_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
-            let (name, expect) = exports::resolve(&self.context.cluster, &snapshot, expect).await?;
+            let (name, expect) = views::resolve(&self.context.cluster, &snapshot, expect).await?;
             self.detach_volume(name, expect).await.map(drop)
         })
     }
@@ -154,7 +154,9 @@ pub(super) async fn latest(context: &NodeContext) -> Arc<Catalogue> {
 pub(super) fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
     let snapshot = match text.parse() {
         Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed()),
-        Err(_) => VolumeName::parse_export(text).and_then(|name| catalogue.snapshot_by_name(&name)),
+        Err(_) => {
+            VolumeName::parse_with_snapshot(text).and_then(|name| catalogue.snapshot_by_name(&name))
+        }
     };
     let found = snapshot.and_then(|it| Some((it.clone(), catalogue.volume(it.volume)?.clone())));
     found.ok_or_else(|| {

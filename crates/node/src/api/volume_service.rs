@@ -101,7 +101,7 @@ impl VolumeApi for ApiService {
         attach: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let attach = snapshots::exports::prepare(&self.context, &name, &expect, attach).await?;
+            let attach = snapshots::views::prepare(&self.context, &name, &expect, attach).await?;
             let notice = attach::attach(&self.context.cluster, &name, &expect, attach).await?;
             self.changed(&name, notice).await
         })
@@ -111,8 +111,7 @@ impl VolumeApi for ApiService {
         Box::pin(async move {
             let detached = attach::detach(&self.context.cluster, &name, &expect).await;
             let notice =
-                snapshots::exports::clean_up(&self.context.cluster, &name, &expect, detached)
-                    .await?;
+                snapshots::views::clean_up(&self.context.cluster, &name, &expect, detached).await?;
             self.changed(&name, notice).await
         })
     }
@@ -124,8 +123,8 @@ impl VolumeApi for ApiService {
         with: AttachVolume,
     ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let with = snapshots::exports::prepare(&self.context, &name, &expect, with).await?;
-            attach::share(&self.context.cluster, &name, &expect, with).await?;
+            let with = snapshots::views::prepare(&self.context, &name, &expect, with).await?;
+            attach::attach_shared(&self.context.cluster, &name, &expect, with).await?;
             self.changed(&name, None).await
         })
     }
@@ -139,8 +138,7 @@ impl VolumeApi for ApiService {
         Box::pin(async move {
             let released = attach::release(&self.context.cluster, &name, &expect, &from.node).await;
             let notice =
-                snapshots::exports::clean_up(&self.context.cluster, &name, &expect, released)
-                    .await?;
+                snapshots::views::clean_up(&self.context.cluster, &name, &expect, released).await?;
             self.changed(&name, notice).await
         })
     }

@@ -403,7 +403,7 @@ pub(super) async fn delete(
         Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
         found => found?,
     };
-    if volume.name.is_snapshot_export()
+    if volume.name.is_snapshot_view()
         || volume.is_retained() && !cluster.catalogue().is_forgettable(&volume)
     {
         let message = format!("{name} is not a volume that can be deleted");

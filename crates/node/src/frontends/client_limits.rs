@@ -6,7 +6,7 @@ use std::fmt;
 
 /// By default, client requests get the available memory divided by this. The rest is for caches,
 /// the log, and records that remote replicas have not acknowledged.
-const MEMORY_SHARE: u64 = 4;
+const MEMORY_DIVISOR: u64 = 4;
 /// The upper bound of the default budget, far above what any network has in flight.
 const MEMORY_MAX: u64 = 4 << 30;
 /// The minimum budget, which fits a few requests of the maximum size.
@@ -47,12 +47,12 @@ enum LimitingResource {
 /// The default memory budget for client requests, a fraction of the process's memory limit.
 #[must_use]
 pub fn client_bytes_default() -> u64 {
-    share(limits::memory().as_ref())
+    default_budget(limits::memory().as_ref())
 }
 
-fn share(memory: Option<&MemoryLimit>) -> u64 {
+fn default_budget(memory: Option<&MemoryLimit>) -> u64 {
     let all = memory.map_or(ASSUMED_MEMORY_BYTES, |limit| limit.bytes);
-    (all / MEMORY_SHARE).clamp(MEMORY_MIN, MEMORY_MAX)
+    (all / MEMORY_DIVISOR).clamp(MEMORY_MIN, MEMORY_MAX)
 }
 
 impl ClientLimits {
@@ -62,8 +62,8 @@ impl ClientLimits {
     }
 
     fn new(memory: Option<MemoryLimit>, open_files: u64, client_bytes: Option<u64>) -> Self {
-        let share = || share(memory.as_ref());
-        let client_bytes = client_bytes.unwrap_or_else(share).max(MEMORY_MIN);
+        let default_budget = || default_budget(memory.as_ref());
+        let client_bytes = client_bytes.unwrap_or_else(default_budget).max(MEMORY_MIN);
         let (part, of) = FOR_CONNECTIONS;
         let for_connections =
             (client_bytes / of * part).min(client_bytes - u64::from(PAYLOAD_BYTES_MAX));

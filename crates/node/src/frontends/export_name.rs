@@ -27,13 +27,13 @@ pub(crate) enum ExportLookup<'a> {
 impl ExportSelector {
     /// Returns `None` if `export` is not a valid export name.
     pub(crate) fn parse(export: &str) -> Option<Self> {
-        if let Some(name) = VolumeName::parse_export(export) {
+        if let Some(name) = VolumeName::parse_with_snapshot(export) {
             return Some(Self { name, attachment: None });
         }
         let (name, number) = export.rsplit_once('@')?;
         let by = number.parse::<u64>().ok().filter(|by| by.to_string() == number)?;
         Some(Self {
-            name: VolumeName::parse_export(name)?,
+            name: VolumeName::parse_with_snapshot(name)?,
             attachment: Some(AttachmentNo::new(by)),
         })
     }

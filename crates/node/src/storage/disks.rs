@@ -29,26 +29,26 @@ use std::{
 /// payload cache and a few large requests fit without falling back to the heap.
 const ARENA_BYTES: usize = 128 << 20;
 /// All arenas together use at most the process's memory limit divided by this.
-const ARENA_SHARE: u64 = 8;
+const ARENA_DIVISOR: u64 = 8;
 /// Each disk's payload cache is limited to the arena size divided by this. The cache serves reads
 /// of data that was just written. It could never hold all unapplied records, and requests in flight
 /// need the rest of the arena.
-const PAYLOAD_SHARE: usize = 8;
+const PAYLOAD_DIVISOR: usize = 8;
 /// By default, all map caches together are limited to the process's memory limit divided by this.
-const MAP_CACHE_SHARE: u64 = 16;
+const MAP_CACHE_DIVISOR: u64 = 16;
 
 /// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
 /// that of its shard with io_uring.
 #[must_use]
 pub fn arena_bytes(shards: usize) -> usize {
-    let share = limits::memory().map(|limit| (limit.bytes / ARENA_SHARE) as usize / shards);
-    share.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
+    let budget = limits::memory().map(|limit| (limit.bytes / ARENA_DIVISOR) as usize / shards);
+    budget.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
 }
 
 /// The default limit of the map cache of one of `disks` disks. It is at least half an arena, because
 /// the cache also bounds the map pages that an apply pass can change between checkpoints.
 fn default_map_cache_bytes(memory_bytes: u64, disks: usize, arena_bytes: usize) -> u64 {
-    (memory_bytes / MAP_CACHE_SHARE / disks as u64).max(arena_bytes as u64 / 2)
+    (memory_bytes / MAP_CACHE_DIVISOR / disks as u64).max(arena_bytes as u64 / 2)
 }
 
 /// The control plane's state for each disk, which complements the shards' status. Clones share it.
@@ -293,7 +293,7 @@ pub(crate) fn open(
     });
     let options = || DiskStoreOptions {
         unapplied_bytes_max: store.unapplied_bytes_max.unwrap_or(wal_size::UNAPPLIED_BYTES_MAX),
-        payload_cache_bytes: (arena_bytes / PAYLOAD_SHARE) as u64,
+        payload_cache_bytes: (arena_bytes / PAYLOAD_DIVISOR) as u64,
         map_cache_bytes,
         spare: SpareSpace::default(),
         slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,

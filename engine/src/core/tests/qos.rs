@@ -55,7 +55,7 @@ impl Client {
                     EngineCommand::Load { member, load } => {
                         self.reports.push((member.0, load));
                         let share = if member.0 == 0 { self.share } else { DiskShare::default() };
-                        rig.core.handle(EngineEvent::Share { member, share });
+                        rig.core.handle(EngineEvent::DiskShare { member, share });
                     }
                     _ => {}
                 }

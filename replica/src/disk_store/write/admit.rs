@@ -69,7 +69,7 @@ impl Appender<'_> {
     /// slots remaining available for other records. Those may all arrive at once, from a new engine
     /// that must replicate what only one replica holds.
     pub(crate) fn has_slots_for(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
-        self.may_share(at, new)?;
+        self.may_share_pages(at, new)?;
         let available = self.storage.available();
         let writes = || {
             new.iter().filter_map(|record| match &record.op {
@@ -125,14 +125,14 @@ impl Appender<'_> {
     }
 
     /// Checks that there is space to copy the map pages that new snapshots and reverts will share.
-    fn may_share(&mut self, at: VolIx, new: &[Record]) -> Result<(), Refusal> {
+    fn may_share_pages(&mut self, at: VolIx, new: &[Record]) -> Result<(), Refusal> {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let shares = |record: &Record| match &record.op {
             RecordOp::Snapshot(op) => Some(pages_shared_by(op, self.replicas.get(at)?.id, store)),
             _ => None,
         };
         let pages: u64 = new.iter().filter_map(shares).sum();
-        if pages == 0 || store.may_share(space.pages() + pages, space.reserved()) {
+        if pages == 0 || store.may_share_pages(space.pages() + pages, space.reserved()) {
             return Ok(());
         }
         self.storage.store.want_growth();

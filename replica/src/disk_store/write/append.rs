@@ -75,7 +75,7 @@ impl Appender<'_> {
 
     fn settled_since(&mut self, at: VolIx, before: Lsn) {
         if let Some(left) = self.replicas.settled_since(at, before, self.journal.limits()) {
-            self.storage.space.share_grew_from(left);
+            self.storage.space.wal_quota_grew_from(left);
         }
     }
 

@@ -57,11 +57,11 @@ impl CreditCalculator<'_> {
     /// records are applied soon and do not count.
     pub(crate) fn credits_of_volume(&self, at: VolIx) -> Credits {
         let mut credits = self.credits_now();
-        let is_active = self.replicas.get(at).is_some_and(|volume| volume.share.unapplied > 0);
+        let is_active = self.replicas.get(at).is_some_and(|volume| volume.totals.unapplied > 0);
         let active = self.replicas.totals().active + u64::from(!is_active);
         let part = (credits.wal_bytes / active).max(PART_WAL_BYTES_MIN);
         credits.wal_bytes = credits.wal_bytes.min(part);
-        if let Some(bytes) = self.replicas.share_left(at, self.journal.limits()) {
+        if let Some(bytes) = self.replicas.wal_quota_left(at, self.journal.limits()) {
             credits.wal_bytes = credits.wal_bytes.min(bytes);
         }
         credits

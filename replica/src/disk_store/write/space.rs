@@ -46,7 +46,7 @@ pub(crate) struct SlotReservations {
     /// Credits at the end of the last turn.
     advertised: Option<Credits>,
     /// Whether a volume's share was low and has grown since the last turn.
-    share_grew: bool,
+    wal_quota_grew: bool,
 }
 
 impl SlotReservations {
@@ -188,18 +188,18 @@ impl SlotReservations {
     }
 
     /// Records that a volume's share has grown from `bytes`.
-    pub(crate) fn share_grew_from(&mut self, bytes: u64) {
-        self.share_grew |= bytes < SHORT_WAL_BYTES;
+    pub(crate) fn wal_quota_grew_from(&mut self, bytes: u64) {
+        self.wal_quota_grew |= bytes < SHORT_WAL_BYTES;
     }
 
     /// Records that a volume's share was low and has grown.
-    pub(crate) fn short_share_grew(&mut self) {
-        self.share_grew = true;
+    pub(crate) fn short_wal_quota_grew(&mut self) {
+        self.wal_quota_grew = true;
     }
 
     /// Emits `Event::CreditsGrew` if credits were low and have increased.
     pub(crate) fn compare_credits(&mut self, now: Credits, out: &mut OutputQueues) {
-        let mut grew = std::mem::take(&mut self.share_grew);
+        let mut grew = std::mem::take(&mut self.wal_quota_grew);
         if let Some(advertised) = self.advertised.replace(now) {
             let slots = advertised.slots < SHORT_SLOTS && now.slots > advertised.slots;
             let bytes =

@@ -151,8 +151,9 @@ impl Screen {
             return self.draw_table(frame, self.focus, body);
         }
         let height = |table: usize, rows: usize| {
-            let share = if table == self.focus { body.height / 2 } else { body.height / 4 + 1 };
-            Constraint::Length(share.min(TABLE_HEAD_LINES + rows.min(1000) as u16))
+            let height_max =
+                if table == self.focus { body.height / 2 } else { body.height / 4 + 1 };
+            Constraint::Length(height_max.min(TABLE_HEAD_LINES + rows.min(1000) as u16))
         };
         let nodes = height(1, self.activity.nodes.len());
         let disks = height(2, self.activity.disks.len());

@@ -1,6 +1,6 @@
 //! `holdfast volume export`
 
-use super::{failed, report, temporary_name, with_export};
+use super::{failed, report, temporary_name, with_nbd_export};
 use crate::{
     args::{CallArgs, DataSource, EncodingArgs},
     failure::Failure,
@@ -128,7 +128,7 @@ async fn export_snapshot(
                 .run(async { copy.await.map_err(|it| failed("export to", &args.image, it)) })
                 .await
         };
-        with_export(client, &status, &volume, args.certificates.as_deref(), copy).await
+        with_nbd_export(client, &status, &volume, args.certificates.as_deref(), copy).await
     }
     .await;
     let released = match snapshot.attached {

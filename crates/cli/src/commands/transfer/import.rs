@@ -1,6 +1,6 @@
 //! `holdfast volume import`
 
-use super::{failed, with_export};
+use super::{failed, with_nbd_export};
 use crate::{
     args::{CallArgs, EncodingArgs, VolumeSize},
     commands::volume::{VolumeOptions, changed, check_name_is_free, name_taken},
@@ -88,7 +88,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
                 .run(async { image::import(image, target, size_bytes).await.map_err(cannot) })
                 .await
         };
-        with_export(&client, &status, &volume, None, copy).await?;
+        with_nbd_export(&client, &status, &volume, None, copy).await?;
         Ok(own.detach_volume(name).await?)
     }
     .await;

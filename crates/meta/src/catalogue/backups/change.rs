@@ -15,12 +15,13 @@ pub enum BackupChange {
     PutTarget(TargetName, Box<BackupTarget>),
     /// Removes a target that nothing uses, and the snapshots that were kept for it.
     RemoveTarget(TargetName),
-    /// Adds jobs, all or none. Each gets the export of its snapshot, which is created if necessary.
+    /// Adds jobs, all or none. Each gets the view of its snapshot, which is created if necessary.
     Begin(Vec<(NewClone, BackupJob)>),
-    /// Removes a job, and the export and the snapshots that are no longer needed.
+    /// Removes a job, and the view and the snapshots that are no longer needed.
     End {
-        /// The snapshot export that holds the job.
-        export: VolumeId,
+        /// The snapshot view that holds the job.
+        #[serde(rename = "export")]
+        view: VolumeId,
         /// The job's id.
         job: u64,
         /// Whether the backup is in the target.

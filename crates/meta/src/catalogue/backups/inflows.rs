@@ -14,7 +14,7 @@ impl Volume {
         match self.role {
             VolumeRole::Standby(_) => Err(BackupRejection::Standby(self.name.clone())),
             VolumeRole::Restoring(_) => Err(BackupRejection::Restoring(self.name.clone())),
-            VolumeRole::Primary | VolumeRole::SnapshotExport | VolumeRole::Retained => Ok(()),
+            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => Ok(()),
         }
     }
 

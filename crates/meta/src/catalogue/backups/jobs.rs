@@ -20,12 +20,11 @@ pub(in crate::catalogue) const KEEP_MAX: u64 = 2000;
 const ERROR_CHARS_MAX: usize = 1000;
 
 impl Catalogue {
-    /// A volume's jobs for `target` in the order in which they run, each with its export.
+    /// A volume's jobs for `target` in the order in which they run, each with its view.
     #[must_use]
     pub fn backup_jobs(&self, volume: VolumeId, target: &TargetName) -> Vec<(&Volume, &BackupJob)> {
-        let exports = self.volumes.find(IndexKey::JobsOf(volume));
-        let jobs =
-            exports.flat_map(|export| export.backup_jobs.iter().map(move |job| (export, job)));
+        let views = self.volumes.find(IndexKey::JobsOf(volume));
+        let jobs = views.flat_map(|view| view.backup_jobs.iter().map(move |job| (view, job)));
         let mut jobs: Vec<_> = jobs.filter(|(_, job)| job.target == *target).collect();
         jobs.sort_by_key(|(_, job)| (job.started_ms, job.id));
         jobs
@@ -49,7 +48,7 @@ impl Catalogue {
             || jobs.last().is_some_and(is_job) && self.backup_error(volume, &job.target).is_some()
     }
 
-    /// Ends the jobs of `volume` whose snapshot a recovery has lost, and records why. Their exports
+    /// Ends the jobs of `volume` whose snapshot a recovery has lost, and records why. Their views
     /// may never get an engine again.
     pub(in crate::catalogue) fn end_jobs_without_snapshot(
         &mut self,
@@ -58,17 +57,17 @@ impl Catalogue {
         if self.feature_level() < crate::FeatureLevel::V6 {
             return Ok(());
         }
-        let is_lost = |export: &&Volume| {
-            export.exported().is_some_and(|origin| self.snapshot(origin.snapshot).is_none())
+        let is_lost = |view: &&Volume| {
+            view.view_origin().is_some_and(|origin| self.snapshot(origin.snapshot).is_none())
         };
         let lost: Vec<_> =
             self.volumes.find(IndexKey::JobsOf(volume)).filter(is_lost).cloned().collect();
-        for export in lost {
-            for job in &export.backup_jobs {
+        for view in lost {
+            for job in &view.backup_jobs {
                 let error =
                     format!("the snapshot of backup {} was lost; make a new backup", job.name);
                 self.note_error(volume, &job.target, &error)?;
-                self.end_job(export.id, job.id, false)?;
+                self.end_job(view.id, job.id, false)?;
             }
         }
         Ok(())
@@ -113,33 +112,35 @@ impl Catalogue {
         }
         source.backup_results.entry(job.target.clone()).or_default();
         self.volumes.put(source);
-        if self.export_of(new.snapshot).is_none() {
+        if self.snapshot_view_of(new.snapshot).is_none() {
             self.create_clone(new)?;
         }
-        let export =
-            self.export_of(new.snapshot).ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
-        let mut export = export.clone();
-        export.backup_jobs.push(job.clone());
-        export.ensure_engine();
-        self.volumes.put(export);
+        let view = self
+            .snapshot_view_of(new.snapshot)
+            .ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
+        let mut view = view.clone();
+        view.backup_jobs.push(job.clone());
+        view.ensure_engine();
+        self.volumes.put(view);
         Ok(())
     }
 
     pub(super) fn end_job(
         &mut self,
-        export: VolumeId,
+        view: VolumeId,
         id: u64,
         is_complete: bool,
     ) -> Result<(), Rejected> {
-        let Ok(mut export) = self.active(export) else { return Ok(()) };
-        let Some(job) = export.backup_jobs.extract_if(.., |job| job.id == id).next() else {
+        let Ok(mut view) = self.active(view) else { return Ok(()) };
+        let Some(job) = view.backup_jobs.extract_if(.., |job| job.id == id).next() else {
             return Ok(());
         };
-        let snapshot = export.exported().and_then(|origin| self.snapshot(origin.snapshot)).cloned();
-        if !export.has_transfer() && export.attached.is_none() {
-            self.purge_volume(export);
+        let snapshot =
+            view.view_origin().and_then(|origin| self.snapshot(origin.snapshot)).cloned();
+        if !view.has_transfer() && view.attached.is_none() {
+            self.purge_volume(view);
         } else {
-            self.volumes.put(export);
+            self.volumes.put(view);
         }
         let Some(snapshot) = snapshot else { return Ok(()) };
         let mut source = self.active(snapshot.volume)?;

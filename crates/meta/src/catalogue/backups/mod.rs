@@ -80,7 +80,7 @@ impl Catalogue {
         target.ok_or_else(|| BackupRejection::ReadOnly(name.clone()))
     }
 
-    /// The volumes and exports that use a target or have had a backup, by id.
+    /// The volumes and snapshot views that use a target or have had a backup, by id.
     pub fn volumes_with_backups(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.find(IndexKey::Backups)
     }
@@ -93,11 +93,9 @@ impl Catalogue {
             BackupChange::PutTarget(name, target) => self.put_target(name, target),
             BackupChange::RemoveTarget(name) => self.remove_target(name),
             BackupChange::Begin(jobs) => {
-                jobs.iter().try_for_each(|(export, job)| self.begin_job(export, job))
+                jobs.iter().try_for_each(|(view, job)| self.begin_job(view, job))
             }
-            BackupChange::End { export, job, is_complete } => {
-                self.end_job(*export, *job, *is_complete)
-            }
+            BackupChange::End { view, job, is_complete } => self.end_job(*view, *job, *is_complete),
             BackupChange::NoteCheck { volume, target, check } => {
                 self.note_check(*volume, target, check)
             }

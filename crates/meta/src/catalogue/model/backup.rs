@@ -48,7 +48,7 @@ impl fmt::Debug for TargetKey {
     }
 }
 
-/// A backup that has yet to be uploaded. It belongs to the export of its snapshot, whose engine's
+/// A backup that has yet to be uploaded. It belongs to the view of its snapshot, whose engine's
 /// node uploads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupJob {

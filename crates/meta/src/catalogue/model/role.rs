@@ -6,7 +6,7 @@ use crate::{
     record::{self, Records},
 };
 
-/// The tags of the two fields as which a role is stored. An export is known by its name.
+/// The tags of the two fields as which a role is stored. A snapshot view is known by its name.
 const RETAINED_TAG: u16 = 26;
 const INFLOW_TAG: u16 = 36;
 
@@ -17,7 +17,7 @@ pub enum VolumeRole {
     #[default]
     Primary,
     /// The read-only clone through which clients or backups read a snapshot.
-    SnapshotExport,
+    SnapshotView,
     /// A deleted volume that stays for its snapshots. Its name is free, and it cannot be attached,
     /// but it is still repaired.
     Retained,
@@ -43,7 +43,7 @@ pub(crate) enum RoleChange {
 impl VolumeRole {
     /// The role with which a volume of this name is created.
     pub(crate) fn initial(name: &VolumeName) -> Self {
-        if name.is_snapshot_export() { Self::SnapshotExport } else { Self::Primary }
+        if name.is_snapshot_view() { Self::SnapshotView } else { Self::Primary }
     }
 
     fn with(inflow: Inflow) -> Self {
@@ -58,7 +58,7 @@ impl Volume {
     /// The table of transitions. Nothing else changes the role of an active volume.
     pub(crate) fn change_role(&mut self, change: RoleChange) -> Result<(), Rejected> {
         use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain};
-        use VolumeRole::{Primary, Restoring, Retained, SnapshotExport, Standby};
+        use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby};
         let name = self.name.clone();
         self.role = match (&self.role, change) {
             (Primary, BeginInflow(inflow))
@@ -66,10 +66,10 @@ impl Volume {
             (Restoring(_) | Standby(_), EndInflow) => Primary,
             (_, Retain) => Retained,
             // An engine repeats a report whose outcome it has not learned.
-            (Primary | SnapshotExport | Retained, EndInflow) => return Ok(()),
+            (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
             (Restoring(_), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
             (Standby(_), BeginInflow(_)) => return Err(BackupRejection::Standby(name).into()),
-            (SnapshotExport, _) => return Err(SnapshotRejection::ReadOnly(name).into()),
+            (SnapshotView, _) => return Err(SnapshotRejection::ReadOnly(name).into()),
             (Retained, _) => return Err(SnapshotRejection::Retained(name).into()),
         };
         self.inflow_guard = Default::default();
@@ -88,10 +88,10 @@ impl Volume {
         matches!(self.role, VolumeRole::Standby(_))
     }
 
-    /// Whether the cluster keeps the volume for itself: it is an export that no user has attached.
+    /// Whether the cluster keeps the volume for itself: it is a snapshot view that no user has attached.
     #[must_use]
     pub fn is_internal(&self) -> bool {
-        self.role == VolumeRole::SnapshotExport && self.attached.is_none()
+        self.role == VolumeRole::SnapshotView && self.attached.is_none()
     }
 
     /// Whether lists of the user's volumes include this one.
@@ -105,7 +105,7 @@ impl Volume {
     pub fn inflow(&self) -> Option<&Inflow> {
         match &self.role {
             VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(inflow),
-            VolumeRole::Primary | VolumeRole::SnapshotExport | VolumeRole::Retained => None,
+            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
         }
     }
 
@@ -113,7 +113,7 @@ impl Volume {
     pub(crate) fn inflow_stage_mut(&mut self) -> Option<&mut InflowStage> {
         match &mut self.role {
             VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(&mut inflow.stage),
-            VolumeRole::Primary | VolumeRole::SnapshotExport | VolumeRole::Retained => None,
+            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
         }
     }
 }

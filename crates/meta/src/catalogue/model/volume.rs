@@ -63,11 +63,11 @@ pub struct Volume {
     /// The nodes that refuse their clients' writes while others hold the attachment. Each of them
     /// relays the volume or, after a failover, runs its engine.
     pub readers: BTreeSet<NodeId>,
-    /// The source of a clone or of a snapshot's export.
+    /// The source of a clone or of a snapshot's view.
     pub origin: Option<CloneOrigin>,
     /// The volume that first had the key, if this is an encrypted clone. See [`Self::key_id`].
     pub key_owner: Option<VolumeId>,
-    /// The role of this record, such as a primary volume or a snapshot export.
+    /// The role of this record, such as a primary volume or a snapshot view.
     pub role: VolumeRole,
     /// The snapshot that an engine has yet to revert the volume to. It cannot be attached
     /// meanwhile.
@@ -85,11 +85,11 @@ pub struct Volume {
     pub drill_schedules: BTreeMap<SnapshotName, BackupSchedule>,
     /// The restore drills of the volume's backups in each target.
     pub drills: BTreeMap<TargetName, crate::DrillState>,
-    /// The restore drill that reads this export.
+    /// The restore drill that reads this snapshot view.
     pub drill_job: Option<crate::DrillJob>,
     /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
     pub labels: BTreeMap<String, String>,
-    /// The backups that are read from this export.
+    /// The backups that are read from this snapshot view.
     pub backup_jobs: Vec<BackupJob>,
     /// The latest results of the volume's backups to each target.
     pub backup_results: BTreeMap<TargetName, BackupResult>,

@@ -1,5 +1,5 @@
 //! Restore drills. The request and the result belong to the volume, and the comparison to the
-//! export of a snapshot. Any command may remove that export, and the leader then starts the drill
+//! view of a snapshot. Any command may remove that view, and the leader then starts the drill
 //! again.
 
 use crate::{
@@ -38,7 +38,7 @@ pub struct DrillSuccess {
     pub compared: bool,
 }
 
-/// The comparison of a backup with the snapshot that an export serves.
+/// The comparison of a backup with the snapshot that a snapshot view serves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillJob {
     /// The target that holds the backup.
@@ -56,7 +56,7 @@ pub struct DrillJob {
 pub enum DrillChange {
     /// Requests a drill, for a user or the named schedule, unless one is requested already.
     Request(Option<SnapshotName>),
-    /// Has the export compare its snapshot with the backup that has this id.
+    /// Has the view compare its snapshot with the backup that has this id.
     Compare(Box<NewClone>, u64),
     /// Removes the comparison, so that the leader chooses a backup again.
     Restart,
@@ -65,9 +65,9 @@ pub enum DrillChange {
 }
 
 impl Catalogue {
-    /// The export that runs a drill of `volume`. A volume has at most one.
+    /// The snapshot view that runs a drill of `volume`. A volume has at most one.
     #[must_use]
-    pub fn drill_export(&self, volume: VolumeId) -> Option<&Volume> {
+    pub fn drill_view(&self, volume: VolumeId) -> Option<&Volume> {
         self.volumes.find(IndexKey::DrillOf(volume)).next()
     }
 
@@ -92,14 +92,14 @@ impl Catalogue {
             }
             // The request has ended.
             (_, None) => {}
-            (DrillChange::Compare(export, backup), _) => {
+            (DrillChange::Compare(view, backup), _) => {
                 let job = DrillJob {
                     target: target.clone(),
                     requested_ms,
                     backup: *backup,
                     is_replaced: false,
                 };
-                self.begin_comparison(id, export, job)?;
+                self.begin_comparison(id, view, job)?;
             }
             (DrillChange::Restart, _) => self.release_drill(id, target),
             (DrillChange::End(result), Some(state)) => {
@@ -164,48 +164,49 @@ impl Catalogue {
         new: &NewClone,
         job: DrillJob,
     ) -> Result<(), Rejected> {
-        if self.drill_export(volume).is_some() {
+        if self.drill_view(volume).is_some() {
             return Ok(());
         }
-        if self.export_of(new.snapshot).is_none() {
+        if self.snapshot_view_of(new.snapshot).is_none() {
             self.create_clone(new)?;
         }
-        let export =
-            self.export_of(new.snapshot).ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
-        let mut export = Volume { drill_job: Some(job), ..export.clone() };
-        export.ensure_engine();
-        self.volumes.put(export);
+        let view = self
+            .snapshot_view_of(new.snapshot)
+            .ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
+        let mut view = Volume { drill_job: Some(job), ..view.clone() };
+        view.ensure_engine();
+        self.volumes.put(view);
         Ok(())
     }
 
     /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it
     /// did. A drill that takes longer than the interval between backups could otherwise never end.
     pub(in crate::catalogue) fn keep_for_drill(&mut self, snapshot: SnapshotId) -> bool {
-        let Some(mut export) = self.export_of(snapshot).cloned() else { return false };
-        let Some(job) = &mut export.drill_job else { return false };
+        let Some(mut view) = self.snapshot_view_of(snapshot).cloned() else { return false };
+        let Some(job) = &mut view.drill_job else { return false };
         job.is_replaced = true;
-        self.volumes.put(export);
+        self.volumes.put(view);
         true
     }
 
     /// Removes a volume's comparison with `target`, and what existed only for it.
     pub(super) fn release_drill(&mut self, volume: VolumeId, target: &TargetName) {
-        let Some(export) = self.drill_export(volume).cloned() else { return };
-        let Some(job) = export.drill_job.as_ref().filter(|job| job.target == *target) else {
+        let Some(view) = self.drill_view(volume).cloned() else { return };
+        let Some(job) = view.drill_job.as_ref().filter(|job| job.target == *target) else {
             return;
         };
-        let replaced = export.exported().filter(|_| job.is_replaced).map(|it| it.snapshot);
-        self.drop_drill_job(export);
+        let replaced = view.view_origin().filter(|_| job.is_replaced).map(|it| it.snapshot);
+        self.drop_drill_job(view);
         // If a user has attached the snapshot, a later backup deletes it.
         let _ = self.delete_snapshots(replaced.as_slice(), |_| true);
     }
 
-    pub(in crate::catalogue) fn drop_drill_job(&mut self, mut export: Volume) {
-        export.drill_job = None;
-        if export.has_transfer() || export.attached.is_some() {
-            self.volumes.put(export);
+    pub(in crate::catalogue) fn drop_drill_job(&mut self, mut view: Volume) {
+        view.drill_job = None;
+        if view.has_transfer() || view.attached.is_some() {
+            self.volumes.put(view);
         } else {
-            self.purge_volume(export);
+            self.purge_volume(view);
         }
     }
 }

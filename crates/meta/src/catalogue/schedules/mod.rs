@@ -179,8 +179,8 @@ impl Catalogue {
         if self.feature_level() >= crate::FeatureLevel::V6 {
             self.update(id, |it| _ = it.labels.remove(RECOVERED_LABEL))?;
         }
-        if let Some(export) = self.drill_export(id).cloned() {
-            self.drop_drill_job(export);
+        if let Some(view) = self.drill_view(id).cloned() {
+            self.drop_drill_job(view);
         }
         Ok(())
     }

@@ -50,17 +50,18 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// Marks all volumes, and ends the running drills and backups. Their exports may have been
+    /// Marks all volumes, and ends the running drills and backups. Their views may have been
     /// deleted since, and would then never get an engine and block all later jobs. No snapshot is
     /// deleted.
     pub(in crate::catalogue) fn recover_schedules(&mut self, incarnation: Incarnation) {
-        for mut export in self.select(|it| it.exported().is_some()) {
-            let jobs = std::mem::take(&mut export.backup_jobs);
-            if let Some(mut source) = export.exported().and_then(|it| self.active(it.volume).ok()) {
+        for mut view in self.select(|it| it.view_origin().is_some()) {
+            let jobs = std::mem::take(&mut view.backup_jobs);
+            if let Some(mut source) = view.view_origin().and_then(|it| self.active(it.volume).ok())
+            {
                 jobs.into_iter().for_each(|job| source.note_interrupted(job));
                 self.volumes.put(source);
             }
-            self.drop_drill_job(export);
+            self.drop_drill_job(view);
         }
         if self.feature_level() >= FeatureLevel::V5 {
             for mut volume in self.select(|it| it.phase == LifecyclePhase::Active) {

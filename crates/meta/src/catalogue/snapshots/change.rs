@@ -43,7 +43,7 @@ pub enum SnapshotChange {
         /// Whether the revert is committed. Otherwise the replicas lacked free space for it.
         succeeded: bool,
     },
-    /// Creates a clone, or the export of a snapshot. A hidden snapshot is deleted with this step.
+    /// Creates a clone, or the view of a snapshot. A hidden snapshot is deleted with this step.
     Clone(Box<NewClone>),
     /// Adds, replaces or removes a schedule.
     SetSchedule {
@@ -141,7 +141,7 @@ pub enum SnapshotRejection {
     /// Another operation on the volume's snapshots must end first.
     #[error("a snapshot of volume {0} is being created, reverted to, or checked after a recovery")]
     Busy(VolumeName),
-    /// The snapshot's export is attached.
+    /// The snapshot's view is attached.
     #[error("snapshot {0} is attached")]
     Exported(VolumeName),
     /// The operation needs a writable volume.

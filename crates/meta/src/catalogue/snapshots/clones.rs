@@ -1,4 +1,4 @@
-//! Clones, and the read-only clones that export snapshots.
+//! Clones, and the read-only clones that are views of snapshots.
 
 use super::{NewClone, SnapshotRejection};
 use crate::{
@@ -32,10 +32,10 @@ impl Volume {
         self.origin.is_some() && self.epoch == CLONE_EPOCH && 2 * ready <= self.set.members.len()
     }
 
-    /// The origin, if this is the export of a snapshot.
+    /// The origin, if this is the view of a snapshot.
     #[must_use]
-    pub fn exported(&self) -> Option<&CloneOrigin> {
-        self.origin.as_ref().filter(|_| self.name.is_snapshot_export())
+    pub fn view_origin(&self) -> Option<&CloneOrigin> {
+        self.origin.as_ref().filter(|_| self.name.is_snapshot_view())
     }
 
     pub(crate) fn lineage(&self) -> Lineage {
@@ -48,11 +48,11 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// The volume or export with this name, or the retained volume with this id, which has no name.
+    /// The volume or snapshot view with this name, or the retained volume with this id, which has no name.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
         let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.is_retained());
-        VolumeName::parse_export(text).and_then(|name| self.by_name(&name)).or_else(retained)
+        VolumeName::parse_with_snapshot(text).and_then(|name| self.by_name(&name)).or_else(retained)
     }
 
     /// The volumes that were cloned from a snapshot and have not been deleted.
@@ -60,16 +60,16 @@ impl Catalogue {
         self.volumes.find(IndexKey::Origin(snapshot)).filter(|it| it.check_writable().is_ok())
     }
 
-    /// The volume that exports a snapshot.
+    /// The volume that is the view of a snapshot.
     #[must_use]
-    pub fn export_of(&self, snapshot: SnapshotId) -> Option<&Volume> {
-        let export = self.by_name(&self.snapshot(snapshot)?.full_name()?);
-        export.filter(|it| it.exported().is_some_and(|origin| origin.snapshot == snapshot))
+    pub fn snapshot_view_of(&self, snapshot: SnapshotId) -> Option<&Volume> {
+        let view = self.by_name(&self.snapshot(snapshot)?.full_name()?);
+        view.filter(|it| it.view_origin().is_some_and(|origin| origin.snapshot == snapshot))
     }
 
-    /// The exports that are not attached. Only a running or crashed request leaves one.
-    pub fn idle_snapshot_exports(&self) -> impl Iterator<Item = &Volume> {
-        self.volumes.find(IndexKey::IdleExport)
+    /// The snapshot views that are not attached. Only a running or crashed request leaves one.
+    pub fn idle_snapshot_views(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::IdleSnapshotView)
     }
 
     /// Whether the replicas must keep a snapshot because a clone has yet to be made from it.

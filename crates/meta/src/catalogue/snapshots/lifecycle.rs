@@ -15,11 +15,11 @@ const LABELS_MAX: usize = 16;
 const LABELS_BYTES_MAX: usize = 512;
 
 impl Volume {
-    /// Refuses to change a snapshot's export or a retained volume.
+    /// Refuses to change a snapshot's view or a retained volume.
     pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
         match self.role {
             VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
-            VolumeRole::SnapshotExport => Err(SnapshotRejection::ReadOnly(self.name.clone())),
+            VolumeRole::SnapshotView => Err(SnapshotRejection::ReadOnly(self.name.clone())),
             VolumeRole::Primary | VolumeRole::Restoring(_) | VolumeRole::Standby(_) => Ok(()),
         }
     }
@@ -59,7 +59,7 @@ impl Catalogue {
         volume.check_no_inflow()?;
         self.require_confirmed(volume.id)?;
         let full_name = label.name.as_ref().map(|name| volume.name.at(name));
-        // The export of a snapshot that a recovery has lost would be served in place of the new
+        // The view of a snapshot that a recovery has lost would be served in place of the new
         // one.
         let is_taken =
             |it: &VolumeName| self.snapshot_by_name(it).is_some() || self.by_name(it).is_some();
@@ -152,7 +152,7 @@ impl Catalogue {
                 continue;
             };
             self.check_deletable(&snapshot)?;
-            if let Some(idle) = self.export_of(id).cloned() {
+            if let Some(idle) = self.snapshot_view_of(id).cloned() {
                 self.purge_volume(idle);
             }
             let volume = snapshot.volume;
@@ -167,11 +167,13 @@ impl Catalogue {
     /// # Errors
     /// It is attached, being backed up, or the target of a revert.
     pub fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), Rejected> {
-        if let Some(export) = self.export_of(snapshot.id).filter(|it| !it.backup_jobs.is_empty()) {
-            return Err(BackupRejection::Uploading(export.name.clone()).into());
+        if let Some(view) =
+            self.snapshot_view_of(snapshot.id).filter(|it| !it.backup_jobs.is_empty())
+        {
+            return Err(BackupRejection::Uploading(view.name.clone()).into());
         }
-        if let Some(export) = self.export_of(snapshot.id).filter(|it| it.attached.is_some()) {
-            return Err(SnapshotRejection::Exported(export.name.clone()).into());
+        if let Some(view) = self.snapshot_view_of(snapshot.id).filter(|it| it.attached.is_some()) {
+            return Err(SnapshotRejection::Exported(view.name.clone()).into());
         }
         match self.volume(snapshot.volume) {
             Some(volume) if volume.revert == Some(snapshot.id) && !volume.is_retained() => {

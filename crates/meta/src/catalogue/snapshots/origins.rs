@@ -16,7 +16,7 @@ impl Catalogue {
     /// with that replica.
     #[must_use]
     pub fn has_clones_in_transit(&self, disk: &Disk) -> bool {
-        let clones = self.volumes().filter(|it| it.exported().is_none());
+        let clones = self.volumes().filter(|it| it.view_origin().is_none());
         let pairs =
             clones.filter_map(|it| Some([Some(it), self.volume(it.origin.as_ref()?.volume)]));
         let mut related = pairs.flatten().flatten();

@@ -11,7 +11,7 @@ fn change(change: VolumeChange) -> Command {
     Command::Change { volume: VOLUME, expected: Precondition::default(), change }
 }
 
-fn share(n: u128) -> Command {
+fn attach_shared(n: u128) -> Command {
     change(VolumeChange::Share { node: node_id(n), read_only: false })
 }
 
@@ -22,7 +22,7 @@ fn readers(catalogue: &Catalogue) -> Vec<NodeId> {
 /// Node 1 shares the volume, and node 4 reads it.
 fn with_reader() -> Catalogue {
     let mut catalogue = sample();
-    catalogue.apply(&share(1)).unwrap();
+    catalogue.apply(&attach_shared(1)).unwrap();
     catalogue.apply(&reader(4, 1)).unwrap();
     catalogue
 }
@@ -62,7 +62,7 @@ fn a_reader_ends_with_its_relay_its_node_or_the_attachment() {
     let relay = |relays| Command::Relay { volume: VOLUME, node: node_id(4), relays };
     let remove = Command::RemoveNode { node: node_id(4), force: false };
     let release = change(VolumeChange::Release { node: node_id(1) });
-    for end in [relay(false), relay(true), share(4), remove, release, attach(2)] {
+    for end in [relay(false), relay(true), attach_shared(4), remove, release, attach(2)] {
         let mut catalogue = with_reader();
         catalogue.apply(&end).unwrap();
         assert_eq!(readers(&catalogue), [], "{end:?}");

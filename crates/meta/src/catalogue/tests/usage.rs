@@ -6,7 +6,7 @@ fn change(change: VolumeChange) -> Command {
     Command::Change { volume: VOLUME, expected: Precondition::default(), change }
 }
 
-fn share(node: u128) -> Command {
+fn attach_shared(node: u128) -> Command {
     change(VolumeChange::Share { node: node_id(node), read_only: false })
 }
 
@@ -27,11 +27,15 @@ fn twice(catalogue: &mut Catalogue, command: &Command) -> Vec<u64> {
 #[test]
 fn each_sharing_node_has_its_own_attachment_number_and_the_last_release_detaches() {
     let mut catalogue = sample();
-    assert_eq!(twice(&mut catalogue, &share(1)), [2]);
-    assert_eq!(twice(&mut catalogue, &share(2)), [2, 3]);
+    assert_eq!(twice(&mut catalogue, &attach_shared(1)), [2]);
+    assert_eq!(twice(&mut catalogue, &attach_shared(2)), [2, 3]);
     assert_eq!(twice(&mut catalogue, &release(2)), [2]);
     assert_eq!(catalogue.relays(VOLUME).count(), 0);
-    assert_eq!(twice(&mut catalogue, &share(2)), [2, 4], "attachment number 3 must not be reused");
+    assert_eq!(
+        twice(&mut catalogue, &attach_shared(2)),
+        [2, 4],
+        "attachment number 3 must not be reused"
+    );
     assert_eq!(twice(&mut catalogue, &release(1)), [4]);
     let hand_over = Command::HandOver { volume: VOLUME, epoch: Epoch::ZERO, to: node_id(2) };
     assert_eq!(twice(&mut catalogue, &hand_over), [4]);
@@ -50,8 +54,8 @@ fn each_sharing_node_has_its_own_attachment_number_and_the_last_release_detaches
 #[test]
 fn exclusive_and_shared_attachments_exclude_each_other() {
     let mut catalogue = sample();
-    twice(&mut catalogue, &share(1));
-    twice(&mut catalogue, &share(2));
+    twice(&mut catalogue, &attach_shared(1));
+    twice(&mut catalogue, &attach_shared(2));
     let taken = Rejected::Attached(node_id(1));
     let read = change(VolumeChange::Share { node: node_id(2), read_only: true });
     assert_eq!(reject(&mut catalogue, &read), taken);
@@ -59,7 +63,7 @@ fn exclusive_and_shared_attachments_exclude_each_other() {
     assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsAttachment(_)));
     let alone = change(VolumeChange::Attach { node: node_id(1), read_only: false });
     assert_eq!(twice(&mut catalogue, &alone), [4]);
-    assert_eq!(reject(&mut catalogue, &share(1)), taken);
+    assert_eq!(reject(&mut catalogue, &attach_shared(1)), taken);
     assert_eq!(twice(&mut catalogue, &release(2)), [4], "a late release has no effect");
     assert!(twice(&mut catalogue, &release(1)).is_empty());
 }

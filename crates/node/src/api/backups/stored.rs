@@ -133,7 +133,7 @@ fn split(text: &str) -> Result<(&str, &str), ErrorBody> {
 
 /// A backup that this cluster is uploading.
 pub(super) struct Running {
-    export: VolumeId,
+    view: VolumeId,
     job: u64,
     repository: VolumeId,
     pub(super) status: BackupStatus,
@@ -146,9 +146,9 @@ pub(super) fn running(
     volume: &str,
     name: &str,
 ) -> Option<Running> {
-    let describe = |export: &Volume, job: &BackupJob| {
+    let describe = |view: &Volume, job: &BackupJob| {
         // A job whose snapshot was lost must be found too, so that it can be cancelled.
-        let origin = export.origin.as_ref()?;
+        let origin = view.origin.as_ref()?;
         let snapshot = catalogue.snapshot(origin.snapshot);
         let repository =
             catalogue.volume(origin.volume).map_or(origin.volume, |it| it.repository(target));
@@ -158,7 +158,7 @@ pub(super) fn running(
             volume_id: repository.to_string(),
             name: job.name.to_string(),
             taken_ms: snapshot.map_or(job.started_ms, |it| it.label.created_ms),
-            size_bytes: export.size_bytes,
+            size_bytes: view.size_bytes,
             group: job.group.iter().map(ToString::to_string).collect(),
             schedule: match &job.kind {
                 BackupKind::Scheduled(schedule) => Some(schedule.to_string()),
@@ -166,14 +166,14 @@ pub(super) fn running(
             },
             ..BackupStatus::default()
         };
-        Some(Running { export: export.id, job: job.id, repository, status })
+        Some(Running { view: view.id, job: job.id, repository, status })
     };
     let jobs = catalogue
         .volumes_with_backups()
         .flat_map(|it| it.backup_jobs.iter().map(move |job| (it, job)));
     let named = jobs.filter(|(_, job)| job.target == *target && job.name.as_str() == name);
     named
-        .filter_map(|(export, job)| describe(export, job))
+        .filter_map(|(view, job)| describe(view, job))
         .find(|it| [&it.status.volume, &it.status.volume_id].iter().any(|it| *it == volume))
 }
 
@@ -270,8 +270,8 @@ pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorB
     let (context, (volume, name)) = (opened.context, split(text)?);
     let target = opened.target.with_half_reserve();
     let done = match running(&context.cluster.catalogue(), &opened.name, volume, name) {
-        Some(Running { export, job, repository, .. }) => {
-            propose(context, BackupChange::End { export, job, is_complete: false }).await?;
+        Some(Running { view, job, repository, .. }) => {
+            propose(context, BackupChange::End { view, job, is_complete: false }).await?;
             // A backup is often cancelled because its store fails. The collector then closes its writer.
             if let Err(error) = target.repository(repository).delete_backup(job).await {
                 tracing::warn!(%error, "cannot note a backup's cancellation in its target");

@@ -64,10 +64,10 @@ pub(in crate::api) async fn list(context: &NodeContext, only: Option<&str>) -> V
     all
 }
 
-/// The id and the name of the volume itself or, for an export, of the snapshot's volume.
+/// The id and the name of the volume itself or, for a snapshot view, of the snapshot's volume.
 fn owner(volume: &Volume) -> (VolumeId, &str) {
     volume
-        .exported()
+        .view_origin()
         .map_or((volume.id, volume.name.as_str()), |it| (it.volume, it.volume_name.as_str()))
 }
 

@@ -8,7 +8,7 @@ use crate::{
     context::NodeContext,
     controllers::snapshots::{
         create,
-        members::{choose_members, export_of, fresh, with_members},
+        members::{choose_members, fresh, snapshot_view_of, with_members},
     },
 };
 use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource};
@@ -164,15 +164,15 @@ fn check_same(
     volumes::check_same(held, &create, &rules(&create, &held.rules)?, catalogue)
 }
 
-/// Creates the read-only clone that exports `snapshot`, and waits for a quorum of its replicas.
-pub(super) async fn export(
+/// Creates the read-only clone that is the view of `snapshot`, and waits for a quorum of its replicas.
+pub(super) async fn create_view(
     context: &NodeContext,
     name: VolumeName,
     snapshot: &Snapshot,
     source: &Volume,
     near: NodeId,
 ) -> Result<(), ErrorBody> {
-    let new = export_of(&context.cluster, snapshot, source, near)
+    let new = snapshot_view_of(&context.cluster, snapshot, source, near)
         .await
         .map_err(|error| failed(&context.cluster, error))?;
     match propose(context, SnapshotChange::Clone(Box::new(new))).await {

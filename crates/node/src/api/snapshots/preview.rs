@@ -158,7 +158,7 @@ fn deletion(catalogue: &Catalogue, snapshots: &[&Snapshot], disk: DiskId) -> Del
         for &Snapshot { id, stage, .. } in all() {
             if ids.contains(&id) {
                 deletion.snapshots.push((volume.id, id));
-                deletion.heads.extend(catalogue.export_of(id).map(|export| export.id));
+                deletion.heads.extend(catalogue.snapshot_view_of(id).map(|view| view.id));
                 deletion.origins.extend((!stays && catalogue.has_several_clones(id)).then_some(id));
             } else if stage == SnapshotStage::Deleting {
                 deletion.earlier.push(id);

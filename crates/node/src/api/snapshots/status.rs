@@ -12,7 +12,7 @@ pub(super) fn full_name(snapshot: &Snapshot) -> String {
 pub(super) fn snapshot(catalogue: &Catalogue, snapshot: &Snapshot) -> SnapshotStatus {
     let (label, volume) = (&snapshot.label, catalogue.volume(snapshot.volume));
     let name = label.name.as_ref().map(ToString::to_string).unwrap_or_default();
-    let attached = catalogue.export_of(snapshot.id).and_then(|export| export.attached);
+    let attached = catalogue.snapshot_view_of(snapshot.id).and_then(|view| view.attached);
     let mut clones: Vec<_> =
         catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()).collect();
     clones.sort();

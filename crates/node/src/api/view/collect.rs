@@ -57,12 +57,12 @@ impl ClusterView {
         name: &str,
     ) -> Result<VolumeStatus, ErrorBody> {
         let catalogue = context.cluster.catalogue();
-        let unexported = snapshots::exports::placeholder(&catalogue, name);
-        let volume = catalogue.find_volume(name).or(unexported.as_ref());
+        let without_view = snapshots::views::placeholder(&catalogue, name);
+        let volume = catalogue.find_volume(name).or(without_view.as_ref());
         let volume = volume.ok_or_else(|| errors::no_volume(name))?;
         let serving = Some(volume.serving_nodes().collect());
         let status = Self::of_volumes(context, &catalogue, &[volume], serving).await.status(volume);
-        Ok(match unexported {
+        Ok(match without_view {
             Some(_) => VolumeStatus {
                 attachment: 0,
                 relays: Vec::new(),

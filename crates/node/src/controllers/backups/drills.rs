@@ -1,10 +1,10 @@
 //! Runs restore drills (ADR 0067).
 //!
-//! The leader chooses the backup and exports its snapshot, and the export's node restores and
+//! The leader chooses the backup and creates a view of its snapshot, and the view's node restores and
 //! compares. If the snapshot no longer exists, the leader restores the backup itself.
 
 use super::{Backups, Engine, RETRY_FIRST, RETRY_MAX};
-use crate::{clock::now_ms, controllers::snapshots::members::export_of};
+use crate::{clock::now_ms, controllers::snapshots::members::snapshot_view_of};
 use holdfast_backup::{Blocks, Error, Repository, Result, drill};
 use holdfast_meta::{BackupChange, Catalogue, DrillChange, DrillSuccess, TargetName, Volume};
 use holdfast_types::{Backoff, VolumeId};
@@ -17,7 +17,7 @@ use tokio::{
 
 /// How often the leader looks for requests.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of concurrent drills in the cluster. Each may hold an export and a snapshot.
+/// The maximum number of concurrent drills in the cluster. Each may hold a snapshot view and a snapshot.
 const BEGUN_MAX: usize = 8;
 /// The attempts before an unreachable store or snapshot fails the drill.
 const ATTEMPTS_MAX: usize = 5;
@@ -59,7 +59,7 @@ fn startable(
 ) -> Vec<(u64, VolumeId, TargetName)> {
     let (mut waiting, mut begun) = (Vec::new(), 0);
     for volume in catalogue.volumes_with_drills() {
-        if local.contains(&volume.id) || catalogue.drill_export(volume.id).is_some() {
+        if local.contains(&volume.id) || catalogue.drill_view(volume.id).is_some() {
             begun += 1;
         } else if volume.unconfirmed.is_none() && !volume.snapshots_unchecked {
             let requests = volume
@@ -74,17 +74,17 @@ fn startable(
     waiting
 }
 
-/// Runs the comparisons of an export, until it is dropped.
+/// Runs the comparisons of a snapshot view, until it is dropped.
 pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
-    let job_of = |export: &Volume| {
-        let job = export.drill_job.as_ref()?;
-        Some((export.exported()?.volume, job.target.clone(), job.requested_ms, job.backup))
+    let job_of = |view: &Volume| {
+        let job = view.drill_job.as_ref()?;
+        Some((view.view_origin()?.volume, job.target.clone(), job.requested_ms, job.backup))
     };
     loop {
         let job = engine.wait_for(&mut touched, job_of).await;
         let (volume, target, requested_ms, backup) = job.clone();
         let drill = Drill { backups: engine.backups.clone(), volume, target, requested_ms };
-        let is_over = |export: &Volume| (job_of(export).as_ref() != Some(&job)).then_some(());
+        let is_over = |view: &Volume| (job_of(view).as_ref() != Some(&job)).then_some(());
         let change = tokio::select! {
             change = Box::pin(attempts(|| drill.restore(backup, Some(engine)))) => change,
             () = engine.wait_for(&mut touched, is_over) => None,
@@ -161,9 +161,9 @@ impl Drill {
             return self.restore(backup.id, None).await;
         };
         let near = catalogue.engine_node(volume).unwrap_or(cluster.me.id);
-        let begun = match export_of(cluster, snapshot, volume, near).await {
-            Ok(export) => {
-                let compare = self.command(DrillChange::Compare(Box::new(export), backup.id));
+        let begun = match snapshot_view_of(cluster, snapshot, volume, near).await {
+            Ok(view) => {
+                let compare = self.command(DrillChange::Compare(Box::new(view), backup.id));
                 self.backups.propose(compare).await.map_err(Into::into)
             }
             Err(error) => Err(error),
@@ -200,7 +200,7 @@ impl Drill {
     async fn report(&self, change: Option<DrillChange>) {
         let (cluster, target) = (&self.backups.cluster, &self.target);
         let Some((change, volume)) = change.zip(cluster.volume(self.volume)) else { return };
-        // The event comes first, because the proposal stops the export's engine, and this task.
+        // The event comes first, because the proposal stops the view's engine, and this task.
         if let DrillChange::End(Some(result)) = &change {
             let outcome = match result {
                 Ok(it) => format!("restored {} in {} ms", it.backup, it.duration_ms),

@@ -194,11 +194,11 @@ impl Shipper {
     /// The id of a running base at or above `lsn`.
     fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
         let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
-        let is_enough = |export: &Volume| {
-            let snapshot = export.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot));
+        let is_enough = |view: &Volume| {
+            let snapshot = view.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot));
             snapshot.and_then(|it| it.lsn()).is_some_and(|at| at.get() >= lsn)
         };
-        jobs.filter(|(export, job)| job.kind == BackupKind::Base && is_enough(export))
+        jobs.filter(|(view, job)| job.kind == BackupKind::Base && is_enough(view))
             .map(|(_, job)| job.id)
             .next()
     }

@@ -78,7 +78,7 @@ impl Registry {
         transfer
     }
 
-    /// Describes the transfers of one volume or export, or all.
+    /// Describes the transfers of one volume or snapshot view, or all.
     pub(crate) fn reports(&self, only: Option<VolumeId>) -> Vec<TransferReport> {
         let all = self.0.lock();
         let wanted = all.iter().filter(|((volume, _), _)| only.is_none_or(|only| only == *volume));

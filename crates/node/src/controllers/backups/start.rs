@@ -6,7 +6,7 @@ use crate::{
     controllers::snapshots::{
         self,
         create::{CreateError, create},
-        members::export_of,
+        members::snapshot_view_of,
     },
 };
 use holdfast_meta::{
@@ -67,8 +67,8 @@ pub(crate) async fn from_snapshots(
     let group: Vec<_> = names.filter(|_| ids.len() > 1).collect();
     let mut jobs = Vec::new();
     for (snapshot, volume) in sources {
-        // Prefer the node of the volume's engine, which has the key, as the export's first member.
-        // The export's engine starts there.
+        // Prefer the node of the volume's engine, which has the key, as the view's first member.
+        // The snapshot view's engine starts there.
         let near = catalogue.engine_node(volume).unwrap_or(cluster.me.id);
         let job = BackupJob {
             id: random(),
@@ -79,7 +79,7 @@ pub(crate) async fn from_snapshots(
             full: request.full,
             started_ms,
         };
-        jobs.push((export_of(cluster, snapshot, volume, near).await?, job));
+        jobs.push((snapshot_view_of(cluster, snapshot, volume, near).await?, job));
     }
     cluster.propose(Command::Backup(BackupChange::Begin(jobs))).await?;
     Ok(())

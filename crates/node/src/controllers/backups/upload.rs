@@ -1,4 +1,4 @@
-//! Uploads the backups whose export has its engine on this node.
+//! Uploads the backups whose view has its engine on this node.
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
 use crate::peer::TransferRole;
@@ -13,14 +13,14 @@ use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// Runs the export's jobs until it is dropped. They run concurrently, so that a failing target does not
+/// Runs the view's jobs until it is dropped. They run concurrently, so that a failing target does not
 /// hold up another.
 pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
     let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
-        let new_job = |export: &Volume| {
-            let job = export.backup_jobs.iter().find(|job| !started.contains(&job.id))?;
-            Some((job.clone(), export.origin.clone()?))
+        let new_job = |view: &Volume| {
+            let job = view.backup_jobs.iter().find(|job| !started.contains(&job.id))?;
+            Some((job.clone(), view.origin.clone()?))
         };
         tokio::select! {
             (job, origin) = engine.wait_for(&mut touched, new_job) => {
@@ -40,7 +40,7 @@ async fn run_job(
     mut touched: watch::Receiver<()>,
 ) -> u64 {
     let upload = Upload { engine, job: &job, origin };
-    let is_over = |export: &Volume| (!export.backup_jobs.contains(&job)).then_some(());
+    let is_over = |view: &Volume| (!view.backup_jobs.contains(&job)).then_some(());
     tokio::select! {
         biased;
         () = engine.wait_for(&mut touched, is_over) => {}
@@ -75,7 +75,7 @@ impl Upload<'_> {
                 self.report(&result, is_final).await;
             }
             let end = BackupChange::End {
-                export: engine.volume,
+                view: engine.volume,
                 job: job.id,
                 is_complete: error.is_none(),
             };

@@ -26,7 +26,7 @@ impl Reconciler {
             let mut reminders = Vec::new();
             for held in &disk.replicas {
                 let Some(volume) = catalogue.volume(held.volume) else {
-                    self.delete_forgotten_export(disk.disk, held);
+                    self.delete_forgotten_view(disk.disk, held);
                     continue;
                 };
                 match label_action(catalogue, volume, held, incarnation) {

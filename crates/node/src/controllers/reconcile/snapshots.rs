@@ -28,7 +28,7 @@ impl Reconciler {
         read_only: bool,
     ) {
         let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
-        // Without a label from the start, a recovered cluster could not tell an export from a clone.
+        // Without a label from the start, a recovered cluster could not tell a snapshot view from a clone.
         let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
         let label =
             catalogue.volume(volume).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
@@ -48,13 +48,13 @@ impl Reconciler {
         });
     }
 
-    /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the export of a
-    /// snapshot that a recovery has forgotten. An export has no data of its own, but it stays while
+    /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the view of a
+    /// snapshot that a recovery has forgotten. A snapshot view has no data of its own, but it stays while
     /// it may be the last copy of its snapshot.
-    pub(super) fn delete_forgotten_export(&mut self, disk: DiskId, held: &VolumeReport) {
+    pub(super) fn delete_forgotten_view(&mut self, disk: DiskId, held: &VolumeReport) {
         let (cluster, volume) = (self.cluster.clone(), held.volume);
         let is_forgotten = |label: &ReplicaLabel| {
-            label.name.is_snapshot_export()
+            label.name.is_snapshot_view()
                 && label.incarnation < cluster.meta.status().incarnation
                 && Some(label.cluster) == cluster.catalogue().cluster()
         };

@@ -17,7 +17,7 @@ const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
 pub(super) struct Leftovers {
     /// Provisional snapshots.
     snapshots: BTreeMap<SnapshotId, Instant>,
-    /// Idle exports, and deleted volumes whose revert has failed.
+    /// Idle snapshot views, and deleted volumes whose revert has failed.
     volumes: BTreeMap<VolumeId, Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Leftovers {
                 abandoned.insert(parts.unwrap_or_else(|| vec![id]));
             }
         }
-        let volumes = catalogue.idle_snapshot_exports().chain(catalogue.unreverted_volumes());
+        let volumes = catalogue.idle_snapshot_views().chain(catalogue.unreverted_volumes());
         let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now);
         let abandon = |parts| Command::Snapshot(SnapshotChange::Abandon(parts));
         let delete = |volume| Command::DeleteVolume { volume };
@@ -73,7 +73,7 @@ mod tests {
     };
     use holdfast_types::{Epoch, Lsn, ReplicaId};
 
-    const EXPORT: VolumeId = VolumeId::from_u128(2);
+    const VIEW: VolumeId = VolumeId::from_u128(2);
 
     fn id(n: u128) -> SnapshotId {
         SnapshotId::from_u128(n)
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn an_export_is_deleted_only_after_it_was_idle_for_the_whole_wait() {
+    fn a_view_is_deleted_only_after_it_was_idle_for_the_whole_wait() {
         let mut catalogue = one_volume();
         take(&mut catalogue, 1, Some("a"));
         let mut volume = catalogue.volume(VOLUME).unwrap().summary();
-        (volume.id, volume.name) = (EXPORT, VolumeName::parse_export("demo@a").unwrap());
+        (volume.id, volume.name) = (VIEW, VolumeName::parse_with_snapshot("demo@a").unwrap());
         volume.set.members = vec![ReplicaMember { replica: ReplicaId::from_u128(9), ..copy(1) }];
         let new = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
         apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
-        assert_eq!(after_the_wait(&catalogue), [Command::DeleteVolume { volume: EXPORT }]);
+        assert_eq!(after_the_wait(&catalogue), [Command::DeleteVolume { volume: VIEW }]);
 
         let mut attached = catalogue.clone();
-        let attach = Command::Attach { volume: EXPORT, node: copy(1).node, read_only: true };
+        let attach = Command::Attach { volume: VIEW, node: copy(1).node, read_only: true };
         attached.apply(&attach).unwrap();
         let (mut leftovers, start) = (Leftovers::default(), Instant::now());
         for (seconds, state) in [(0, &catalogue), (100, &attached), (200, &catalogue)] {

@@ -23,8 +23,8 @@ const LAG_MAX: Duration = Duration::from_millis(500);
 const COMMIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The read-only clone that would export `snapshot`.
-pub(crate) async fn export_of(
+/// The read-only clone that would be the view of `snapshot`.
+pub(crate) async fn snapshot_view_of(
     cluster: &Cluster,
     snapshot: &Snapshot,
     source: &Volume,
@@ -35,7 +35,7 @@ pub(crate) async fn export_of(
     let members =
         choose_members(cluster, snapshot, source, &source.rules, Some(near), source.replicas)
             .await?;
-    // An export holds no data of its own, so a missing replica is not worth a rebuild.
+    // A snapshot view holds no data of its own, so a missing replica is not worth a rebuild.
     let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
     let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
     let volume = with_members(wanted, members);

@@ -30,15 +30,15 @@ const BACKLOG_PERCENT_MIN: u8 = 75;
 
 /// The shares of a probe's window for which the shard ran and waited for a core.
 #[derive(Clone, Copy)]
-pub(super) struct CpuShares {
+pub(super) struct CpuFractions {
     pub(super) run: f64,
     pub(super) wait: f64,
 }
 
-impl CpuShares {
+impl CpuFractions {
     pub(super) fn of(probe: &ProbeReport) -> Option<Self> {
-        let share = |us: u64| (us as f64 / probe.window_us.max(1) as f64).min(1.0);
-        probe.cpu.map(|cpu| Self { run: share(cpu.run_us), wait: share(cpu.wait_us) })
+        let fraction = |us: u64| (us as f64 / probe.window_us.max(1) as f64).min(1.0);
+        probe.cpu.map(|cpu| Self { run: fraction(cpu.run_us), wait: fraction(cpu.wait_us) })
     }
 
     pub(super) fn demand(self) -> f64 {
@@ -54,7 +54,7 @@ impl CpuShares {
 /// Finds nodes whose shard is starved of CPU time or saturated.
 pub(super) fn cpu(report: &mut Report<'_>) {
     let evidence = report.evidence;
-    let all = evidence.probes().filter_map(|(node, probe)| Some((node, CpuShares::of(probe)?)));
+    let all = evidence.probes().filter_map(|(node, probe)| Some((node, CpuFractions::of(probe)?)));
     let (all, mut contended): (Vec<_>, _) = (all.collect(), Vec::new());
     let free_a_core = |nodes: &str| {
         format!(
@@ -62,23 +62,24 @@ pub(super) fn cpu(report: &mut Report<'_>) {
              limit or priority of Holdfast. Each shard needs one free core."
         )
     };
-    for &(node, shares) in all.iter().filter(|(node, _)| evidence.concerns(Component::Node(*node)))
+    for &(node, fractions) in
+        all.iter().filter(|(node, _)| evidence.concerns(Component::Node(*node)))
     {
         let peers = all.iter().filter(|(peer, _)| *peer != node).map(|(_, it)| it.slowdown());
         // Without peers, the comparison is with a thread that never waits.
         let peers = lower_median(peers.map(|slowdown| (slowdown * 100.0) as u64)).unwrap_or(100);
-        let stands_out = shares.slowdown() * 100.0 >= (peers * OUTLIER_FACTOR) as f64;
+        let stands_out = fractions.slowdown() * 100.0 >= (peers * OUTLIER_FACTOR) as f64;
         let name = evidence.name(node);
-        let (severity, summary, remedy) = if shares.wait >= STARVED_WAIT_MIN && stands_out {
+        let (severity, summary, remedy) = if fractions.wait >= STARVED_WAIT_MIN && stands_out {
             let summary = format!(
                 "Node {name} is starved of CPU: its data plane waits for a core {:.0} % of the time.",
-                shares.wait * 100.0
+                fractions.wait * 100.0
             );
             (Severity::Warning, summary, free_a_core(&name))
-        } else if shares.wait >= CONTENDED_WAIT_MIN {
+        } else if fractions.wait >= CONTENDED_WAIT_MIN {
             contended.push(node);
             continue;
-        } else if shares.demand() >= SATURATED {
+        } else if fractions.demand() >= SATURATED {
             let shard = evidence.probe(node).and_then(|probe| probe.shard);
             let thread = shard.map_or("data plane".to_owned(), |shard| format!("shard {shard}"));
             (
@@ -183,7 +184,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
         let stands_out = own_us >= SLOW_DISK_MIN_US
             && lower_median(peers_own).is_some_and(|peers_us| own_us / OUTLIER_FACTOR >= peers_us);
         // The kernel's threads that complete disk operations also wait on a contended machine.
-        let has_free_cpu = CpuShares::of(probe).is_none_or(|it| it.wait < STARVED_WAIT_MIN);
+        let has_free_cpu = CpuFractions::of(probe).is_none_or(|it| it.wait < STARVED_WAIT_MIN);
         let service_us = (own_us as f64 / timing.depth.max(1.0)) as u64;
         let latency = time(timing.latency_us);
         let (severity, summary) = if timing.is_stalled {
@@ -306,9 +307,9 @@ pub(super) fn bandwidth(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let is_in_sync = |disk| volume.replicas.iter().any(|it| it.disk == disk && it.is_in_sync());
     let has_free_peer = remotes().any(|it| it.backlog_percent < 25 && is_in_sync(it.disk));
     for member in remotes().filter(|member| is_saturated(member)) {
-        let receiver = evidence.probe(member.node).and_then(CpuShares::of);
+        let receiver = evidence.probe(member.node).and_then(CpuFractions::of);
         let component = Component::Node(member.node);
-        if receiver.is_none_or(|shares| shares.demand() >= 0.5)
+        if receiver.is_none_or(|fractions| fractions.demand() >= 0.5)
             || report.blames(component, &[Cause::SlowNetwork, Cause::NetworkPartition])
             || report.blames(Component::Disk(member.disk), &[Cause::SlowDisk, Cause::DiskFull])
         {

@@ -2,7 +2,7 @@
 
 use super::{
     Component, Draft, Report, VolumeEvidence,
-    latency::{CpuShares, SATURATED, disk_timings},
+    latency::{CpuFractions, SATURATED, disk_timings},
     measurement,
     measurements::{self, mean_depth},
 };
@@ -143,7 +143,7 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let rate = |count: u64| count.saturating_mul(1_000_000) / window_us.max(1);
     let (own_iops, own_bytes) = (rate(trace.io.requests()), rate(trace.io.bytes()));
     for (node, probe) in evidence.probes().filter(|(node, _)| volume.uses(Component::Node(*node))) {
-        let has_busy_cpu = CpuShares::of(probe)
+        let has_busy_cpu = CpuFractions::of(probe)
             .is_some_and(|it| it.demand() >= SATURATED && it.run >= OWN_WORK_MIN);
         let has_busy_disk = timings.iter().any(|(disk, timing, _)| {
             let is_own = volume.replicas.iter().any(|it| (it.node, it.disk) == (node, *disk));

@@ -2,7 +2,7 @@
 
 use super::{
     Component, Conditions, Evidence, Focus, VolumeEvidence,
-    latency::{CpuShares, disk_timings},
+    latency::{CpuFractions, disk_timings},
     measurement,
 };
 use holdfast_api::types::Measurement;
@@ -87,8 +87,8 @@ pub(super) fn acknowledgements(evidence: &Evidence, volume: &VolumeEvidence) -> 
 
 pub(super) fn cpus(evidence: &Evidence) -> Vec<Measurement> {
     worst(evidence.probes().filter_map(|(node, probe)| {
-        let shares = CpuShares::of(probe)?;
-        let (run, wait) = (shares.run * 100.0, shares.wait * 100.0);
+        let fractions = CpuFractions::of(probe)?;
+        let (run, wait) = (fractions.run * 100.0, fractions.wait * 100.0);
         let value = format!("{run:.0} % running, {wait:.0} % waiting for a core");
         let shard = probe.shard.map(|shard| format!(", shard {shard}")).unwrap_or_default();
         let label = format!("CPU of {}{shard}", evidence.name(node));

@@ -12,11 +12,12 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let probe = volume.engine.and_then(|node| evidence.probe(node));
     let (Some(probe), Some(trace)) = (probe, evidence.trace(volume)) else { return };
     let percent = |us: u64| (us.saturating_mul(100) / probe.window_us.max(1)).min(100);
-    let (limit, share) = (percent(trace.throttled.limit_us), percent(trace.throttled.share_us));
-    if limit + share < THROTTLED_PERCENT_MIN {
+    let (limit, disk_share) =
+        (percent(trace.throttled.limit_us), percent(trace.throttled.share_us));
+    if limit + disk_share < THROTTLED_PERCENT_MIN {
         return;
     }
-    let (summary, remedy) = if limit >= share {
+    let (summary, remedy) = if limit >= disk_share {
         (
             format!("Volume {name} is throttled by its limits."),
             format!("To allow more, raise the limits with `holdfast volume qos {name}`."),
@@ -38,7 +39,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     };
     let VolumeQos { max_iops, max_bytes_per_s, weight, .. } = volume.qos;
     let draft = Draft::new(Cause::Throttled, Severity::Info, Component::Cluster, summary)
-        .fact("requests waiting", format!("{} % of the time", limit.max(share)))
+        .fact("requests waiting", format!("{} % of the time", limit.max(disk_share)))
         .facts(max_iops.map(|it| measurement("IOPS limit", it)))
         .facts(
             max_bytes_per_s

@@ -91,7 +91,7 @@ impl Upload {
         let new = NewBackup {
             backup: job.backup.clone(),
             owner: owner(volume),
-            // Process numbers ascend like the epochs of an export's engines.
+            // Process numbers ascend like the epochs of a snapshot view's engines.
             epoch: process,
             settings: serde_json::Value::Null,
             full: job.full,

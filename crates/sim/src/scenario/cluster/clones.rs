@@ -98,14 +98,14 @@ impl World {
         };
         clone.created += 1;
         if clone.read_only {
-            self.follow_up_later(FollowUp::ReadExport(id, site));
+            self.follow_up_later(FollowUp::ReadSnapshotView(id, site));
         } else if clone.created == clone.replicas.len() {
             self.follow_up_later(FollowUp::EndClone(id));
         }
     }
 
     /// Starts comparing a replica of a read-only clone with its origin.
-    pub(super) fn read_export(&mut self, id: VolumeId, site: ReplicaLocation) -> Option<()> {
+    pub(super) fn read_snapshot_view(&mut self, id: VolumeId, site: ReplicaLocation) -> Option<()> {
         let clone = self.operator.clone.as_ref().filter(|it| it.id == id)?;
         let ModelSnapshot { lsn, image, .. } = clone.snapshot.clone();
         let (core, disk) = self.shard_at(site)?;
@@ -113,7 +113,7 @@ impl World {
             .call(disk, |core| core.digest(disk, id, lsn, SlotNo::new(0), image.slots()))
             .ok()?;
         let what = format!("the read-only clone {id} on node {}", site.0);
-        let awaited = Awaited::Comparison(site, what, Comparison::Export(image));
+        let awaited = Awaited::Comparison(site, what, Comparison::SnapshotView(image));
         self.operator.awaited.insert(self.call_id(site.0, tag), awaited);
         Some(())
     }

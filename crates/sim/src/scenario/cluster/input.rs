@@ -179,7 +179,7 @@ impl World {
         let now_ms = self.time_at(node).boot_ms;
         let update =
             self.with_core(node, process, 0, |core, io| core.granted(now_ms, from, grant, io))?;
-        self.share_lease(node, process, update);
+        self.broadcast_lease(node, process, update);
         Ok(())
     }
 }

@@ -194,7 +194,8 @@ impl ShardObserver for SimShardIo<'_> {
     fn on_engine_event(&mut self, engine: &EngineCore, event: &ToEngine) {
         self.world.note_engine_event(self.node, engine, event);
         self.world.watch_requests(self.node, engine, event);
-        let is_limited = matches!(event, ToEngine::Share { share, .. } if share.depth.is_some());
+        let is_limited =
+            matches!(event, ToEngine::DiskShare { share, .. } if share.depth.is_some());
         self.world.counters.shares_limited += u64::from(is_limited);
     }
 

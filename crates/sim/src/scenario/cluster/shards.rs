@@ -247,12 +247,12 @@ impl World {
         let now_ms = self.time_at(node).boot_ms;
         let update =
             self.with_core(node, process, 0, |core, io| core.renew_own_lease(now_ms, io))?;
-        self.share_lease(node, process, update);
+        self.broadcast_lease(node, process, update);
         Ok(())
     }
 
     /// Queues a grant for the second shard.
-    pub(super) fn share_lease(
+    pub(super) fn broadcast_lease(
         &mut self,
         node: usize,
         process: &mut Process,

@@ -30,7 +30,7 @@ const PINS_EXPIRED_MS: u64 = 60_000;
 /// The expected result of a request to a replica.
 pub(super) enum Comparison {
     Snapshot(Rc<Image>),
-    Export(Rc<Image>),
+    SnapshotView(Rc<Image>),
     Changes {
         base: Rc<Image>,
         target: Rc<Image>,
@@ -160,8 +160,8 @@ impl World {
                 self.counters.snapshots_compared += 1;
                 i14::check_content(what, image, &found)
             }
-            (Comparison::Export(image), Event::Digest { result: Ok(found), .. }) => {
-                self.counters.exports_compared += 1;
+            (Comparison::SnapshotView(image), Event::Digest { result: Ok(found), .. }) => {
+                self.counters.snapshot_views_compared += 1;
                 i14::check_content(what, image, &found)
             }
             (

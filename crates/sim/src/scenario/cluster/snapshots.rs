@@ -64,7 +64,7 @@ pub(super) enum FollowUp {
     Operate(usize),
     Call(EngineCall),
     /// Compares a read-only clone's replica with its origin.
-    ReadExport(VolumeId, ReplicaLocation),
+    ReadSnapshotView(VolumeId, ReplicaLocation),
     /// Puts a clone into service if all its replicas exist, and otherwise abandons it.
     EndClone(VolumeId),
 }
@@ -257,7 +257,7 @@ impl World {
             _ if !self.in_fault_phase => {}
             FollowUp::Operate(volume) => self.operate_snapshots(volume, rng),
             FollowUp::Call(call) => _ = self.call_engine(call),
-            FollowUp::ReadExport(clone, site) => _ = self.read_export(clone, site),
+            FollowUp::ReadSnapshotView(clone, site) => _ = self.read_snapshot_view(clone, site),
         }
     }
 

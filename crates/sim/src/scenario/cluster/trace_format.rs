@@ -31,7 +31,9 @@ fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
         EngineEvent::Detach { .. } => [10, 0],
         EngineEvent::Qos(config) => [31, config.qos.max_iops],
         EngineEvent::LiftThrottle { .. } => [32, 0],
-        EngineEvent::Share { member, share } => of(33, *member, share.depth.unwrap_or(0).into()),
+        EngineEvent::DiskShare { member, share } => {
+            of(33, *member, share.depth.unwrap_or(0).into())
+        }
         EngineEvent::Snapshot { tag, .. } => [30, tag.0],
         EngineEvent::Resize { blocks } => [11, *blocks],
         EngineEvent::Request { session, request } => [12 | session.0 << 8, request.tag],

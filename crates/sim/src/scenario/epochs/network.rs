@@ -118,7 +118,7 @@ impl World {
             Some(FromReplica::Credits { as_of, slots, wal_bytes }) => {
                 EngineEvent::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
             }
-            Some(FromReplica::Share(share)) => EngineEvent::Share { member, share },
+            Some(FromReplica::Share(share)) => EngineEvent::DiskShare { member, share },
             Some(FromReplica::CaughtUp(session, result)) => {
                 EngineEvent::CaughtUp { member, session, result }
             }

@@ -36,7 +36,7 @@ pub(super) fn with_target() -> Catalogue {
     catalogue
 }
 
-pub(super) fn export_id(n: u128) -> VolumeId {
+pub(super) fn view_id(n: u128) -> VolumeId {
     VolumeId::from_u128(0x800 + n)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
     take(catalogue, n, label);
     let mut volume = demo(catalogue).summary();
     volume.name = catalogue.snapshot(id(n)).unwrap().full_name().unwrap();
-    volume.id = export_id(n);
+    volume.id = view_id(n);
     volume.set.members =
         vec![ReplicaMember { replica: replica(100 + n), ready: true, ..member(1) }];
     let job = BackupJob {
@@ -59,23 +59,23 @@ pub(super) fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
         full: false,
         started_ms: n as u64,
     };
-    let export = NewClone { snapshot: id(n), volume, rules: PlacementRules::default() };
-    run(catalogue, Change::Begin(vec![(export, job)]));
+    let view = NewClone { snapshot: id(n), volume, rules: PlacementRules::default() };
+    run(catalogue, Change::Begin(vec![(view, job)]));
 }
 
 pub(super) fn end(n: u128, is_complete: bool) -> Change {
-    Change::End { export: export_id(n), job: n as u64, is_complete }
+    Change::End { view: view_id(n), job: n as u64, is_complete }
 }
 
 #[test]
-fn a_running_job_pins_its_export_snapshot_engine_and_target() {
+fn a_running_job_pins_its_view_snapshot_engine_and_target() {
     let mut catalogue = with_target();
     begin_backup(&mut catalogue, 1, false);
-    let export = catalogue.volume(export_id(1)).unwrap();
-    assert!(export.maintenance_node.is_some() && catalogue.has_snapshot_work(export));
-    assert_eq!(catalogue.idle_snapshot_exports().count(), 0);
+    let view = catalogue.volume(view_id(1)).unwrap();
+    assert!(view.maintenance_node.is_some() && catalogue.has_snapshot_work(view));
+    assert_eq!(catalogue.idle_snapshot_views().count(), 0);
     for command in [
-        Command::DeleteVolume { volume: export_id(1) },
+        Command::DeleteVolume { volume: view_id(1) },
         Command::Snapshot(SnapshotChange::Delete(vec![id(1)])),
         Command::Backup(Change::RemoveTarget(target())),
         Command::Backup(put_target("file:///b")),
@@ -83,7 +83,7 @@ fn a_running_job_pins_its_export_snapshot_engine_and_target() {
         assert!(matches!(reject(&mut catalogue, &command), Rejected::Backup(_)), "{command:?}");
     }
     run(&mut catalogue, end(1, true));
-    assert!(catalogue.export_of(id(1)).is_none());
+    assert!(catalogue.snapshot_view_of(id(1)).is_none());
     assert_eq!(listed(&catalogue), ["demo@s1"]);
     assert!(!format!("{catalogue:?}").contains("77, 77"), "the key must not be printed");
 }
@@ -192,7 +192,7 @@ fn role_changes_follow_the_transition_table_and_roles_round_trip() {
     let follow = inflow(InflowStage::Standby { position: "p".into(), promote: true });
     let roles = [
         ('P', Role::Primary, "RSPD"),
-        ('E', Role::SnapshotExport, "--ED"),
+        ('E', Role::SnapshotView, "--ED"),
         ('D', Role::Retained, "--DD"),
         ('R', Role::Restoring(restore.clone().into()), "-SPD"),
         ('S', Role::Standby(follow.clone().into()), "-SPD"),
@@ -204,8 +204,8 @@ fn role_changes_follow_the_transition_table_and_roles_round_trip() {
         RoleChange::Retain,
     ];
     for (letter, role, expected) in &roles {
-        let name =
-            crate::VolumeName::parse_export(if *letter == 'E' { "a@b" } else { "a" }).unwrap();
+        let name = crate::VolumeName::parse_with_snapshot(if *letter == 'E' { "a@b" } else { "a" })
+            .unwrap();
         let volume = crate::Volume { name, role: role.clone(), ..demo(&sample()).clone() };
         let mut bytes = Vec::new();
         volume.write(&mut bytes);

@@ -1,4 +1,4 @@
-//! Clones and the exports of snapshots.
+//! Clones and the views of snapshots.
 
 use super::*;
 use crate::{SecurityChange, VolumeName, VolumeSummary};
@@ -9,7 +9,7 @@ pub(super) fn new_clone(n: u128, name: &str, disk: u128) -> NewClone {
     let members = vec![ReplicaMember { replica: replica(7), ready: false, ..member(disk) }];
     let volume = VolumeSummary {
         id: CLONE,
-        name: VolumeName::parse_export(name).unwrap(),
+        name: VolumeName::parse_with_snapshot(name).unwrap(),
         set: ReplicaSet::first(members),
         ..demo(&sample()).summary()
     };
@@ -63,12 +63,12 @@ fn the_origin_and_its_volume_stay_until_the_clone_has_its_replicas() {
 }
 
 #[test]
-fn an_export_is_read_only_and_keeps_its_snapshot_while_it_is_attached() {
+fn a_view_is_read_only_and_keeps_its_snapshot_while_it_is_attached() {
     let mut catalogue = sample();
     take(&mut catalogue, 1, named("a"));
     apply(&mut catalogue, clone_of(1, "demo@a", 1));
     assert_eq!(
-        (catalogue.idle_snapshot_exports().count(), catalogue.clones_of(id(1)).count()),
+        (catalogue.idle_snapshot_views().count(), catalogue.clones_of(id(1)).count()),
         (1, 0)
     );
     let attach = |read_only| Command::Attach { volume: CLONE, node: node_id(1), read_only };
@@ -87,7 +87,7 @@ fn an_export_is_read_only_and_keeps_its_snapshot_while_it_is_attached() {
 }
 
 #[test]
-fn the_export_of_a_lost_snapshot_keeps_its_name_from_a_new_snapshot() {
+fn the_view_of_a_lost_snapshot_keeps_its_name_from_a_new_snapshot() {
     let mut catalogue = sample();
     take(&mut catalogue, 1, named("a"));
     apply(&mut catalogue, clone_of(1, "demo@a", 1));

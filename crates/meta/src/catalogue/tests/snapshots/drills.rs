@@ -1,7 +1,7 @@
 //! A restore drill blocks nothing and leaves nothing behind.
 
 use super::{
-    backups::{begin_backup, end, export_id, run, target, with_target},
+    backups::{begin_backup, end, run, target, view_id, with_target},
     *,
 };
 use crate::{BackupChange, DrillChange, Incarnation, NewClone};
@@ -10,21 +10,19 @@ fn step(requested_ms: u64, change: DrillChange) -> BackupChange {
     BackupChange::Drill { volume: VOLUME, target: target(), requested_ms, change }
 }
 
-/// Request 7 compares backup 1, and has begun while that backup's job still had the export.
+/// Request 7 compares backup 1, and has begun while that backup's job still had the view.
 fn drilling() -> Catalogue {
     let mut catalogue = with_target();
     reject(&mut catalogue, &Command::Backup(step(7, DrillChange::Request(None))));
     begin_backup(&mut catalogue, 0, true);
     run(&mut catalogue, end(0, true));
     begin_backup(&mut catalogue, 1, true);
-    let volume = catalogue.volume(export_id(1)).unwrap().summary();
-    let export = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
+    let volume = catalogue.volume(view_id(1)).unwrap().summary();
+    let view = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
     run(&mut catalogue, step(7, DrillChange::Request(None)));
-    run(&mut catalogue, step(7, DrillChange::Compare(Box::new(export), 1)));
+    run(&mut catalogue, step(7, DrillChange::Compare(Box::new(view), 1)));
     run(&mut catalogue, end(1, true));
-    assert!(
-        catalogue.drill_export(VOLUME).is_some() && catalogue.idle_snapshot_exports().count() == 0
-    );
+    assert!(catalogue.drill_view(VOLUME).is_some() && catalogue.idle_snapshot_views().count() == 0);
     catalogue
 }
 
@@ -41,7 +39,7 @@ fn a_replaced_snapshot_stays_until_its_drill_ends() {
 }
 
 #[test]
-fn deletions_and_a_recovery_remove_the_export_of_a_drill() {
+fn deletions_and_a_recovery_remove_the_view_of_a_drill() {
     let after = |command| {
         let mut catalogue = drilling();
         catalogue.apply(&command).unwrap();
@@ -54,7 +52,7 @@ fn deletions_and_a_recovery_remove_the_export_of_a_drill() {
         (after(Command::Backup(BackupChange::RemoveTarget(target()))), 0),
         (drilling().restored(Incarnation::FIRST, Incarnation(5000)), 1),
     ] {
-        assert_eq!(catalogue.volume(export_id(1)).unwrap().phase, LifecyclePhase::Deleting);
+        assert_eq!(catalogue.volume(view_id(1)).unwrap().phase, LifecyclePhase::Deleting);
         assert_eq!(catalogue.volumes_with_drills().count(), requests);
     }
 }

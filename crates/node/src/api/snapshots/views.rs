@@ -6,8 +6,8 @@ use crate::{api::errors, cluster::Cluster, context::NodeContext};
 use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
 use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName};
 
-/// The snapshot and the volume that `name` refers to, if that is a snapshot without an export.
-fn unexported(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
+/// The snapshot and the volume that `name` refers to, if that is a snapshot without a snapshot view.
+fn without_view(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
     let is_candidate = name.contains('@') && catalogue.find_volume(name).is_none();
     is_candidate.then(|| find(catalogue, name).ok()).flatten()
 }
@@ -16,7 +16,7 @@ fn is_expected(snapshot: &Snapshot, expect: &Expect) -> bool {
     expect.if_id.as_ref().is_none_or(|id| *id == snapshot.id.to_string())
 }
 
-/// The name of a snapshot's export, and conditions that rule out a later snapshot of that name.
+/// The name of a snapshot's view, and conditions that rule out a later snapshot of that name.
 pub(super) async fn resolve(
     cluster: &Cluster,
     text: &str,
@@ -27,9 +27,9 @@ pub(super) async fn resolve(
     Ok((status::full_name(&snapshot), expect))
 }
 
-/// A detached volume on the source's replicas, which describes a snapshot that has no export.
+/// A detached volume on the source's replicas, which describes a snapshot that has no view.
 pub(in crate::api) fn placeholder(catalogue: &Catalogue, name: &str) -> Option<Volume> {
-    let (snapshot, source) = unexported(catalogue, name)?;
+    let (snapshot, source) = without_view(catalogue, name)?;
     let (name, size_bytes) = (snapshot.full_name()?, snapshot.size_bytes);
     let origin = CloneOrigin {
         snapshot: snapshot.id,
@@ -42,33 +42,34 @@ pub(in crate::api) fn placeholder(catalogue: &Catalogue, name: &str) -> Option<V
         name,
         size_bytes,
         attached: None,
-        role: holdfast_meta::VolumeRole::SnapshotExport,
+        role: holdfast_meta::VolumeRole::SnapshotView,
         origin: Some(origin),
         ..source.summary().into()
     })
 }
 
-/// If `name` is a snapshot, creates its export and makes the request read-only.
+/// If `name` is a snapshot, creates its view and makes the request read-only.
 pub(in crate::api) async fn prepare(
     context: &NodeContext,
     name: &str,
     expect: &Expect,
     attach: AttachVolume,
 ) -> Result<AttachVolume, ErrorBody> {
-    let Some(export) = VolumeName::parse_export(name).filter(VolumeName::is_snapshot_export) else {
+    let Some(view) = VolumeName::parse_with_snapshot(name).filter(VolumeName::is_snapshot_view)
+    else {
         return Ok(attach);
     };
     errors::catch_up(&context.cluster).await?;
     let node = errors::node(&context.cluster, attach.node.as_deref())?;
-    let missing = unexported(&context.cluster.catalogue(), name);
+    let missing = without_view(&context.cluster.catalogue(), name);
     if let Some((snapshot, source)) = missing.filter(|(it, _)| is_expected(it, expect)) {
         errors::check_key(&context.cluster, node, &source).await?;
-        clones::export(context, export, &snapshot, &source, node).await?;
+        clones::create_view(context, view, &snapshot, &source, node).await?;
     }
     Ok(AttachVolume { read_only: true, ..attach })
 }
 
-/// Takes the result of a detach or release of `name`, and deletes the export if it is idle now.
+/// Takes the result of a detach or release of `name`, and deletes the view if it is idle now.
 pub(in crate::api) async fn clean_up(
     cluster: &Cluster,
     name: &str,
@@ -77,14 +78,14 @@ pub(in crate::api) async fn clean_up(
 ) -> Result<Option<String>, ErrorBody> {
     let catalogue = cluster.catalogue();
     if detached.as_ref().is_err_and(|error| error.reason == Reason::NoVolume)
-        && unexported(&catalogue, name).is_some_and(|(it, _)| is_expected(&it, expect))
+        && without_view(&catalogue, name).is_some_and(|(it, _)| is_expected(&it, expect))
     {
         return Ok(Some(format!("snapshot {name} was not attached")));
     }
     let notice = detached?;
     if let Some(idle) = catalogue.find_volume(name).filter(|it| it.is_internal()) {
-        // The deletion is rejected if the export was attached again. After any other failure, the
-        // leader deletes the export.
+        // The deletion is rejected if the view was attached again. After any other failure, the
+        // leader deletes the view.
         let _ = cluster.propose(Command::DeleteVolume { volume: idle.id }).await;
     }
     Ok(notice)
