@@ -17,10 +17,10 @@
 
 use super::{
     StoreError, StoreOptions, blank_check,
+    growth::first_slots,
     image::{DATA_FILE, SUPERBLOCK_FILE, read_copies},
     log_location::{LogLocation, WAL_FILES},
     page::PAGE_BYTES,
-    space::first_slots,
     superblock::{FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot},
 };
 use holdfast_io::{

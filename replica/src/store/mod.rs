@@ -27,6 +27,7 @@ mod format;
 mod frozen_load;
 mod frozen_pages;
 mod fsck;
+mod growth;
 mod image;
 mod leaf;
 mod log_location;
@@ -76,6 +77,7 @@ use self::{
     forest::Volumes,
     frozen_load::FrozenLoads,
     frozen_pages::FrozenPages,
+    growth::Growth,
     image::{CheckpointImage, StoreFiles},
     page::PAGE_BYTES,
     pages::PagePool,
@@ -83,7 +85,6 @@ use self::{
     reclaim::ReclaimState,
     removal::Removals,
     slots::SlotAllocator,
-    space::Growth,
     superblock::Superblock,
     volume::StoredReplica,
 };

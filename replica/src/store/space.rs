@@ -1,16 +1,13 @@
-//! Space management: allocating and freeing slots, reserving headroom for metadata, and growing the
-//! data file.
+//! Space management: allocating and freeing slots, and reserving headroom for metadata.
 
 use super::{
-    LeafFormat, PhysBlock, PhysSlot, SlotStore, StoreIoPurpose,
+    LeafFormat, PhysBlock, PhysSlot, SlotStore,
     checkpoint::Checkpoint,
     page::{PAGE_BYTES, SLOT_PAGES},
     slots::SlotState,
-    superblock::Superblock,
-    token,
     tree::FANOUT,
 };
-use holdfast_io::{DiskError, DiskErrorKind, FileId, IoQueue, Op, OpResult};
+use holdfast_io::FileId;
 use holdfast_types::{
     DISCARD_SLOTS_MAX, SLOT_BYTES,
     mutant::{self, Mutant},
@@ -41,18 +38,6 @@ const PROMISED_OF: (u64, u64) = (8, 9);
 const EXCHANGE_DIVISOR: u64 = 128;
 const EXCHANGE_SLOTS_MAX: u64 = 256;
 
-/// The data file grows in steps of an eighth of its size, within these bounds:
-/// few steps on a large disk, no waste on a small one (64 MiB … 1 GiB).
-const GROWTH_SLOTS: std::ops::RangeInclusive<u64> = 1024..=16384;
-const GROWTH_DIVISOR: u64 = 8;
-/// The file grows while at most this many steps are free beyond the checkpoint headroom.
-const STEPS_AHEAD: u64 = 2;
-/// The smaller step to try when a full one does not fit (4 MiB).
-const GROWTH_SLOTS_LAST: u64 = 64;
-/// The maximum number of punched runs that one step reallocates together. `fallocate` first drains
-/// the file's direct I/O, so reallocating short runs one at a time would pay that wait for each.
-const GROWTH_RUNS_MAX: usize = 32;
-
 /// A run of consecutive physical slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PhysRun {
@@ -70,83 +55,6 @@ impl PhysRun {
     pub(super) fn bytes(self) -> u64 {
         u64::from(self.count) * SLOT_BYTES as u64
     }
-}
-
-/// How the data area grows.
-pub(super) struct Growth {
-    /// Maximum number of slots.
-    capacity: u64,
-    /// Minimum growth step in slots.
-    step_min: u64,
-    /// The ranges of the running step. Those that have completed are `None`.
-    running: Vec<Option<GrowthStep>>,
-    /// A range of the running step did not fit.
-    is_partial: bool,
-    /// The last full step did not fit, so small steps are tried.
-    tight: bool,
-    /// Even a small step failed for lack of space.
-    no_space: bool,
-    /// No full step has succeeded since one failed. Unlike `tight`, this outlasts retries.
-    exhausted: bool,
-    /// A caller is waiting for space although some slots are free.
-    wanted: bool,
-    /// The free slots that are reserved, and so do not count as free space.
-    reserved_slots: u64,
-}
-
-/// The range that a growth step allocates.
-#[derive(Clone, Copy, Debug)]
-enum GrowthStep {
-    /// Extends the file to this number of slots.
-    End(u64),
-    /// Reallocates a punched run.
-    Punched(PhysRun),
-}
-
-impl Growth {
-    pub(super) fn new(superblock: &Superblock, slots: u64) -> Self {
-        let capacity = if superblock.device { slots } else { superblock.slot_capacity };
-        let step_min = *GROWTH_SLOTS.start();
-        Self {
-            capacity,
-            step_min,
-            running: Vec::new(),
-            is_partial: false,
-            tight: false,
-            no_space: false,
-            exhausted: false,
-            wanted: false,
-            reserved_slots: 0,
-        }
-    }
-
-    pub(super) fn is_running(&self) -> bool {
-        !self.running.is_empty()
-    }
-
-    /// Records the completion of one range of a growth step. If a full step ran out of space, the
-    /// next one is small. If a small step did, growth waits for a retry.
-    fn complete(&mut self, nth: usize, fits: bool) -> GrowthStep {
-        let Some(step) = self.running[nth].take() else { unreachable!("a range completed twice") };
-        self.is_partial |= !fits;
-        if self.running.iter().all(Option::is_none) {
-            self.running.clear();
-            self.exhausted = self.tight || self.is_partial;
-            if std::mem::take(&mut self.is_partial) {
-                (self.no_space, self.tight) = (self.tight, !self.tight);
-            }
-        }
-        step
-    }
-
-    fn step(&self, slots: u64) -> u64 {
-        (slots / GROWTH_DIVISOR).clamp(self.step_min, *GROWTH_SLOTS.end())
-    }
-}
-
-/// Returns the initial number of slots in a new data file.
-pub(super) fn first_slots() -> u64 {
-    *GROWTH_SLOTS.start()
 }
 
 impl SlotStore {
@@ -273,11 +181,6 @@ impl SlotStore {
         self.slots().saturating_sub(self.slots.total(SlotState::Free))
     }
 
-    /// Returns how many slots growth could add, at the end of the file or in punched runs.
-    pub(crate) fn growth_slots(&self) -> u64 {
-        self.growth.capacity.saturating_sub(self.slots.count()) + self.punched.count()
-    }
-
     /// Returns how many freed slots the running and the next checkpoint will make allocatable.
     pub(crate) fn deferred_slots(&self) -> u64 {
         let count = |slots: &[PhysSlot], blocks: &[PhysBlock]| {
@@ -373,43 +276,6 @@ impl SlotStore {
         self.dirty_limit_pages() * PAGE_BYTES as u64
     }
 
-    /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
-    /// attempt did not run out of space.
-    pub(crate) fn can_grow(&self) -> bool {
-        self.growth_slots() > 0 && !self.growth.no_space || self.growth.is_running()
-    }
-
-    /// Whether growth cannot be relied on to supply more slots.
-    pub(crate) fn is_at_limit(&self) -> bool {
-        self.growth.exhausted || self.growth_slots() == 0
-    }
-
-    /// Sets the minimum step by which the data area grows, so that tests can use small steps.
-    pub(crate) fn set_growth_min(&mut self, slots: u64) {
-        self.growth.step_min = slots;
-    }
-
-    /// Returns the size of the next growth step in slots.
-    pub(super) fn growth_step(&self) -> u64 {
-        self.growth.step(self.slots())
-    }
-
-    /// Sets the number of free slots that are reserved, so that growth stays ahead of them.
-    pub(crate) fn set_reserved_slots(&mut self, slots: u64) {
-        self.growth.reserved_slots = slots;
-    }
-
-    /// Requests a growth step even though slots are free, because they are all reserved.
-    pub(crate) fn want_growth(&mut self) {
-        // A step that is already running may provide enough space.
-        self.growth.wanted = !self.growth.is_running();
-    }
-
-    /// Allows another growth attempt after one ran out of space. Call this from a slow timer.
-    pub(crate) fn retry_growth(&mut self) {
-        self.growth.no_space = false;
-    }
-
     /// Whether the data area is large enough to have the slot.
     pub(crate) fn has_slot(&self, phys: PhysSlot) -> bool {
         self.slots.get(phys).is_some()
@@ -423,60 +289,6 @@ impl SlotStore {
     /// File and byte offset of a block.
     pub(crate) fn block_location(&self, block: PhysBlock) -> (FileId, u64) {
         (self.files.data, self.superblock.page_offset(block.0))
-    }
-
-    /// Starts a growth step before free space runs out, so that writers need not wait. Punched runs
-    /// are reallocated first, which keeps the file short.
-    pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
-        let step = self.growth_step();
-        // Most reservations for shared slots are never used, so they may overlap the second step.
-        let needed = self.kept_free() + (STEPS_AHEAD * step).max(step + self.growth.reserved_slots);
-        let plenty = self.slots.total(SlotState::Free) > needed;
-        if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
-            return;
-        }
-        self.growth.wanted = false;
-        let step = if self.growth.tight { GROWTH_SLOTS_LAST } else { step };
-        let mut left = step as u32;
-        while left > 0
-            && self.growth.running.len() < GROWTH_RUNS_MAX
-            && let Some(run) = self.punched.take_lowest(left)
-        {
-            left -= run.count;
-            self.allocate(GrowthStep::Punched(run), run, queue);
-        }
-        if !self.growth.is_running() {
-            let slots = self.slots.count();
-            let to = (slots + step).min(self.growth.capacity);
-            let run = PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 };
-            self.allocate(GrowthStep::End(to), run, queue);
-        }
-    }
-
-    fn allocate(&mut self, step: GrowthStep, run: PhysRun, queue: &mut IoQueue) {
-        let (file, offset) = self.location(run.start);
-        let token = token(StoreIoPurpose::Grow, self.growth.running.len() as u64);
-        queue.push(token, Op::Allocate { file, offset, len: run.bytes() });
-        self.growth.running.push(Some(step));
-    }
-
-    pub(super) fn grown(&mut self, nth: usize, result: Result<OpResult, DiskError>) {
-        let step = self.growth.complete(nth, result.is_ok());
-        match (result, step) {
-            (Ok(_), GrowthStep::End(to)) => {
-                self.slots.grow(to);
-                tracing::debug!(slots = to, "data file grew");
-            }
-            (Ok(_), GrowthStep::Punched(run)) => self.slots.set_run(run, SlotState::Free),
-            (Err(error), step) => {
-                if let GrowthStep::Punched(run) = step {
-                    self.punched.add(run);
-                }
-                if error.kind != DiskErrorKind::NoSpace {
-                    self.fail(error);
-                }
-            }
-        }
     }
 
     /// Allocates enough metadata pages for a checkpoint of the current dirty set. Returns `false`
@@ -515,7 +327,6 @@ impl SlotStore {
             self.pages.remove_slot(slot);
             self.slots.set(PhysSlot(slot), SlotState::Free);
         }
-        self.growth.no_space = false;
-        self.growth.tight = false;
+        self.growth.allow_full_step();
     }
 }
