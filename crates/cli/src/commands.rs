@@ -63,7 +63,7 @@ fn show<T: Serialize>(
     table: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     let text = text_of(answer, output, table)?;
-    Ok(print(|out| out.write_all(text.as_bytes()))?)
+    print(|out| out.write_all(text.as_bytes()))
 }
 
 fn text_of<T: Serialize>(

@@ -52,7 +52,7 @@ impl FromStr for Endpoint {
 
 impl Endpoint {
     /// Returns a client for this endpoint, or `None` for `none`.
-    pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, String> {
+    pub(crate) fn client(self, token: &TokenArg) -> Result<Option<Client>, Failure> {
         let Some(target) = self.target else { return Ok(None) };
         let file = token.token_file.clone();
         let token = secrets::token(file.as_deref(), "HOLDFAST_TOKEN");
@@ -62,7 +62,7 @@ impl Endpoint {
             if matches!(target, ApiEndpoint::Unix(_)) { token.unwrap_or(None) } else { token? };
         match token {
             None if self.needs_tls => {
-                Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned())
+                Err("https needs a token: give HOLDFAST_TOKEN or --token-file".to_owned().into())
             }
             token => Ok(Some(Client::new(target).with_token(token).with_witness_token_file(file))),
         }
@@ -119,7 +119,7 @@ impl ApiArgs {
     }
 
     /// Returns a client for the node that the user named, without contacting it.
-    pub(crate) fn given(&self) -> Result<Option<Client>, String> {
+    pub(crate) fn given(&self) -> Result<Option<Client>, Failure> {
         self.api.clone().map_or(Ok(None), |api| api.client(&self.token))
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn single(mut args: QuickStartArgs) -> Result<ExitCode, Failure
     banner::begin(1, &args.dir.data_dir);
     let fitting = wal_sizing::segment_mib(&args.store, args.size);
     args.store.wal_segment_mib = args.store.wal_segment_mib.or(fitting);
-    let security = secrets::of_single(&args.clients).map_err(Failure::usage)?;
+    let security = secrets::of_single(&args.clients)?;
     run(Config { security, ..single_config(args) }, announce_volume).await
 }
 
@@ -158,8 +158,7 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         ));
     }
     Ok(Config {
-        security: secrets::of_node(&settings.security, &settings.clients)
-            .map_err(Failure::usage)?,
+        security: secrets::of_node(&settings.security, &settings.clients)?,
         name: settings.name,
         zone: settings.zone.unwrap_or_default(),
         listen: Some(network.listen),

@@ -1,5 +1,6 @@
 //! Checks that there is enough free space for what the quick start's nodes allocate at startup.
 
+use crate::failure::Failure;
 use holdfast_types::size::show;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::path::Path;
 const BESIDE_LOG_BYTES: u64 = 16 << 20;
 
 /// Fails if there is too little free space. Otherwise each node would fail and restart repeatedly.
-pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), String> {
+pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), Failure> {
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let there = data_dir.ancestors().find(|ancestor| ancestor.exists());
     // If the file system cannot be queried, the code that uses it reports the error.
@@ -24,7 +25,7 @@ pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), St
         show(free),
         data_dir.display(),
         show(needed)
-    ))
+    ).into())
 }
 
 #[cfg(test)]
@@ -36,7 +37,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("not/there");
         check(&data, 3, 0).unwrap();
-        let refused = check(&data, 3, 1 << 60).unwrap_err();
+        let refused = check(&data, 3, 1 << 60).unwrap_err().to_string();
         assert!(refused.contains("3072PiB") && refused.contains("--data-dir"), "{refused}");
     }
 }

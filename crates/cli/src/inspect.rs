@@ -3,6 +3,7 @@
 
 use crate::{
     args::{OfflineDisk, Output},
+    failure::Failure,
     offline,
     print::print,
 };
@@ -13,7 +14,7 @@ use std::{
     process::ExitCode,
 };
 
-pub(crate) fn run(which: &OfflineDisk, deep: bool, output: Output) -> Result<ExitCode, String> {
+pub(crate) fn run(which: &OfflineDisk, deep: bool, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
     let found = inspect(&mut *stopped.disk, deep).map_err(|error| error.to_string())?;
     print(|out| match output {

@@ -5,6 +5,7 @@
 //! data directories `node1`, `node2` and so on. The file is written first. A missing node directory
 //! is created, and its node starts empty.
 
+use crate::failure::Failure;
 use holdfast_io::{DirLock, crashsafe, dirlock::LOCK_FILE};
 use std::{
     fs, io,
@@ -54,7 +55,7 @@ impl Layout {
     }
 
     /// Refuses a directory that was made for another number of nodes.
-    pub(crate) fn check(data_dir: &Path, nodes: u8) -> Result<(), String> {
+    pub(crate) fn check(data_dir: &Path, nodes: u8) -> Result<(), Failure> {
         let dir = data_dir.display();
         match Self::of(data_dir) {
             Self::Blank => Ok(()),
@@ -62,10 +63,10 @@ impl Layout {
             Self::Nodes(held) if nodes > 1 && held == nodes => Ok(()),
             Self::Node => Err(format!(
                 "{dir} holds the data of a single node; start it with --nodes 1, or choose another directory with --data-dir"
-            )),
+            ).into()),
             Self::Nodes(held) => Err(format!(
                 "{dir} holds the data of {held} nodes; start them with --nodes {held}, or choose another directory with --data-dir"
-            )),
+            ).into()),
         }
     }
 }
@@ -90,8 +91,8 @@ impl NodesDir {
     pub(crate) async fn open(
         data_dir: &Path,
         nodes: u8,
-        check: impl AsyncFnOnce(bool) -> Result<(), String>,
-    ) -> Result<Self, String> {
+        check: impl AsyncFnOnce(bool) -> Result<(), Failure>,
+    ) -> Result<Self, Failure> {
         Layout::check(data_dir, nodes)?;
         let cannot = |error: io::Error| cannot_use(data_dir, &error);
         if Layout::of(data_dir) == Layout::Blank {
@@ -114,7 +115,7 @@ impl NodesDir {
         }
     }
 
-    fn make(data_dir: &Path, nodes: u8, lock: DirLock) -> Result<Self, String> {
+    fn make(data_dir: &Path, nodes: u8, lock: DirLock) -> Result<Self, Failure> {
         for index in 0..nodes {
             let dir = node_dir(data_dir, index);
             if !dir.exists() {
@@ -125,15 +126,15 @@ impl NodesDir {
     }
 }
 
-fn lock(data_dir: &Path) -> Result<DirLock, String> {
+fn lock(data_dir: &Path) -> Result<DirLock, Failure> {
     DirLock::acquire(data_dir).map_err(|error| match error.kind() {
-        io::ErrorKind::ResourceBusy => format!("{error} (--data-dir)"),
+        io::ErrorKind::ResourceBusy => format!("{error} (--data-dir)").into(),
         _ => cannot_use(data_dir, &error),
     })
 }
 
 /// Refuses a directory that contains files that a quick start did not create.
-fn check_blank(data_dir: &Path) -> Result<(), String> {
+fn check_blank(data_dir: &Path) -> Result<(), Failure> {
     let cannot = |error: io::Error| cannot_use(data_dir, &error);
     let entries = match fs::read_dir(data_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -145,17 +146,17 @@ fn check_blank(data_dir: &Path) -> Result<(), String> {
             return Err(format!(
                 "{} holds other files and is not a holdfast data directory; choose an empty or new one with --data-dir",
                 data_dir.display()
-            ));
+            ).into());
         }
     }
     Ok(())
 }
 
-fn cannot_use(data_dir: &Path, error: &io::Error) -> String {
+fn cannot_use(data_dir: &Path, error: &io::Error) -> Failure {
     format!(
         "cannot use the data directory {}: {error}; choose another with --data-dir, or make it writable",
         data_dir.display()
-    )
+    ).into()
 }
 
 #[cfg(test)]
@@ -166,7 +167,7 @@ mod tests {
         fs::read_dir(dir).unwrap().count()
     }
 
-    async fn open(dir: &Path, nodes: u8, before: bool) -> Result<NodesDir, String> {
+    async fn open(dir: &Path, nodes: u8, before: bool) -> Result<NodesDir, Failure> {
         let check = async |again| {
             assert_eq!(again, before);
             Ok(())
@@ -179,20 +180,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/data");
         assert!(Layout::check(&path, 1).is_ok() && Layout::check(&path, 3).is_ok());
-        let taken = async |_| Err("a port".to_owned());
-        let refused = NodesDir::open(&path, 3, taken).await.unwrap_err();
+        let taken = async |_| Err("a port".to_owned().into());
+        let refused = NodesDir::open(&path, 3, taken).await.unwrap_err().to_string();
         assert_eq!((refused.as_str(), entries(dir.path())), ("a port", 0));
         let held = open(&path, 3, false).await.unwrap();
         assert_eq!(Layout::of(&path), Layout::Nodes(3));
         let late = async |_| panic!("the lock must be checked first");
-        let second = NodesDir::open(&path, 3, late).await.unwrap_err();
+        let second = NodesDir::open(&path, 3, late).await.unwrap_err().to_string();
         assert!(second.contains("in use") && second.contains("--data-dir"), "{second}");
         drop(held);
         fs::remove_dir(node_dir(&path, 1)).unwrap();
         drop(open(&path, 3, true).await.unwrap());
         assert!(node_dir(&path, 1).is_dir(), "a missing node directory must be recreated");
-        assert!(Layout::check(&path, 1).unwrap_err().contains("--nodes 3"));
-        assert!(open(&path, 5, true).await.unwrap_err().contains("--nodes 3"));
+        assert!(Layout::check(&path, 1).unwrap_err().to_string().contains("--nodes 3"));
+        assert!(open(&path, 5, true).await.unwrap_err().to_string().contains("--nodes 3"));
         assert_eq!(node_dirs(&path).len(), 3);
     }
 
@@ -201,11 +202,11 @@ mod tests {
         let single = tempfile::tempdir().unwrap();
         fs::write(single.path().join(holdfast_node::MARKER), "x").unwrap();
         assert!(Layout::check(single.path(), 1).is_ok());
-        let refused = open(single.path(), 3, false).await.unwrap_err();
+        let refused = open(single.path(), 3, false).await.unwrap_err().to_string();
         assert!(refused.contains("--nodes 1"), "{refused}");
         let foreign = tempfile::tempdir().unwrap();
         fs::write(foreign.path().join("notes.txt"), "mine").unwrap();
-        let refused = open(foreign.path(), 3, false).await.unwrap_err();
+        let refused = open(foreign.path(), 3, false).await.unwrap_err().to_string();
         assert!(refused.contains("other files"), "{refused}");
         assert_eq!((entries(single.path()), entries(foreign.path())), (1, 1));
     }

@@ -169,7 +169,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
             commands::verify(&name, &call.api, call.output).await
         }
         Command::Replica(ReplicaCommand::Inspect { disk, deep, output }) => {
-            Ok(inspect::run(&disk, deep, output)?)
+            inspect::run(&disk, deep, output)
         }
         Command::Explain { volume, call } => {
             commands::explain(volume.as_deref(), &call.api, call.output).await
@@ -200,11 +200,11 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         }) => {
             let (file, disks, log_disk) = (from.as_deref(), &disk[..], wal_disk.as_deref());
             let search_paths = SearchPaths { file, disks, log_disk };
-            Ok(recover::run(&dir.data_dir, search_paths, majority_is_lost).await?)
+            recover::run(&dir.data_dir, search_paths, majority_is_lost).await
         }
         Command::Status { call } => commands::status(&call.api, call.output).await,
         Command::Version { call } => commands::version(&call.api, call.output).await,
-        Command::Wal(WalCommand::Dump { disk, output }) => Ok(wal::dump(&disk, output)?),
+        Command::Wal(WalCommand::Dump { disk, output }) => wal::dump(&disk, output),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut script);

@@ -1,6 +1,6 @@
 //! The directory and the disk of a stopped node.
 
-use crate::{args::OfflineDisk, layout::Layout};
+use crate::{args::OfflineDisk, failure::Failure, layout::Layout};
 use holdfast_io::{BackendChoice, Disk};
 use holdfast_node::DataDir;
 use std::path::Path;
@@ -12,21 +12,23 @@ pub(crate) struct StoppedDisk {
 }
 
 /// Locks the node's directory.
-pub(crate) fn open_dir(path: &Path) -> Result<DataDir, String> {
+pub(crate) fn open_dir(path: &Path) -> Result<DataDir, Failure> {
     if let Layout::Nodes(nodes) = Layout::of(path) {
         let dir = path.display();
-        return Err(format!("{dir} holds {nodes} nodes; name one: --data-dir {dir}/node1"));
+        return Err(format!("{dir} holds {nodes} nodes; name one: --data-dir {dir}/node1").into());
     }
-    DataDir::open_existing(path).map_err(|error| error.to_string())
+    DataDir::open_existing(path).map_err(|error| error.to_string().into())
 }
 
 /// Locks the node's directory and opens its disk.
-pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, String> {
+pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, Failure> {
     let dir = open_dir(&which.dir.data_dir)?;
     let path = which.disk_path();
     // The path may come from a node's HOLDFAST_DISK, which can list several disks.
     if path.to_string_lossy().contains(',') && !path.exists() {
-        return Err(format!("{} names several disks; select one with --disk", path.display()));
+        return Err(
+            format!("{} names several disks; select one with --disk", path.display()).into()
+        );
     }
     let log_disk = which.wal_disk.as_deref();
     let disk = holdfast_io::open_disk_with_log(&path, log_disk, BackendChoice::Threads, &[])

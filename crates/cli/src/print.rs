@@ -1,5 +1,6 @@
 //! Prints results on standard output, and remarks on standard error.
 
+use crate::failure::Failure;
 use holdfast_types::text::printable_lines;
 use std::{
     io::{self, Write},
@@ -7,19 +8,19 @@ use std::{
 };
 
 /// Prints a command's result. A broken pipe, as from a pager that has quit, is not an error.
-pub(crate) fn print(with: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), String> {
+pub(crate) fn print(with: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), Failure> {
     print_more(with).map(drop)
 }
 
 /// Like `print`, for a command that prints repeatedly. Returns `Break` once the reader is gone.
 pub(crate) fn print_more(
     with: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<ControlFlow<()>, String> {
+) -> Result<ControlFlow<()>, Failure> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     match with(&mut out).and_then(|()| out.flush()) {
         Ok(()) => Ok(ControlFlow::Continue(())),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ControlFlow::Break(())),
-        Err(error) => Err(format!("cannot print: {error}")),
+        Err(error) => Err(format!("cannot print: {error}").into()),
     }
 }
 

@@ -119,7 +119,7 @@ impl Ports {
     }
 
     /// Fails if a port stays in use for longer than `within`.
-    async fn check(self, within: Duration) -> Result<(), String> {
+    async fn check(self, within: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + within;
         for index in 0..self.nodes {
             for address in [self.nbd(index), self.peer(index), self.api(index)] {
@@ -127,7 +127,7 @@ impl Ports {
                 while let Err(error) = Listener::bind(&Address::Tcp(address)).await {
                     let may_pass = error.kind() == io::ErrorKind::AddrInUse;
                     if !may_pass || Instant::now() >= deadline {
-                        return Err(format!("{error} (--address)"));
+                        return Err(format!("{error} (--address)").into());
                     }
                     sleep(PORTS_FREE_POLL).await;
                 }

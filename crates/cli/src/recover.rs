@@ -1,6 +1,6 @@
 //! `holdfast cluster recover`: lets a stopped node continue after the loss of its metadata group.
 
-use crate::{offline, print::print, table::Table};
+use crate::{failure::Failure, offline, print::print, table::Table};
 use holdfast_node::{
     DataDir,
     recover::{RecoverySurvey, SearchPaths, VoterStatus, survey},
@@ -13,7 +13,7 @@ pub(crate) async fn run(
     dir: &Path,
     search_paths: SearchPaths<'_>,
     go: bool,
-) -> Result<ExitCode, String> {
+) -> Result<ExitCode, Failure> {
     // The new files are readable only by their owner, who must therefore be the node's user.
     let owner =
         dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
@@ -21,7 +21,8 @@ pub(crate) async fn run(
         return Err(format!(
             "{} belongs to another user; run this command as the node's user (sudo -u '#{uid}')",
             dir.display()
-        ));
+        )
+        .into());
     }
     let data = match dir.exists() || search_paths.disks.is_empty() {
         true => offline::open_dir(dir)?,

@@ -18,7 +18,7 @@ pub(crate) struct StopSignals {
 impl StopSignals {
     /// Installs the handlers, so that these signals no longer end the process. This needs a
     /// runtime.
-    pub(crate) fn new() -> Result<Self, String> {
+    pub(crate) fn new() -> Result<Self, Failure> {
         let cannot = |error: std::io::Error| format!("cannot handle signals: {error}");
         Ok(Self {
             terminate: signal(SignalKind::terminate()).map_err(cannot)?,
@@ -43,7 +43,7 @@ pub(crate) struct Interrupts {
 
 impl Interrupts {
     /// From now on these signals take effect only in [`Self::run`].
-    pub(crate) fn new() -> Result<Self, String> {
+    pub(crate) fn new() -> Result<Self, Failure> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -2,6 +2,7 @@
 
 use crate::{
     args::{OfflineDisk, Output},
+    failure::Failure,
     offline,
     print::print,
 };
@@ -13,7 +14,7 @@ use std::{
     process::ExitCode,
 };
 
-pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, String> {
+pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
     let log = read_log(&mut *stopped.disk).map_err(|error| error.to_string())?;
     print(|out| match output {

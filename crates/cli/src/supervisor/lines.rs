@@ -3,6 +3,7 @@
 //! A blocked terminal (Ctrl-S, a stopped pager) must not block the nodes. Their pipes are therefore
 //! always drained, and lines that overflow the queue are counted and dropped.
 
+use crate::failure::Failure;
 use std::{
     io::Write,
     sync::{
@@ -37,7 +38,7 @@ pub(crate) struct LogLines {
 
 impl LogLines {
     /// Starts the thread that writes.
-    pub(super) fn new() -> Result<Self, String> {
+    pub(super) fn new() -> Result<Self, Failure> {
         let (sender, receiver) = sync_channel(WAITING_MAX);
         let (done, written) = oneshot::channel();
         let left_out = Arc::new(AtomicU64::new(0));

@@ -64,7 +64,7 @@ fn non_empty(variable: &str) -> Option<String> {
     env::var(variable).ok().filter(|value| !value.is_empty())
 }
 
-fn file(what: &str, path: &Path) -> Result<String, String> {
+fn file(what: &str, path: &Path) -> Result<String, Failure> {
     let read = text::read(path, text::SMALL_BYTES_MAX);
     let text = read.map_err(|error| format!("cannot read {what} from {}: {error}", path.display()));
     Ok(text?.trim().to_owned())

@@ -140,7 +140,7 @@ async fn mount_points(client: &Client, args: &SnapshotCreateArgs) -> Result<Vec<
     Ok(by_device.into_values().collect())
 }
 
-fn mount_point(volume: &VolumeStatus) -> Result<PathBuf, String> {
+fn mount_point(volume: &VolumeStatus) -> Result<PathBuf, Failure> {
     let device = holdfast_device::find(&volume.name)
         .filter(|device| device.record.order.volume_id == volume.id && device.works());
     let mounts = device.map(|device| mountinfo::of_device(device.top())).unwrap_or_default();
@@ -150,6 +150,6 @@ fn mount_point(volume: &VolumeStatus) -> Result<PathBuf, String> {
             "cannot freeze volume {}: it is not mounted from a Holdfast device on this machine; run \
              the command where it is mounted, or name the mount point with --freeze-dir",
             volume.name
-        )
+        ).into()
     })
 }
