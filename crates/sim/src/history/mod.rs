@@ -22,6 +22,7 @@ mod zones;
 #[cfg(test)]
 mod tests;
 
+use crate::invariants::Anomaly;
 use crate::model::WriteId;
 use holdfast_types::BlockNo;
 use std::{collections::BTreeMap, fmt};
@@ -274,14 +275,16 @@ impl History {
     /// Two operations on one block cannot be ordered.
     pub fn check(&self) -> Result<(), NotLinearizable> {
         for (location, history) in &self.locations {
-            history.check().map_err(|what| NotLinearizable { location: *location, what })?;
+            history
+                .check()
+                .map_err(|Anomaly(what)| NotLinearizable { location: *location, what })?;
         }
         Ok(())
     }
 }
 
 impl BlockHistory {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Anomaly> {
         // An implicit write of zeroes precedes all operations.
         let step = BlockOp { client: 0, begun: 0, ended: Some(0) };
         let blank = Write { step, decided: None, behind: None, zeroes: true, given_up: false };
@@ -292,7 +295,7 @@ impl BlockHistory {
         }
         for (id, read) in self.reads.iter().filter(|(id, _)| *id != WriteId::ZEROES) {
             let Some(cluster) = clusters.get_mut(id).filter(|cluster| !cluster.is_zeroes()) else {
-                return Err(format!("{read} read write {}, which no client sent", id.0));
+                return Err(Anomaly(format!("{read} read write {}, which no client sent", id.0)));
             };
             cluster.add_read(*read)?;
         }

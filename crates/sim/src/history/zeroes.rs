@@ -5,6 +5,7 @@
 //! it. A read with several stays unattributed.
 
 use super::{BlockOp, LogicalTime, zones::Cluster};
+use crate::invariants::Anomaly;
 use crate::model::WriteId;
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 pub(super) fn assign(
     clusters: &mut BTreeMap<WriteId, Cluster>,
     reads: &[BlockOp],
-) -> Result<(), String> {
+) -> Result<(), Anomaly> {
     if reads.is_empty() {
         return Ok(());
     }
@@ -24,7 +25,7 @@ pub(super) fn assign(
         clusters.values().filter(|cluster| !cluster.is_zeroes() && cluster.took_effect()).collect();
     for read in reads {
         if let Some(value) = values.iter().find(|value| value.holds(*read)) {
-            return Err(format!("{read} read zeroes within {}", value.describe()));
+            return Err(Anomaly(format!("{read} read zeroes within {}", value.describe())));
         }
     }
     // This is the time by which a discard's zeroes had certainly been overwritten.
@@ -43,7 +44,7 @@ pub(super) fn assign(
         };
         let mut found = zeroes.iter().filter(may);
         match (found.next(), found.next()) {
-            (None, _) => return Err(format!("{read} read zeroes that were overwritten")),
+            (None, _) => return Err(Anomaly(format!("{read} read zeroes that were overwritten"))),
             (Some((id, ..)), None) => {
                 if let Some(cluster) = clusters.get_mut(id) {
                     cluster.add_read(*read)?;

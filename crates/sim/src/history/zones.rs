@@ -2,6 +2,7 @@
 //! interval between the earliest end and the latest start of its operations.
 
 use super::{BlockOp, LogicalTime, Write};
+use crate::invariants::Anomaly;
 use crate::model::WriteId;
 
 /// A write and the reads that saw it.
@@ -23,12 +24,12 @@ impl Cluster {
 
     /// # Errors
     /// If the read was over before the write began.
-    pub(super) fn add_read(&mut self, read: BlockOp) -> Result<(), String> {
+    pub(super) fn add_read(&mut self, read: BlockOp) -> Result<(), Anomaly> {
         if read.end() < self.write.step.begun {
-            return Err(format!(
+            return Err(Anomaly(format!(
                 "{read} read write {} of {}, before it began",
                 self.id.0, self.write
-            ));
+            )));
         }
         self.reads += 1;
         if read.end() < self.first_end.0 {
@@ -72,13 +73,13 @@ impl Cluster {
 
     /// # Errors
     /// This write was read after `next` had taken effect.
-    pub(super) fn check_before(&self, next: &Self) -> Result<(), String> {
+    pub(super) fn check_before(&self, next: &Self) -> Result<(), Anomaly> {
         match next.first_end.0 < self.last_begin.begun {
-            true => Err(format!(
+            true => Err(Anomaly(format!(
                 "{} was read after the write that decided it, {}",
                 self.describe(),
                 next.describe()
-            )),
+            ))),
             false => Ok(()),
         }
     }
@@ -110,14 +111,18 @@ impl Cluster {
 ///
 /// # Errors
 /// Two clusters of which one excludes the other.
-pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), String> {
+pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), Anomaly> {
     let (mut forward, mut backward): (Vec<_>, Vec<_>) =
         clusters.into_iter().partition(Cluster::is_forward);
     forward.sort_by_key(Cluster::low);
     backward.sort_by_key(Cluster::low);
     for pair in forward.windows(2) {
         if pair[1].low() < pair[0].high() {
-            return Err(format!("{} and {} overlap", pair[0].describe(), pair[1].describe()));
+            return Err(Anomaly(format!(
+                "{} and {} overlap",
+                pair[0].describe(),
+                pair[1].describe()
+            )));
         }
     }
     // Forward zones do not overlap, so only the last that begins before a backward
@@ -131,7 +136,7 @@ pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), String> {
         if let Some(holder) = holder
             && zone.high() < holder.high()
         {
-            return Err(format!("{} lies within {}", zone.describe(), holder.describe()));
+            return Err(Anomaly(format!("{} lies within {}", zone.describe(), holder.describe())));
         }
     }
     Ok(())

@@ -19,8 +19,3 @@ pub fn check_hidden<'a>(
     }
     Ok(())
 }
-
-/// Converts an error of [`crate::model::EncryptionModel::sent`] into a violation.
-pub fn check_sent<T>(sent: Result<T, String>) -> Result<T, Violation> {
-    sent.map_err(|what| Violation { invariant: I12OnlyCiphertext, what })
-}

@@ -1,13 +1,13 @@
 //! I2: two replicas whose logs share (epoch, LSN) share everything before it.
 //! Each log is compared with the one history that its last record can have.
 
-use super::{Invariant::I2LogMatching, Violation, ensure};
+use super::{Anomaly, Invariant::I2LogMatching, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, EpochSpan, Lsn, VolumeId};
 
 /// Reports a record that was resent with different content or a different predecessor.
-pub fn check_sent(volume: VolumeId, sent: Result<(), String>) -> Result<(), Violation> {
+pub fn check_sent(volume: VolumeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
     sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{volume}: {what}") })
 }
 

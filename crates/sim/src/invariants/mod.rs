@@ -72,6 +72,17 @@ impl fmt::Display for Invariant {
     }
 }
 
+/// Behaviour that a model or a protocol rules out. The caller knows which invariant it breaks, and
+/// turns it into a [`Violation`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Anomaly(pub String);
+
+impl fmt::Display for Anomaly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
 /// An invariant that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {

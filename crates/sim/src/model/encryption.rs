@@ -1,5 +1,6 @@
 //! An encrypted volume's key, and every block that its engines have encrypted.
 
+use crate::invariants::{Invariant::I12OnlyCiphertext, Violation};
 use crate::rng::SimRng;
 use holdfast_engine::{
     Encryption, VolumeKey,
@@ -49,8 +50,9 @@ impl EncryptionModel {
     ///
     /// # Errors
     /// A block does not decrypt, or has the nonce of another.
-    pub fn sent(&mut self, record: &Record) -> Result<Vec<u8>, String> {
+    pub fn sent(&mut self, record: &Record) -> Result<Vec<u8>, Violation> {
         let RecordOp::Write { range, data, crcs } = &record.op else { return Ok(Vec::new()) };
+        let violation = |what| Violation { invariant: I12OnlyCiphertext, what };
         let mut plain = data.to_vec();
         for (nth, data) in plain.chunks_exact_mut(BLOCK_BYTES).enumerate() {
             let block = BlockNo::new(range.start.get() + nth as u64);
@@ -58,15 +60,15 @@ impl EncryptionModel {
                 .auth()
                 .get(nth)
                 .filter(|block_auth| self.cipher.decrypt(block, block_auth, data));
-            let block_auth =
-                block_auth.ok_or_else(|| format!("the sent block {block} does not decrypt"))?;
+            let block_auth = block_auth
+                .ok_or_else(|| violation(format!("the sent block {block} does not decrypt")))?;
             if self
                 .auth_by_version
                 .entry(std::array::from_fn(|i| block_auth.0[i]))
                 .or_insert(*block_auth)
                 != block_auth
             {
-                return Err(format!("block {block} reuses a nonce"));
+                return Err(violation(format!("block {block} reuses a nonce")));
             }
             self.blocks.insert(crcs[nth], (block, *block_auth));
         }

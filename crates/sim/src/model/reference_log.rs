@@ -7,6 +7,7 @@
 use super::{
     Image, ModelSnapshot, SnapshotChange, WriteId, content::SECTOR_BYTES, image::SectorWrites,
 };
+use crate::invariants::Anomaly;
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, EpochSpan, Lsn, SnapshotId, block_crc,
 };
@@ -170,7 +171,7 @@ impl ReferenceLog {
     ///
     /// # Errors
     /// A record's content or predecessor conflicts with what was sent before.
-    pub fn sent(&mut self, append: &Append) -> Result<(), String> {
+    pub fn sent(&mut self, append: &Append) -> Result<(), Anomaly> {
         let mut behind = RecordId { lsn: append.prev_lsn, epoch: append.prev_epoch };
         for record in &append.records {
             self.take(record, behind)?;
@@ -179,10 +180,10 @@ impl ReferenceLog {
         Ok(())
     }
 
-    fn take(&mut self, record: &Record, behind: RecordId) -> Result<(), String> {
+    fn take(&mut self, record: &Record, behind: RecordId) -> Result<(), Anomaly> {
         let (lsn, epoch) = (record.lsn, record.epoch);
         if lsn != behind.lsn.next() || epoch < behind.epoch {
-            return Err(format!("record {lsn} of epoch {epoch} cannot follow {behind:?}"));
+            return Err(Anomaly(format!("record {lsn} of epoch {epoch} cannot follow {behind:?}")));
         }
         let made = RecordEffect::of(record);
         let epoch_records = self.epochs.entry(epoch).or_insert_with(|| EpochRecords {
@@ -193,7 +194,7 @@ impl ReferenceLog {
         if (lsn == epoch_records.first && epoch_records.behind != behind.epoch)
             || (lsn > epoch_records.first && behind.epoch != epoch)
         {
-            return Err(format!("record {lsn} of epoch {epoch} now follows {behind:?}"));
+            return Err(Anomaly(format!("record {lsn} of epoch {epoch} now follows {behind:?}")));
         }
         let next = epoch_records.first.get() + epoch_records.records.len() as u64;
         if lsn.get() == next {
@@ -209,7 +210,9 @@ impl ReferenceLog {
         }
         match epoch_records.get(lsn) {
             Some(before) if *before == made => Ok(()),
-            before => Err(format!("record {lsn} of epoch {epoch} is {made:?}, was {before:?}")),
+            before => {
+                Err(Anomaly(format!("record {lsn} of epoch {epoch} is {made:?}, was {before:?}")))
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Parsing and reassembly of NBD replies.
 
 use super::{u16_at, u32_at, u64_at};
+use crate::invariants::Anomaly;
 use holdfast_frontend::nbd::{
     Mode,
     handshake::ALLOCATION_ID,
@@ -120,7 +121,7 @@ impl Replies {
     ///
     /// # Errors
     /// The server has violated the protocol.
-    pub fn take(&mut self) -> Result<Option<(u64, NbdReply)>, String> {
+    pub fn take(&mut self) -> Result<Option<(u64, NbdReply)>, Anomaly> {
         let mut used = 0;
         let mut whole = None;
         while whole.is_none() {
@@ -144,16 +145,16 @@ impl Replies {
 type PendingReply = BTreeMap<u64, PartialReply>;
 type Taken = (usize, Option<(u64, NbdReply)>);
 
-fn take_simple(pending: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
+fn take_simple(pending: &mut PendingReply, input: &[u8]) -> Result<Taken, Anomaly> {
     if input.len() < SIMPLE_BYTES {
         return Ok((0, None));
     }
     let (magic, error, cookie) = (u32_at(input, 0), u32_at(input, 4), u64_at(input, 8));
     if magic != SIMPLE_REPLY_MAGIC {
-        return Err(format!("invalid simple reply magic {magic:x}"));
+        return Err(Anomaly(format!("invalid simple reply magic {magic:x}")));
     }
     let Some(partial) = pending.get(&cookie) else {
-        return Err(format!("a reply to {cookie:x}, which is not in flight"));
+        return Err(Anomaly(format!("a reply to {cookie:x}, which is not in flight")));
     };
     let outcome = match (error, partial.expected) {
         (0, ExpectedReply::Done) => NbdReply::Done,
@@ -166,7 +167,7 @@ fn take_simple(pending: &mut PendingReply, input: &[u8]) -> Result<Taken, String
             return Ok((SIMPLE_BYTES + data.len(), Some((cookie, NbdReply::Data(data)))));
         }
         (0, ExpectedReply::Extents { .. }) => {
-            return Err("block status needs structured replies".to_owned());
+            return Err(Anomaly("block status needs structured replies".to_owned()));
         }
         (error, _) => NbdReply::Error(error),
     };
@@ -184,7 +185,7 @@ struct Chunk {
     offset: Option<u64>,
 }
 
-fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Taken, String> {
+fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Taken, Anomaly> {
     let (magic, header_bytes) = match mode {
         Mode::Extended => (EXTENDED_REPLY_MAGIC, EXTENDED_BYTES),
         Mode::Simple | Mode::Structured => (STRUCTURED_REPLY_MAGIC, STRUCTURED_BYTES),
@@ -193,7 +194,7 @@ fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Ta
         return Ok((0, None));
     }
     if u32_at(input, 0) != magic {
-        return Err(format!("invalid chunk magic {:x}", u32_at(input, 0)));
+        return Err(Anomaly(format!("invalid chunk magic {:x}", u32_at(input, 0))));
     }
     let extended = mode == Mode::Extended;
     let head = Chunk {
@@ -204,22 +205,22 @@ fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Ta
     };
     let len = if extended { u64_at(input, 24) } else { u64::from(u32_at(input, 16)) };
     let Some(partial) = pending.get_mut(&head.cookie) else {
-        return Err(format!("a chunk for {:x}, which is not in flight", head.cookie));
+        return Err(Anomaly(format!("a chunk for {:x}, which is not in flight", head.cookie)));
     };
     if len > partial.expected.data_bytes() as u64 + OTHER_BYTES_MAX {
-        return Err(format!("invalid chunk length {len}"));
+        return Err(Anomaly(format!("invalid chunk length {len}")));
     }
     let Some(body) = input[header_bytes..].get(..len as usize) else {
         return Ok((0, None));
     };
     let used = header_bytes + body.len();
     if head.flags & !chunk::FLAG_DONE != 0 || head.offset.is_some_and(|at| at != partial.offset) {
-        return Err(format!("{head:?} for {:?} at {}", partial.expected, partial.offset));
+        return Err(Anomaly(format!("{head:?} for {:?} at {}", partial.expected, partial.offset)));
     }
     let error = partial.take(mode, head.kind, body)?;
     let done = head.flags & chunk::FLAG_DONE != 0;
     if error.is_some() && !done {
-        return Err("a chunk follows an error chunk".to_owned());
+        return Err(Anomaly("a chunk follows an error chunk".to_owned()));
     }
     if !done {
         return Ok((used, None));
@@ -236,9 +237,12 @@ fn take_chunk(mode: Mode, pending: &mut PendingReply, input: &[u8]) -> Result<Ta
 
 impl PartialReply {
     /// Adds a chunk to the reply. For an error chunk, returns the error number.
-    fn take(&mut self, mode: Mode, kind: u16, body: &[u8]) -> Result<Option<u32>, String> {
-        let invalid =
-            format!("a chunk of type {kind} with {} bytes for {:?}", body.len(), self.expected);
+    fn take(&mut self, mode: Mode, kind: u16, body: &[u8]) -> Result<Option<u32>, Anomaly> {
+        let invalid = Anomaly(format!(
+            "a chunk of type {kind} with {} bytes for {:?}",
+            body.len(),
+            self.expected
+        ));
         match (kind, self.expected) {
             (chunk::NONE, _) if body.is_empty() => {}
             (chunk::ERROR, _) if body.len() >= 6 => {
@@ -285,11 +289,11 @@ impl PartialReply {
     }
 
     /// Marks `len` bytes at export offset `at` as received, and returns their range in the buffer.
-    fn fill(&mut self, at: u64, len: usize) -> Result<std::ops::Range<usize>, String> {
+    fn fill(&mut self, at: u64, len: usize) -> Result<std::ops::Range<usize>, Anomaly> {
         let ExpectedReply::Data { offset, unfragmented, .. } = self.expected else {
             unreachable!("only read replies have offsets")
         };
-        let invalid = || format!("{len} bytes at {at} for {:?}", self.expected);
+        let invalid = || Anomaly(format!("{len} bytes at {at} for {:?}", self.expected));
         let start = at.checked_sub(offset).map(|start| start as usize).ok_or_else(invalid)?;
         let all = self.expected.data_bytes();
         let end = start.checked_add(len).filter(|end| *end <= all).ok_or_else(invalid)?;
@@ -304,19 +308,19 @@ impl PartialReply {
     }
 
     /// Finishes the reply, and checks that it is complete.
-    fn end(self) -> Result<NbdReply, String> {
+    fn end(self) -> Result<NbdReply, Anomaly> {
         match self.expected {
             ExpectedReply::Done => Ok(NbdReply::Done),
             ExpectedReply::Data { .. } => {
                 let filled: usize = self.filled.iter().map(|(start, end)| end - start).sum();
                 if filled != self.expected.data_bytes() {
-                    return Err(format!("{filled} bytes for {:?}", self.expected));
+                    return Err(Anomaly(format!("{filled} bytes for {:?}", self.expected)));
                 }
                 Ok(NbdReply::Data(self.data))
             }
             ExpectedReply::Extents { .. } => match self.extents {
                 Some(extents) => Ok(NbdReply::Extents(extents)),
-                None => Err("block status without extents".to_owned()),
+                None => Err(Anomaly("block status without extents".to_owned())),
             },
         }
     }
@@ -327,7 +331,7 @@ fn checked(
     extents: Vec<(u64, u64)>,
     len: u64,
     one: bool,
-) -> Result<Vec<(u64, u64)>, String> {
+) -> Result<Vec<(u64, u64)>, Anomaly> {
     let known = u64::from(state::HOLE | state::ZERO);
     let total = extents.iter().try_fold(0_u64, |sum, (len, _)| sum.checked_add(*len));
     let good = context == ALLOCATION_ID
@@ -338,6 +342,9 @@ fn checked(
     if good {
         Ok(extents)
     } else {
-        Err(format!("context {context} with {} extents of {total:?} in {len}", extents.len()))
+        Err(Anomaly(format!(
+            "context {context} with {} extents of {total:?} in {len}",
+            extents.len()
+        )))
     }
 }

@@ -8,6 +8,7 @@ use super::{
     world::{Sim, World},
 };
 use crate::invariants::{
+    Anomaly,
     Invariant::{self, I16RestorableTimesAreExact, I17BackupsAreComplete, I18CopiesAreExact},
     Violation, ensure,
 };
@@ -34,7 +35,7 @@ fn unreadable(invariant: Invariant, what: &str, error: &Error) -> Violation {
     Violation { invariant, what: format!("{what} cannot be restored: {error}") }
 }
 
-fn wrong(invariant: Invariant, what: &str, how: &str) -> Violation {
+fn wrong(invariant: Invariant, what: &str, how: &dyn std::fmt::Display) -> Violation {
     Violation { invariant, what: format!("{what} is wrong: {how}") }
 }
 
@@ -201,7 +202,7 @@ pub(super) fn check_promotion(sim: &Sim, volume: usize, held: &Held) -> Checked 
             true => history.find(state, held.time_ms, world.skew_ms)?.pop(),
             false => history.entries.iter().position(|entry| entry.lsn == job.backup.lsn),
         };
-        state.difference(&job.state).filter(|_| !has_log).map_or(Ok(()), Err)
+        state.difference(&job.state).filter(|_| !has_log).map(Anomaly).map_or(Ok(()), Err)
     });
     checked.map_err(|how| wrong(I18CopiesAreExact, "a promoted standby", &how))
 }

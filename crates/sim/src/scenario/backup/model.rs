@@ -1,5 +1,6 @@
 //! The contents of a sparse volume, and every state that it has had.
 
+use crate::invariants::Anomaly;
 use holdfast_backup::LEAF_SLOTS;
 use holdfast_types::{BLOCK_BYTES, SLOT_BYTES};
 use std::{collections::BTreeSet, ops::Range};
@@ -85,11 +86,13 @@ impl State {
     }
 
     /// Stores data, unless it has a block that no client has written to that address.
-    pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), String> {
+    pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), Anomaly> {
         for (block, bytes) in (offset / BLOCK..).zip(data.chunks(BLOCK_BYTES)) {
             let tag = Tag::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
             if block >= self.size_blocks || bytes != block_bytes(block, tag) {
-                return Err(format!("block {block} gets data that no client has written there"));
+                return Err(Anomaly(format!(
+                    "block {block} gets data that no client has written there"
+                )));
             }
             self.fill(block..block + 1, if tag == HOLE { ZEROES } else { tag });
         }
@@ -151,7 +154,7 @@ impl History {
         state: &State,
         time_ms: u64,
         skew_ms: u64,
-    ) -> Result<Vec<usize>, String> {
+    ) -> Result<Vec<usize>, Anomaly> {
         let last = |is_before: &dyn Fn(&Entry) -> bool| {
             self.entries.iter().rposition(is_before).unwrap_or(0)
         };
@@ -162,9 +165,9 @@ impl History {
         if found.is_empty() {
             let (from, to) = (self.entries[first].lsn, self.entries[last].lsn);
             let difference = difference(first).unwrap_or_default();
-            return Err(format!(
+            return Err(Anomaly(format!(
                 "no state from LSN {from} to {to} matches; at {from}, {difference}"
-            ));
+            )));
         }
         Ok(found)
     }

@@ -229,8 +229,7 @@ impl World {
             if let RecordOp::Write { data, .. } = &record.op {
                 i12_only_ciphertext::check_hidden("its way to replicas", [data])?;
             }
-            for block in i12_only_ciphertext::check_sent(secrets.sent(record))?.chunks(BLOCK_BYTES)
-            {
+            for block in secrets.sent(record)?.chunks(BLOCK_BYTES) {
                 reference_log.note_writes(block, at);
                 self.counters.blocks_encrypted += 1;
             }

@@ -2,6 +2,7 @@
 
 use super::packet::{ByteRange, ClientOp};
 use crate::{
+    invariants::Anomaly,
     model::{SECTOR_BYTES, WriteId},
     nbd::{AgreedExport, ClientHandshake, ExpectedReply, Header, NbdReply, Replies, request},
 };
@@ -53,12 +54,12 @@ impl NbdClientState {
     }
 
     /// Parses bytes from the node, and returns the events that they complete.
-    pub(super) fn parse(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, String> {
+    pub(super) fn parse(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, Anomaly> {
         let mut events = Vec::new();
         match self {
             Self::Greeting(mode, greeting) => {
                 greeting.received(bytes);
-                match greeting.step().map_err(|error| error.to_string())? {
+                match greeting.step().map_err(|error| Anomaly(error.to_string()))? {
                     None => {}
                     Some(Err(_)) => events.push(ClientEvent::Refused),
                     Some(Ok(AgreedExport {
@@ -158,11 +159,11 @@ impl NbdClientState {
 
 /// Converts extents to lengths and hole flags. The hole and zero flags must be both set or both
 /// clear.
-fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, String> {
+fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, Anomaly> {
     let run = |(len, flags): &(u64, u64)| match (*flags, u64::from(state::HOLE | state::ZERO)) {
         (0, _) => Ok((*len, false)),
         (flags, hole) if flags == hole => Ok((*len, true)),
-        (flags, _) => Err(format!("{len} bytes with flags {flags:x}")),
+        (flags, _) => Err(Anomaly(format!("{len} bytes with flags {flags:x}"))),
     };
     extents.iter().map(run).collect()
 }

@@ -235,7 +235,7 @@ impl ForgeryWorld {
                     // An engine without the key rewrites a forgery unchanged if all replicas have
                     // it.
                     if member == MemberId(0) && self.forged.is_none() {
-                        i12_only_ciphertext::check_sent(self.secrets.sent(record))?;
+                        self.secrets.sent(record)?;
                         self.last = record.op.clone();
                     }
                     if let Some(forger) = &self.forger {
