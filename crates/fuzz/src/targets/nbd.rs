@@ -309,7 +309,8 @@ fn run_session(
     }
 }
 
-/// Feeds `client_bytes` to the server and passes its replies to `listener` until the connection ends.
+/// Feeds `client_bytes` to the server and passes its replies to `listener` until the connection
+/// ends.
 fn drive(
     server: &mut Transmission,
     device: &FuzzDevice,

@@ -250,9 +250,11 @@ pub(super) fn waits_for(cluster: &Cluster) -> Vec<String> {
 pub(super) async fn status(context: &NodeContext) -> SecurityStatus {
     let mut warnings = Vec::new();
     for (node, answer) in context.cluster.query_all(PeerQuery::Exposure, REPORT_MAX).await {
-        if let Ok(peer::PeerResponse::Exposure(said)) = answer {
+        if let Ok(peer::PeerResponse::Exposure(exposure)) = answer {
             warnings.extend(
-                said.iter().map(|said| format!("{}: {said}", name_of(&context.cluster, node))),
+                exposure
+                    .iter()
+                    .map(|exposure| format!("{}: {exposure}", name_of(&context.cluster, node))),
             );
         }
     }

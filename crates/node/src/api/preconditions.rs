@@ -27,7 +27,8 @@ pub(super) async fn volume(
     }
 }
 
-/// The id that the API reports. A snapshot view uses its snapshot's id, which is stable across views.
+/// The id that the API reports. A snapshot view uses its snapshot's id, which is stable across
+/// views.
 pub(super) fn shown_id(volume: &Volume) -> String {
     volume.view_origin().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
 }

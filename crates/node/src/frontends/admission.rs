@@ -159,7 +159,7 @@ impl Admission {
         volume: Option<VolumeId>,
     ) -> Result<bool, TrustError> {
         let Some(certificate) = self.certificate.get() else { return Ok(false) };
-        let source = volume.and_then(|id| catalogue.volume(id)?.exported()).map(|it| it.volume);
+        let source = volume.and_then(|id| catalogue.volume(id)?.view_origin()).map(|it| it.volume);
         let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume);
         only_reads(volume).or_else(|_| only_reads(source))
     }

@@ -72,7 +72,7 @@ impl Exposure {
                 SECURE,
             ),
         ];
-        let said = all.into_iter().filter_map(|(address, always, lack, harm, remedy)| {
+        let exposed = all.into_iter().filter_map(|(address, always, lack, harm, remedy)| {
             let address = address.as_ref().filter(|_| always || !secure)?;
             Some(format!("{lack}: anyone who can reach {address} can {harm}; {remedy}"))
         });
@@ -84,6 +84,6 @@ impl Exposure {
                 unproven.len()
             )
         });
-        said.chain(left).collect()
+        exposed.chain(left).collect()
     }
 }

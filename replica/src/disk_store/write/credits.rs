@@ -7,7 +7,7 @@ use crate::disk_store::{
 use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::Credits;
 
-/// The minimum WAL share of a volume, if that much is available at all. It fits the record with the
+/// The minimum WAL quota of a volume, if that much is available at all. It fits the record with the
 /// highest charge, or a few of the largest writes.
 const PART_WAL_BYTES_MIN: u64 = Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX);
 const _: () = assert!(PART_WAL_BYTES_MIN >= 1 << 20);

@@ -45,7 +45,7 @@ pub(crate) struct SlotReservations {
     refused: bool,
     /// Credits at the end of the last turn.
     advertised: Option<Credits>,
-    /// Whether a volume's share was low and has grown since the last turn.
+    /// Whether a volume's WAL quota was low and has grown since the last turn.
     wal_quota_grew: bool,
 }
 
@@ -187,12 +187,12 @@ impl SlotReservations {
         self.refused = false;
     }
 
-    /// Records that a volume's share has grown from `bytes`.
+    /// Records that a volume's WAL quota has grown from `bytes`.
     pub(crate) fn wal_quota_grew_from(&mut self, bytes: u64) {
         self.wal_quota_grew |= bytes < SHORT_WAL_BYTES;
     }
 
-    /// Records that a volume's share was low and has grown.
+    /// Records that a volume's WAL quota was low and has grown.
     pub(crate) fn short_wal_quota_grew(&mut self) {
         self.wal_quota_grew = true;
     }

@@ -88,7 +88,8 @@ impl Volume {
         matches!(self.role, VolumeRole::Standby(_))
     }
 
-    /// Whether the cluster keeps the volume for itself: it is a snapshot view that no user has attached.
+    /// Whether the cluster keeps the volume for itself: it is a snapshot view that no user has
+    /// attached.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         self.role == VolumeRole::SnapshotView && self.attached.is_none()

@@ -48,7 +48,8 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// The volume or snapshot view with this name, or the retained volume with this id, which has no name.
+    /// The volume or snapshot view with this name, or the retained volume with this id, which has
+    /// no name.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
         let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.is_retained());

@@ -164,7 +164,8 @@ fn check_same(
     volumes::check_same(held, &create, &rules(&create, &held.rules)?, catalogue)
 }
 
-/// Creates the read-only clone that is the view of `snapshot`, and waits for a quorum of its replicas.
+/// Creates the read-only clone that is the view of `snapshot`, and waits for a quorum of its
+/// replicas.
 pub(super) async fn create_view(
     context: &NodeContext,
     name: VolumeName,

@@ -6,7 +6,7 @@ use crate::{api::errors, cluster::Cluster, context::NodeContext};
 use holdfast_api::types::{AttachVolume, ErrorBody, Expect, Reason};
 use holdfast_meta::{Catalogue, CloneOrigin, Command, Snapshot, Volume, VolumeName};
 
-/// The snapshot and the volume that `name` refers to, if that is a snapshot without a snapshot view.
+/// The snapshot and the volume that `name` refers to, if that is a snapshot without a view.
 fn without_view(catalogue: &Catalogue, name: &str) -> Option<(Snapshot, Volume)> {
     let is_candidate = name.contains('@') && catalogue.find_volume(name).is_none();
     is_candidate.then(|| find(catalogue, name).ok()).flatten()

@@ -1,7 +1,7 @@
 //! Runs restore drills (ADR 0067).
 //!
-//! The leader chooses the backup and creates a view of its snapshot, and the view's node restores and
-//! compares. If the snapshot no longer exists, the leader restores the backup itself.
+//! The leader chooses the backup and creates a view of its snapshot, and the view's node restores
+//! and compares. If the snapshot no longer exists, the leader restores the backup itself.
 
 use super::{Backups, Engine, RETRY_FIRST, RETRY_MAX};
 use crate::{clock::now_ms, controllers::snapshots::members::snapshot_view_of};
@@ -17,7 +17,8 @@ use tokio::{
 
 /// How often the leader looks for requests.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of concurrent drills in the cluster. Each may hold a snapshot view and a snapshot.
+/// The maximum number of concurrent drills in the cluster. Each may hold a snapshot view and a
+/// snapshot.
 const BEGUN_MAX: usize = 8;
 /// The attempts before an unreachable store or snapshot fails the drill.
 const ATTEMPTS_MAX: usize = 5;

@@ -13,8 +13,8 @@ use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// Runs the view's jobs until it is dropped. They run concurrently, so that a failing target does not
-/// hold up another.
+/// Runs the view's jobs until it is dropped. They run concurrently, so that a failing target does
+/// not hold up another.
 pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
     let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     loop {

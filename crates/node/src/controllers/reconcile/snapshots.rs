@@ -28,7 +28,8 @@ impl Reconciler {
         read_only: bool,
     ) {
         let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
-        // Without a label from the start, a recovered cluster could not tell a snapshot view from a clone.
+        // Without a label from the start, a recovered cluster could not tell a snapshot view from a
+        // clone.
         let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
         let label =
             catalogue.volume(volume).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
@@ -49,8 +50,8 @@ impl Reconciler {
     }
 
     /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the view of a
-    /// snapshot that a recovery has forgotten. A snapshot view has no data of its own, but it stays while
-    /// it may be the last copy of its snapshot.
+    /// snapshot that a recovery has forgotten. A snapshot view has no data of its own, but it stays
+    /// while it may be the last copy of its snapshot.
     pub(super) fn delete_forgotten_view(&mut self, disk: DiskId, held: &VolumeReport) {
         let (cluster, volume) = (self.cluster.clone(), held.volume);
         let is_forgotten = |label: &ReplicaLabel| {

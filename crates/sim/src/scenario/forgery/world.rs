@@ -5,8 +5,7 @@ use crate::{
     counters::Counts,
     disk::{DiskOptions, SimDisk},
     invariants::{
-        Violation, i5_nothing_acknowledged_is_lost::check_opens, i9_no_silent_corruption,
-        i12_only_ciphertext, liveness,
+        Violation, i5_nothing_acknowledged_is_lost::check_opens, i9_no_silent_corruption, liveness,
     },
     model::EncryptionModel,
     rng::SimRng,
