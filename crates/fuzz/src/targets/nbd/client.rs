@@ -6,11 +6,12 @@ use crate::{Input, Labels};
 use holdfast_frontend::nbd::{
     Mode, Negotiated,
     proto::{
-        EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, OPTION_MAGIC, REQUEST_BYTES, REQUEST_MAGIC,
-        command, command_flag, option, state,
+        EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, REQUEST_BYTES, REQUEST_MAGIC, command,
+        command_flag, option, state,
     },
 };
 use holdfast_sim::nbd::{ExpectedReply, Header, request};
+use holdfast_testkit::nbd::option_bytes;
 use holdfast_types::BLOCK_BYTES;
 use std::ops::Range;
 
@@ -37,52 +38,44 @@ pub(super) fn greeting(input: &mut Input<'_>, out: &mut Vec<u8>) {
     for _ in 0..OPTIONS_MAX {
         match input.u8() {
             0 => break,
-            1 => say(out, option::STRUCTURED_REPLY, &[]),
-            2 => say(out, option::EXTENDED_HEADERS, &[]),
+            1 => out.extend(option_bytes(option::STRUCTURED_REPLY, &[])),
+            2 => out.extend(option_bytes(option::EXTENDED_HEADERS, &[])),
             kind @ (3 | 4) => {
                 let query = input.pick(&[CONTEXT, "base:", "other:thing"]);
                 let queries = [&1u32.to_be_bytes()[..], &text(query)].concat();
                 let data = [text(name(input)), queries].concat();
-                say(
-                    out,
+                out.extend(option_bytes(
                     [option::SET_META_CONTEXT, option::LIST_META_CONTEXT][kind as usize - 3],
                     &data,
-                );
+                ));
             }
-            5 => say(out, option::LIST, &[]),
+            5 => out.extend(option_bytes(option::LIST, &[])),
             6 => {
                 let asked: Vec<u8> = (0..4u16).flat_map(u16::to_be_bytes).collect();
                 let data = [&text(name(input))[..], &4u16.to_be_bytes(), &asked].concat();
-                say(out, option::INFO, &data);
+                out.extend(option_bytes(option::INFO, &data));
             }
-            7 => say(out, option::ABORT, &[]),
+            7 => out.extend(option_bytes(option::ABORT, &[])),
             8 => {
                 // These lengths reach beyond the server's limits for parsing and for reading an
                 // option.
                 let len = 60_000 + usize::from(input.u8()) * 512;
-                say(out, u32::from(input.u8()), &vec![0; len]);
+                out.extend(option_bytes(u32::from(input.u8()), &vec![0; len]));
             }
             _ => {
                 let (option, len) = (u32::from(input.u8()), usize::from(input.u8()));
-                say(out, option, input.bytes(len));
+                out.extend(option_bytes(option, input.bytes(len)));
             }
         }
     }
     match input.u8() {
         0 => {
             let data = [&text(name(input))[..], &[0, 0]].concat();
-            say(out, option::GO, &data);
+            out.extend(option_bytes(option::GO, &data));
         }
-        1 => say(out, option::EXPORT_NAME, name(input).as_bytes()),
+        1 => out.extend(option_bytes(option::EXPORT_NAME, name(input).as_bytes())),
         _ => {}
     }
-}
-
-fn say(out: &mut Vec<u8>, option: u32, data: &[u8]) {
-    out.extend(OPTION_MAGIC.to_be_bytes());
-    out.extend(option.to_be_bytes());
-    out.extend((data.len() as u32).to_be_bytes());
-    out.extend_from_slice(data);
 }
 
 fn text(text: &str) -> Vec<u8> {

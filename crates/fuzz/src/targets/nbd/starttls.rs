@@ -7,6 +7,7 @@ use super::{FuzzExports, OPTIONS_MAX, STARTTLS};
 use crate::{Input, Labels};
 use holdfast_frontend::nbd::{HandshakeEnd, HandshakeProgress, Negotiation, Tls, proto::option};
 use holdfast_frontend::{Export, Exports};
+use holdfast_testkit::nbd::option_bytes;
 
 const OFFERED: FuzzExports = FuzzExports { read_only: false };
 /// Fixed newstyle, and no zeroes.
@@ -70,17 +71,14 @@ fn negotiate(
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let ask = |option: u32, data: &[u8]| {
-        [&b"IHAVEOPT"[..], &option.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat()
-    };
     let [start, list, structured] =
-        [option::STARTTLS, option::LIST, option::STRUCTURED_REPLY].map(|it| ask(it, &[]));
-    let go = ask(option::GO, b"\0\0\0\x03one\0\0");
+        [option::STARTTLS, option::LIST, option::STRUCTURED_REPLY].map(|it| option_bytes(it, &[]));
+    let go = option_bytes(option::GO, b"\0\0\0\x03one\0\0");
     let sessions: [&[&[u8]]; 4] = [
         &[&FLAGS, &list, &structured, &start, &start, &go],
-        &[&FLAGS, &go, &ask(option::EXPORT_NAME, b"one")],
+        &[&FLAGS, &go, &option_bytes(option::EXPORT_NAME, b"one")],
         &[&FLAGS, &[&start[..], &structured].concat(), &go],
-        &[&FLAGS, &ask(option::STARTTLS, b"x"), &start],
+        &[&FLAGS, &option_bytes(option::STARTTLS, b"x"), &start],
     ];
     let of = |tls| {
         sessions.map(|pieces| {
