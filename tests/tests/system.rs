@@ -9,6 +9,7 @@ mod crash;
 mod device;
 mod disks;
 mod iscsi;
+mod nvme;
 mod secure;
 mod snapshots;
 mod support;

@@ -1,8 +1,6 @@
 //! Tests the daemon's NVMe/TCP sockets with a scripted host. `tests/vm` has the kernel's host.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "../../frontend/tests/nvme/wire.rs"]
+#[path = "../../../frontend/tests/nvme/wire.rs"]
 #[allow(dead_code)]
 mod wire;
 
