@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// The timeout of one test. A few tests wait for 3 s to check that the target does not reply.
 const TEST_MAX: Duration = Duration::from_secs(60);
 /// The interval between checks of whether a test has exited.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The prefix of the test family that contains each test once.
 const ALL: &str = "ALL.";
 /// In libiscsi 1.19, this test aborts with every target before it has sent its reset, because it
@@ -71,7 +71,7 @@ pub fn run(test: &str, urls: &[String]) -> Result<Verdict> {
             child.wait().map_err(Error::io("wait for iscsi-test-cu"))?;
             break None;
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     };
     let output = readers.map(|reader| reader.join().unwrap_or_default());
     Ok(judge(code, &output.concat()))

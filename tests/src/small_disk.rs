@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The number of unmount attempts. The kernel may still be completing a killed process's writes.
 const UNMOUNT_TRIES: u32 = 100;
 /// The interval between unmount attempts.
-const UNMOUNT_AGAIN: Duration = Duration::from_millis(50);
+const UNMOUNT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A mounted file system, unmounted when dropped; its image stays.
 #[derive(Debug)]
@@ -167,7 +167,7 @@ fn unmount(mount: &Path) -> Result<()> {
         if tried.is_ok() {
             break;
         }
-        std::thread::sleep(UNMOUNT_AGAIN);
+        std::thread::sleep(UNMOUNT_RETRY_PAUSE);
         tried = tools::succeed(&mut command!("umount", mount));
     }
     tried.map(drop)

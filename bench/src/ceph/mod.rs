@@ -19,7 +19,7 @@ use std::path::Path;
 /// The number of OSDs, which is also the replication factor.
 pub(crate) const COPIES: u32 = 3;
 /// BlueStore's overhead for RocksDB, its log and free space for allocation.
-const OSD_BESIDES_BYTES: u64 = 1 << 30;
+const OSD_OVERHEAD_BYTES: u64 = 1 << 30;
 /// The disk space for the monitor's store and the log files.
 const LOGS_BYTES: u64 = 512 << 20;
 
@@ -58,5 +58,5 @@ impl Ceph {
 
 /// The size of an OSD: the working set, a quarter more for fragmentation, and BlueStore's overhead.
 fn osd_bytes(area_bytes: u64) -> u64 {
-    (area_bytes + area_bytes / 4 + OSD_BESIDES_BYTES).next_multiple_of(1 << 20)
+    (area_bytes + area_bytes / 4 + OSD_OVERHEAD_BYTES).next_multiple_of(1 << 20)
 }

@@ -6,7 +6,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::Path;
 
 /// The space that a node needs besides its log: the first data extent and the metadata store.
-const BESIDE_LOG_BYTES: u64 = 16 << 20;
+const OVERHEAD_BYTES: u64 = 16 << 20;
 
 /// Fails if there is too little free space. Otherwise each node would fail and restart repeatedly.
 pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), Failure> {
@@ -15,7 +15,7 @@ pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), Fa
     // If the file system cannot be queried, the code that uses it reports the error.
     let Some(Ok(found)) = there.map(statvfs) else { return Ok(()) };
     let free = found.f_bavail.saturating_mul(found.f_frsize);
-    let needed = u64::from(nodes) * (log_bytes + BESIDE_LOG_BYTES);
+    let needed = u64::from(nodes) * (log_bytes + OVERHEAD_BYTES);
     // On a read-only file system, more free space would not help.
     if free >= needed || found.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Ok(());

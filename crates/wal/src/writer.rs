@@ -25,7 +25,7 @@ pub const WINDOW_DEFAULT: usize = 4;
 /// On a disk that needs flushes, a frame starts while others are in flight only if this much is
 /// waiting, measured by [`Entry::ring_bytes`]. A smaller frame would be written long before its
 /// flush could begin, and would force later entries into a separate frame.
-const BESIDE_OTHERS_BYTES: u64 = 256 << 10;
+const CONCURRENT_FRAME_BYTES_MIN: u64 = 256 << 10;
 
 /// Encoded headers of entries already framed are dropped from the front of the
 /// staging buffer once they take this much.
@@ -269,7 +269,7 @@ impl Wal {
     fn gathers(&self) -> bool {
         self.flushes
             && (self.writing > 0 || self.yields)
-            && self.waiting_bytes < BESIDE_OTHERS_BYTES
+            && self.waiting_bytes < CONCURRENT_FRAME_BYTES_MIN
             && self.holds.back().is_none_or(|external| *external <= self.last_framed)
     }
 

@@ -42,7 +42,7 @@ const PART_SLOTS_MIN: u64 = 16;
 /// A snapshot's parts are this many times as long, because it needs no hold and owns few slots.
 const SNAPSHOT_PART_FACTOR: u64 = DIGEST_SLOTS / PART_SLOTS;
 /// The initial delay before slots are read again. It doubles after each walk without progress.
-const AGAIN_MS: u64 = 100;
+const RETRY_MS: u64 = 100;
 /// The number of consecutive walks that find the same corrupt blocks before the scrub gives up on
 /// them. Their delays add up to 13 s, which is enough for a new engine to start.
 const FUTILE_MAX: u32 = 7;
@@ -257,7 +257,7 @@ impl Scrub {
         }
         let least_ms = found.blocks * BLOCK_BYTES as u64 * 1000 / self.bytes_per_s;
         let again = waits || repairs && !active(Mutant::ScrubTrustsRepair);
-        let again_ms = if again { AGAIN_MS << part.futile } else { 0 };
+        let again_ms = if again { RETRY_MS << part.futile } else { 0 };
         let pause_ms = least_ms.saturating_sub(took_ms).max(again_ms);
         self.steps.extend((pause_ms > 0).then_some(ScrubStep::Pause(pause_ms)));
         if waits {

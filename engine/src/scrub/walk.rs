@@ -22,7 +22,7 @@ pub const DIGEST_SLOTS: u64 = 8192;
 /// The timeout for a replica to reach the LSN of the comparison.
 const SETTLE_MAX_MS: u64 = 15_000;
 /// The interval at which a lagging replica's position is polled.
-const LOOK_AGAIN_MS: u64 = 50;
+const POLL_MS: u64 = 50;
 /// The number of corrupt slots after which a replica is excluded from the walk. A scrub's parts are
 /// too small to exceed it.
 const CORRUPT_MAX: u64 = DIGEST_SLOTS;
@@ -205,7 +205,7 @@ impl Walk {
                     self.stage = WalkStage::Settling { at, since_ms, paused: !paused };
                     return match paused {
                         true => WalkStep::Ask(late),
-                        false => WalkStep::Pause(LOOK_AGAIN_MS),
+                        false => WalkStep::Pause(POLL_MS),
                     };
                 }
                 for (index, _) in late {

@@ -260,7 +260,11 @@ impl ControlOp {
     }
 
     /// Returns the reply to an operation that was superseded before it was logged.
-    pub(super) fn moot(&self, replicas: &ReplicaTable, health: &DiskStoreHealth) -> Event {
+    pub(super) fn superseded_reply(
+        &self,
+        replicas: &ReplicaTable,
+        health: &DiskStoreHealth,
+    ) -> Event {
         let refusal = match (replicas.get(self.volume), self.what) {
             (Some(volume), ControlKind::Truncate(epoch, last)) => {
                 volume.log.accept_truncate(epoch, last).err().unwrap_or(Refusal::Unknown)

@@ -16,12 +16,12 @@ const WORDS_PER_PAGE: usize = BODY_BYTES / 8;
 const LOW: u64 = 0x5555_5555_5555_5555;
 /// Number of free runs that an allocation examines before it takes the longest. This bounds the
 /// search on a fragmented disk.
-const LOOK_RUNS: usize = 8;
+const SEARCH_RUNS_MAX: usize = 8;
 /// Length of a *row*: enough consecutive free slots for the largest record.
 const ROW_SLOTS: u32 = (RECORD_BLOCKS_MAX / SLOT_BLOCKS) as u32;
 /// Number of words that one search for a row scans, which takes a few microseconds. The next search
 /// continues from there.
-const LOOK_WORDS: usize = 2048;
+const SEARCH_WORDS_MAX: usize = 2048;
 
 /// The allocation state of a physical slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,7 +202,7 @@ impl SlotAllocator {
             self.look_from = row;
         }
         let mut best: Option<PhysRun> = None;
-        for _ in 0..LOOK_RUNS {
+        for _ in 0..SEARCH_RUNS_MAX {
             let start = self.next_free(self.look_from).unwrap_or(lowest);
             let end = (start + u64::from(max)).min(self.count);
             let after =
@@ -229,7 +229,7 @@ impl SlotAllocator {
     /// finds one.
     fn find_row(&mut self) -> Option<u64> {
         let free = |word: Option<&u64>| word.map_or(0, |word| u128::from(free_in(*word)));
-        for _ in 0..LOOK_WORDS {
+        for _ in 0..SEARCH_WORDS_MAX {
             let (at, page) = (self.lowest_row, self.lowest_row / WORDS_PER_PAGE);
             if *self.free_in_page.get(page)? == 0 {
                 self.lowest_row = (page + 1) * WORDS_PER_PAGE;

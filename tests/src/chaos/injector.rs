@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// The most bytes that stay free when a file system is filled.
 const FULL_LEAVES_MAX: u64 = 2 << 20;
 /// The interval between lookups of the serving node while the client gets no replies.
-const FOLLOW_AGAIN: Duration = Duration::from_millis(500);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without a reply, the client looks up which node serves the volume.
 const SILENT: Duration = Duration::from_secs(3);
 /// A key rotation starts this long before a phase's first fault, so that the fault interrupts it.
@@ -351,7 +351,7 @@ async fn rotate_keys(field: Arc<FaultInjector>, at: Instant, node: usize) -> Res
 /// Redirects the client to the volume's current node whenever it stops getting replies.
 async fn follow(field: Arc<FaultInjector>, client: Client) {
     loop {
-        sleep(FOLLOW_AGAIN).await;
+        sleep(FOLLOW_INTERVAL).await;
         if client.silence() < SILENT {
             continue;
         }

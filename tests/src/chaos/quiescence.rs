@@ -14,7 +14,7 @@ use tokio::time::sleep;
 const LOAD: Duration = Duration::from_millis(1500);
 const LOAD_MAX: Duration = Duration::from_secs(30);
 /// The interval between lookups of the serving node.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// If the serving node does not reply within this time, the volume is assumed to have moved.
 const ANSWER: Duration = Duration::from_secs(5);
 
@@ -68,7 +68,7 @@ async fn served(field: &Arc<FaultInjector>, client: &Client) -> Result<usize> {
                 return Ok(engine);
             }
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(Error::Server(format!("the volume is not served {COME_UP_MAX:?} after the faults")))
 }

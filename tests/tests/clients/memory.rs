@@ -14,7 +14,7 @@ const STUCK: usize = 24;
 /// The configured memory budget.
 const BOUND: u64 = 64 * MIB;
 /// An allowance for memory outside the budget, such as log buffers and connection tables.
-const BESIDE: u64 = 128 * MIB;
+const OVERHEAD_BYTES: u64 = 128 * MIB;
 
 fn resident_bytes(fixture: &Fixture) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", fixture.daemon.id())).unwrap();
@@ -47,7 +47,7 @@ fn clients_that_never_read_stay_within_the_memory_budget() {
     }
     let grown = resident_bytes(&fixture).saturating_sub(before);
     println!("{STUCK} clients that take nothing: {} MiB", grown >> 20);
-    assert!(grown < BOUND + BESIDE, "{grown} bytes");
+    assert!(grown < BOUND + OVERHEAD_BYTES, "{grown} bytes");
     // A partly received write already has its memory, so it can complete.
     half.set_timeouts(Some(Duration::from_secs(20)), None);
     half.send(&bytes[bytes.len() / 2..]);

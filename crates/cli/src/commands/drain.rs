@@ -9,7 +9,7 @@ use holdfast_types::size;
 use std::time::{Duration, Instant};
 
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An obstacle has to last this long, so that an election or an engine handover does not end the wait.
 const STUCK_MAX: Duration = Duration::from_secs(8);
 /// The timeout for a drain that stalls for an unknown reason. It exceeds the default
@@ -74,7 +74,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             let cause = format!("nothing moved for {minutes} minutes; see `holdfast events`");
             return Err(give_up(&cause).into());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -146,12 +146,12 @@ fn run_handshake(
     labels: &mut Labels,
 ) -> Option<(Negotiated, usize)> {
     let mut negotiation = Negotiation::new(OPTIONS_MAX);
-    let mut told = Vec::new();
+    let mut server_bytes = Vec::new();
     let mut pieces = client_bytes.chunks(piece);
     let mut received = 0;
     let end = loop {
         let progress = negotiation.step(exports);
-        told.extend_from_slice(negotiation.output());
+        server_bytes.extend_from_slice(negotiation.output());
         negotiation.sent();
         match progress {
             None => {}
@@ -170,7 +170,7 @@ fn run_handshake(
             Some(HandshakeProgress::End(end)) => break Err(end),
         }
     };
-    check_answers(&told, end.is_ok(), labels);
+    check_answers(&server_bytes, end.is_ok(), labels);
     match end {
         Ok(mut negotiated) => {
             let format = negotiated.mode;
@@ -201,24 +201,24 @@ fn run_handshake(
 }
 
 /// Validates the server's greeting and option replies.
-fn check_answers(told: &[u8], agreed: bool, labels: &mut Labels) {
-    let number = |at: usize| u64::from_be_bytes(array(&told[at..]));
+fn check_answers(server_bytes: &[u8], agreed: bool, labels: &mut Labels) {
+    let number = |at: usize| u64::from_be_bytes(array(&server_bytes[at..]));
     assert_eq!((number(0), number(8)), (INIT_MAGIC, OPTION_MAGIC), "invalid greeting");
     let mut at = 18;
-    while at < told.len() {
-        let left = told.len() - at;
+    while at < server_bytes.len() {
+        let left = server_bytes.len() - at;
         if agreed && EXPORT_REPLY_BYTES.contains(&left) && number(at) == SIZE_BYTES as u64 {
             labels.see(format_args!("told about the export, and no more"));
-            assert!(told[at + 10..].iter().all(|byte| *byte == 0), "padding");
+            assert!(server_bytes[at + 10..].iter().all(|byte| *byte == 0), "padding");
             return;
         }
         assert!(
             left >= 20 && number(at) == OPTION_REPLY_MAGIC,
             "invalid option reply in the last {left} bytes"
         );
-        let option = u32::from_be_bytes(array(&told[at + 8..]));
-        let kind = u32::from_be_bytes(array(&told[at + 12..]));
-        let len = u32::from_be_bytes(array(&told[at + 16..])) as usize;
+        let option = u32::from_be_bytes(array(&server_bytes[at + 8..]));
+        let kind = u32::from_be_bytes(array(&server_bytes[at + 12..]));
+        let len = u32::from_be_bytes(array(&server_bytes[at + 16..])) as usize;
         assert!(len <= ANSWERS_BYTES_MAX && len + 20 <= left, "invalid option reply length {len}");
         if option <= 12 {
             let error = kind >> 31;
@@ -326,9 +326,9 @@ fn drive(
                 let (pieces, total) = server.gather();
                 let mut sent = behavior.piece.min(total);
                 for piece in &pieces {
-                    let heard = &piece[..sent.min(piece.len())];
-                    listener.receive(heard);
-                    sent -= heard.len();
+                    let reply_bytes = &piece[..sent.min(piece.len())];
+                    listener.receive(reply_bytes);
+                    sent -= reply_bytes.len();
                 }
                 drop(pieces);
                 server.sent(behavior.piece.min(total));

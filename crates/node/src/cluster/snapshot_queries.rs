@@ -19,8 +19,8 @@ const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// How long a data file is given to grow before a snapshot is refused for lack of space.
 const GROWTH_MAX: Duration = Duration::from_secs(2);
 /// The first and the longest pause between checks for free space. A busy WAL can be full briefly.
-const ROOM_RETRY_FIRST: Duration = Duration::from_millis(1);
-const ROOM_RETRY_MAX: Duration = Duration::from_millis(50);
+const SPACE_RETRY_FIRST: Duration = Duration::from_millis(1);
+const SPACE_RETRY_MAX: Duration = Duration::from_millis(50);
 
 /// Why a snapshot operation on a node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -129,23 +129,23 @@ impl Cluster {
 
     /// Returns whether a commit quorum of the volume's replicas can store a create or a revert. It
     /// fails if too few replicas answer to form a quorum.
-    pub(crate) async fn quorum_has_room_for_snapshot(
+    pub(crate) async fn quorum_has_space_for_snapshot(
         &self,
         volume: &Volume,
     ) -> Result<bool, SnapshotCallError> {
         let ask = |member: &ReplicaMember| self.clone().replica_has_space(volume.id, *member);
         let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
         let quorum = asked.len() / 2 + 1;
-        let (mut with_room, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
+        let (mut with_space, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
         while let Some(Ok(answer)) = asked.join_next().await {
             match answer {
                 Ok(has_space) => {
                     answered += 1;
-                    with_room += usize::from(has_space);
+                    with_space += usize::from(has_space);
                 }
                 Err(cause) => error = cause,
             }
-            if with_room >= quorum {
+            if with_space >= quorum {
                 return Ok(true);
             }
         }
@@ -158,7 +158,7 @@ impl Cluster {
         ReplicaMember { node, replica, .. }: ReplicaMember,
     ) -> Result<bool, SnapshotCallError> {
         let deadline = Instant::now() + GROWTH_MAX;
-        let mut backoff = Backoff::new(ROOM_RETRY_FIRST, ROOM_RETRY_MAX);
+        let mut backoff = Backoff::new(SPACE_RETRY_FIRST, SPACE_RETRY_MAX);
         loop {
             let query = SnapshotQuery::HasRoom { replica };
             match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {

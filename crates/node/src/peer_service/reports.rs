@@ -158,8 +158,8 @@ async fn orphans(cluster: &Cluster) -> Result<Vec<OrphanReplica>, AnswerError> {
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
         let unknown =
             |held: &&VolumeReport| catalogue.volume(held.volume).is_none() && !is_dropped(held);
-        let report = disk.replicas.iter().filter(unknown).map(label_report);
-        orphaned.extend(report.map(|report| OrphanReplica { disk: disk.disk, label: report }));
+        let labels = disk.replicas.iter().filter(unknown).map(label_report);
+        orphaned.extend(labels.map(|label| OrphanReplica { disk: disk.disk, label }));
     }
     Ok(orphaned)
 }

@@ -101,10 +101,10 @@ fn greet(mode: Mode, name: &str, step: usize) -> Result<(AgreedExport, Negotiate
     let mut greeting = ClientHandshake::new(name, mode, &mut output);
     let mut negotiation = Negotiation::new(100);
     let mut output = output.chunks(step);
-    let mut told: Vec<u8> = Vec::new();
+    let mut server_bytes: Vec<u8> = Vec::new();
     let negotiated = loop {
         let progress = negotiation.step(&SingleExport);
-        told.extend_from_slice(negotiation.output());
+        server_bytes.extend_from_slice(negotiation.output());
         negotiation.sent();
         match progress {
             None => {}
@@ -116,7 +116,7 @@ fn greet(mode: Mode, name: &str, step: usize) -> Result<(AgreedExport, Negotiate
             Some(end) => panic!("{end:?}"),
         }
     };
-    for bytes in told.chunks(step) {
+    for bytes in server_bytes.chunks(step) {
         greeting.received(bytes);
         match greeting.step().unwrap() {
             None => {}
@@ -145,7 +145,7 @@ fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, 
     let device = Rc::new(Memory(RefCell::new(vec![0; SIZE]), pool.clone()));
     let connections = Connections::new();
     let mut server = Transmission::new(negotiated, device, &connections, Rc::new(LocalPeer), pool);
-    let mut told = Vec::new();
+    let mut server_bytes = Vec::new();
     loop {
         server.complete();
         while server.has_output() {
@@ -153,11 +153,11 @@ fn converse(negotiated: &Negotiated, mut sent: &[u8], step: usize) -> (Vec<u8>, 
             let bytes: Vec<u8> = pieces.iter().flat_map(|piece| piece.iter().copied()).collect();
             drop(pieces);
             assert_eq!(bytes.len(), total);
-            told.extend_from_slice(&bytes[..step.min(total)]);
+            server_bytes.extend_from_slice(&bytes[..step.min(total)]);
             server.sent(step.min(total));
         }
         if let Some(end) = server.ended() {
-            return (told, end);
+            return (server_bytes, end);
         }
         assert!(!server.is_full(), "these few requests must not fill the server");
         if server.leaving().is_none() {
@@ -206,14 +206,14 @@ fn fragmentation_does_not_change_the_replies() {
         expected.pop();
         let mut same = None;
         for step in [1, 13, 4096, sent.len()] {
-            let (told, end) = converse(&negotiated, &sent, step);
+            let (server_bytes, end) = converse(&negotiated, &sent, step);
             assert_eq!(end, ConnectionEnd::Disconnected);
             let mut replies = Replies::new(mode, agreed.leftover.clone());
             for (cookie, offset, what) in &expected {
                 replies.expect(*cookie, *offset, *what);
             }
             let mut outcomes = Vec::new();
-            for bytes in told.chunks(step) {
+            for bytes in server_bytes.chunks(step) {
                 replies.received(bytes);
                 while let Some(outcome) = replies.take().unwrap() {
                     outcomes.push(outcome);

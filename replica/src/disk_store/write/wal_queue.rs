@@ -269,7 +269,7 @@ impl WalSubmitter<'_> {
             // The record or its replica was removed before the record reached the WAL.
             (OutboxItem::Record { .. }, None) => {}
             (OutboxItem::Control(control), None) => {
-                self.out.emit(control.moot(self.replicas, self.health));
+                self.out.emit(control.superseded_reply(self.replicas, self.health));
             }
         }
         self.journal.wal_queue.entries_since_cut += 1;

@@ -23,14 +23,14 @@ use tokio::{
 };
 
 /// The interval between retries, and between checks of the device.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest wait for pending writes at shutdown, when the other nodes may already be off.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(45);
 /// A node drops the connections of a dead machine within this time, so any client that remains is a
 /// live one.
 const USED_MAX: Duration = Duration::from_secs(40);
 /// `EX_TEMPFAIL` of sysexits.h: the device is broken, and the same command makes a new one.
-const START_AGAIN: u8 = 75;
+const EXIT_RESTART: u8 = 75;
 
 pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
     let name = args.name.as_str();
@@ -69,7 +69,7 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
                 report_state(&mut reported, format!("waiting: {why}"))
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -98,11 +98,11 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             }
             (_, false, DeviceKind::Fuse) => {
                 remark("the device has failed: its process was killed");
-                return Ok(ExitCode::from(START_AGAIN));
+                return Ok(ExitCode::from(EXIT_RESTART));
             }
         }
         lived = device.helper_lives;
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -114,7 +114,7 @@ async fn leave(name: &str) -> Result<(), Failure> {
     // A blocked unmount cannot be cancelled, so it runs on its own thread.
     thread::spawn(move || {
         while detach(&volume, false).is_err() {
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_INTERVAL);
         }
         left.send(())
     });

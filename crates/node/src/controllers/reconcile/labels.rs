@@ -23,7 +23,7 @@ impl Reconciler {
     ) -> bool {
         let incarnation = self.cluster.meta.status().incarnation;
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-            let mut reminders = Vec::new();
+            let mut label_reports = Vec::new();
             for held in &disk.replicas {
                 let Some(volume) = catalogue.volume(held.volume) else {
                     self.delete_forgotten_view(disk.disk, held);
@@ -51,7 +51,7 @@ impl Reconciler {
                             {
                                 return false;
                             }
-                            reminders.push((report, state));
+                            label_reports.push((report, state));
                         }
                     }
                     Some(LabelAction::Write(label)) => {
@@ -64,7 +64,7 @@ impl Reconciler {
                     None => {}
                 }
             }
-            if !reminders.is_empty() && !self.report_label(disk, reminders).await {
+            if !label_reports.is_empty() && !self.report_label(disk, label_reports).await {
                 return false;
             }
         }
@@ -74,7 +74,7 @@ impl Reconciler {
     async fn report_label(
         &mut self,
         disk: &DiskStatus,
-        reminders: Vec<(LabelReport, CatalogueState)>,
+        label_reports: Vec<(LabelReport, CatalogueState)>,
     ) -> bool {
         let known = DiskSpec {
             id: disk.disk,
@@ -85,12 +85,14 @@ impl Reconciler {
                 .capacity_and_open_time(disk.disk)
                 .map_or(0, |(capacity, _)| capacity),
         };
-        let report =
-            reminders.iter().map(|(report, state)| (report.replica, *state)).collect::<Vec<_>>();
-        let replicas = reminders.into_iter().map(|(report, _)| report).collect();
+        let reported = label_reports
+            .iter()
+            .map(|(report, state)| (report.replica, *state))
+            .collect::<Vec<_>>();
+        let replicas = label_reports.into_iter().map(|(report, _)| report).collect();
         let answered = self.propose(Command::ReportReplicas { disk: known, replicas }).await;
         if answered {
-            self.reported_labels.extend(report);
+            self.reported_labels.extend(reported);
         }
         answered
     }

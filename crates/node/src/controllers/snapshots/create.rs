@@ -130,7 +130,7 @@ fn existing<'a>(
 
 /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
 pub(crate) async fn check_space(cluster: Cluster, volume: Volume) -> Result<(), CreateError> {
-    match cluster.quorum_has_room_for_snapshot(&volume).await {
+    match cluster.quorum_has_space_for_snapshot(&volume).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(CreateError::NoSpace(volume.name)),
         Err(cause) => Err(CreateError::NoQuorum(volume.name, cause)),

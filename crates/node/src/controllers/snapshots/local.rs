@@ -57,7 +57,7 @@ impl LocalEngine<'_> {
 
     /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
     pub(crate) async fn check_space(&self) -> Result<(), StepError> {
-        let has_space = self.cluster.quorum_has_room_for_snapshot(&self.record()?).await?;
+        let has_space = self.cluster.quorum_has_space_for_snapshot(&self.record()?).await?;
         has_space.then_some(()).ok_or(StepError::NoSpace)
     }
 

@@ -34,7 +34,7 @@ const FAILURES: Range<u64> = 20_000..1_000_000;
 /// The delay before an operator restarts a node whose disk has failed.
 const NOTICED_NS: Range<u64> = 100 * MS..3000 * MS;
 /// The delay before a node retries a disk that failed during startup.
-pub(super) const OPEN_AGAIN_NS: u64 = 200 * MS;
+pub(super) const OPEN_RETRY_NS: u64 = 200 * MS;
 /// The downtime of a restart.
 const RESTART_NS: Range<u64> = 20 * MS..500 * MS;
 /// The number of attempts to find a page that holds data.

@@ -3,7 +3,7 @@
 use super::{
     DiskCapacity, SimEvent, VolumeFacts, World,
     client::LOOSE_BLOCKS_FROM,
-    disk_faults::OPEN_AGAIN_NS,
+    disk_faults::OPEN_RETRY_NS,
     drive::Drive,
     machine::{Input, Machine, MachineState, Process},
     params::{ClusterParams, MS},
@@ -282,7 +282,7 @@ impl World {
                     for drive in &mut machine.drives {
                         drive.disk = drive.disk.killed(now_ns);
                     }
-                    self.sched.after(OPEN_AGAIN_NS, SimEvent::Start(node, machine.life));
+                    self.sched.after(OPEN_RETRY_NS, SimEvent::Start(node, machine.life));
                     return Ok(None);
                 }
                 // Injected damage keeps the disk from opening, so the node stays down.

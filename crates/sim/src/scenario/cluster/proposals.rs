@@ -25,7 +25,7 @@ const SLOW_NS: std::ops::Range<u64> = 50 * MS..900 * MS;
 /// The percentage of messages that are slow.
 const SLOW_PERCENT: u32 = 10;
 /// The retry interval for unanswered requests.
-const ASK_AGAIN_NS: u64 = 300 * MS;
+const REQUEST_RETRY_NS: u64 = 300 * MS;
 /// The retry interval for catalogue updates that cannot reach a node.
 const LATE_NEWS_NS: u64 = 100 * MS;
 
@@ -76,7 +76,7 @@ impl World {
     ) {
         self.questions += 1;
         let id = MetadataRequestId(self.questions);
-        let again_ns = self.now_ns() + ASK_AGAIN_NS;
+        let again_ns = self.now_ns() + REQUEST_RETRY_NS;
         self.send_question(node, id, &command);
         process.pending.insert(id, RequestPurpose { command, again_ns, attached_volume });
     }
@@ -101,7 +101,7 @@ impl World {
         let mut again = Vec::new();
         for (id, pending) in &mut process.pending {
             if now_ns >= pending.again_ns {
-                pending.again_ns = now_ns + ASK_AGAIN_NS;
+                pending.again_ns = now_ns + REQUEST_RETRY_NS;
                 again.push((*id, pending.command.clone()));
             }
         }

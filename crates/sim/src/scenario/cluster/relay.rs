@@ -35,7 +35,7 @@ const PAUSE_NS: u64 = 1000 * MS;
 /// The longest that it then waits for the catalogue to name the new node.
 const AGREE_NS: u64 = 2000 * MS;
 /// The delay before a failed move is retried.
-const AGAIN_NS: u64 = 500 * MS;
+const MOVE_RETRY_NS: u64 = 500 * MS;
 /// Bytes that are sent at once.
 const SEND_BYTES_MAX: usize = 64 << 10;
 
@@ -233,7 +233,7 @@ impl World {
     fn abandon_move(&mut self, process: &mut Process, volume: VolumeId) {
         let now_ns = self.now_ns();
         if let Some(leaving) = process.routes.leaving.get_mut(&volume) {
-            (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + AGAIN_NS);
+            (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + MOVE_RETRY_NS);
         }
         // Offering the device again resumes the clients.
         process.routes.offered.remove(&volume);

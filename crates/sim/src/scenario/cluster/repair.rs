@@ -21,7 +21,7 @@ use std::{
 };
 
 /// The interval between two passes.
-const LOOK_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
+const PASS_INTERVAL_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
 /// The number of recent observations that a controller may act on.
 const NEWS_MAX: usize = 4;
 /// The percentage of passes in which a node drain starts or is cancelled.
@@ -51,7 +51,7 @@ impl World {
         self.repair.passes += 1;
         let in_ns =
             SimRng::nth(self.params.drawn_fault_phase_ns, "look", self.repair.passes as usize)
-                .within(LOOK_NS);
+                .within(PASS_INTERVAL_NS);
         self.sched.after(in_ns, SimEvent::RepairPass);
     }
 
