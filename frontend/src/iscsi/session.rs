@@ -194,7 +194,7 @@ impl IscsiSession {
         // Keep reading while write data is due, because those writes may hold the memory or task
         // slots that another command waits for.
         let waits = self.short.is_some() || self.tasks.is_full();
-        self.encoder.is_full() || (waits && !self.tasks.await_data_out())
+        self.encoder.is_full() || (waits && !self.tasks.is_awaiting_data_out())
     }
 
     /// Returns whether a command is waiting for memory.
@@ -209,7 +209,7 @@ impl IscsiSession {
 
     /// Records, for stall detection, whether the session is about to wait for the initiator.
     pub(super) fn prepare_to_sleep(&self) {
-        let sends = self.parser.is_within() || self.tasks.await_data_out();
+        let sends = self.parser.is_within() || self.tasks.is_awaiting_data_out();
         self.tasks.memory_budget().set_clients_turn(sends || self.has_output());
     }
 

@@ -90,7 +90,7 @@ impl IscsiTasks {
 
     /// Returns whether any task is waiting for write data.
     #[must_use]
-    pub(super) fn await_data_out(&self) -> bool {
+    pub(super) fn is_awaiting_data_out(&self) -> bool {
         self.owed > 0
     }
 

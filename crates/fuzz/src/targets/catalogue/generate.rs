@@ -49,7 +49,7 @@ impl KnownIds {
 pub(super) const KINDS: u8 = 14;
 /// Kind bytes from this value upwards select `repair_command`. The separate range preserves the
 /// meaning of existing corpus inputs.
-pub(super) const REPAIR_KINDS_FROM: u8 = 240;
+const REPAIR_KINDS_FROM: u8 = 240;
 
 fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
     let id = input.pick(&known.nodes);

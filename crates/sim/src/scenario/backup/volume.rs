@@ -122,7 +122,8 @@ impl Blocks for Engine {
             let sim = self.sim.clone();
             self.request(move |volume| {
                 volume.lsn += 1;
-                let mut wrong = volume.state.write(bytes.start, &data).err();
+                let mut wrong =
+                    volume.state.write(bytes.start, &data).err().map(|anomaly| anomaly.0);
                 if let (None, Role::Restore(restore)) = (&wrong, &volume.role) {
                     let blocks = bytes.start / BLOCK..bytes.end / BLOCK;
                     wrong = volume.state.difference_in(&restore.expected, blocks);
