@@ -1,20 +1,21 @@
 //! Checks that there is enough free space for what the quick start's nodes allocate at startup.
 
+use crate::failure::Failure;
 use holdfast_types::size::show;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::path::Path;
 
 /// The space that a node needs besides its log: the first data extent and the metadata store.
-const BESIDE_LOG_BYTES: u64 = 16 << 20;
+const OVERHEAD_BYTES: u64 = 16 << 20;
 
 /// Fails if there is too little free space. Otherwise each node would fail and restart repeatedly.
-pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), String> {
+pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), Failure> {
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     let there = data_dir.ancestors().find(|ancestor| ancestor.exists());
     // If the file system cannot be queried, the code that uses it reports the error.
     let Some(Ok(found)) = there.map(statvfs) else { return Ok(()) };
     let free = found.f_bavail.saturating_mul(found.f_frsize);
-    let needed = u64::from(nodes) * (log_bytes + BESIDE_LOG_BYTES);
+    let needed = u64::from(nodes) * (log_bytes + OVERHEAD_BYTES);
     // On a read-only file system, more free space would not help.
     if free >= needed || found.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Ok(());
@@ -24,7 +25,7 @@ pub(crate) fn check(data_dir: &Path, nodes: u8, log_bytes: u64) -> Result<(), St
         show(free),
         data_dir.display(),
         show(needed)
-    ))
+    ).into())
 }
 
 #[cfg(test)]
@@ -36,7 +37,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("not/there");
         check(&data, 3, 0).unwrap();
-        let refused = check(&data, 3, 1 << 60).unwrap_err();
+        let refused = check(&data, 3, 1 << 60).unwrap_err().to_string();
         assert!(refused.contains("3072PiB") && refused.contains("--data-dir"), "{refused}");
     }
 }

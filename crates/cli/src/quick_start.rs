@@ -119,7 +119,7 @@ impl Ports {
     }
 
     /// Fails if a port stays in use for longer than `within`.
-    async fn check(self, within: Duration) -> Result<(), String> {
+    async fn check(self, within: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + within;
         for index in 0..self.nodes {
             for address in [self.nbd(index), self.peer(index), self.api(index)] {
@@ -127,7 +127,7 @@ impl Ports {
                 while let Err(error) = Listener::bind(&Address::Tcp(address)).await {
                     let may_pass = error.kind() == io::ErrorKind::AddrInUse;
                     if !may_pass || Instant::now() >= deadline {
-                        return Err(format!("{error} (--address)"));
+                        return Err(format!("{error} (--address)").into());
                     }
                     sleep(PORTS_FREE_POLL).await;
                 }
@@ -198,8 +198,10 @@ fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
     for arg in command.get_arguments() {
         let id = arg.get_id().as_str();
         let source = matches.value_source(id);
-        let said = matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable));
-        if let (true, Some(long), Some(values)) = (said, arg.get_long(), matches.get_raw(id)) {
+        let is_explicit =
+            matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable));
+        if let (true, Some(long), Some(values)) = (is_explicit, arg.get_long(), matches.get_raw(id))
+        {
             given.extend(values.map(|value| (format!("--{long}"), value.to_owned())));
         }
     }
@@ -240,8 +242,8 @@ mod tests {
         assert_eq!(settings.store.wal_segments, Some(8));
         assert_eq!(settings.store.capacity, Some(2 << 30));
         assert_eq!(settings.timing.lease_ms, 700);
-        let share = client_bytes_default() >> 20;
-        assert!(u64::from(settings.clients.client_memory_mib.unwrap()) <= share.max(64));
+        let budget = client_bytes_default() >> 20;
+        assert!(u64::from(settings.clients.client_memory_mib.unwrap()) <= budget.max(64));
         assert_eq!(settings.network.listen, "127.0.0.1:10820".parse().unwrap());
         assert_eq!(settings.network.nbd.0, Some("127.0.0.1:10810".parse().unwrap()));
         assert_eq!(settings.network.api.0, Some("127.0.0.1:10830".parse().unwrap()));

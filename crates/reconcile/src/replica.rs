@@ -36,11 +36,11 @@ pub enum ReplicaAction {
     Create(NewVolume),
     /// Like [`Self::Create`], for a first member of a clone, which must never be created blank.
     CreateClone {
-        /// The replica.
+        /// The replica to create.
         new: NewVolume,
         /// The snapshot on the same disk that the clone starts from.
         origin: SnapshotId,
-        /// Whether the clone is the export of that snapshot.
+        /// Whether the clone is the view of that snapshot.
         read_only: bool,
     },
     /// Delete the replica, and then propose `ReplicaGone`.
@@ -154,7 +154,7 @@ fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
         Some(origin) => ReplicaAction::CreateClone {
             new: NewVolume { blocks: origin.size_bytes / BLOCK_BYTES as u64, ..new },
             origin: origin.snapshot,
-            read_only: volume.name.is_snapshot_export(),
+            read_only: volume.name.is_snapshot_view(),
         },
         None => ReplicaAction::Create(new),
     }
@@ -169,7 +169,8 @@ pub fn may_reset(epoch: Epoch, set: &ReplicaSet, held: &VolumeReport) -> bool {
 
 fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option<ReplicaAction> {
     let Volume { id, epoch, history, ref set, .. } = *volume;
-    // A replica that may have lost promises must learn their upper bound first (`floored`).
+    // A replica that may have forgotten which epochs it promised must first learn an upper bound
+    // for them (`floored`).
     if needs_new_history(volume, held) {
         held.floored.then_some(ReplicaAction::BeginHistory { epoch, history })
     } else if held.map_lost {

@@ -22,7 +22,7 @@ pub const DIGEST_SLOTS: u64 = 8192;
 /// The timeout for a replica to reach the LSN of the comparison.
 const SETTLE_MAX_MS: u64 = 15_000;
 /// The interval at which a lagging replica's position is polled.
-const LOOK_AGAIN_MS: u64 = 50;
+const POLL_MS: u64 = 50;
 /// The number of corrupt slots after which a replica is excluded from the walk. A scrub's parts are
 /// too small to exceed it.
 const CORRUPT_MAX: u64 = DIGEST_SLOTS;
@@ -205,7 +205,7 @@ impl Walk {
                     self.stage = WalkStage::Settling { at, since_ms, paused: !paused };
                     return match paused {
                         true => WalkStep::Ask(late),
-                        false => WalkStep::Pause(LOOK_AGAIN_MS),
+                        false => WalkStep::Pause(POLL_MS),
                     };
                 }
                 for (index, _) in late {
@@ -272,9 +272,9 @@ impl Walk {
             if !questions.is_empty() {
                 return WalkStep::Ask(questions);
             }
-            let said =
+            let take_chunk =
                 |one: &mut WalkReplica| one.error.is_none().then(|| std::mem::take(&mut one.chunk));
-            let chunks: Vec<_> = self.replicas.iter_mut().map(said).collect();
+            let chunks: Vec<_> = self.replicas.iter_mut().map(take_chunk).collect();
             self.walked.found.add(&chunks);
             if self.left.is_empty() {
                 return self.end();

@@ -53,7 +53,7 @@ impl MemberStream {
     }
 
     /// Records that a read or query for `range` is being sent.
-    pub(super) fn asks(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
+    pub(super) fn track_request(&mut self, tag: OpTag, range: BlockRange) -> StreamTag {
         self.outstanding.insert(tag.0, range.count);
         StreamTag(tag.0)
     }
@@ -120,7 +120,7 @@ impl MemberStream {
             FromReplica::Credits { as_of, slots, wal_bytes } => {
                 EngineEvent::Credits { member, as_of, credits: Credits { slots, wal_bytes } }
             }
-            FromReplica::Share(share) => EngineEvent::Share { member, share },
+            FromReplica::Share(share) => EngineEvent::DiskShare { member, share },
             FromReplica::CaughtUp(session, result) => {
                 EngineEvent::CaughtUp { member, session, result }
             }

@@ -104,7 +104,7 @@ impl ReplicaTable {
     }
 
     /// Whether `at` has ever been assigned to a replica.
-    pub(super) fn has_had(&self, at: VolIx) -> bool {
+    pub(super) fn was_assigned(&self, at: VolIx) -> bool {
         (at.0 as usize) < self.all.0.len()
     }
 
@@ -198,17 +198,17 @@ impl ReplicaTable {
     }
 
     /// Whether a write at the end of the log shares the space of an earlier write or grant.
-    pub(super) fn is_spoken_for(&self, volume: &Replica, slot: SlotNo) -> bool {
+    pub(super) fn has_reserved_space(&self, volume: &Replica, slot: SlotNo) -> bool {
         volume.index.get(slot).is_some_and(|entry| entry.grants > 0)
             || volume.has_written(&self.nodes, slot)
     }
 
-    /// Returns the WAL bytes left in the volume's share, or `None` if its share imposes no limit.
-    pub(super) fn share_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
+    /// Returns the WAL bytes left in the volume's quota, or `None` if its quota imposes no limit.
+    pub(super) fn wal_quota_left(&self, at: VolIx, limits: &UnappliedLimits) -> Option<u64> {
         let volume = self.get(at)?;
-        let share = &volume.share;
-        let settled = if volume.log.held().is_some() { 0 } else { share.settled };
-        let stuck = share.unapplied - settled;
+        let totals = &volume.totals;
+        let settled = if volume.log.held().is_some() { 0 } else { totals.settled };
+        let stuck = totals.unapplied - settled;
         let left = limits.unapplied_max.saturating_sub(self.totals.unapplied);
         let left = left.min(limits.ring_capacity.saturating_sub(stuck));
         (stuck > 0).then(|| left.saturating_sub(stuck) / 2)
@@ -223,9 +223,9 @@ impl ReplicaTable {
         let log = std::mem::replace(&mut volume.log, empty);
         let mut count = 0;
         for (lsn, record) in log.records() {
-            let charge = self.totals.add(&mut volume.share, &record.op);
+            let charge = self.totals.add(&mut volume.totals, &record.op);
             if lsn <= log.settled() {
-                self.totals.settle(&mut volume.share, charge);
+                self.totals.settle(&mut volume.totals, charge);
             } else {
                 self.totals.carry += carry_charge(record);
             }
@@ -249,7 +249,7 @@ impl ReplicaTable {
         let Some(volume) = self.all.get_mut(at) else {
             unreachable!("the replica that accepted the record exists")
         };
-        let charge = self.totals.add(&mut volume.share, &record.op);
+        let charge = self.totals.add(&mut volume.totals, &record.op);
         self.totals.outgoing += charge;
         volume.index_record(&mut self.nodes, storage, lsn, &record.op);
         if matches!(record.op, LogOp::Snapshot(_)) {
@@ -270,7 +270,7 @@ impl ReplicaTable {
     }
 
     /// Accounts for the records settled since `before`, which no longer need carry-forward space.
-    /// If there were any, returns the previous value of `share_left`.
+    /// If there were any, returns the previous value of `wal_quota_left`.
     #[must_use]
     pub(super) fn settled_since(
         &mut self,
@@ -294,8 +294,8 @@ impl ReplicaTable {
         if charge == 0 {
             return None;
         }
-        let left = self.share_left(at, limits);
-        self.totals.settle(&mut self.all.get_mut(at)?.share, charge);
+        let left = self.wal_quota_left(at, limits);
+        self.totals.settle(&mut self.all.get_mut(at)?.totals, charge);
         left
     }
 
@@ -337,14 +337,14 @@ impl ReplicaTable {
     }
 
     /// Emits one acknowledgement per volume for everything that became durable since the last one.
-    pub(super) fn say_acks(&mut self, out: &mut OutputQueues) {
+    pub(super) fn emit_acks(&mut self, out: &mut OutputQueues) {
         while let Some(at) = self.acks_due.pop() {
             if let Some(volume) = self.all.get_mut(at) {
                 volume.ack_due = false;
                 if !volume.closing
                     && let Some(ack) = volume.next_ack()
                 {
-                    out.say(Event::Ack(ack));
+                    out.emit(Event::Ack(ack));
                 }
             }
         }
@@ -358,7 +358,7 @@ impl ReplicaTable {
             {
                 let (volume, session) = (volume.id, stream.session);
                 let refusal = Refusal::DiskFailed;
-                out.say(Event::Refused { volume, session, refusal });
+                out.emit(Event::Refused { volume, session, refusal });
             }
         }
     }
@@ -396,7 +396,7 @@ impl ReplicaTable {
             if let LogOp::Snapshot(SnapshotOp::Delete { id }) = &record.op {
                 self.deleted_snapshots.push((volume.id, *id));
             }
-            self.totals.remove(&mut volume.share, &record, true);
+            self.totals.remove(&mut volume.totals, &record, true);
             *charge += record.op.charge();
         }
         volume.log.step(LogTransition::Applied(target));
@@ -437,7 +437,7 @@ impl ReplicaTable {
                 }
             }
             space.hold_fresh(entry, &record);
-            self.totals.remove(&mut volume.share, &record, false);
+            self.totals.remove(&mut volume.totals, &record, false);
         }
         volume.log.step(LogTransition::Truncate(last));
         space.forget_pages(volume.snapshot_ops.keep(volume.log.applied(), last));
@@ -453,7 +453,7 @@ impl ReplicaTable {
         let settled = volume.log.settled();
         while let Some((lsn, record)) = volume.log.pop() {
             space.hold_fresh(entry, &record);
-            self.totals.remove(&mut volume.share, &record, lsn <= settled);
+            self.totals.remove(&mut volume.totals, &record, lsn <= settled);
         }
         space.release_all(&volume.index);
         space.forget_pages(volume.snapshot_ops.keep(Lsn::ZERO, Lsn::ZERO));
@@ -485,19 +485,19 @@ impl Replica {
             storage.space.expect_pages(pages);
             storage.store.enable_snapshots();
         }
-        let (Some(range), Some(does)) = (op.range(), op.does()) else { return };
+        let (Some(range), Some(effect)) = (op.range(), op.effect()) else { return };
         let has_barrier = self.snapshot_ops.last_barrier().is_some();
         for (slot, mask) in range.slots() {
             let follows_write = has_barrier && self.has_written(nodes, slot);
-            let entry = self.index.push(nodes, slot, lsn, mask, does);
-            if does == SlotEffect::Discard {
+            let entry = self.index.push(nodes, slot, lsn, mask, effect);
+            if effect == SlotEffect::Discard {
                 continue;
             }
             let was_granted = entry.grants > 0;
             entry.grants = entry.grants.saturating_sub(1);
             // The space secured for an earlier record or a grant also covers this record, and a
             // fresh write brings its own physical slot.
-            let has_phys = does == SlotEffect::Fresh
+            let has_phys = effect == SlotEffect::Fresh
                 || match has_barrier {
                     true => follows_write || was_granted && entry.reserved > 0,
                     false => {

@@ -27,6 +27,7 @@ mod format;
 mod frozen_load;
 mod frozen_pages;
 mod fsck;
+mod growth;
 mod image;
 mod leaf;
 mod log_location;
@@ -76,6 +77,7 @@ use self::{
     forest::Volumes,
     frozen_load::FrozenLoads,
     frozen_pages::FrozenPages,
+    growth::Growth,
     image::{CheckpointImage, StoreFiles},
     page::PAGE_BYTES,
     pages::PagePool,
@@ -83,7 +85,6 @@ use self::{
     reclaim::ReclaimState,
     removal::Removals,
     slots::SlotAllocator,
-    space::Growth,
     superblock::Superblock,
     volume::StoredReplica,
 };
@@ -410,7 +411,7 @@ impl SlotStore {
         self.now_ms = now_ms;
         if is_new_second {
             self.unload_unused();
-            self.collector.look_again();
+            self.collector.rescan();
         }
     }
 
@@ -438,7 +439,7 @@ impl SlotStore {
             self.flush_growth(queue);
             self.flush_removals(queue);
         } else if self.failure_unsaid {
-            self.flush_nudge(queue);
+            self.flush_wakeup(queue);
         }
     }
 

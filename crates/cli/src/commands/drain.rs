@@ -9,7 +9,7 @@ use holdfast_types::size;
 use std::time::{Duration, Instant};
 
 /// The polling interval.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An obstacle has to last this long, so that an election or an engine handover does not end the wait.
 const STUCK_MAX: Duration = Duration::from_secs(8);
 /// The timeout for a drain that stalls for an unknown reason. It exceeds the default
@@ -40,7 +40,8 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             "the drain of {name} cannot finish: {cause}. It stays draining until `holdfast {cancel}`"
         )
     };
-    let (mut said, mut progressed, mut unblocked) = (String::new(), Instant::now(), Instant::now());
+    let (mut reported, mut progressed, mut unblocked) =
+        (String::new(), Instant::now(), Instant::now());
     loop {
         // The status also lists the deleted volumes whose replicas hold snapshots.
         let status = client.status().await?;
@@ -58,9 +59,9 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             return Err(format!("the drain of {name} was cancelled").into());
         }
         let left = format!("draining {name}: {}", left.join("; "));
-        if left != said {
+        if left != reported {
             remark(&left);
-            (said, progressed, unblocked) = (left, Instant::now(), Instant::now());
+            (reported, progressed, unblocked) = (left, Instant::now(), Instant::now());
         }
         match obstacle(client, target).await? {
             Some(cause) if unblocked.elapsed() >= STUCK_MAX => return Err(give_up(&cause).into()),
@@ -73,7 +74,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             let cause = format!("nothing moved for {minutes} minutes; see `holdfast events`");
             return Err(give_up(&cause).into());
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -6,16 +6,15 @@
 //! - snapshots and messages survive an encoding round trip;
 //! - commands do not panic on the state loaded from a forged snapshot.
 
+mod generate;
+
 use crate::{Input, Labels, Target};
+use generate::{KINDS, KnownIds, command};
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, DiskSpec, FeatureLevel, NodeSpec, Precondition, Rejected,
-    ReplicaMember, SchedulingState, Volume, VolumeChange, VolumeName,
+    Catalogue, Command, CommandOutcome, Rejected, ReplicaMember, Volume,
     fuzzing::{FuzzStateMachine, ProposalResult, answer, request},
 };
-use holdfast_types::{
-    AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
-    codec,
-};
+use holdfast_types::{NodeId, codec};
 
 pub(super) const TARGET: Target = Target {
     name: "catalogue",
@@ -62,9 +61,11 @@ fn run(input: &[u8], labels: &mut Labels) {
         mode::COMMANDS => commands(&mut input, FuzzStateMachine::default(), labels),
         mode::SNAPSHOT => {
             let body = input.rest();
-            BODY_VERSIONS.iter().for_each(|version| snapshot(&with_header(*version, body), labels));
+            BODY_VERSIONS
+                .iter()
+                .for_each(|version| raft_snapshot(&with_header(*version, body), labels));
         }
-        mode::RAW => snapshot(input.rest(), labels),
+        mode::RAW => raft_snapshot(input.rest(), labels),
         mode::REQUEST => {
             let message = versioned(input.rest());
             match request(&message) {
@@ -114,7 +115,7 @@ fn with_header(version: u32, body: &[u8]) -> Vec<u8> {
     snapshot
 }
 
-fn snapshot(bytes: &[u8], labels: &mut Labels) {
+fn raft_snapshot(bytes: &[u8], labels: &mut Labels) {
     let machine = match FuzzStateMachine::load(bytes) {
         Ok(machine) => machine,
         Err(why) => {
@@ -124,8 +125,8 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
         }
     };
     labels.see(format_args!("snapshot: taken"));
-    let again = machine.snapshot();
-    let back = FuzzStateMachine::load(&again).map(|machine| machine.snapshot());
+    let again = machine.raft_snapshot();
+    let back = FuzzStateMachine::load(&again).map(|machine| machine.raft_snapshot());
     assert!(back.as_ref() == Ok(&again), "the snapshot does not round-trip");
     if again[8] == 12 {
         labels.see(format_args!("snapshot: tagged"));
@@ -143,7 +144,7 @@ fn snapshot(bytes: &[u8], labels: &mut Labels) {
         let command = command(&mut Input::new(&front), &known);
         machine.apply(INDEX + u64::from(kind), (1 << 100) + u128::from(kind), INDEX, command);
     }
-    let _ = machine.snapshot();
+    let _ = machine.raft_snapshot();
 }
 
 fn stored(bytes: &[u8], labels: &mut Labels) {
@@ -157,216 +158,6 @@ fn stored(bytes: &[u8], labels: &mut Labels) {
     let (first, held) = (catalogue.apply(&command), catalogue.clone());
     if first.is_err() {
         assert_eq!(held, Catalogue::default(), "a rejected command changed the catalogue");
-    }
-}
-
-/// The ids that generated commands refer to.
-struct KnownIds {
-    nodes: Vec<NodeId>,
-    disks: Vec<(DiskId, NodeId)>,
-    volumes: Vec<VolumeId>,
-    replicas: Vec<ReplicaId>,
-}
-
-impl KnownIds {
-    fn few() -> Self {
-        let nodes: Vec<NodeId> = (1..6).map(NodeId::from_u128).collect();
-        Self {
-            disks: (1..9).map(|n| (DiskId::from_u128(n), nodes[n as usize % 5])).collect(),
-            volumes: (1..5).map(VolumeId::from_u128).collect(),
-            replicas: (1..13).map(ReplicaId::from_u128).collect(),
-            nodes,
-        }
-    }
-
-    /// Returns up to four ids of each kind from `catalogue`, followed by the default ids.
-    fn of(catalogue: &Catalogue) -> Self {
-        let mut known = Self::few();
-        let front = |known: usize| known.min(4);
-        let nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).take(front(4)).collect();
-        let disks = catalogue.disks().map(|disk| (disk.id, disk.node)).take(front(4));
-        let volumes = catalogue.volumes().map(|volume| volume.id).take(front(4));
-        let sets = catalogue.volumes().flat_map(|volume| volume.set.all());
-        let replicas = sets.map(|member| member.replica).take(front(4));
-        known.disks.splice(0..0, disks);
-        known.volumes.splice(0..0, volumes);
-        known.replicas.splice(0..0, replicas);
-        known.nodes.splice(0..0, nodes);
-        known
-    }
-}
-
-/// The number of basic command kinds.
-const KINDS: u8 = 14;
-/// Kind bytes from this value upwards select `repair_command`. The separate range preserves the
-/// meaning of existing corpus inputs.
-const LATER: u8 = 240;
-
-fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
-    let id = input.pick(&known.nodes);
-    let number = input.u8();
-    let text = |front: &str| format!("{front}{}", number % 8);
-    NodeSpec {
-        id,
-        name: if number == 255 { "a b".to_owned() } else { text("node") },
-        zone: if number > 200 { "z".repeat(usize::from(number) + 10) } else { text("z") },
-        peer: text("h:"),
-        api: String::new(),
-        nbd: text("n:"),
-    }
-}
-
-fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
-    let kind = input.u8();
-    let volume = input.pick(&known.volumes);
-    if kind >= LATER {
-        return repair_command(kind, volume, input, known);
-    }
-    match kind % KINDS {
-        0 => Command::InitCluster { cluster: ClusterId::from_u128(u128::from(input.u8() % 2)) },
-        1 => Command::PutNode(node(input, known)),
-        2 => Command::RemoveNode { node: input.pick(&known.nodes), force: input.u8() % 2 == 1 },
-        3 => {
-            let (id, of) = input.pick(&known.disks);
-            let of = if input.u8() == 255 { input.pick(&known.nodes) } else { of };
-            Command::PutDisk(DiskSpec {
-                id,
-                node: of,
-                path: "p".repeat(usize::from(input.u8()) * 20),
-                capacity_bytes: input.u64(),
-            })
-        }
-        4 => Command::RemoveDisk { disk: input.pick(&known.disks).0 },
-        5 => {
-            let count = 1 + input.below(4);
-            let first = input.u8();
-            let member = |number: u8| {
-                let (disk, node) = known.disks[usize::from(number) % known.disks.len()];
-                let replica = known.replicas[usize::from(number) % known.replicas.len()];
-                ReplicaMember { replica, node, disk, ready: number.is_multiple_of(3) }
-            };
-            let odd = input.u8();
-            let name = format!("v{}", odd % 3);
-            let Ok(name) = name.parse::<VolumeName>() else {
-                unreachable!("the generated name is valid")
-            };
-            Command::CreateVolume {
-                volume,
-                name,
-                size_bytes: if odd > 250 { input.u64() } else { 4096 * u64::from(odd) },
-                logical_block_bytes: if odd == 249 { 7 } else { 512 },
-                history: HistoryId::from_u128(9),
-                members: (0..count as u8).map(|at| member(first.wrapping_add(at))).collect(),
-                replicas: if odd == 248 { 9 } else { count as u8 },
-                min_replicas: if odd == 247 { 9 } else { 1 },
-            }
-        }
-        6 => Command::DeleteVolume { volume },
-        7 => Command::ReplicaReady { volume, replica: input.pick(&known.replicas) },
-        8 => Command::ReplicaGone { volume, replica: input.pick(&known.replicas) },
-        9 => {
-            let node = input.pick(&known.nodes);
-            Command::Attach { volume, node, read_only: input.u8() % 2 == 1 }
-        }
-        10 => Command::Detach { volume },
-        11 => Command::GrantEpoch {
-            volume,
-            node: input.pick(&known.nodes),
-            expected: Epoch::new(input.u8().into()),
-        },
-        12 => {
-            let (epoch, generation) = (input.u8(), input.u8());
-            let bits = input.u16();
-            let chosen = known.replicas.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1);
-            Command::ChangeSet {
-                volume,
-                epoch: Epoch::new(epoch.into()),
-                generation: Generation::new(generation.into()),
-                members: chosen.map(|(_, replica)| *replica).collect(),
-            }
-        }
-        _ => Command::Resize { volume, size_bytes: u64::from(input.u8()) * 2048 },
-    }
-}
-
-/// Generates a command for repair, replica placement or attachment changes.
-fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &KnownIds) -> Command {
-    let generation = Generation::new(input.u8().into());
-    let replica = input.pick(&known.replicas);
-    match kind % 5 {
-        0 => {
-            let (disk, node) = input.pick(&known.disks);
-            let member = ReplicaMember { replica, node, disk, ready: input.u8() % 2 == 1 };
-            Command::AddReplica { volume, generation, member }
-        }
-        1 => Command::DropReplica { volume, generation, replica },
-        2 => {
-            let node = Some(input.pick(&known.nodes)).filter(|_| !input.u8().is_multiple_of(4));
-            Command::MaintenanceAttach { volume, epoch: Epoch::new(generation.get()), node }
-        }
-        3 => {
-            let states =
-                [SchedulingState::Full, SchedulingState::Cordoned, SchedulingState::Draining];
-            let scheduling_state = states[usize::from(input.u8()) % states.len()];
-            Command::SetSchedulingState { node: input.pick(&known.nodes), state: scheduling_state }
-        }
-        // Implausible replica counts select further commands.
-        _ => match (input.u8(), input.u8()) {
-            (u8::MAX, epoch) => Command::RecoverVolume {
-                volume,
-                epoch: Epoch::new(epoch.into()),
-                generation,
-                replica,
-                history: HistoryId::from_u128(generation.get().into()),
-            },
-            (254, to) => {
-                let (id, from) = input.pick(&known.disks);
-                let node = known.nodes[usize::from(to) % known.nodes.len()];
-                let (path, capacity_bytes) = ("p".to_owned(), generation.get());
-                Command::MoveDisk { disk: DiskSpec { id, node, path, capacity_bytes }, from }
-            }
-            (253, at) => {
-                let to = known.nodes[usize::from(at) % known.nodes.len()];
-                match generation.get() % 5 {
-                    4 => Command::AttachNumbered { volume, node: to, read_only: at > 127 },
-                    0 => Command::MoveEngine { volume, to },
-                    1 => Command::HandOver { volume, epoch: Epoch::new(u64::from(at / 16)), to },
-                    relays => Command::Relay { volume, node: to, relays: relays == 2 },
-                }
-            }
-            (252, at) => {
-                let node = known.nodes[usize::from(at) % known.nodes.len()];
-                let number = generation.get();
-                let expected = Precondition {
-                    free: at & 16 != 0,
-                    node: (at & 32 != 0).then_some(node),
-                    attachment: (at & 64 != 0).then_some(AttachmentNo::new(number)),
-                    epoch: (at & 128 != 0).then_some(Epoch::new(number)),
-                };
-                let change = match number % 5 {
-                    0 if at & 8 != 0 => VolumeChange::Release { node },
-                    4 if at & 8 != 0 => VolumeChange::Share { node, read_only: false },
-                    0 => VolumeChange::Detach,
-                    1 => VolumeChange::Delete,
-                    2 => VolumeChange::Resize { size_bytes: number * 4096 },
-                    read_only => VolumeChange::Attach { node, read_only: read_only == 3 },
-                };
-                Command::Change { volume, expected, change }
-            }
-            (251, 0) => Command::RaiseFeatureLevel { level: FeatureLevel::V3 },
-            (251, at) => {
-                let node = known.nodes[usize::from(at) % known.nodes.len()];
-                Command::AttachReader {
-                    volume,
-                    node,
-                    attachment: AttachmentNo::new(generation.get()),
-                }
-            }
-            (replicas, min_replicas) => {
-                let (replicas, min_replicas) = (replicas % 9, min_replicas % 4);
-                Command::SetReplicas { volume, replicas, min_replicas }
-            }
-        },
     }
 }
 
@@ -392,15 +183,15 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
             (number, index - 1, command(input, &known))
         });
         let before = first.catalogue().clone();
-        let said = first.apply(index, request, since, command.clone());
-        assert_eq!(said, second.apply(index, request, since, command.clone()), "nodes differ");
+        let applied = first.apply(index, request, since, command.clone());
+        assert_eq!(applied, second.apply(index, request, since, command.clone()), "nodes differ");
         assert!(first.catalogue() == second.catalogue(), "nodes hold different catalogues");
-        match &said {
+        match &applied {
             ProposalResult::Done(result) => {
                 see(&command, result, labels);
                 // A successful retry returns the cached result of an earlier change.
                 if repeated.is_none() || result.is_err() {
-                    judge(&before, &command, result, first.catalogue());
+                    check_transition(&before, &command, result, first.catalogue());
                 }
             }
             ProposalResult::Expired => labels.see(format_args!("expired")),
@@ -409,8 +200,8 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
             assert!(before == *first.catalogue(), "a retried proposal changed the catalogue");
         }
         if how % 16 == 2 {
-            let snapshot = second.snapshot();
-            assert_eq!(snapshot, first.snapshot(), "snapshots differ");
+            let snapshot = second.raft_snapshot();
+            assert_eq!(snapshot, first.raft_snapshot(), "snapshots differ");
             match FuzzStateMachine::load(&snapshot) {
                 Ok(machine) => second = machine,
                 Err(why) => panic!("the catalogue rejects its own snapshot: {why}"),
@@ -421,7 +212,7 @@ fn commands(input: &mut Input<'_>, mut first: FuzzStateMachine, labels: &mut Lab
 }
 
 /// Asserts that one command made only legal changes to the catalogue.
-fn judge(
+fn check_transition(
     before: &Catalogue,
     command: &Command,
     result: &Result<CommandOutcome, Rejected>,
@@ -458,7 +249,7 @@ fn judge(
         assert!(number(after) >= number(before), "the attachment number decreased");
         match recovered {
             true => assert_eq!((new.set.members.len(), new.set.learners.len()), (1, 0)),
-            false => one_member(old, new),
+            false => check_single_change(old, new),
         }
     }
 }
@@ -472,7 +263,7 @@ fn are_apart(volume: &Volume) -> bool {
 }
 
 /// Asserts that at most one member changed, so that every old majority intersects every new one.
-fn one_member(old: &Volume, new: &Volume) {
+fn check_single_change(old: &Volume, new: &Volume) {
     if old.phase != holdfast_meta::LifecyclePhase::Active || new.phase != old.phase {
         return;
     }
@@ -582,7 +373,7 @@ fn seeds() -> Vec<Vec<u8>> {
         index += 1;
         machine.apply(index, u128::from(index), 0, command(&mut Input::new(&front), &known));
     }
-    let bytes = machine.snapshot();
+    let bytes = machine.raft_snapshot();
     let mut body = vec![mode::SNAPSHOT];
     body.extend_from_slice(&bytes[HEADER_BYTES..]);
     let mut raw = vec![mode::RAW];

@@ -27,13 +27,13 @@ pub(crate) enum ExportLookup<'a> {
 impl ExportSelector {
     /// Returns `None` if `export` is not a valid export name.
     pub(crate) fn parse(export: &str) -> Option<Self> {
-        if let Some(name) = VolumeName::parse_export(export) {
+        if let Some(name) = VolumeName::parse_with_snapshot(export) {
             return Some(Self { name, attachment: None });
         }
         let (name, number) = export.rsplit_once('@')?;
         let by = number.parse::<u64>().ok().filter(|by| by.to_string() == number)?;
         Some(Self {
-            name: VolumeName::parse_export(name)?,
+            name: VolumeName::parse_with_snapshot(name)?,
             attachment: Some(AttachmentNo::new(by)),
         })
     }
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_numbered_name_is_valid_only_during_its_attachment() {
         let mut catalogue = catalogue();
-        let standing = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
+        let lookup = |catalogue: &Catalogue, export: &str| match ExportSelector::parse(export)
             .unwrap()
             .look_up(catalogue)
         {
@@ -129,28 +129,28 @@ mod tests {
         };
         let node = NodeId::from_u128(1);
         assert_eq!(
-            standing(&catalogue, "db@0"),
+            lookup(&catalogue, "db@0"),
             "AttachmentEnded",
             "attachment number 0 is never valid"
         );
-        assert_eq!(standing(&catalogue, "db@1"), "AttachmentUnknown");
+        assert_eq!(lookup(&catalogue, "db@1"), "AttachmentUnknown");
         let take = Command::AttachNumbered { volume: VOLUME, node, read_only: false };
         catalogue.apply(&take).unwrap();
-        assert_eq!(standing(&catalogue, "db@1"), "db");
-        assert_eq!(standing(&catalogue, "db"), "db");
+        assert_eq!(lookup(&catalogue, "db@1"), "db");
+        assert_eq!(lookup(&catalogue, "db"), "db");
         assert_eq!(
-            (&*standing(&catalogue, "x@1"), &*standing(&catalogue, "x")),
+            (&*lookup(&catalogue, "x@1"), &*lookup(&catalogue, "x")),
             ("AttachmentEnded", "NoVolume")
         );
         catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
         assert_eq!(
-            standing(&catalogue, "db@1"),
+            lookup(&catalogue, "db@1"),
             "AttachmentEnded",
             "a detach ends the attachment permanently"
         );
         catalogue.apply(&take).unwrap();
         assert_eq!(
-            (&*standing(&catalogue, "db@1"), &*standing(&catalogue, "db@2")),
+            (&*lookup(&catalogue, "db@1"), &*lookup(&catalogue, "db@2")),
             ("AttachmentEnded", "db")
         );
     }

@@ -45,7 +45,7 @@ pub(crate) async fn join(
     // The key must be durable before the cluster trusts it.
     security.change(|key_store| key_store.replace_conflicting_key(me.id)).await?;
     let applicant = applicant(security, token);
-    let mut said = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         for seed in addresses(security, seeds) {
@@ -63,7 +63,7 @@ pub(crate) async fn join(
             if security.gate.key_store().is_enrolled(me.id) {
                 return Ok(());
             }
-            if said.len() < CAUSES_MAX && said.insert(cause.clone()) {
+            if logged.len() < CAUSES_MAX && logged.insert(cause.clone()) {
                 tracing::warn!(seed, cause, "not admitted to the cluster yet; retrying");
             }
         }

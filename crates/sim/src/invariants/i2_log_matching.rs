@@ -1,13 +1,13 @@
 //! I2: two replicas whose logs share (epoch, LSN) share everything before it.
 //! Each log is compared with the one history that its last record can have.
 
-use super::{Invariant::I2LogMatching, Violation, ensure};
+use super::{Anomaly, Invariant::I2LogMatching, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, EpochSpan, Lsn, VolumeId};
 
 /// Reports a record that was resent with different content or a different predecessor.
-pub fn check_sent(volume: VolumeId, sent: Result<(), String>) -> Result<(), Violation> {
+pub fn check_sent(volume: VolumeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
     sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{volume}: {what}") })
 }
 
@@ -24,9 +24,9 @@ pub fn check_log(
     report: &VolumeReport,
 ) -> Result<(), Violation> {
     let end = RecordId { lsn: report.last_lsn, epoch: epoch_at(&report.epochs, report.last_lsn) };
-    let told = || format!("{} on node {node}", report.volume);
+    let describe = || format!("{} on node {node}", report.volume);
     ensure(I2LogMatching, reference_log.knows(end), || {
-        format!("{}: its log ends with {end:?}, which no engine has sent", told())
+        format!("{}: its log ends with {end:?}, which no engine has sent", describe())
     })?;
     let expected = reference_log.spans(end);
     // A replica retains only the newest spans.
@@ -37,7 +37,7 @@ pub fn check_log(
         || {
             format!(
                 "{}: its log up to {end:?} has epochs {:?}, not {expected:?}",
-                told(),
+                describe(),
                 report.epochs
             )
         },

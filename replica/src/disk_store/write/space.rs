@@ -44,9 +44,9 @@ pub(crate) struct SlotReservations {
     /// Whether an append was rejected for lack of slots and will be retried.
     refused: bool,
     /// Credits at the end of the last turn.
-    told: Option<Credits>,
-    /// Whether a volume's share was low and has grown since the last turn.
-    share_grew: bool,
+    advertised: Option<Credits>,
+    /// Whether a volume's WAL quota was low and has grown since the last turn.
+    wal_quota_grew: bool,
 }
 
 impl SlotReservations {
@@ -187,26 +187,27 @@ impl SlotReservations {
         self.refused = false;
     }
 
-    /// Records that a volume's share has grown from `bytes`.
-    pub(crate) fn share_grew_from(&mut self, bytes: u64) {
-        self.share_grew |= bytes < SHORT_WAL_BYTES;
+    /// Records that a volume's WAL quota has grown from `bytes`.
+    pub(crate) fn wal_quota_grew_from(&mut self, bytes: u64) {
+        self.wal_quota_grew |= bytes < SHORT_WAL_BYTES;
     }
 
-    /// Records that a volume's share was low and has grown.
-    pub(crate) fn short_share_grew(&mut self) {
-        self.share_grew = true;
+    /// Records that a volume's WAL quota was low and has grown.
+    pub(crate) fn short_wal_quota_grew(&mut self) {
+        self.wal_quota_grew = true;
     }
 
     /// Emits `Event::CreditsGrew` if credits were low and have increased.
     pub(crate) fn compare_credits(&mut self, now: Credits, out: &mut OutputQueues) {
-        let mut grew = std::mem::take(&mut self.share_grew);
-        if let Some(told) = self.told.replace(now) {
-            let slots = told.slots < SHORT_SLOTS && now.slots > told.slots;
-            let bytes = told.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > told.wal_bytes;
+        let mut grew = std::mem::take(&mut self.wal_quota_grew);
+        if let Some(advertised) = self.advertised.replace(now) {
+            let slots = advertised.slots < SHORT_SLOTS && now.slots > advertised.slots;
+            let bytes =
+                advertised.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > advertised.wal_bytes;
             grew |= slots || bytes;
         }
         if grew {
-            out.say(Event::CreditsGrew);
+            out.emit(Event::CreditsGrew);
         }
     }
 }

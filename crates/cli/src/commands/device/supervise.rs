@@ -23,14 +23,14 @@ use tokio::{
 };
 
 /// The interval between retries, and between checks of the device.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest wait for pending writes at shutdown, when the other nodes may already be off.
 const LAST_WRITES_MAX: Duration = Duration::from_secs(45);
 /// A node drops the connections of a dead machine within this time, so any client that remains is a
 /// live one.
 const USED_MAX: Duration = Duration::from_secs(40);
 /// `EX_TEMPFAIL` of sysexits.h: the device is broken, and the same command makes a new one.
-const START_AGAIN: u8 = 75;
+const EXIT_RESTART: u8 = 75;
 
 pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
     let name = args.name.as_str();
@@ -55,7 +55,7 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
 
 /// Attaches the device, and retries for as long as the nodes take to start.
 async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
-    let (mut said, mut used_since) = (String::new(), None);
+    let (mut reported, mut used_since) = (String::new(), None);
     loop {
         match have(args).await {
             Ok(_) => return Ok(()),
@@ -66,16 +66,16 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
                 return Err(why);
             }
             Err(AttachFailure::NotYet(why) | AttachFailure::Used(why)) => {
-                say(&mut said, format!("waiting: {why}"))
+                report_state(&mut reported, format!("waiting: {why}"))
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Monitors the device, and returns when it has failed or has been detached.
 async fn watch(name: &str) -> Result<ExitCode, Failure> {
-    let (mut said, mut lived) = (String::new(), true);
+    let (mut reported, mut lived) = (String::new(), true);
     while let Some(device) = find(name) {
         // This reaps killed helpers, which are children of this process.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
@@ -84,23 +84,25 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             (LinkState::Over { why }, ..) => {
                 return Err(format!("the device has failed: {why}").into());
             }
-            (LinkState::Connected, true, _) => say(&mut said, "connected".to_owned()),
-            (LinkState::Waiting { why, .. }, true, _) => say(&mut said, format!("waiting: {why}")),
+            (LinkState::Connected, true, _) => report_state(&mut reported, "connected".to_owned()),
+            (LinkState::Waiting { why, .. }, true, _) => {
+                report_state(&mut reported, format!("waiting: {why}"))
+            }
             // `device detach` removes the record just after the helper exits, so this waits one
             // more interval.
             (_, false, _) if lived => {}
             (_, false, DeviceKind::Nbd | DeviceKind::Nvme | DeviceKind::Ublk) => {
                 if let Err(why) = attach(&record.order) {
-                    say(&mut said, format!("waiting: {why}"));
+                    report_state(&mut reported, format!("waiting: {why}"));
                 }
             }
             (_, false, DeviceKind::Fuse) => {
                 remark("the device has failed: its process was killed");
-                return Ok(ExitCode::from(START_AGAIN));
+                return Ok(ExitCode::from(EXIT_RESTART));
             }
         }
         lived = device.helper_lives;
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -112,7 +114,7 @@ async fn leave(name: &str) -> Result<(), Failure> {
     // A blocked unmount cannot be cancelled, so it runs on its own thread.
     thread::spawn(move || {
         while detach(&volume, false).is_err() {
-            thread::sleep(AGAIN);
+            thread::sleep(RETRY_INTERVAL);
         }
         left.send(())
     });
@@ -126,16 +128,16 @@ async fn leave(name: &str) -> Result<(), Failure> {
 }
 
 fn is_machine_stopping() -> bool {
-    let said = Command::new("systemctl").arg("is-system-running").output();
-    said.is_ok_and(|said| said.stdout == b"stopping\n")
+    let reported = Command::new("systemctl").arg("is-system-running").output();
+    reported.is_ok_and(|reported| reported.stdout == b"stopping\n")
 }
 
 /// Reports `state` to the user and the service manager, unless it repeats the previous report.
-fn say(said: &mut String, state: String) {
-    if *said != state {
+fn report_state(reported: &mut String, state: String) {
+    if *reported != state {
         remark(&state);
         notify(&format!("STATUS={}", state.replace('\n', " ")));
-        *said = state;
+        *reported = state;
     }
 }
 

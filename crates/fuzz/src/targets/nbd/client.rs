@@ -6,18 +6,19 @@ use crate::{Input, Labels};
 use holdfast_frontend::nbd::{
     Mode, Negotiated,
     proto::{
-        EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, OPTION_MAGIC, REQUEST_BYTES, REQUEST_MAGIC,
-        command, command_flag, option, state,
+        EXTENDED_REQUEST_BYTES, EXTENDED_REQUEST_MAGIC, REQUEST_BYTES, REQUEST_MAGIC, command,
+        command_flag, option, state,
     },
 };
 use holdfast_sim::nbd::{ExpectedReply, Header, request};
+use holdfast_testkit::nbd::option_bytes;
 use holdfast_types::BLOCK_BYTES;
 use std::ops::Range;
 
 /// The maximum number of options before the one that ends the handshake.
 const OPTIONS_MAX: usize = 48;
 /// No further request is generated once the stream has this length.
-const SAID_BYTES_MAX: usize = 1 << 20;
+const STREAM_BYTES_MAX: usize = 1 << 20;
 /// A request that announces a larger payload is a protocol violation.
 const PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 const SECTOR_BYTES: u64 = 512;
@@ -37,52 +38,44 @@ pub(super) fn greeting(input: &mut Input<'_>, out: &mut Vec<u8>) {
     for _ in 0..OPTIONS_MAX {
         match input.u8() {
             0 => break,
-            1 => say(out, option::STRUCTURED_REPLY, &[]),
-            2 => say(out, option::EXTENDED_HEADERS, &[]),
+            1 => out.extend(option_bytes(option::STRUCTURED_REPLY, &[])),
+            2 => out.extend(option_bytes(option::EXTENDED_HEADERS, &[])),
             kind @ (3 | 4) => {
                 let query = input.pick(&[CONTEXT, "base:", "other:thing"]);
                 let queries = [&1u32.to_be_bytes()[..], &text(query)].concat();
                 let data = [text(name(input)), queries].concat();
-                say(
-                    out,
+                out.extend(option_bytes(
                     [option::SET_META_CONTEXT, option::LIST_META_CONTEXT][kind as usize - 3],
                     &data,
-                );
+                ));
             }
-            5 => say(out, option::LIST, &[]),
+            5 => out.extend(option_bytes(option::LIST, &[])),
             6 => {
                 let asked: Vec<u8> = (0..4u16).flat_map(u16::to_be_bytes).collect();
                 let data = [&text(name(input))[..], &4u16.to_be_bytes(), &asked].concat();
-                say(out, option::INFO, &data);
+                out.extend(option_bytes(option::INFO, &data));
             }
-            7 => say(out, option::ABORT, &[]),
+            7 => out.extend(option_bytes(option::ABORT, &[])),
             8 => {
                 // These lengths reach beyond the server's limits for parsing and for reading an
                 // option.
                 let len = 60_000 + usize::from(input.u8()) * 512;
-                say(out, u32::from(input.u8()), &vec![0; len]);
+                out.extend(option_bytes(u32::from(input.u8()), &vec![0; len]));
             }
             _ => {
                 let (option, len) = (u32::from(input.u8()), usize::from(input.u8()));
-                say(out, option, input.bytes(len));
+                out.extend(option_bytes(option, input.bytes(len)));
             }
         }
     }
     match input.u8() {
         0 => {
             let data = [&text(name(input))[..], &[0, 0]].concat();
-            say(out, option::GO, &data);
+            out.extend(option_bytes(option::GO, &data));
         }
-        1 => say(out, option::EXPORT_NAME, name(input).as_bytes()),
+        1 => out.extend(option_bytes(option::EXPORT_NAME, name(input).as_bytes())),
         _ => {}
     }
-}
-
-fn say(out: &mut Vec<u8>, option: u32, data: &[u8]) {
-    out.extend(OPTION_MAGIC.to_be_bytes());
-    out.extend(option.to_be_bytes());
-    out.extend((data.len() as u32).to_be_bytes());
-    out.extend_from_slice(data);
 }
 
 fn text(text: &str) -> Vec<u8> {
@@ -95,7 +88,7 @@ fn name(input: &mut Input<'_>) -> &'static str {
 
 /// Appends requests until the input is exhausted or the stream reaches its size limit.
 pub(super) fn requests(input: &mut Input<'_>, mode: Mode, out: &mut Vec<u8>) {
-    while !input.is_empty() && out.len() < SAID_BYTES_MAX {
+    while !input.is_empty() && out.len() < STREAM_BYTES_MAX {
         let command = match input.u8() {
             // Command 8 is undefined. All other bytes map to the standard commands.
             kind @ 0..=8 => u16::from(kind),
@@ -159,14 +152,15 @@ pub(super) struct ClientScript {
 }
 
 impl ClientScript {
-    pub(super) fn of(mode: Mode, said: &[u8]) -> Self {
+    pub(super) fn of(mode: Mode, client_bytes: &[u8]) -> Self {
         let (magic, header_bytes) = match mode {
             Mode::Simple | Mode::Structured => (REQUEST_MAGIC, REQUEST_BYTES),
             Mode::Extended => (EXTENDED_REQUEST_MAGIC, EXTENDED_REQUEST_BYTES),
         };
-        let mut all = Self { bytes: said.to_vec(), requests: Vec::new(), end: ExpectedEnd::Closed };
+        let mut all =
+            Self { bytes: client_bytes.to_vec(), requests: Vec::new(), end: ExpectedEnd::Closed };
         let mut at = 0;
-        while let Some(header) = said.get(at..at + header_bytes) {
+        while let Some(header) = client_bytes.get(at..at + header_bytes) {
             if u32::from_be_bytes(array(header)) != magic {
                 all.end = ExpectedEnd::Violation;
                 break;
@@ -195,7 +189,7 @@ impl ClientScript {
             all.bytes[at + 8..at + 16].copy_from_slice(&header.cookie.to_be_bytes());
             let payload = at + header_bytes..at + header_bytes + payload as usize;
             at = payload.end;
-            if at > said.len() {
+            if at > client_bytes.len() {
                 break;
             }
             all.requests.push(SentRequest { header, payload });

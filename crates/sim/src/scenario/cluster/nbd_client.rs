@@ -2,6 +2,7 @@
 
 use super::packet::{ByteRange, ClientOp};
 use crate::{
+    invariants::Anomaly,
     model::{SECTOR_BYTES, WriteId},
     nbd::{AgreedExport, ClientHandshake, ExpectedReply, Header, NbdReply, Replies, request},
 };
@@ -53,14 +54,14 @@ impl NbdClientState {
     }
 
     /// Parses bytes from the node, and returns the events that they complete.
-    pub(super) fn parse(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, String> {
-        let mut heard = Vec::new();
+    pub(super) fn parse(&mut self, bytes: &[u8]) -> Result<Vec<ClientEvent>, Anomaly> {
+        let mut events = Vec::new();
         match self {
             Self::Greeting(mode, greeting) => {
                 greeting.received(bytes);
-                match greeting.step().map_err(|error| error.to_string())? {
+                match greeting.step().map_err(|error| Anomaly(error.to_string()))? {
                     None => {}
-                    Some(Err(_)) => heard.push(ClientEvent::Refused),
+                    Some(Err(_)) => events.push(ClientEvent::Refused),
                     Some(Ok(AgreedExport {
                         size_bytes,
                         block_bytes,
@@ -68,7 +69,7 @@ impl NbdClientState {
                         leftover,
                         ..
                     })) => {
-                        heard.push(ClientEvent::Welcome(size_bytes, block_bytes));
+                        events.push(ClientEvent::Welcome(size_bytes, block_bytes));
                         let (mode, replies) = (*mode, Replies::new(*mode, leftover));
                         *self = Self::Open { mode, allocation, replies };
                     }
@@ -83,11 +84,11 @@ impl NbdClientState {
                         NbdReply::Extents(extents) => Ok(ClientReply::Runs(runs(&extents)?)),
                         NbdReply::Error(error) => Err(error),
                     };
-                    heard.push(ClientEvent::Answer(tag, result));
+                    events.push(ClientEvent::Answer(tag, result));
                 }
             }
         }
-        Ok(heard)
+        Ok(events)
     }
 
     /// Encodes a request, and registers its expected reply.
@@ -158,11 +159,11 @@ impl NbdClientState {
 
 /// Converts extents to lengths and hole flags. The hole and zero flags must be both set or both
 /// clear.
-fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, String> {
+fn runs(extents: &[(u64, u64)]) -> Result<Vec<(u64, bool)>, Anomaly> {
     let run = |(len, flags): &(u64, u64)| match (*flags, u64::from(state::HOLE | state::ZERO)) {
         (0, _) => Ok((*len, false)),
         (flags, hole) if flags == hole => Ok((*len, true)),
-        (flags, _) => Err(format!("{len} bytes with flags {flags:x}")),
+        (flags, _) => Err(Anomaly(format!("{len} bytes with flags {flags:x}"))),
     };
     extents.iter().map(run).collect()
 }

@@ -64,7 +64,7 @@ pub(super) enum FollowUp {
     Operate(usize),
     Call(EngineCall),
     /// Compares a read-only clone's replica with its origin.
-    ReadExport(VolumeId, ReplicaLocation),
+    ReadSnapshotView(VolumeId, ReplicaLocation),
     /// Puts a clone into service if all its replicas exist, and otherwise abandons it.
     EndClone(VolumeId),
 }
@@ -240,7 +240,7 @@ impl World {
         let voters = self.metadata.catalogue().volume(id).map(|it| it.set.members.clone());
         let has_space = |voter: holdfast_meta::ReplicaMember| {
             let (core, disk) = self.shard_at(self.site_of(voter.node, voter.disk)?)?;
-            core.of_disk(disk).has_room_for_snapshot(disk, id).ok()
+            core.of_disk(disk).has_space_for_snapshot(disk, id).ok()
         };
         voters.into_iter().flatten().map(has_space).collect()
     }
@@ -257,7 +257,7 @@ impl World {
             _ if !self.in_fault_phase => {}
             FollowUp::Operate(volume) => self.operate_snapshots(volume, rng),
             FollowUp::Call(call) => _ = self.call_engine(call),
-            FollowUp::ReadExport(clone, site) => _ = self.read_export(clone, site),
+            FollowUp::ReadSnapshotView(clone, site) => _ = self.read_snapshot_view(clone, site),
         }
     }
 
