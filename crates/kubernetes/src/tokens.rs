@@ -8,8 +8,8 @@
 use crate::{Error, persist};
 use holdfast_api::{
     GrantKind,
-    client::Client,
-    types::{CreateToken, GrantStatus, Role},
+    client::{Client, ClientError},
+    types::{CreateToken, ErrorCode, GrantStatus, Role},
 };
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::{Api, api::PostParams};
@@ -112,8 +112,15 @@ impl TokenStore {
                 }
             };
             tracing::info!(name, secret = self.secret, "stored a new token");
-            if let Some(old) = old {
-                client.revoke(GrantKind::Token, &old.name).await?;
+            // A lost Secret leaves tokens that nothing names. The list predates this version of the
+            // Secret, so no other node can still store one of its tokens.
+            let is_old =
+                |name: &str| old.is_some_and(|it| it.name == name) || is_managed(name, key);
+            for grant in grants.iter().filter(|it| is_old(&it.name)) {
+                match client.revoke(GrantKind::Token, &grant.name).await {
+                    Err(ClientError::Refused(gone)) if gone.code == ErrorCode::NotFound => {}
+                    revoked => revoked?,
+                }
             }
         }
         Ok(())
@@ -124,6 +131,12 @@ impl TokenStore {
 async fn token_names(client: &Client) -> Option<Vec<String>> {
     let grants = timeout(WATCH_INTERVAL, client.grants(GrantKind::Token)).await.ok()?.ok()?;
     Some(grants.into_iter().map(|grant| grant.name).collect())
+}
+
+/// Whether a token's name is one that the nodes generate for this key of the Secret.
+fn is_managed(name: &str, key: &str) -> bool {
+    let suffix = name.strip_prefix(&format!("kubernetes-{key}-"));
+    suffix.is_some_and(|it| it.len() == 8 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// A token outlasts only five key rotations, so it is replaced after each.
@@ -138,6 +151,15 @@ fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_generated_names_are_managed() {
+        assert!(is_managed("kubernetes-join-0123abcd", "join"));
+        for name in ["kubernetes-viewer-0123abcd", "kubernetes-join-external", "kubernetes-join-1"]
+        {
+            assert!(!is_managed(name, "join"), "{name}");
+        }
+    }
 
     #[test]
     fn a_token_is_replaced_when_revoked_expired_or_older_than_the_keys() {
