@@ -58,6 +58,8 @@ devices:
   kind: auto
   # Deletes the pods whose device has failed permanently, so that their controllers replace them.
   restartPods: true
+  # Each mounted file system is trimmed at this interval, which frees the space of deleted files. never turns that off.
+  trimEvery: 7d
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 

@@ -45,7 +45,8 @@ pub(crate) use doctor::DoctorArgs;
 pub(crate) use expect::ExpectArgs;
 pub(crate) use image::EncodingArgs;
 pub(crate) use kubernetes::{
-    CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, StandbyArgs,
+    CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, RebindArgs,
+    StandbyArgs,
 };
 pub(crate) use node::{NodeArgs, NodeSettings};
 pub(crate) use placement::{

@@ -25,11 +25,19 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
         node_name: args.node_name.clone(),
         needs_supervisor: args.supervisor,
         devices: args.device_kind.into(),
+        trim_every: args.trim_every.finite(),
         gone_after: Duration::from_millis(args.gone_after.0),
     };
     let socket = config.socket.display().to_string();
     let mut stop = StopSignals::new()?;
-    let served = serve(config, async move { stop.next().await }).await;
+    let report = async {
+        let node = args.node_name.as_ref().filter(|_| args.report_fallback)?;
+        Some(holdfast_kubernetes::report_fallback(node, holdfast_device::has_fallback).await)
+    };
+    let served = tokio::select! {
+        served = serve(config, async move { stop.next().await }) => served,
+        Some(ended) = report => match ended? {},
+    };
     served.map_err(|error| format!("cannot serve on {socket}: {error}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,5 +1,6 @@
 //! `holdfast kubernetes …`: the commands that the chart runs besides the nodes and the CSI driver.
 
+mod rebind;
 mod standby;
 
 use crate::{
@@ -43,7 +44,12 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
                 () = stop.next() => {}
             }
         }
-        KubernetesCommand::Shares { pod, server } => {
+        KubernetesCommand::Shares { pod, trim_every, server } => {
+            if let Some(interval) = trim_every.finite() {
+                std::thread::spawn(move || {
+                    holdfast_device::trim_every(interval, |device, _| holdfast_share::owns(device))
+                });
+            }
             let (mut stop, settings) =
                 (StopSignals::new()?, crate::share::settings(&server).await?);
             holdfast_kubernetes::serve_shares(&pod, &settings, stop.next()).await?;
@@ -67,6 +73,7 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
             }
         }
         KubernetesCommand::Restore(args) => return restore(*args).await,
+        KubernetesCommand::Rebind(args) => return rebind::run(*args).await,
         KubernetesCommand::Check { what, api } => {
             let check = match what {
                 CheckArg::Level => Check::Level,

@@ -33,6 +33,8 @@ pub struct Config {
     pub needs_supervisor: bool,
     /// The kind of new devices.
     pub devices: holdfast_device::DeviceChoice,
+    /// The interval at which staged file systems are trimmed, if they are.
+    pub trim_every: Option<Duration>,
     /// How long a node must be unreachable for all others before its volumes can be taken over.
     pub gone_after: Duration,
     /// Provides ReadWriteMany file systems, which are refused without it.
@@ -53,6 +55,7 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
         node_name,
         needs_supervisor,
         devices,
+        trim_every,
         gone_after,
         socket,
         shares,
@@ -64,6 +67,11 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
         // The kubelet has the driver's name in each staging path.
         let is_staged = |dir: &std::path::Path| dir.iter().any(|part| part == crate::DRIVER);
         std::thread::spawn(move || holdfast_share::client::keep_alive(is_staged));
+        if let Some(interval) = trim_every {
+            std::thread::spawn(move || {
+                holdfast_device::trim_every(interval, |_, dir| is_staged(dir))
+            });
+        }
     }
     let controller =
         controls.then(|| ControllerService::new(client.clone(), gone_after, shares.clone()));

@@ -93,6 +93,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     }
     // A frozen file system would keep the device after its unmount, with no path left to thaw it by.
     crate::freeze::thaw_abandoned();
+    let _no_trim = (!force).then(|| crate::trim::suspend(&record.order.source.volume));
     for dir in &device.mounted {
         unmount(dir, force).map_err(|error| match error.kind() {
             io::ErrorKind::ResourceBusy => in_use(&format!("files on {} are open", dir.display())),

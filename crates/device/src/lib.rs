@@ -40,6 +40,7 @@ mod spec;
 mod superblock;
 pub mod supervisor;
 mod sysfs;
+mod trim;
 mod ublk;
 
 pub use attach::{Attached, attach, needs_root, take_up};
@@ -50,8 +51,10 @@ pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
 pub use freeze::Frozen;
 pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use registry::{
-    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, list, lost, now,
+    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, has_fallback, list, lost,
+    now,
 };
 pub use sequential::SequentialClient;
 pub use source::Source;
 pub use spec::DeviceChoice;
+pub use trim::trim_every;

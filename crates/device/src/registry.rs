@@ -7,6 +7,7 @@
 //! | `NAME.lock` | locked while the helper lives, however it ends |
 //! | `NAME.client` | the client id of all helpers of the volume on this machine, in decimal |
 //! | `NAME.turn` | locked while a command changes the device |
+//! | `NAME.trim` | locked during a step of a trim, and during an unmount |
 //! | `NAME.log` | the helper's log, unless a service manager has it |
 //! | `NAME.sock` | where a successor asks the helper for the device |
 //! | `NAME.growth` | why the file system could not be expanded, until a later attempt succeeds |
@@ -190,7 +191,7 @@ impl ListedDevice {
 
 /// Returns the seconds since the Unix epoch.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "the time is only displayed")]
+#[expect(clippy::disallowed_methods, reason = "the time is only displayed, or schedules trims")]
 pub fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
 }
@@ -239,7 +240,15 @@ impl Lock {
 
     /// Takes the helper's lock, or returns `None` if another process holds it.
     pub(crate) fn helper(volume: &str) -> io::Result<Option<Self>> {
-        let file = open(volume, "lock")?;
+        Self::try_take(open(volume, "lock")?)
+    }
+
+    /// Takes the lock that keeps trims and unmounts apart, or returns `None` if it is held.
+    pub(crate) fn trim(volume: &str) -> io::Result<Option<Self>> {
+        Self::try_take(open(volume, "trim")?)
+    }
+
+    fn try_take(file: File) -> io::Result<Option<Self>> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(Self(file))),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
@@ -344,6 +353,17 @@ pub fn lost() -> Vec<ListedDevice> {
     let is_over = |it: DeviceRecord| matches!(it.link, LinkState::Over { .. });
     let suspects = volumes().into_iter().filter(|it| !lives(it) || record(it).is_some_and(is_over));
     suspects.filter_map(|volume| find(&volume)).filter(|device| device.loss().is_some()).collect()
+}
+
+/// Whether a device uses FUSE because the kernel has no NBD client, and not by choice.
+#[must_use]
+pub fn has_fallback() -> bool {
+    records().any(|it| it.kind == DeviceKind::Fuse && it.order.kind.is_none())
+}
+
+/// Reads the records of all devices, which is much cheaper than [`list`].
+pub(crate) fn records() -> impl Iterator<Item = DeviceRecord> {
+    volumes().into_iter().filter_map(|volume| record(&volume))
 }
 
 /// Returns the names of the volumes that have a device record.

@@ -8,19 +8,23 @@
 //! - [`Shares`] and [`serve_shares`]: export ReadWriteMany file systems over NFS.
 //! - [`Targets`]: adds the chart's backup targets from their Secrets.
 //! - [`Restore`]: restores the volumes of claims from a backup target.
+//! - [`Rebind`]: gives a rebuilt Kubernetes cluster the claims of the surviving volumes.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
+//! - [`report_fallback`]: marks a node whose devices have fallen back to FUSE.
 //! - [`Check`]: the conditions that probes and hooks test.
 
 mod autoscaler;
 mod check;
 mod claims;
 mod failover;
+mod fallback;
 mod founder;
 mod lost_devices;
 mod machines;
 mod minimums;
 mod prepare;
+mod rebind;
 mod record;
 mod restore;
 mod scheduling;
@@ -29,13 +33,16 @@ mod spread;
 mod standby;
 mod targets;
 mod tokens;
+mod warnings;
 mod watch_cache;
 
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
+pub use fallback::report_fallback;
 pub use lost_devices::{LostMount, restart_pods};
 pub use machines::{Guards, Machines};
 pub use prepare::{Prepare, prepare};
+pub use rebind::{ExistingObjects, Rebind, RebindError, Rebound};
 pub use record::recorded_attribute;
 pub use restore::{Outcome, Restore, RestoredClaim};
 pub use shares::{ShareRecord, Shares, agent::serve_shares, placement::SharePlacement};

@@ -31,7 +31,8 @@ pub(crate) struct Record {
     annotations: BTreeMap<String, String>,
     /// A claim's spec is immutable, so a manifest applies only if all its fields are restored.
     claim_spec: PersistentVolumeClaimSpec,
-    volume: String,
+    /// The name of the PersistentVolume.
+    pub(crate) volume: String,
     access_modes: Option<Vec<String>>,
     reclaim_policy: Option<String>,
     mount_options: Option<Vec<String>>,
@@ -73,6 +74,10 @@ impl Record {
             stage_secret: csi.node_stage_secret_ref,
             expand_secret: csi.node_expand_secret_ref,
         })
+    }
+
+    pub(crate) fn is_of(&self, namespace: Option<&str>, claim: Option<&str>) -> bool {
+        namespace == Some(&self.namespace) && claim == Some(&self.claim)
     }
 
     /// The label's value. The claim's own labels are left out if it would be too long with them.

@@ -24,11 +24,7 @@ spec:
       labels: {{ include "holdfast.labels" "driver" }}
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
-      {{- if include "holdfast.shares" . }}
       serviceAccountName: holdfast-driver
-      {{- else }}
-      automountServiceAccountToken: false
-      {{- end }}
       # The kernel's NBD client can be configured only from the machine's own network namespace. The
       # pod opens no port there.
       hostNetwork: true
@@ -38,7 +34,15 @@ spec:
         - name: driver
           {{- include "holdfast.image" . | nindent 10 }}
           command: [holdfast, csi, --part=node, --keeper, --endpoint=/sockets/csi.sock, {{ include "holdfast.api" . }}]
-          args: [--node-name=$(NODE){{ if include "holdfast.shares" . }}, --shares{{ end }}]
+          args:
+            - --node-name=$(NODE)
+            - --report-fallback
+            {{- if include "holdfast.shares" . }}
+            - --shares
+            {{- end }}
+            {{- with .Values.devices.trimEvery }}
+            - --trim-every={{ . }}
+            {{- end }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: HOLDFAST_DEVICE_KIND, value: {{ .Values.devices.kind | default "auto" | quote }}}
@@ -69,3 +73,36 @@ spec:
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
         - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "holdfast.metadata" (list . "driver") | nindent 2 }}
+{{- include "holdfast.grant" (list . "driver" "") }}
+  # The condition and the event HoldfastDeviceFallback.
+  - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+---
+# RBAC cannot limit a pod to its own machine, so this policy does. A status update could also change labels.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: holdfast-driver}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [nodes/status]}]
+  matchConditions:
+    - name: holdfast-driver
+      expression: request.userInfo.username == "system:serviceaccount:{{ .Release.Namespace }}:holdfast-driver"
+  validations:
+    - expression: request.name in request.userInfo.extra["authentication.kubernetes.io/node-name"]
+      message: holdfast-driver may change only the status of its own node
+    - expression: >-
+        object.metadata.?labels == oldObject.metadata.?labels &&
+        object.metadata.?annotations == oldObject.metadata.?annotations &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences
+      message: holdfast-driver may not change the metadata of a node
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: holdfast-driver}
+spec: {policyName: holdfast-driver, validationActions: [Deny]}

@@ -34,6 +34,9 @@ spec:
             - --gone-after={{ .Values.controller.goneAfter }}
             - --lease-seconds={{ .Values.shares.leaseSeconds }}
             - --token-file=/tokens/viewer
+            {{- with .Values.devices.trimEvery }}
+            - --trim-every={{ . }}
+            {{- end }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: HOLDFAST_DEVICE_KIND, value: {{ .Values.devices.kind | default "auto" | quote }}}
@@ -54,12 +57,10 @@ spec:
         - {name: tmp, emptyDir: {}}
         - name: tokens
           secret: {secretName: {{ include "holdfast.tokens" . }}, optional: true, items: [{key: viewer, path: viewer}]}
-{{- range list "driver" "shares" }}
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
-{{- end }}
+metadata: {{- include "holdfast.metadata" (list . "shares") | nindent 2 }}
 
 {{- include "holdfast.grant" (list . "driver" .Release.Namespace) }}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-share-clients], verbs: [patch]}

@@ -61,7 +61,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
 		{"node.nvme=true", "devices.kind=nvme", "node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "controller.forgetAfter=never", "storageClasses.holdfast=null"},
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
-		{"tokenSecret=mine", "secure=null", "shares=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
+		{"tokenSecret=mine", "secure=null", "devices.trimEvery=null", "shares=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
 	}
 	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups"} {
 		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})

@@ -39,6 +39,9 @@ pub(crate) enum KubernetesCommand {
         /// The name of this pod.
         #[arg(long)]
         pod: String,
+        /// Trim the file system of each share at this interval.
+        #[arg(long, value_name = "TIME", default_value = "never")]
+        trim_every: DurationArg,
         #[command(flatten)]
         server: ShareServerArgs,
     },
@@ -75,6 +78,13 @@ pub(crate) enum KubernetesCommand {
     /// PersistentVolumes and claims. Existing volumes are left as they are, so it can be repeated.
     /// With --at, a volume that was not protected then gets its last earlier state.
     Restore(Box<ClaimRestoreArgs>),
+    /// Print the objects that give a rebuilt Kubernetes cluster the claims of its surviving volumes.
+    ///
+    /// `kubectl holdfast rebind` runs this command with the output of `kubectl get pv,pvc -A -o json`
+    /// as its input, and creates the printed Namespaces, PersistentVolumes and claims. The command ends
+    /// the old cluster's attachments. It leaves volumes alone that have a PersistentVolume, so it can
+    /// be repeated.
+    Rebind(Box<RebindArgs>),
     /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
         /// The condition to check.
@@ -107,6 +117,25 @@ pub(crate) struct ClaimRestoreArgs {
     pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) overrides: Overrides,
+    #[command(flatten)]
+    pub(crate) api: ApiArgs,
+}
+
+/// See [`KubernetesCommand::Rebind`].
+#[derive(Debug, Args)]
+pub(crate) struct RebindArgs {
+    /// Bind only the claims of this namespace.
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+    /// Bind only the claim of this name.
+    #[arg(long, value_name = "NAME", requires = "namespace")]
+    pub(crate) claim: Option<String>,
+    /// Bind only this volume. A claim that has had several volumes is otherwise refused.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) volume: Option<String>,
+    /// Only list what would be done.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

@@ -42,6 +42,13 @@ impl From<Backend> for BackendChoice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DurationArg(pub(crate) u64);
 
+impl DurationArg {
+    /// Returns `None` for `never`.
+    pub(crate) fn finite(self) -> Option<std::time::Duration> {
+        (self.0 != u64::MAX).then(|| std::time::Duration::from_millis(self.0))
+    }
+}
+
 impl FromStr for DurationArg {
     type Err = String;
 

@@ -9,6 +9,7 @@
 //! The [`agent`] in each pod of the shares' DaemonSet only reads the EndpointSlices.
 
 pub(crate) mod agent;
+mod missing_image;
 pub(crate) mod placement;
 
 use crate::Error;

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The DaemonSet runs only on nodes with this label, so a cluster without shares needs neither its
 /// pods nor its image.
 const NODE_LABEL: &str = "csi.holdfast.internal/shares";
-const PODS: &str = "app.kubernetes.io/name=holdfast,app.kubernetes.io/component=shares";
+pub(super) const PODS: &str = "app.kubernetes.io/name=holdfast,app.kubernetes.io/component=shares";
 
 /// The settings of the controller that places shares.
 #[derive(Clone, Debug)]
@@ -67,6 +67,13 @@ fn choose(candidates: &[Candidate], current: Option<(&str, &str)>) -> Option<usi
 
 impl SharePlacement {
     pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
+        tokio::select! {
+            never = self.keep_placed(kube) => never,
+            never = super::missing_image::run(kube) => never,
+        }
+    }
+
+    async fn keep_placed(&self, kube: &kube::Client) -> Infallible {
         let shares = Shares::new(kube);
         let mut is_idle = false;
         loop {

@@ -1,0 +1,315 @@
+//! Describes the objects that give a rebuilt Kubernetes cluster the claims of the surviving volumes.
+//!
+//! As in [`crate::restore`], nothing here calls Kubernetes. The user lists the existing objects, and
+//! creates the missing ones.
+
+use crate::{DRIVER, record::Record};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{Expect, VolumePhase, VolumeStatus},
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt as _;
+use serde::Deserialize;
+use serde_json::{Value, from_value};
+
+/// Kubernetes sets this annotation when it asks for a new volume for a claim.
+const PROVISIONING: &str = "volume.kubernetes.io/storage-provisioner";
+
+/// A request to bind volumes to their recorded claims again.
+#[derive(Clone, Debug, Default)]
+pub struct Rebind {
+    /// Selects only the claims of this namespace.
+    pub namespace: Option<String>,
+    /// Selects only the claims of this name.
+    pub claim: Option<String>,
+    /// Selects only this volume.
+    pub volume: Option<String>,
+    /// Changes nothing.
+    pub dry_run: bool,
+}
+
+/// The PersistentVolumes and claims that Kubernetes has now.
+#[derive(Clone, Debug, Default)]
+pub struct ExistingObjects {
+    volumes: Vec<PersistentVolume>,
+    claims: Vec<PersistentVolumeClaim>,
+}
+
+/// What [`Rebind`] does with a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rebound {
+    /// The volume gets its claim back.
+    Bind {
+        /// The Namespace, the PersistentVolume and the claim, of which some may exist.
+        objects: Vec<Value>,
+        /// The nodes whose stale attachments end.
+        detached: Vec<String>,
+    },
+    /// A PersistentVolume manages the volume already.
+    Exists,
+    /// The volume has no recorded claim.
+    NoClaim,
+}
+
+/// Why a volume does not get its claim back.
+#[derive(Debug, thiserror::Error)]
+pub enum RebindError {
+    /// A node refused a request, or did not answer.
+    #[error(transparent)]
+    Holdfast(#[from] ClientError),
+    /// A newer claim has the name.
+    #[error(
+        "the claim has been created again with another volume; to go back to this one, stop the \
+         claim's pods, delete the claim, and run this command again"
+    )]
+    ClaimTaken,
+    /// The PersistentVolume of this name belongs to another volume.
+    #[error("the PersistentVolume {0} belongs to another volume; delete one of the two")]
+    NameTaken(String),
+    /// This other volume has recorded the same claim.
+    #[error("volume {0} has had the same claim; choose one with --volume")]
+    Ambiguous(String),
+    /// The volume has clients, and is attached to these nodes.
+    #[error(
+        "it is still in use on {0}; reboot the machine, or fence its clients with \
+         `kubectl holdfast volume detach`"
+    )]
+    InUse(String),
+}
+
+impl ExistingObjects {
+    /// Reads the output of `kubectl get pv,pvc --all-namespaces --output json`.
+    ///
+    /// # Errors
+    /// The text is not a complete list of such objects.
+    pub fn parse(json: &str) -> Result<Self, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Vec<Value>,
+        }
+        let mut all = Self::default();
+        for item in serde_json::from_str::<List>(json)?.items {
+            match item["kind"] == "PersistentVolume" {
+                true => all.volumes.push(from_value(item)?),
+                false => all.claims.push(from_value(item)?),
+            }
+        }
+        Ok(all)
+    }
+
+    fn persistent_volume(&self, volume: &VolumeStatus) -> Option<&PersistentVolume> {
+        let handles = [handle(volume), volume.name.clone()];
+        self.volumes.iter().find(|it| {
+            let csi = it.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+            csi.is_some_and(|csi| csi.driver == DRIVER && handles.contains(&csi.volume_handle))
+        })
+    }
+
+    /// A claim that still waits for its first pod is not taken, and binds to the old volume.
+    fn is_claim_taken(&self, record: &Record) -> bool {
+        let is_it = |it: &&PersistentVolumeClaim| {
+            record.is_of(it.metadata.namespace.as_deref(), it.metadata.name.as_deref())
+        };
+        self.claims.iter().find(is_it).is_some_and(|claim| {
+            match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) {
+                Some(name) => *name != record.volume,
+                None => claim.annotations().contains_key(PROVISIONING),
+            }
+        })
+    }
+}
+
+type Recorded = (VolumeStatus, Option<Record>);
+
+impl Rebind {
+    /// Ends stale attachments, and returns a description and an outcome for each selected volume.
+    ///
+    /// # Errors
+    /// The cluster's volumes cannot be listed.
+    pub async fn run(
+        &self,
+        client: &Client,
+        existing: &ExistingObjects,
+    ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
+        let (selected, mut all) = (self.select(client.volumes().await?), Vec::new());
+        for recorded @ (volume, record) in &selected {
+            let mut outcome = plan(recorded, &selected, existing);
+            // The attachment ends before the PersistentVolume exists. From then on, only Kubernetes
+            // attaches and detaches the volume, so a repeated run disturbs no pod.
+            if matches!(&outcome, Ok(Rebound::Bind { detached, .. }) if !detached.is_empty()) {
+                outcome = self.detach(client, volume).await.and(outcome);
+            }
+            let claim =
+                record.as_ref().map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
+            all.push((format!("volume {}{}", volume.name, claim.unwrap_or_default()), outcome));
+        }
+        Ok(all)
+    }
+
+    fn select(&self, volumes: Vec<VolumeStatus>) -> Vec<Recorded> {
+        let fits = |wanted: &Option<String>, name: Option<&str>| {
+            wanted.is_none() || wanted.as_deref() == name
+        };
+        let usable =
+            volumes.into_iter().filter(|it| it.phase == VolumePhase::Active && !it.backups.standby);
+        let recorded = usable.map(|volume| {
+            let record = Record::from_labels(&volume.labels);
+            (volume, record)
+        });
+        let is_selected = |(volume, record): &Recorded| {
+            fits(&self.volume, Some(&*volume.name))
+                && fits(&self.namespace, record.as_ref().map(|it| &*it.namespace))
+                && fits(&self.claim, record.as_ref().map(|it| &*it.claim))
+        };
+        recorded.filter(is_selected).collect()
+    }
+
+    /// Ends an attachment of the old cluster, for which no VolumeAttachment will ever be deleted.
+    async fn detach(&self, client: &Client, volume: &VolumeStatus) -> Result<(), RebindError> {
+        // Lists of volumes omit the clients.
+        if !client.volume(&volume.name).await?.clients.is_empty() {
+            return Err(RebindError::InUse(users(volume).join(", ")));
+        }
+        if self.dry_run {
+            return Ok(());
+        }
+        let is_shared = volume.attached.as_ref().is_some_and(|it| it.shared);
+        let client = client.expecting(Expect {
+            if_id: Some(volume.id.clone()),
+            if_attachment: (!is_shared).then_some(volume.attachment),
+            ..Expect::default()
+        });
+        // Unlike a detach, a release does not wait for a machine that has not returned.
+        for node in users(volume) {
+            client.release_volume(&volume.name, &node).await?;
+        }
+        Ok(())
+    }
+}
+
+fn plan(
+    (volume, record): &Recorded,
+    selected: &[Recorded],
+    existing: &ExistingObjects,
+) -> Result<Rebound, RebindError> {
+    let own = existing.persistent_volume(volume);
+    let record = match (record, own) {
+        (None, None) => return Ok(Rebound::NoClaim),
+        (Some(record), None) => record,
+        (Some(record), Some(own)) if awaits_claim(own, record) => record,
+        (_, Some(_)) => return Ok(Rebound::Exists),
+    };
+    if existing.is_claim_taken(record) {
+        return Err(RebindError::ClaimTaken);
+    }
+    let objects = record.objects(&handle(volume), volume.size_bytes, None).into();
+    if own.is_some() {
+        return Ok(Rebound::Bind { objects, detached: Vec::new() });
+    }
+    if existing.volumes.iter().any(|it| it.metadata.name.as_ref() == Some(&record.volume)) {
+        return Err(RebindError::NameTaken(record.volume.clone()));
+    }
+    let is_rival = |(other, its): &&Recorded| {
+        its.as_ref().is_some_and(|its| {
+            other.id != volume.id
+                && (its.volume == record.volume
+                    || its.is_of(Some(&record.namespace), Some(&record.claim)))
+                && existing.persistent_volume(other).is_none_or(|it| awaits_claim(it, its))
+        })
+    };
+    match selected.iter().find(is_rival) {
+        Some((other, _)) => Err(RebindError::Ambiguous(other.name.clone())),
+        None => Ok(Rebound::Bind { objects, detached: users(volume) }),
+    }
+}
+
+/// Whether an interrupted run has left this object, which has never been bound.
+fn awaits_claim(volume: &PersistentVolume, record: &Record) -> bool {
+    let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    volume.name_any() == record.volume
+        && claim.is_some_and(|it| {
+            it.uid.is_none() && record.is_of(it.namespace.as_deref(), it.name.as_deref())
+        })
+}
+
+fn handle(volume: &VolumeStatus) -> String {
+    format!("{}.{}", volume.name, volume.id)
+}
+
+fn users(volume: &VolumeStatus) -> Vec<String> {
+    volume.attached.iter().flat_map(|it| it.users.keys().cloned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::LABEL;
+    use serde_json::json;
+
+    /// The outcome for the first of these volumes, which all had the claim `shop/data` on node `a`.
+    fn outcome(rebind: &Rebind, names: &[&str], items: &[Value]) -> String {
+        let volume = |name: &&str| {
+            let record = json!({"namespace": "shop", "claim": "data", "volume": name});
+            let attached = json!({"node": "a", "read_only": false, "users": {"a": 1}});
+            VolumeStatus {
+                name: (*name).to_owned(),
+                id: format!("id-{name}"),
+                labels: [(LABEL.to_owned(), record.to_string())].into(),
+                attached: from_value(attached).unwrap(),
+                ..VolumeStatus::default()
+            }
+        };
+        let existing = ExistingObjects::parse(&json!({"items": items}).to_string()).unwrap();
+        let selected = rebind.select(names.iter().map(volume).collect());
+        match plan(&selected[0], &selected, &existing) {
+            Ok(Rebound::Bind { detached, .. }) => format!("Bind({})", detached.concat()),
+            Ok(other) => format!("{other:?}"),
+            Err(error) => format!("{error:?}").replace('"', ""),
+        }
+    }
+
+    fn persistent(name: &str, handle: &str, claim_uid: Option<&str>) -> Value {
+        json!({"kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
+            "csi": {"driver": DRIVER, "volumeHandle": handle},
+            "claimRef": {"namespace": "shop", "name": "data", "uid": claim_uid},
+        }})
+    }
+
+    fn claim(volume: Option<&str>) -> Value {
+        json!({"metadata": {"namespace": "shop", "name": "data"}, "spec": {"volumeName": volume}})
+    }
+
+    #[test]
+    fn existing_objects_are_neither_replaced_nor_detached() {
+        let mut provisioning = claim(None);
+        provisioning["metadata"]["annotations"] = json!({PROVISIONING: DRIVER});
+        for (object, expected) in [
+            (claim(None), "Bind(a)"),
+            (claim(Some("old")), "Bind(a)"),
+            (claim(Some("new")), "ClaimTaken"),
+            (provisioning, "ClaimTaken"),
+            (persistent("old", "old.id-old", None), "Bind()"),
+            (persistent("old", "old.id-old", Some("1")), "Exists"),
+            (persistent("static", "old", None), "Exists"),
+            (persistent("old", "old.other", Some("1")), "NameTaken(old)"),
+        ] {
+            assert_eq!(outcome(&Rebind::default(), &["old"], &[object]), expected);
+        }
+    }
+
+    #[test]
+    fn two_volumes_of_one_claim_need_a_choice_unless_one_is_released() {
+        let (all, both) = (Rebind::default(), ["old", "new"]);
+        assert_eq!(outcome(&all, &both, &[]), "Ambiguous(new)");
+        assert_eq!(outcome(&all, &both, &[persistent("new", "new", Some("1"))]), "Bind(a)");
+        assert_eq!(outcome(&Rebind { volume: Some("new".into()), ..all }, &both, &[]), "Bind(a)");
+    }
+
+    #[test]
+    fn an_incomplete_list_is_not_an_empty_cluster() {
+        for text in ["", "{}", r#"{"items": ["#, r#"{"items": [{"kind": "Pod"}]}"#] {
+            assert!(ExistingObjects::parse(text).is_err(), "{text}");
+        }
+    }
+}
