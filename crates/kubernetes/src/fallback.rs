@@ -2,12 +2,12 @@
 //!
 //! The condition exists only while it is true, so that none remains after an uninstallation.
 
-use crate::{Error, persist, warnings::warn};
-use k8s_openapi::{
-    api::core::v1::{Node, ObjectReference},
-    apimachinery::pkg::apis::meta::v1::Time,
-    jiff::Timestamp,
+use crate::{
+    Error,
+    events::{Events, Reason},
+    persist,
 };
+use k8s_openapi::{api::core::v1::Node, apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use kube::{
     Api,
     api::{Patch, PatchParams},
@@ -35,16 +35,17 @@ pub async fn report_fallback(
     has_fallback: impl Fn() -> bool,
 ) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
+    let mut events = Events::new(&kube);
     loop {
         let since = has_fallback().then(|| Time(Timestamp::now()));
-        if since.is_some() {
-            tracing::warn!(node, "{MESSAGE}");
-        }
         let mut written: Option<Instant> = None;
         while has_fallback() == since.is_some() {
             if written.is_none_or(|at| since.is_some() && at.elapsed() > REFRESH_INTERVAL) {
                 persist(POLL_INTERVAL, async || write(&kube, node, since.as_ref()).await).await;
                 written = Some(Instant::now());
+            }
+            if since.is_some() {
+                events.on_node(node, Reason::HoldfastDeviceFallback, MESSAGE).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -66,16 +67,5 @@ async fn write(kube: &kube::Client, node: &str, since: Option<&Time>) -> Result<
     };
     let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
     Api::<Node>::all(kube.clone()).patch_status(node, &PatchParams::default(), &patch).await?;
-    if since.is_none() {
-        return Ok(());
-    }
-    // The kubelet also gives the name as the UID, and `kubectl describe` searches for that.
-    let object = ObjectReference {
-        api_version: Some("v1".into()),
-        kind: Some("Node".into()),
-        name: Some(node.into()),
-        uid: Some(node.into()),
-        ..ObjectReference::default()
-    };
-    warn(kube, object, CONDITION, MESSAGE).await
+    Ok(())
 }

@@ -17,6 +17,7 @@
 mod autoscaler;
 mod check;
 mod claims;
+mod events;
 mod failover;
 mod fallback;
 mod founder;
@@ -34,13 +35,12 @@ mod spread;
 mod standby;
 mod targets;
 mod tokens;
-mod warnings;
 mod watch_cache;
 
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
-pub use ipnet::IpNet;
 pub use fallback::report_fallback;
+pub use ipnet::IpNet;
 pub use lost_devices::{LostMount, restart_pods};
 pub use machines::{Guards, Machines};
 pub use pools::NodePool;

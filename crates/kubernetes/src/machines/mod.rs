@@ -1,12 +1,11 @@
 //! Follows machines as they are drained, deleted and reinstalled (ADR 0081).
 //!
 //! [`drain`], [`budget`], [`departure`], [`scheduling_state`] and [`roster`] decide, and do no I/O.
-//! This module, [`guards`] and [`events`] observe the cluster and apply those decisions.
+//! This module and [`guards`] observe the cluster and apply those decisions.
 
 mod budget;
 mod departure;
 mod drain;
-mod events;
 #[cfg(test)]
 mod fixtures;
 mod guards;
@@ -15,10 +14,10 @@ mod scheduling_state;
 
 pub use guards::Guards;
 
+use crate::events::{Events, Reason};
 use crate::{Error, autoscaler, claims, persist};
 use departure::{Absence, Verdict};
 use drain::Obstacle;
-use events::{NodeEvents, Reason};
 use holdfast_api::{
     client::Client,
     types::{ChangeTags, NodeStatus, SetDuty, Status, VolumePhase, VolumeStatus},
@@ -95,14 +94,14 @@ fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<S
 struct Controller<'a> {
     config: &'a Machines,
     kube: &'a kube::Client,
-    events: NodeEvents,
+    events: Events,
     /// This controller has closed the budget since it last had a current status.
     has_closed: bool,
 }
 
 impl Machines {
     pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
-        let events = NodeEvents::new(kube);
+        let events = Events::new(kube);
         let mut controller = Controller { config: &self, kube, events, has_closed: false };
         let follow = async {
             loop {
@@ -240,7 +239,7 @@ impl Controller<'_> {
         let (obstacle, is_drained) =
             (drain::obstacle(storage, away, &node.name), away.contains(&node.name));
         if let Some(obstacle) = obstacle.as_ref().filter(|_| !is_drained) {
-            self.events.record(&node.name, Reason::DrainBlocked, &obstacle.to_string()).await;
+            self.events.on_node(&node.name, Reason::DrainBlocked, &obstacle.to_string()).await;
         }
         match obstacle {
             Some(Obstacle::Volumes(_)) if node.online => Situation::Needed,
@@ -276,15 +275,18 @@ impl Controller<'_> {
     async fn remove(&mut self, node: &NodeStatus, absence: Absence, storage: &Storage) {
         let (reason, message) = match departure::decide(storage, &node.name, absence) {
             Verdict::Wait => return,
-            Verdict::Keep(cause) => (Reason::RemovalBlocked, cause),
+            Verdict::Keep(cause) => (Reason::StorageNodeKept, cause),
             // The id cannot name the machine's new node. Even with `force`, the catalogue refuses
             // while the node has a voting replica or an attachment.
             Verdict::Remove => match self.config.client.remove_node(&node.id, true).await {
-                Ok(()) => (Reason::Removed, format!("removed node {}, because {absence}", node.id)),
-                Err(error) => (Reason::RemovalBlocked, format!("cannot remove the node: {error}")),
+                Ok(()) => (
+                    Reason::StorageNodeRemoved,
+                    format!("removed node {}, because {absence}", node.id),
+                ),
+                Err(error) => (Reason::StorageNodeKept, format!("cannot remove the node: {error}")),
             },
         };
-        self.events.record(&node.name, reason, &message).await;
+        self.events.on_node(&node.name, reason, &message).await;
     }
 }
 
@@ -296,7 +298,7 @@ fn is_cordoned(node: &Node) -> bool {
 }
 
 /// Returns `None` if a write was refused because the object has changed since it was read.
-fn applied<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+pub(crate) fn applied<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(refused)) if refused.code == 409 => Ok(None),
         result => result.map(Some),

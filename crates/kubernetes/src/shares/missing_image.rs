@@ -2,7 +2,12 @@
 //! kubelet reports that only in Holdfast's namespace, and their own pods only see a mount time out.
 
 use super::{Shares, placement::PODS};
-use crate::{Error, persist, scheduling::has_condition, warnings::warn};
+use crate::{
+    Error,
+    events::{Events, Reason},
+    persist,
+    scheduling::has_condition,
+};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, api::ListParams};
 use std::{convert::Infallible, time::Duration};
@@ -13,13 +18,14 @@ const PULL_FAILURES: [&str; 4] =
     ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
 
 pub(crate) async fn run(kube: &kube::Client) -> Infallible {
+    let mut events = Events::new(kube);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        persist(POLL_INTERVAL, async || report(kube).await).await;
+        persist(POLL_INTERVAL, async || report(kube, &mut events).await).await;
     }
 }
 
-async fn report(kube: &kube::Client) -> Result<(), Error> {
+async fn report(kube: &kube::Client, events: &mut Events) -> Result<(), Error> {
     let cached = ListParams::default().match_any();
     let pods = Api::<Pod>::default_namespaced(kube.clone());
     let pods = pods.list(&cached.clone().labels(PODS)).await?.items;
@@ -28,18 +34,17 @@ async fn report(kube: &kube::Client) -> Result<(), Error> {
         "no NFS server can start for this ReadWriteMany claim, because the image {image} cannot be \
          pulled; push it, or set the Holdfast chart's shares.image or image.pullSecrets"
     );
-    let (shares, mut outcome) = (Shares::new(kube).all().await?, Ok(()));
+    let shares = Shares::new(kube).all().await?;
     let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
     for (csi, claim) in
         volumes.into_iter().filter_map(|it| it.spec).filter_map(|it| it.csi.zip(it.claim_ref))
     {
         let name = csi.volume_handle.split('.').next().filter(|_| csi.driver == crate::DRIVER);
         if shares.values().any(|it| it.is_in_use() && Some(&*it.share.volume) == name) {
-            // A namespace that is being deleted refuses events, and must not hold up the others.
-            outcome = outcome.and(warn(kube, claim, "ShareImageMissing", &message).await);
+            events.record(claim, Reason::ShareImageMissing, &message).await;
         }
     }
-    outcome
+    Ok(())
 }
 
 /// One ready pod can serve all shares, so the image is missing only if there is none.
