@@ -65,6 +65,22 @@ fn a_volume_moves_between_compute_nodes_and_an_idle_one_is_forgotten_until_it_re
 }
 
 #[test]
+fn a_compute_node_follows_a_recovered_metadata_group() {
+    let cluster = &started(2, 1);
+    cluster.until_at(0, "node list", |nodes| {
+        ["node1", "node2"].iter().all(|name| node(nodes, name)["role"] != "learner")
+    });
+    cluster.run_at(0, "volume attach demo --node node3");
+    write(cluster, 2, 0..2, 7);
+    (0..2).for_each(|index| cluster.kill(index).unwrap());
+    cluster.run_at(0, "cluster recover --majority-is-lost");
+    (0..2).for_each(|index| cluster.start(index).unwrap());
+    await_log(cluster, 2, "restarting as a new member");
+    cluster.until_volume(2, |volume| volume["state"] == "serving");
+    assert_eq!(read(cluster, 2, 0..3), [7, 7, 0]);
+}
+
+#[test]
 fn a_compute_node_is_reinstalled_and_promoted_but_a_storage_node_is_not_demoted() {
     let cluster = &started(1, 1);
     assert_eq!(cluster.show_at(0, "volume show demo")["replicas_wanted"], 1);
