@@ -13,6 +13,7 @@ spec:
     metadata: {labels: {app: $1}}
     spec:
       terminationGracePeriodSeconds: 1
+      securityContext: ${pod_security-null}
       nodeSelector: {$MARK: steered}
       containers: [{name: tools, image: "$TOOLS_IMAGE", command: [sleep, infinity], $2}]
       volumes: [{name: data, $(claimed "$1")}]

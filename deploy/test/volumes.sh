@@ -42,7 +42,8 @@ ready_pod() {
 claimed() { echo "persistentVolumeClaim: {claimName: $1}"; }
 reclaim() { k patch persistentvolume "$1" -p "{\"spec\": {\"persistentVolumeReclaimPolicy\": \"$2\"}}"; }
 inside() { k exec "$1" -- bash -eo pipefail -c "$2"; }
-fill() { inside "$1" 'cd /data; dd if=/dev/urandom of=file bs=1M count=32 iflag=fullblock status=none; sha256sum file >sum; sync -f .'; }
+# fill POD [MIB]
+fill() { inside "$1" "cd /data; dd if=/dev/urandom of=file bs=1M count=${2-32} iflag=fullblock status=none; sha256sum file >sum; sync -f ."; }
 verify() { inside "$1" 'cd /data; sha256sum --check sum'; }
 has_grown() { [ "$(inside "$1" 'df -BM --output=size /data | tr -dc 0-9')" -gt 1536 ]; }
 
