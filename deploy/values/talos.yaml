@@ -1,4 +1,5 @@
 # Values for Talos. They are rendered and validated in tests, but have not run on Talos.
+# Add nbd to machine.kernel.modules. Without it, volumes get FUSE devices: see docs/kubernetes.md.
 
 node:
   # Create a user volume named holdfast on each machine (Talos 1.10 or later). The default directory
