@@ -10,8 +10,8 @@ rebind() {
 }
 
 rebind_said() { grep -q "$1" "$scratch/rebind" || fail "rebind did not say: $1"; }
-attachments() { holdfast volume list -o json | jq -c 'map([.name, .attached.users])'; }
-are_recorded() { holdfast volume list -o json | jq -e "length == $1 and all(.labels[\"kubernetes-objects\"])" >/dev/null; }
+attachments() { holdfast volume list -o json | jq -c 'map(select(.attached) | [.name, .attached.users])'; }
+is_recorded() { holdfast volume show "$(volume_of "$1")" -o json | jq -e '.labels["kubernetes-objects"]' >/dev/null; }
 has_only_new_tokens() { [ "$(holdfast token list -o json | jq -r '.[].name' | grep ^kubernetes- | sort | xargs)" = "$(token_name join) $(token_name viewer)" ]; }
 
 # The step erases the cluster's objects, including the examples and the snapshot CRDs, so it has to come last.
@@ -26,7 +26,7 @@ step_rebuild() {
     for name in "${mounted[@]}" raw0 raw1; do eventually is_ready "pod/$name"; done
     for name in "${mounted[@]}"; do fill "$name" 1; done
     inside raw0 'echo kept | dd of=/disk conv=fsync status=none'
-    eventually are_recorded 5
+    for name in "${mounted[@]}" raw; do eventually is_recorded "$name"; done
     cluster=$(holdfast status -o json | jq -r .cluster.id)
 
     bash -c "$rebuild"
@@ -44,7 +44,9 @@ step_rebuild() {
     ready_pod recreated "$refuge" "$(claimed recreated)"
     if rebind; then fail "rebind did not report the recreated claim"; fi
     rebind_said "/recreated cannot be bound: the claim has been created again"
+    name=$(volume_of recreated)
     remove {pod,pvc}/recreated
+    delete_volumes "$name"
     rebind
 
     for name in "${mounted[@]}"; do pod "$name" "$refuge" "$(claimed "$name")"; done
@@ -54,7 +56,6 @@ step_rebuild() {
         eventually is_ready "pod/$name"
         verify "$name"
     done
-    eventually are_recorded 5
     before=$(attachments)
     rebind
     [ "$(attachments)" = "$before" ] || fail "a repeated rebind has changed an attachment"

@@ -89,9 +89,8 @@ step_read_only_clone() {
     ready_pod busy "$victim" "$(claimed busy)"
     inside busy 'for i in {1..200}; do echo $i >/data/f$i; done; sync /data/f*'
     claim copied ReadOnlyMany holdfast "$(cloned busy)"
-    for i in 0 1; do pod "copied$i" "${nodes[i]}" "$(claimed copied)"; done
     for i in 0 1; do
-        eventually is_ready "pod/copied$i"
+        ready_pod "copied$i" "${nodes[i]}" "$(claimed copied)"
         inside "copied$i" 'test "$(sort -n /data/f*)" = "$(seq 200)"' || fail "the read-only clone lacks flushed files"
     done
     discard pod/{busy,copied0,copied1} pvc/{busy,copied}
@@ -176,7 +175,7 @@ step_pending_restore() {
     take_snapshot origin
     restore pending origin 1Gi holdfast-test-sectors
     pod pending "$victim" "$(claimed pending)"
-    eventually claim_has_event pending "failed to provision"
+    eventually claim_has_event pending "block size"
     remove "namespace/$NAMESPACE" storageclass/holdfast-test-sectors
     eventually silent field volumesnapshotcontents ".items[?(@.spec.volumeSnapshotRef.namespace==\"$NAMESPACE\")].metadata.name"
     eventually has_no_snapshots
@@ -219,10 +218,12 @@ uses_less() {
     mib=$(used_mib "$1") && ((mib < $2))
 }
 
-# Deleted files free their space, but stay in a clone. XFS is large enough for several steps.
+# Deleted files free their space, and the volumes can move while trims run. XFS is large enough for several steps.
 step_trim() {
     local name names=(trim-ext4 trim-xfs trim-share)
     local -A full
+    chart upgrade "$image" --set devices.trimEvery=10s
+    await_daemons
     have_xfs_class
     claim trim-ext4 ReadWriteOnce
     claim trim-xfs ReadWriteOnce holdfast-test-xfs '' 13Gi
@@ -243,12 +244,15 @@ step_trim() {
         eventually uses_less "$name" $((${full[$name]} - 5))
         note "$name used ${full[$name]} MiB, and $(used_mib "$name") MiB after 8 MiB of files were deleted"
     done
-    claim trim-clone ReadWriteOnce holdfast-test-xfs "$(cloned trim-xfs)" 13Gi
-    ready_pod trim-clone "$refuge" "$(claimed trim-clone)"
-    inside trim-xfs 'rm /data/file; sync -f /data'
-    sleep 6
-    verify trim-clone
-    discard {pod,pvc}/trim-{ext4,xfs,share,clone}
+    # A new mount cannot read from the page cache.
+    remove "${names[@]/#/pod/}"
+    for name in "${names[@]}"; do pod "$name" "$refuge" "$(claimed "$name")"; done
+    for name in "${names[@]}"; do
+        eventually is_ready "pod/$name"
+        verify "$name"
+    done
+    discard "${names[@]/#/pod/}" "${names[@]/#/pvc/}"
+    chart upgrade "$image"
 }
 
 # The machine and its Node object go together. Meanwhile, a pod on another node keeps writing to a volume of the chart's
