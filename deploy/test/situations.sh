@@ -176,7 +176,8 @@ step_pending_restore() {
     restore pending origin 1Gi holdfast-test-sectors
     pod pending "$victim" "$(claimed pending)"
     eventually claim_has_event pending "block size"
-    remove "namespace/$NAMESPACE" storageclass/holdfast-test-sectors
+    # The VolumeSnapshot can outlast the pending claim by several minutes.
+    timeout_s=$((timeout_s + 300)) remove "namespace/$NAMESPACE" storageclass/holdfast-test-sectors
     eventually silent field volumesnapshotcontents ".items[?(@.spec.volumeSnapshotRef.namespace==\"$NAMESPACE\")].metadata.name"
     eventually has_no_snapshots
 }
