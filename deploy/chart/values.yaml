@@ -102,6 +102,11 @@ networkPolicy:
   enabled: true
   # Further peers that may reach the management API, which also serves /metrics.
   apiFrom: []
+  # Adds the policies that Holdfast needs in a namespace that denies all traffic. See docs/kubernetes-tools.md.
+  defaultDeny: false
+  # With defaultDeny, the egress rules for DNS, the API server and backup targets.
+  # Default: the ports 53, 443, 6443, 8443 and 16443 at any address.
+  egress: []
 
 # See docs/monitoring.md. The first two need the Prometheus Operator, and `labels` that your Prometheus selects.
 monitoring:

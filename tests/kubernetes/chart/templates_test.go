@@ -58,7 +58,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 	variants := [][]string{
 		nil,
 		{"node.devices={/dev/nvme*}", "node.settings.io_timeout_ms=3000000", "node.shards=4", "node.diskParts=2", "image.pullSecrets={a}", "image.tag=7", "tolerations[0].operator=Exists",
-			"networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
+			"networkPolicy.defaultDeny=true", "networkPolicy.apiFrom[0].podSelector.matchLabels.a=b", "storageClasses.two.parameters.replicas=2", "storageClasses.bare.default=true"},
 		{"node.nvme=true", "devices.kind=nvme", "node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "controller.forgetAfter=never", "storageClasses.holdfast=null"},
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
 		{"tokenSecret=mine", "secure=null", "shares=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
