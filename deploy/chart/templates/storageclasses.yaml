@@ -25,9 +25,13 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-  {{- else if $class.default }}
+  {{- else }}
   annotations:
+    # Argo CD renders without `lookup`. It recreates the class if a change is refused, but only with a client-side apply.
+    argocd.argoproj.io/sync-options: Force=true,ServerSideApply=false
+    {{- if $class.default }}
     storageclass.kubernetes.io/is-default-class: "true"
+    {{- end }}
   {{- end }}
 provisioner: csi.holdfast.internal
 volumeBindingMode: WaitForFirstConsumer
