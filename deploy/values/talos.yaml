@@ -1,4 +1,9 @@
 # Values for Talos. They are rendered and validated in tests, but have not run on Talos.
+#
+# Talos lets no pod load a kernel module, and without nbd, volumes fall back to slower FUSE devices.
+# Add it to each machine's configuration:
+#
+#   machine: {kernel: {modules: [{name: nbd}]}}
 
 node:
   # Create a user volume named holdfast on each machine (Talos 1.10 or later). The default directory
