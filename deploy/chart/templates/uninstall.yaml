@@ -9,7 +9,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # One retry allows for a network plugin that is slow to admit a new pod.
+  # One retry allows for a node that restarts during the check.
   backoffLimit: 1
   activeDeadlineSeconds: 120
   template:
@@ -25,4 +25,13 @@ spec:
           {{- include "holdfast.confined" (list . 65534) | nindent 10 }}
           env:
             - {name: HOLDFAST_TOKEN, valueFrom: {secretKeyRef: {name: {{ include "holdfast.tokens" . }}, key: viewer, optional: true}}}
-          command: [holdfast, kubernetes, check, empty, "--api=holdfast-api:10829"]
+          # A network plugin can take seconds to admit a new pod, so this one waits up to 30 s for a node's answer.
+          command:
+            - sh
+            - -c
+            - |
+              for pause in 1 2 4 8 15; do
+                holdfast node list --api=holdfast-api:10829 >/dev/null && break
+                sleep $pause
+              done
+              exec holdfast kubernetes check empty --api=holdfast-api:10829
