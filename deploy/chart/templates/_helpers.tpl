@@ -63,6 +63,8 @@ tolerations:
   {{- end }}
   - {key: csi.holdfast.internal/lost, operator: Exists}
   - {key: node.kubernetes.io/out-of-service, operator: Exists}
+  # Karpenter evicts even the pods of DaemonSets unless they tolerate this, and volumes need them to unmount.
+  - {key: karpenter.sh/disrupted, operator: Exists}
 {{- end }}
 
 {{/* The confined type container_t can use neither host paths nor the sockets of privileged containers. */}}
