@@ -38,7 +38,8 @@ const WORKING_KEYS_MAX: usize = 16;
 #[derive(Clone, PartialEq, Eq)]
 pub struct VolumeKey {
     bytes: Arc<Zeroizing<[u8; KEY_BYTES]>>,
-    /// The volume whose id the working keys are derived from, if it is not the one that is served.
+    /// The volume whose id the working keys are derived from, if that differs from the volume being
+    /// served.
     owner: Option<VolumeId>,
 }
 

@@ -33,7 +33,7 @@ pub struct InventoriedReplica {
     pub doubtful: bool,
     /// The opaque label that the node stored with the replica.
     pub replica_label: Arc<[u8]>,
-    /// Its snapshots up to `last`, oldest first. The newest may not be committed.
+    /// The replica's snapshots up to `last`, oldest first. The newest may not be committed.
     pub snapshots: Vec<SnapshotReport>,
 }
 

@@ -187,7 +187,7 @@ impl LeaseGranter {
     }
 
     /// Drops the state of a replica that has left `disk`. If the node has another replica of the
-    /// volume, on whichever shard, that one's promise is adopted in the same step.
+    /// volume, on whichever shard, the other replica's promise is adopted in the same step.
     pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, volume: VolumeId) {
         let mut copies = self.copies.remove(&volume).unwrap_or_default();
         copies.retain(|(other, _)| *other != disk);

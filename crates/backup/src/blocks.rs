@@ -1,4 +1,4 @@
-//! The local volume.
+//! The interface through which backups and restores read and write a local volume.
 
 use crate::{Result, SLOT};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub trait Blocks: Send + Sync {
     fn allocated(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>>;
 }
 
-/// The most slots in one read or write.
+/// The maximum number of slots in one read or write.
 pub(crate) const PIECE_SLOTS: u64 = 64;
 
 /// The slots among `slots` that hold any data, in order.

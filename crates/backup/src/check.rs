@@ -19,10 +19,11 @@ use std::{
 };
 use trees::{Inventory, Walk};
 
-/// The checks with [`Reading::Sample`] that together read everything, if their budget allows it.
+/// The number of checks with [`Reading::Sample`] that it takes to read every object once. A small
+/// budget makes the rotation longer.
 pub const READ_PERIOD_CHECKS: u64 = 30;
-/// The maximum number of passes in one check. Another one follows if a backup or a check has
-/// overtaken a pass.
+/// The maximum number of passes in one check. A pass is repeated if a concurrent backup or check
+/// has made its findings outdated.
 const PASSES_MAX: usize = 4;
 
 /// The objects whose data a check downloads and authenticates.
@@ -31,7 +32,7 @@ pub enum Reading {
     /// Only objects that a reader failed on, or that were damaged before.
     #[default]
     Suspects,
-    /// Also the next sample of a rotation through all objects.
+    /// The suspect objects, plus the next sample of a rotation through all objects.
     Sample {
         /// The [`Checked::cursor`] of the previous sample, or 0.
         cursor: u64,
@@ -49,7 +50,7 @@ pub struct Check {
     pub reading: Reading,
     /// The names of objects that a reader has failed on.
     pub suspects: BTreeSet<String>,
-    /// Leaves the root as it is.
+    /// Whether to report damage without recording it in the root.
     pub read_only: bool,
     /// Deletes the damaged backups, and stops waiting for lost roots and log objects.
     pub accept_loss: bool,
@@ -61,7 +62,7 @@ pub struct Checked {
     pub timeline: Timeline,
     /// The number of the newest root, by which results can be ordered.
     pub root: u64,
-    /// The data that was read and found intact.
+    /// The number of data bytes that were read and found intact.
     pub data_bytes: u64,
     /// The start of the next sample, or 0 after the last one.
     pub cursor: u64,
@@ -104,13 +105,14 @@ struct Findings {
 /// # Errors
 /// The store fails. Damage is not an error.
 pub async fn check(repository: &Repository, check: &Check) -> Result<Checked> {
-    // A cached root would hide the damage of its object.
+    // Reopen the repository, because a cached root would hide damage to the stored root.
     let repository = &repository.reopen().await?;
     let mut timeline = repository.timeline().await?;
     let mut found = examine(&timeline, check.reading, &check.suspects, &Damage::default()).await?;
     let (data_bytes, cursor, mut is_recorded) = (found.data_bytes, found.cursor, false);
     for pass in 1..=PASSES_MAX {
-        // In a directory that is no longer mounted, everything looks lost.
+        // Check the target again, because every object looks lost in a directory that is no longer
+        // mounted.
         repository.target.check().await?;
         if check.read_only {
             break;
@@ -168,7 +170,7 @@ async fn examine(
     }
     let selection = Selection { hashes, names };
 
-    // A running upload must learn of corrupt chunks that only it still refers to.
+    // Include the trees of running uploads, which may refer to corrupt chunks that no backup does.
     let writers = root.writers.iter().flat_map(|it| [(None, it.parent), (None, it.contents.tree)]);
     let trees: Vec<_> =
         root.live().map(|it| (Some(it.id), it.contents.tree)).chain(writers).collect();
@@ -181,7 +183,8 @@ async fn examine(
         previous = tree.or(previous);
     }
     (found.damage.packs, found.data_bytes) = walk.finish();
-    // A listing shows the other faults again, so a sample of them keeps the root small.
+    // Record every corrupt pack, but only a sample of the other faults. Any listing reveals those
+    // faults again, and the root stays small.
     let mut sample = 0..PROBLEMS_MAX;
     found.damage.packs.retain(|it| it.fault == Fault::Corrupt || sample.next().is_some());
     log::examine(timeline, &log, &selection, &mut found).await?;
@@ -213,8 +216,9 @@ async fn record(
             return Ok(false);
         }
         found.apply(root);
-        // A commit tells every reader of a lost root, also one that has cached it or never saw it.
-        // If no root is left at all, the directory may only have been moved.
+        // Force a commit, so that every reader learns of the lost root, including readers that have
+        // cached it or never saw it. Skip this if no root is left at all, because the directory may
+        // only have been moved.
         if root
             .damage
             .roots

@@ -18,26 +18,27 @@ use std::collections::BTreeSet;
 
 /// A writer is closed after this long without a checkpoint. If it still runs, it starts again.
 const ABANDONED_MS: u64 = 86_400_000;
-/// The newest roots that are kept readable, so that readers can fall back to them.
+/// The number of recent roots that are kept readable, so that readers can fall back to them.
 const ROOTS_KEPT: usize = 8;
-/// The nodes that are read, and the roots that are emptied, at the same time.
+/// The maximum number of concurrent requests to read tree nodes or to empty old roots.
 const REQUESTS_MAX: usize = 16;
 
 /// The parameters of a collection.
 #[derive(Clone, Copy, Debug)]
 pub struct Collection {
-    /// For how long the data of a deleted backup stays, for the sake of running restores.
+    /// The grace period for which a deleted backup's data is kept, so that running restores can
+    /// finish.
     pub grace_ms: u64,
     /// Whether the volume is still protected. Its newest state then never expires.
     pub protected: bool,
-    /// Looks for garbage even if the root shows no reason for any.
+    /// Whether to sweep even if the root records no change that could have left garbage.
     pub force: bool,
 }
 
 /// What a collection deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Collected {
-    /// The number of objects.
+    /// The number of deleted objects.
     pub objects: u64,
     /// The total size of the deleted objects, in bytes.
     pub bytes: u64,
@@ -69,7 +70,7 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
 
     let packs = target.list(&repository.directory("packs"), "").await?;
     let log = repository.list_numbered("log", 0).await?;
-    // The counter makes this a real commit, which proves that the root is newer than the listings.
+    // Changing the counter forces a commit, which proves that the root is newer than the listings.
     let commit = |root: &mut Root| {
         repository.check_no_lost_root(root)?;
         for run in &mut root.runs {
@@ -186,7 +187,8 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         // The searched range must not contain a hole.
         let mut own = parts.iter().filter(|part| part.id == run.id);
         let Some(run) = own.rfind(|part| part.start.lsn < lsn) else { continue };
-        // The object with the base's own record stays, because times are searched from its start.
+        // Keep the log object that holds the base's own record, because a search by time begins at
+        // that object's start.
         let start = async {
             let first = timeline.first_object_after(run, lsn.saturating_sub(1)).await?;
             match first > run.start.next {
@@ -197,7 +199,8 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         let start: Result<_> = start.await;
         match start {
             Ok(mut start) => {
-                // The log's clock can be ahead of a base's, whose time must stay restorable.
+                // The log's clock can be ahead of the clock that dated the base. The base's time
+                // must stay restorable.
                 start.time_ms = start.time_ms.min(taken_ms.max(run.start.time_ms));
                 trimmed.push(Run { start, ..run.clone() });
             }
@@ -208,8 +211,8 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
     Ok(trimmed)
 }
 
-/// The packs that a subtree reaches, without what it shares with `marked`, the subtree at the same
-/// address of a tree that is already marked.
+/// Finds the packs that a subtree refers to. Skips everything shared with `marked`, the
+/// corresponding subtree of a tree that is already marked.
 pub(crate) fn mark(
     repository: &Repository,
     level: u8,
@@ -235,7 +238,8 @@ pub(crate) fn mark(
     })
 }
 
-/// Frees the space of old roots, and keeps their names taken.
+/// Empties old roots to free their space. The objects remain, so that a stale writer cannot reuse
+/// their numbers.
 async fn empty_old_roots(repository: &Repository) -> Result<()> {
     let mut roots = repository.list_numbered("roots", 0).await?;
     roots.truncate(roots.len().saturating_sub(ROOTS_KEPT));

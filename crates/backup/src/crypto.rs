@@ -20,7 +20,8 @@ const HEADER_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 /// The size overhead of an envelope.
 pub(crate) const ENVELOPE_BYTES: usize = HEADER_BYTES + TAG_BYTES;
-/// The fastest regular level. On database pages, level 3 saves a tenth and takes half as long again.
+/// The fastest regular zstd level. On database pages, level 3 saves 10 % more space but takes 50 %
+/// longer.
 const LEVEL: i32 = 1;
 
 /// Identifies a chunk's address and plaintext.
@@ -75,7 +76,8 @@ impl Key {
         sealed
     }
 
-    /// Decrypts the result of [`Self::seal`], or returns `None` if anything differs.
+    /// Decrypts the result of [`Self::seal`], or returns `None` if the key or name is wrong or the
+    /// data was altered.
     #[must_use]
     pub fn unseal(&self, name: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         self.open(name, sealed).ok()

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// The most objects that a report names.
+/// The maximum number of objects that a damage report lists.
 pub(crate) const PROBLEMS_MAX: usize = 100;
 
 /// What is wrong with an object.
@@ -48,7 +48,7 @@ pub(crate) struct Damage {
     pub(crate) packs: Vec<BadPack>,
     /// The ids of the backups and bases that need an unreadable chunk.
     pub(crate) backups: BTreeSet<u64>,
-    /// In the order of the log.
+    /// The unreadable ranges of the log, in log order.
     pub(crate) holes: Vec<Hole>,
 }
 
@@ -118,7 +118,7 @@ impl Root {
 }
 
 impl Repository {
-    /// Fails if `root` stands in for, or descends from, one that is lost.
+    /// Fails if `root` replaces a lost root or descends from such a replacement.
     pub(crate) fn check_no_lost_root(&self, root: &Root) -> Result<()> {
         let Some((&number, &fault)) = root.damage.roots.last_key_value() else { return Ok(()) };
         Err(Error::LostRoot {
@@ -189,7 +189,8 @@ impl Timeline {
         parts
     }
 
-    /// The holes of `run` that cost restorable times, unless they are accepted.
+    /// Returns the holes of `run` that make some time unrestorable, excluding holes that an
+    /// operator has accepted.
     fn harmful_holes<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Hole> {
         self.holes.iter().filter(move |hole| {
             hole.is_in(run)
@@ -198,7 +199,8 @@ impl Timeline {
         })
     }
 
-    /// Why the repository may have held more than it lists.
+    /// Returns an error if the timeline may be incomplete, because a root is lost or the end of the
+    /// log is unreadable.
     #[must_use]
     pub fn uncertainty(&self) -> Option<Error> {
         self.repository.check_no_lost_root(&self.root).err().or_else(|| self.unreadable_end.clone())
@@ -226,8 +228,9 @@ impl Timeline {
         self.uncertainty().into_iter().chain(objects).take(PROBLEMS_MAX).collect()
     }
 
-    /// The newest state, even if it is damaged. [`Self::latest`] returns an older one in that case,
-    /// which a user who asked for the newest must not get. The objects may also be back by now.
+    /// Returns the newest state, even if it is recorded as damaged, since its objects may have been
+    /// put back. [`Self::latest`] would return an older state instead, which is wrong for a user
+    /// who asked for the newest.
     ///
     /// # Errors
     /// The repository is empty, or the log of that state cannot be read.

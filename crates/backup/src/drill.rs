@@ -30,7 +30,8 @@ impl Root {
 }
 
 /// Reads all of `backup` as a restore does, and returns the size of its data. With a `snapshot`,
-/// every byte of the two must be equal, including the backup's holes. Nothing is written.
+/// the backup must match the snapshot byte for byte, including the backup's holes. Nothing is
+/// written.
 ///
 /// # Errors
 /// An object is missing or damaged, the data differs, or the store or the snapshot fails.

@@ -6,7 +6,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why an operation on a target failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An object that should exist does not.
+    /// A required object is missing.
     #[error(
         "the object {0} is missing; put it back from a copy or an earlier version of the bucket, \
          or use another backup or time; `holdfast backup verify` shows what is affected"
@@ -98,7 +98,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the object's bytes are the problem, so that repeating the request cannot help.
+    /// Whether the fault lies in the stored object and not in the request, so that a retry cannot
+    /// help.
     #[must_use]
     pub fn is_data_loss(&self) -> bool {
         matches!(

@@ -1,9 +1,10 @@
-//! Keeps a standby equal to the newest state in a repository, and takes the repository over.
+//! Keeps a standby in sync with the newest state in a repository, and takes ownership of the
+//! repository on promotion.
 //!
-//! Within a run, the follower replays log objects. To get anywhere else, it copies the slots that
-//! differ. If it does not know what the volume holds, it finds those by comparing hashes, which also
-//! serves the first copy, a resumed copy, and a failback. It never copies a state that is older than
-//! the one that it has reached.
+//! Within a run, the follower replays log objects. To reach a state outside that run, it copies the
+//! slots that differ. If the volume's contents are unknown, as in a first copy, a resumed copy or a
+//! failback, it finds the differing slots by comparing hashes. The follower never moves the volume
+//! back to an older state.
 
 use crate::{
     BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Promotion,
@@ -23,21 +24,22 @@ use std::{ops::Range, sync::OnceLock};
 
 /// How often the root is read while the log continues or is idle. Listings cost more than reads.
 const ROOT_INTERVAL_MS: u64 = 15_000;
-/// How often a position within a run is stored. A new engine replays that much again.
+/// The interval at which the position within a run is persisted. After a failover, the new engine
+/// repeats up to this much replay.
 const POSITION_INTERVAL_MS: u64 = 30_000;
 /// A position is also stored when no log object has followed it for this long.
 const QUIET_MS: u64 = 6_000;
-/// The writes of a log object that are in flight at the same time.
+/// The maximum number of concurrent writes while a log object is replayed.
 const WRITES_MAX: usize = 64;
 
 /// The standby volume.
 pub trait Standby: Send + Sync {
-    /// Its data.
+    /// Returns the interface for reading and writing the standby's blocks.
     fn blocks(&self) -> &dyn Blocks;
-    /// Grows it to at least this size.
+    /// Grows the standby to at least this size.
     fn grow(&self, size_bytes: u64) -> BoxFuture<'_, Result<()>>;
-    /// Durably records that it holds `held` now, unless a later engine has started. An unknown
-    /// position announces a copy.
+    /// Durably records that the standby is in the state `held`, unless a later engine has started.
+    /// An unknown position means that a copy is about to begin.
     fn store(&self, held: Held) -> BoxFuture<'_, Result<()>>;
 }
 
@@ -48,11 +50,11 @@ pub struct Follower<'a> {
     progress: &'a Progress,
     /// The last state that the volume has reached.
     held: Held,
-    /// Whether the volume has been written since.
+    /// Whether the volume has been written since it reached `held`.
     is_mixed: bool,
-    /// Whether the repository has lost that state, and has no newer one.
+    /// Whether the repository has lost the state `held`, and has no newer state.
     is_ahead: bool,
-    /// The run that this follower's promotion has found open.
+    /// The run that was still open when this follower was promoted.
     fenced: Option<u64>,
     stored: Held,
     root_ms: u64,
@@ -60,7 +62,7 @@ pub struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// Starts from a state that the volume equals, or from a stored [`Position`].
+    /// Creates a follower from the volume's known current state, or from a stored [`Position`].
     #[must_use]
     pub fn new(
         repository: &'a Repository,
@@ -83,8 +85,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// The state that the volume equals, unless a change is incomplete. This is also right after a
-    /// call was cancelled.
+    /// Returns the volume's current state, or `None` while a change is partly applied. The result
+    /// is also valid after a cancelled call.
     #[must_use]
     pub fn state(&self) -> Option<Held> {
         (!self.is_mixed).then_some(self.held)
@@ -96,8 +98,9 @@ impl<'a> Follower<'a> {
         self.is_ahead
     }
 
-    /// Applies what is new. Returns `false`, and changes nothing, if `me` has already written to the
-    /// repository as its owner. Only an outdated catalogue takes such a volume for a standby.
+    /// Applies the repository's new changes to the standby. Returns `false`, and changes nothing,
+    /// if `me` has already written to the repository as its owner. That happens only if an outdated
+    /// catalogue still lists the volume as a standby.
     ///
     /// # Errors
     /// The store or the volume fails, or an object is missing or damaged.
@@ -116,7 +119,8 @@ impl<'a> Follower<'a> {
             Ok(true)
         }
         .await;
-        // The source may have been lost, in which case nothing can be replayed again.
+        // Persist the position now. If the source has been lost, a new engine could not replay
+        // these changes again.
         if polled.is_err() || now_ms.saturating_sub(self.held.time_ms) >= QUIET_MS {
             self.store().await?;
         }
@@ -237,7 +241,7 @@ impl<'a> Follower<'a> {
         self.store().await
     }
 
-    /// The image that the volume equals, if the repository still has it.
+    /// Returns the image of the volume's current state, if the repository still has that state.
     async fn image(&self, timeline: &Timeline) -> Result<Option<Image>> {
         let image = async {
             let point = match self.held.position {
@@ -273,7 +277,7 @@ impl<'a> Follower<'a> {
                 found => found?,
             };
             let (summary, mut overlay) = (object.summary, Overlay::default());
-            // A shipper may reuse the number of a lost object, so check that this one continues
+            // A shipper may reuse the number of a lost object, so check that this object continues
             // from the held LSN.
             if self.held.version.is_some_and(|(_, lsn)| lsn != summary.after_lsn) {
                 return Ok(false);
@@ -305,7 +309,8 @@ impl<'a> Follower<'a> {
         Ok(true)
     }
 
-    /// Makes the volume equal to `image`. It equals `held` now, if that is given.
+    /// Copies `image` to the volume. `held` is the image of the volume's current contents, if
+    /// known.
     async fn copy(&self, image: &Image, held: Option<&Image>) -> Result<()> {
         let blocks = self.standby.blocks();
         let size_bytes = blocks.size_bytes().await?;
@@ -330,7 +335,8 @@ impl<'a> Follower<'a> {
             };
             let Some(&first) = differing.first() else { return Ok(Some((differing, leaf + 1))) };
             let data = image.data_slots(first..slots.end).await?;
-            // A volume that is larger than the image has more of the image's last slot too.
+            // Treat the image's partial last slot as a hole too, because a larger volume may have
+            // data in the rest of that slot.
             let is_hole = |slot: &u64| {
                 data.binary_search(slot).is_err() || (slot + 1) * SLOT > image.point.size_bytes
             };

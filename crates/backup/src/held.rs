@@ -29,9 +29,9 @@ pub struct Held {
     pub position: Position,
     /// The standby has every write that was acknowledged before this time. Zero means unknown.
     pub time_ms: u64,
-    /// The backup that it equals, or on which its log was replayed.
+    /// The id of the backup that the state equals, or on which the log was replayed.
     pub backup: u64,
-    /// Its history and LSN, unless only the position is known.
+    /// The state's history and LSN, unless only the position is known.
     pub(crate) version: Option<(HistoryId, u64)>,
 }
 
@@ -59,7 +59,8 @@ impl Held {
         Self { position, time_ms: point.time_ms, backup: point.backup, version }
     }
 
-    /// Within a history the LSNs decide, so that no clock matters.
+    /// Compares by LSN within one history, so that clock skew does not matter, and by time across
+    /// histories.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         match self.version.zip(other.version) {
             Some((own, other)) if own.0 == other.0 => own.1 > other.1,

@@ -23,11 +23,13 @@ use std::{
     time::Duration,
 };
 
-/// The locks over which the aligned 4 MiB pieces are spread.
+/// The number of striped locks. Each aligned 4 MiB piece maps to one lock.
 const LOCKS: usize = 64;
-/// The time between stored cursors. A new engine downloads that much again.
+/// The interval at which the cursor is persisted. After a failover, the new engine repeats up to
+/// this much downloading.
 const CURSOR_INTERVAL_MS: u64 = 2_000;
-/// How often, and for how long, a background write waits for clients. The limit guarantees progress.
+/// The maximum number of times that a background write yields to clients, for `YIELD` each. The
+/// limit guarantees progress.
 const YIELDS_MAX: u32 = 20;
 const YIELD: Duration = Duration::from_millis(10);
 
@@ -46,7 +48,7 @@ pub struct Hydrator {
     /// The bytes below the cursor.
     done_bytes: AtomicU64,
     locks: [tokio::sync::Mutex<()>; LOCKS],
-    /// Each download for a client holds a clone.
+    /// Counts the downloads that clients are waiting for. Each of them holds a clone of this `Arc`.
     demands: Arc<()>,
 }
 
@@ -70,8 +72,9 @@ impl Hydrator {
         }
     }
 
-    /// Makes `slots`, which lie in one leaf, present. Returns the runs of them that must not be
-    /// deallocated. The future must not be dropped unless the engine's clients are cut off too.
+    /// Restores any absent slots among `slots`, which must lie in one leaf. Returns the ranges in
+    /// which the image has data, which the caller must not deallocate. The future must not be
+    /// dropped unless the engine's clients are disconnected too.
     ///
     /// # Errors
     /// The store or the volume fails, or an object is missing or damaged.

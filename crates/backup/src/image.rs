@@ -18,11 +18,11 @@ use futures_util::{
 use std::{collections::BTreeSet, ops::Range};
 
 const SLOT_BLOCKS: u64 = SLOT / BLOCK;
-/// The slots that are downloaded together, which is the size of a pack.
+/// The number of slots that are downloaded as one *unit*, which equals the size of a pack.
 const UNIT_SLOTS: usize = 512;
 /// The number of units that are downloaded concurrently.
 const UNITS_MAX: usize = 3;
-/// The pieces of a unit that are decoded or written at the same time.
+/// The number of a unit's pieces that are decoded or written concurrently.
 pub(crate) const PIECES_MAX: usize = 4;
 
 /// A volume's contents at one point. Its memory depends on the replayed log, not on its size.
@@ -57,7 +57,7 @@ impl Fetched {
 /// The result of [`Image::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// The data that was found intact.
+    /// The number of data bytes that were found intact.
     pub data_bytes: u64,
     /// One sentence for each missing or damaged object.
     pub problems: BTreeSet<String>,
@@ -67,7 +67,7 @@ impl Image {
     /// Reads the indexes of the point's log objects.
     ///
     /// # Errors
-    /// One of them is missing or damaged, or the store fails.
+    /// A log object is missing or damaged, or the store fails.
     pub async fn open(repository: &Repository, point: Point) -> Result<Self> {
         let overlay = match &point.log {
             Some(range) => Overlay::load(repository, range).await?,
@@ -115,7 +115,7 @@ impl Image {
         };
         let chunks: Vec<_> = slots.iter().filter_map(|slot| base(*slot)).collect();
         let by_piece = || slots.chunk_by(|a, b| a / PIECE_SLOTS == b / PIECE_SLOTS);
-        // No patch crosses the border of a piece, because no range does.
+        // The ranges are split at piece boundaries, so no patch spans two pieces.
         let blocks =
             by_piece().flat_map(runs).map(|it| it.start * SLOT_BLOCKS..it.end * SLOT_BLOCKS);
         let blocks: Vec<_> = blocks.collect();

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;
 
 const DAY_MS: u64 = 86_400_000;
-/// The objects whose locks are checked at the same time.
+/// The number of objects whose locks are checked concurrently.
 const REQUESTS_MAX: usize = 16;
 
 impl Target {

@@ -18,7 +18,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use std::ops::Range;
 
 const SUMMARY_BYTES: usize = ENVELOPE_BYTES + 76;
-/// The most changes in one object. A shipper seals far earlier.
+/// The maximum number of changes in one object. A shipper seals far earlier.
 pub(crate) const CHANGES_MAX: usize = 1 << 20;
 const CHANGE_BYTES: usize = 36;
 /// The blocks in one frame.
@@ -35,13 +35,15 @@ type Decoded<T> = std::result::Result<T, Invalid>;
 /// A committed write or discard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its log sequence number.
+    /// The LSN of the change's log record.
     pub lsn: u64,
-    /// When the engine sequenced it: after the client sent it, and before it was acknowledged.
+    /// The time at which the engine sequenced the change, which is between the client's request and
+    /// the acknowledgement.
     pub time_ms: u64,
-    /// The 4 KiB blocks that it covers.
+    /// The 4 KiB blocks that were written or discarded.
     pub blocks: Range<u64>,
-    /// Where its data starts, counted in blocks of the accompanying data. A discard has none.
+    /// The offset, in blocks, of the written data within the accompanying buffer. `None` for a
+    /// discard.
     pub data: Option<u32>,
 }
 
@@ -57,7 +59,7 @@ pub(crate) struct Summary {
     pub(crate) last_lsn: u64,
     /// See [`Mark::time_ms`].
     pub(crate) until_ms: u64,
-    /// The volume's size at the end.
+    /// The volume's size as of `last_lsn`.
     pub(crate) size_bytes: u64,
     /// The frames' key is derived from this.
     pub(crate) salt: [u8; 16],

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 const SLOT_BLOCKS: u64 = SLOT / BLOCK;
-/// The log objects that are read at the same time.
+/// The number of log objects that are read concurrently.
 const GETS_MAX: usize = 32;
 /// The memory for reading ahead, which all log objects share.
 const READ_AHEAD_BYTES: u64 = 128 << 20;
-/// Unneeded frames between two needed ones are read up to this number, to save a request.
+/// A read continues across up to this many unneeded frames, to save a request.
 const GAP_FRAMES_MAX: u64 = 4;
 
 /// The part of a run that is replayed.

@@ -22,7 +22,7 @@ pub(crate) const PLAIN_BYTES_MAX: usize = crate::SLOT as usize;
 pub(crate) const FRAME_BYTES_MAX: u32 = PLAIN_BYTES_MAX as u32 + 1024;
 /// Unneeded bytes between two chunks are downloaded up to this size, to save a request.
 const GAP_BYTES_MAX: u64 = 512 << 10;
-/// The concurrent requests for one set of chunks.
+/// The maximum number of concurrent requests for one set of chunks.
 const GETS_MAX: usize = 8;
 
 /// Names a pack.
@@ -132,7 +132,8 @@ impl Pack {
             ChunkRef { pack: self.id, offset, len, hash }
         };
         let references: Vec<_> = frames.chunks.iter().map(locate).collect();
-        // Compressible data would otherwise hold many times the pack's size.
+        // Release spare capacity. With compressible data, the buffers would otherwise use many
+        // times the pack's size.
         if frames.bytes.len() < frames.bytes.capacity() / 2 {
             frames.bytes.shrink_to_fit();
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 const ROOT_BYTES_MAX: usize = 16 << 20;
 /// The contents of an emptied root.
 pub(crate) const EMPTIED: &[u8] = b"superseded\n";
-/// The maximum number of attempts at one commit. Each failed one means that another commit has
+/// The maximum number of attempts at one commit. Each failed attempt means that another commit has
 /// succeeded.
 const ATTEMPTS_MAX: usize = 32;
 
@@ -35,8 +35,8 @@ impl Repository {
         Self { target, id, cached: Arc::default(), implied_root: 0 }
     }
 
-    /// The same repository without a cached root. If it has data but no root, its roots count as
-    /// lost, because a writer commits one before any other object.
+    /// Returns a handle to this repository without a cached root. A repository with data but no
+    /// root has lost its roots, because a writer commits a root before any other object.
     pub(crate) async fn reopen(&self) -> Result<Self> {
         let mut fresh = Self::new(self.target.clone(), self.id);
         if fresh.numbered_root().await?.0 == 0 {
@@ -84,13 +84,13 @@ impl Repository {
         self.numbered_root().await.map(|(_, root)| root)
     }
 
-    /// The current root, and the highest number that is taken.
+    /// Returns the highest root number in use, and the current root.
     pub(crate) async fn numbered_root(&self) -> Result<(u64, Arc<Root>)> {
         let (cached, seen) = (self.cached.lock().clone(), self.seen());
         let mut failed = None;
         let (number, root) = loop {
             let listed = self.list_numbered("roots", cached.0).await?.last().map(|it| it.0);
-            // An empty listing is also what a directory looks like that is no longer mounted.
+            // An empty listing may also mean that the directory is no longer mounted.
             if listed.is_none() {
                 self.target.check().await?;
             }
@@ -187,7 +187,8 @@ impl Repository {
     }
 }
 
-/// Refuses a new backup long before the root is too large, because a deletion enlarges it too.
+/// Refuses a new backup once the root reaches half its size limit, because deleting backups also
+/// enlarges the root.
 pub(crate) fn check_space_for_backup(root: &Root) -> Result<()> {
     encode_within(root, ROOT_BYTES_MAX / 2).map(drop)
 }

@@ -13,14 +13,15 @@ const PIECES: usize = 16;
 const PIECE_BYTES: usize = 64 << 10;
 
 impl Target {
-    /// This target for small writes that must succeed in a full store, such as a deletion. They may
-    /// use half of the reserve.
+    /// Returns a handle that may use half of the reserve, for small writes that must succeed in a
+    /// full store, such as a deletion.
     #[must_use]
     pub fn with_half_reserve(&self) -> Self {
         self.releasing(PIECES / 2)
     }
 
-    /// This target for the collector, which may use all of the reserve because it frees space.
+    /// Returns a handle that may use the whole reserve. It is meant for the collector, which frees
+    /// space.
     #[must_use]
     pub fn with_reserve(&self) -> Self {
         self.releasing(0)

@@ -12,22 +12,23 @@ pub struct Root {
     pub owner: Option<Owner>,
     /// The volume's latest settings. This crate does not interpret them.
     pub settings: serde_json::Value,
-    /// The time of the state that the last promoted standby started from, and whether the engine
-    /// before it had stopped in that state.
+    /// The time of the state at which the last standby was promoted, and whether the previous
+    /// owner's engine had stopped cleanly in that state.
     pub taken_over: Option<(u64, bool)>,
     /// For how long the log keeps each moment restorable.
     pub(crate) keep_ms: u64,
-    /// The owner's latest engine that has started or continued a run, or taken the repository over.
+    /// The epoch of the owner's latest engine that has started or continued a run, or taken
+    /// ownership of the repository.
     pub(crate) epoch: u64,
     /// No new run starts below this log object, so that numbers are not reused after a deletion.
     pub(crate) log_floor: u64,
     /// Counts the changes that may have left unneeded objects, since the last sweep.
     pub(crate) garbage: u64,
-    /// In the order of their completion, except that none follows a later state of its history.
-    /// Deleted backups stay for the grace period.
+    /// The backups in order of completion, except that a backup never follows a newer state of the
+    /// same history. Deleted backups stay for the grace period.
     pub(crate) backups: Vec<Backup>,
     pub(crate) writers: Vec<Writer>,
-    /// Oldest first. Only the last one can be open.
+    /// The runs of the log, oldest first. Only the last run can be open.
     pub(crate) runs: Vec<Run>,
     /// The data that is known to be unreadable.
     #[serde(default, skip_serializing_if = "Damage::is_empty")]
@@ -54,11 +55,12 @@ pub struct Root {
     pub(crate) is_reinstated: bool,
 }
 
-/// A change of owner. Clusters remember the last one, because the target can lose its record of it.
+/// A change of owner. Clusters remember the last promotion, because the target can lose the root
+/// that records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotion {
-    /// It exceeds that of the previous promotion. It is also at least the time in milliseconds, which
-    /// orders two promotions if the first one was lost.
+    /// A number that increases with each promotion. It is at least the promotion's time in
+    /// milliseconds, which orders two promotions even if the record of the first was lost.
     pub generation: u64,
     /// The promoted standby.
     pub owner: Owner,
@@ -92,9 +94,9 @@ pub struct Backup {
     pub purpose: Purpose,
     /// The volumes that have a backup of the same name and instant, if it belongs to a group.
     pub group: Vec<String>,
-    /// The snapshot that it equals.
+    /// The snapshot that the backup was made from.
     pub snapshot: SnapshotId,
-    /// The history in which `lsn` counts.
+    /// The history that `lsn` belongs to.
     pub history: HistoryId,
     /// The snapshot's position in the volume's log.
     pub lsn: u64,
@@ -102,11 +104,11 @@ pub struct Backup {
     pub taken_ms: u64,
     /// The time at which the upload ended.
     pub completed_ms: u64,
-    /// The time at which it was deleted.
+    /// The time at which the backup was deleted, which starts its grace period.
     pub deleted_ms: Option<u64>,
     /// The volume's size.
     pub size_bytes: u64,
-    /// Its data.
+    /// The backup's chunk tree and its totals.
     pub contents: Contents,
 }
 
@@ -120,10 +122,11 @@ pub enum Purpose {
     Scheduled {
         /// The schedule's name.
         schedule: String,
-        /// The number of the schedule's backups that stay when this one completes.
+        /// The number of the schedule's backups to retain once this backup completes.
         keep: u32,
     },
-    /// Continuous protection replays its log from here. Users do not see it.
+    /// A base backup, on top of which continuous protection replays its log. Users do not see base
+    /// backups.
     Base,
 }
 
@@ -168,12 +171,12 @@ pub(crate) struct Writer {
 /// A sequence of log objects that lacks no committed change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// A random number that each of its log objects repeats.
+    /// A random id, which each of the run's log objects also stores.
     pub(crate) id: u64,
     pub(crate) history: HistoryId,
-    /// The position before its first log object that has not expired.
+    /// The position before the run's first unexpired log object.
     pub(crate) start: Mark,
-    /// A position that it has reached. For a closed run, this is its end.
+    /// A position that the run is known to have reached. For a closed run, this is its end.
     pub(crate) head: Mark,
     pub(crate) closed: bool,
 }
@@ -232,7 +235,7 @@ impl Root {
     /// Checks that `volume` may write to the repository, which any volume may if there is no owner.
     ///
     /// # Errors
-    /// Another volume owns it.
+    /// Another volume owns the repository.
     pub fn check_owner(&self, volume: Owner) -> Result<()> {
         match self.owner.or(self.promotion.map(|it| it.owner)) {
             Some(owner) if owner != volume => Err(Error::NotOwner(owner.cluster.to_string())),
@@ -250,7 +253,8 @@ impl Root {
             && self.backups.iter().all(|backup| backup.size_bytes <= BLOCKS_MAX * BLOCK)
     }
 
-    /// Sets the log's retention. An outdated one can only extend it.
+    /// Sets the log's retention. A value that may be outdated can extend the retention, but never
+    /// shortens it.
     pub(crate) fn set_keep_ms(&mut self, keep_ms: u64, is_outdated: bool) {
         self.keep_ms = if is_outdated { keep_ms.max(self.keep_ms) } else { keep_ms };
     }
@@ -259,7 +263,7 @@ impl Root {
         self.check_owner(volume).map(|()| self.owner = Some(volume))
     }
 
-    /// Whether `backup` is not known to come from a volume that had been superseded.
+    /// Returns `false` if `backup` is known to come from a superseded owner.
     pub(crate) fn is_current(&self, backup: &Backup) -> bool {
         !self.superseded.contains(&backup.id)
     }

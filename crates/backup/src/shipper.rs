@@ -22,10 +22,10 @@ use std::{
 };
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// A base follows after this many log objects, which is an hour of writes. A restore reads the index
-/// of each before it serves anything.
+/// A new base backup is due after this many log objects, which is an hour of writes. A restore
+/// reads the index of each object before it serves anything.
 const BASE_OBJECTS: u64 = 900;
-/// A base also follows after this much written data, but not within the minimum interval.
+/// A new base backup is also due after this much written data, but not within the minimum interval.
 const BASE_BYTES: u64 = 4 << 30;
 const BASE_INTERVAL_MIN_MS: u64 = 300_000;
 /// The pause after a failed request for a base.
@@ -42,7 +42,7 @@ pub struct Batch {
     pub last_lsn: u64,
     /// The changes in LSN order.
     pub changes: Vec<Change>,
-    /// The data that they refer to.
+    /// The data of the writes in `changes`.
     pub data: Vec<u8>,
     /// No engine has acknowledged any further write before this time. It is 0 if that is not known,
     /// because the engine has lost its lease.
@@ -55,11 +55,12 @@ pub struct Batch {
 
 /// The protected volume.
 pub trait Protected: Send + Sync {
-    /// Opens its repository.
+    /// Opens the volume's repository.
     fn repository(&self) -> BoxFuture<'_, Result<Repository>>;
     /// For how long each moment stays restorable.
     fn keep_ms(&self) -> u64;
-    /// Whether that retention may be outdated. It then never shortens the one in the root.
+    /// Whether `keep_ms` may be outdated. If so, it never shortens the retention stored in the
+    /// root.
     fn is_keep_outdated(&self) -> bool {
         false
     }
@@ -118,7 +119,8 @@ pub struct Shipment {
 
 #[derive(Default)]
 struct State {
-    /// The time of the first change in the open segment, and in each queued one that has any.
+    /// The time of the first change in the open segment. The next field holds the same for each
+    /// queued segment.
     open_since_ms: Option<u64>,
     queued_since_ms: std::collections::VecDeque<Option<u64>>,
     queued_bytes: u64,
@@ -141,7 +143,8 @@ struct Appended {
     head: crate::root::Mark,
     /// The bytes that this shipper has uploaded before compression.
     written_bytes: u64,
-    /// Changes when the run may have lost its base, or the log since then.
+    /// A counter that advances when the run may have lost its base or the log objects after that
+    /// base.
     rechecks: u64,
 }
 
@@ -182,13 +185,14 @@ impl Shipment {
         }
     }
 
-    /// Has the shipper read the root again, and make a base if damage has left its run without one.
+    /// Makes the shipper reread the root, and request a new base if damage has left its run without
+    /// one.
     pub fn recheck(&self) {
         self.rechecks.fetch_add(1, SeqCst);
         self.flush();
     }
 
-    /// Has the next batch uploaded at once, even if it is empty.
+    /// Makes the shipper upload the next batch immediately, even if it is empty.
     pub fn flush(&self) {
         self.flush.store(true, SeqCst);
     }
@@ -246,7 +250,7 @@ async fn bases(
         if known.is_some_and(|known| !is_due(known)) {
             continue;
         }
-        // The next run's base must not wait for the upload of this one.
+        // Stop waiting if a new run starts, so that its base is not delayed by the current upload.
         let mut changes = runs.clone();
         let replaced =
             async { changes.wait_for(|it| it.is_some_and(|it| it.run != now.run)).await.is_ok() };
@@ -300,7 +304,8 @@ async fn ensure_base(
     }
     let lsn = base.map_or(run.start.lsn, |base| base.lsn + 1);
     volume.make_base(lsn).await?;
-    // Storing the head keeps the listing short with which readers find the end of the log.
+    // Readers list the log from the stored head to find its end, so storing the head keeps their
+    // listing short.
     let store_head = |root: &mut crate::Root| {
         root.check_owner(shipment.owner)?;
         root.set_keep_ms(volume.keep_ms(), volume.is_keep_outdated());

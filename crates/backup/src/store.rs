@@ -25,13 +25,14 @@ pub trait Store: Send + Sync {
     fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>>;
     /// Lists the names of the directories in `directory`.
     fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>>;
-    /// Deletes those of the objects that exist.
+    /// Deletes the objects, and ignores any that do not exist.
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
     /// The lock that the store gives to new objects, if there is one that can be extended.
     fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
         Box::pin(async { Ok(None) })
     }
-    /// Locks an object until the end of `_until_ms`, unless its lock lasts until the start.
+    /// Extends an object's lock to `_until_ms.end`, unless the lock already lasts until
+    /// `_until_ms.start`.
     fn extend_lock(
         &self,
         _name: String,

@@ -9,7 +9,8 @@ use std::{ops::Range, sync::Arc};
 pub(crate) const MARKER: &str = "holdfast-target";
 /// The directory of the test objects that are written before the marker.
 pub(crate) const PROBES: &str = "probes";
-/// The prefix that shows whose write has created an object. Envelopes have their salt in it.
+/// The length of the prefix that identifies which write created an object. It includes an
+/// envelope's random salt.
 const IDENTIFYING_BYTES: usize = 32;
 
 /// A backup target. Clones share the connection pool.
@@ -36,8 +37,9 @@ impl Target {
         Self { url: url.trim_end_matches('/').into(), store, key, host, witness: None }
     }
 
-    /// Tests that the store can be written, listed and deleted from, and that it honours conditional
-    /// writes. Then marks the location as a target with this key, unless it is one.
+    /// Tests that the store can be written, listed and deleted from, and that it honours
+    /// conditional writes. Then marks the location as a target with this key, unless it is already
+    /// marked.
     ///
     /// # Errors
     /// A test fails, or the location is a target with another key.
@@ -146,7 +148,8 @@ impl Target {
         let own = &first[..first.len().min(IDENTIFYING_BYTES)];
         match self.store.put(name.to_owned(), parts, PutMode::Create).await {
             Ok(()) => Ok(true),
-            // A request whose response was lost conflicts with itself when it is repeated.
+            // If the response to a successful create was lost, the retry conflicts with the object
+            // that it created.
             Err(StoreError::Exists) => match self.find(name, 0..own.len() as u64).await? {
                 Some(stored) => Ok(stored == own),
                 None => Err(self.failed(name, StoreError::Exists)),

@@ -25,7 +25,7 @@ pub struct Point {
 }
 
 impl Point {
-    /// Whether both are the same backup with the same logged changes.
+    /// Whether both points consist of the same backup and the same logged changes.
     #[must_use]
     pub fn has_same_data(&self, other: &Self) -> bool {
         let key = |it: &Self| (it.backup, it.log.as_ref().map(|log| log.last_lsn));
@@ -130,7 +130,8 @@ impl Timeline {
         self.parts().iter().filter_map(|run| self.span(run)).collect()
     }
 
-    /// Whether the newest run has a base that its log has passed, and is not superseded.
+    /// Whether the log of the newest run has reached a base that does not come from a superseded
+    /// owner.
     #[must_use]
     pub fn is_last_run_restorable(&self) -> bool {
         self.parts().last().is_some_and(|run| {
@@ -170,12 +171,13 @@ impl Timeline {
         let refused = || Error::NotRestorable("the log does not cover that time".to_owned());
         let parts = self.parts();
         let run = parts.iter().rev().find(covers).ok_or_else(refused)?;
-        // A base is dated by another clock than the log, and can follow the log's position at its own
-        // time. Its writes were all sent before that time, so the replay may end there instead.
+        // A base and the log are dated by different clocks, so a base's LSN can be ahead of the
+        // log's position at the base's time. All writes in the base were sent before that time, so
+        // the replay may end at the base's LSN instead.
         let bases = self.bases(run).filter(|base| base.taken_ms <= time_ms);
         let base_lsn = bases.map(|base| base.lsn).min().ok_or_else(refused)?;
-        // Later objects can start with changes of the same millisecond, which were not acknowledged
-        // before it.
+        // Later objects can start with changes from the same millisecond, but those changes were
+        // not acknowledged before `time_ms`.
         let is_past = |mark: &Mark| mark.time_ms >= time_ms && mark.lsn >= base_lsn;
         let mut end = self.repository.search(run, is_past).await?;
         if end.next > run.start.next {

@@ -11,13 +11,13 @@ use std::{
     sync::Arc,
 };
 
-/// The entries of a node. Three levels cover the largest volume, 64 TiB.
+/// The number of entries per node. Three levels cover the largest volume, 64 TiB.
 pub(crate) const FANOUT: u64 = 1024;
 /// The slots that one leaf covers: 64 MiB.
 pub const LEAF_SLOTS: u64 = FANOUT;
 pub(crate) const LEAF: u8 = 1;
 pub(crate) const TOP: u8 = 3;
-/// The nodes that a reader keeps, with up to 100 KiB each.
+/// The number of nodes that a reader caches. Each takes up to 100 KiB.
 const CACHED_MAX: usize = 32;
 
 /// The children of a node, by their position in it.

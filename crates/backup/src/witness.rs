@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The newest objects that a repository is known to have had. An outdated value is harmless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The number of a root, or 0.
+    /// The highest root number seen, or 0 if none.
     pub root: u64,
     /// The end of the log.
     pub log: Option<LogEnd>,
@@ -25,19 +25,20 @@ pub struct LogEnd {
 }
 
 impl Seen {
-    /// The number after that of the last log object, or 0.
+    /// Returns the last log object's number plus one, or 0 if no log was seen.
     #[must_use]
     pub fn log_next(&self) -> u64 {
         self.log.map_or(0, |end| end.head.next)
     }
 
-    /// Whether an engine stopped at the end of the log, so that no object may follow for long.
+    /// Whether an engine stopped at the end of the log, in which case the next object may not come
+    /// for a long time.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.log.is_some_and(|end| end.head.stopped)
     }
 
-    /// The later root, end of the log and promotion.
+    /// Combines two observations, keeping the newer root, log end and promotion.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let log = if other.log_next() > self.log_next() { other.log } else { self.log };
@@ -59,7 +60,7 @@ pub trait Witness: Send + Sync {
 }
 
 impl Target {
-    /// Has `witness` observe every repository that is opened from now on.
+    /// Makes `witness` observe every repository that is opened from now on.
     #[must_use]
     pub fn with_witness(mut self, witness: Arc<dyn Witness>) -> Self {
         self.witness = Some(witness);
@@ -75,7 +76,8 @@ impl Target {
 }
 
 impl Repository {
-    /// Must be called before the listing that the result is compared with.
+    /// Returns what the witness has seen. Call it before taking the listing that the result is
+    /// compared with.
     pub(crate) fn seen(&self) -> Seen {
         self.target.witness.as_ref().map(|witness| witness.seen(self.id())).unwrap_or_default()
     }

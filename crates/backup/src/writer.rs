@@ -34,13 +34,14 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The pieces of up to 4 MiB that are read and sealed at the same time.
+/// The number of pieces, of up to 4 MiB each, that are read and sealed concurrently.
 const PIECES_MAX: usize = 6;
 /// The number of packs that are uploaded concurrently.
 const UPLOADS_MAX: usize = 3;
-/// The attempts at one pack before the backup returns to its last checkpoint.
+/// The number of attempts to upload a pack before the backup falls back to its last checkpoint.
 const UPLOAD_ATTEMPTS: u32 = 4;
-/// The time to the first checkpoint. It doubles up to the maximum, because each one costs a root.
+/// The delay before the first checkpoint. The interval doubles up to the maximum, because each
+/// checkpoint writes a new root.
 const CHECKPOINT_FIRST_MS: u64 = 2_000;
 const CHECKPOINT_MAX_MS: u64 = 300_000;
 
@@ -63,13 +64,14 @@ pub trait Source: Send + Sync {
 pub struct NewBackup {
     /// The entry to add. Its completion time and contents are ignored.
     pub backup: Backup,
-    /// The volume that writes.
+    /// The volume that writes the backup.
     pub owner: Owner,
-    /// The epoch of the engine that the snapshot is read from. A later one takes the upload over.
+    /// The epoch of the engine that the snapshot is read from. An engine with a higher epoch takes
+    /// over the upload.
     pub epoch: u64,
     /// The volume's settings.
     pub settings: serde_json::Value,
-    /// Shares no data with earlier backups.
+    /// Whether to make a full backup, which shares no data with earlier backups.
     pub full: bool,
 }
 
@@ -92,9 +94,10 @@ pub async fn back_up(
 ) -> Result<Backup> {
     let host = &repository.target.host;
     let (attempt, now_ms) = (host.random_id(), host.now_ms());
-    // The inventory is taken, so that the attempt after a failed one walks its tree.
+    // Remove the inventory from the root, so that if this attempt fails, the next attempt verifies
+    // its tree.
     let register = |root: &mut Root| {
-        // A lost root can refer to more of the earlier attempt's packs than this one does.
+        // A lost root can refer to more of the earlier attempt's packs than the current root does.
         let earlier = root.writers.iter().find(|writer| writer.backup == new.backup.id);
         let earlier = earlier.filter(|_| repository.check_no_lost_root(root).is_ok()).cloned();
         let opened = open(root, new, source, attempt, now_ms)?;
@@ -181,7 +184,8 @@ fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> R
     if root.live().any(|other| other.name == backup.name) {
         return Err(Error::NameTaken(backup.name.clone()));
     }
-    // A backup that was overtaken must not count as the newest, for retention or as a parent.
+    // A backup that finishes after a newer backup must not count as the newest, for retention or as
+    // a parent.
     let is_newer = |other: &Backup| {
         other.history == backup.history
             && other.lsn > backup.lsn
@@ -216,9 +220,9 @@ struct Job<'a> {
     new: &'a NewBackup,
     source: &'a dyn Source,
     writer: &'a Writer,
-    /// The packs after the writer's registration.
+    /// The listing of the packs, taken after the writer registered.
     inventory: &'a Inventory,
-    /// The number of this attempt's first packs that a committed checkpoint may refer to.
+    /// A committed checkpoint may refer to this attempt's packs below this number.
     checkpointed_packs: &'a AtomicU32,
 }
 

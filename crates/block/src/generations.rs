@@ -49,7 +49,7 @@ pub struct SessionGenerations {
 }
 
 impl SessionGenerations {
-    /// Makes `session` the only one that carries the client, and closes the one that did before.
+    /// Makes `session` the client's only session, and closes the client's previous session.
     ///
     /// # Errors
     /// Returns [`BlockError::Superseded`] if an open session carries this generation or a newer one.

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 /// Only periods that have an item count, so an outage expires nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
-    /// The number of newest items.
+    /// The number of most recent items to keep.
     pub last: u32,
     /// The number of days whose newest item stays.
     pub daily: u32,
-    /// The same for weeks from Monday to Sunday.
+    /// The number of weeks, from Monday to Sunday, whose newest item stays.
     pub weekly: u32,
-    /// The same for months.
+    /// The number of months whose newest item stays.
     pub monthly: u32,
 }
 

@@ -20,11 +20,11 @@ pub(crate) type Reader = Box<dyn Read + Send>;
 pub enum Compression {
     /// The file is the image itself.
     None,
-    /// RFC 1952.
+    /// The gzip format (RFC 1952).
     Gzip,
     /// The container of XZ Utils.
     Xz,
-    /// RFC 8878.
+    /// The Zstandard format (RFC 8878).
     Zstd,
 }
 

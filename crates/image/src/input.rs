@@ -27,7 +27,7 @@ const PADDING_BYTES_MAX: u64 = 1 << 20;
 pub struct Input {
     /// All bytes of the decompressed image.
     reader: Reader,
-    /// The same bytes, if they can be read in any order.
+    /// The image as a file, if it supports random access.
     file: Option<File>,
     head: Vec<u8>,
     expected: Option<Format>,
@@ -37,9 +37,9 @@ pub struct Input {
 
 /// An image that is ready to be copied.
 pub enum Contents {
-    /// `qemu-img` can read it.
+    /// A checked file that `qemu-img` can read.
     File(Checked),
-    /// It can only be read in order.
+    /// A raw image that can only be read sequentially.
     Stream(RawStream),
 }
 
@@ -167,7 +167,7 @@ fn open_source(path: &Path) -> io::Result<(File, Name)> {
     }
 }
 
-/// Returns the format on which the claim and the contents agree.
+/// Returns the image's format, if the declared format matches the detected contents.
 pub(crate) fn identify(expected: Option<Format>, found: Option<Kind>) -> io::Result<Format> {
     match (expected, found) {
         (None | Some(Format::Raw), None) => Ok(Format::Raw),

@@ -1,4 +1,4 @@
-//! Disk images: what a file claims to be, whether it is that, and how to write one (ADR 0074).
+//! Identifies, validates and writes disk images (ADR 0074).
 //!
 //! ```text
 //! file or pipe ─▶ decompress ─▶ identify ─▶ check ─▶ Input

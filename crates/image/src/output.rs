@@ -208,7 +208,7 @@ fn directory(path: &Path) -> &Path {
 /// Writes an image in address order. A compressed stream is valid only after [`Self::finish`].
 pub struct Writer {
     file: File,
-    /// A sparse file has none.
+    /// The stream's encoder, or `None` when writing a sparse file.
     encoder: Option<Encoder>,
     end: u64,
 }

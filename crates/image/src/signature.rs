@@ -20,7 +20,8 @@ pub(crate) enum Kind {
     Text,
 }
 
-/// File systems are absent, because they are what a raw disk contains.
+/// The known signatures. File systems are not listed, because they are normal contents of a raw
+/// disk.
 const SIGNATURES: &[(usize, &[u8], Kind)] = &[
     (0, b"QFI\xfb\0\0\0\x01", Image(Format::Qcow)),
     (0, b"QFI\xfb", Image(Format::Qcow2)),
@@ -113,7 +114,8 @@ impl Kind {
     }
 }
 
-/// The header has no signature, but the default properties, a dictionary size and a length.
+/// Detects an LZMA stream. Its header has no magic number, so this checks for the default
+/// properties, a dictionary size and a length.
 fn is_lzma(head: &[u8]) -> bool {
     let length = head.little(5, 8);
     head.has(0, b"\x5d\0\0")
@@ -127,20 +129,23 @@ fn is_zlib(head: &[u8]) -> bool {
         && flate2::bufread::ZlibDecoder::new(head).read_exact(&mut [0; SECTOR as usize]).is_ok()
 }
 
-/// A header from before POSIX has only its octal checksum, in which that field counts as spaces.
+/// Detects a pre-POSIX tar header by its octal checksum, which is computed with the checksum field
+/// as spaces.
 fn is_old_tar(head: &[u8]) -> bool {
     let bytes = head.iter().take(SECTOR as usize).enumerate();
     let bytes = bytes.map(|(at, byte)| if (148..156).contains(&at) { b' ' } else { *byte });
     head.has(148, format!("{:06o}\0", bytes.map(u32::from).sum::<u32>()).as_bytes())
 }
 
-/// The binary header has a signature of only two bytes, so its name must have the stated length.
+/// Detects a binary cpio header. Its magic number has only two bytes, so the file name must also
+/// have the stated length.
 fn is_old_cpio(head: &[u8]) -> bool {
     let name_bytes = || head.iter().skip(26).take_while(|byte| **byte != 0).count() as u64;
     head.has(0, b"\xc7\x71") && head.little(20, 2) == name_bytes() + 1
 }
 
-/// A disk may be filled with a printable pattern, so whole sectors count only if they are markup.
+/// Detects a text file. A disk may be filled with a printable pattern, so data that ends on a
+/// sector boundary counts only if it starts like markup or an HTTP response.
 fn is_text(head: &[u8]) -> bool {
     let start = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
     let begins =

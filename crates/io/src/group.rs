@@ -5,7 +5,7 @@ use std::{ffi::CString, io, mem::MaybeUninit, ptr};
 
 /// The initial buffer size for `getgrnam_r`, which is doubled until the entry fits.
 const ENTRY_BYTES: usize = 4096;
-/// The limit on that buffer, far above any real entry.
+/// The limit on the `getgrnam_r` buffer, far above any real entry.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the id of the group `name`, or `None` if there is no such group. A numeric `name` is

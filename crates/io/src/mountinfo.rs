@@ -13,7 +13,7 @@ const TABLE: &str = "/proc/self/mountinfo";
 /// A mounted file system, or a part of one that is bound elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
-    /// Major and minor number of its device.
+    /// Major and minor number of the mounted device.
     pub numbers: (u32, u32),
     /// The mounted path within the file system, which is `/` for all of it.
     pub root: PathBuf,

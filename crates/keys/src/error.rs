@@ -16,7 +16,7 @@ pub enum KeyError {
         /// Cause and remedy.
         why: String,
     },
-    /// No source has the key that wrapped this one.
+    /// No source has the wrapping key that this volume key needs.
     #[error(
         "the volume's key is wrapped by {wanted}, which this node lacks; add that key to --wrapping-key"
     )]

@@ -1,4 +1,4 @@
-//! Keys that wrap the keys of volumes.
+//! Wrapping keys (key encryption keys), which protect the keys of encrypted volumes.
 //!
 //! An encrypted volume has one key, from [`generate`]. The catalogue stores it only in wrapped
 //! form, and the wrapping key is kept outside the cluster, in a [`KeySource`]. A [`Keyring`] reads

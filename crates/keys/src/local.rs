@@ -15,8 +15,8 @@ use zeroize::Zeroizing;
 
 const MAKE: &str = "`head -c 32 /dev/urandom | base64` makes a key";
 
-/// The minimum number of distinct values in a key. 32 random bytes have fewer with a probability
-/// below 10⁻¹⁸.
+/// The minimum number of distinct byte values in a key. The chance that 32 random bytes have fewer
+/// is below 10⁻¹⁸.
 const DIFFERENT_MIN: usize = 12;
 
 pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);

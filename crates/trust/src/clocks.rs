@@ -13,7 +13,8 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// `steady_s` is the local wall clock without the jumps since the process started.
+    /// Combines the local wall clock with the other nodes' clocks. `steady_s` is the local wall
+    /// clock without the jumps since the process started.
     #[must_use]
     pub fn new(local_s: u64, steady_s: u64, others_s: Vec<u64>) -> Self {
         if others_s.is_empty() {

@@ -28,7 +28,7 @@ pub enum Right {
     Viewer,
     /// See, attach and detach one volume.
     User(VolumeId),
-    /// Open volumes over NBD. The only right of a certificate, and never that of a token.
+    /// Open volumes over NBD. Client certificates have only this right, and tokens never have it.
     Open {
         /// The volumes that may be opened.
         volumes: BTreeSet<VolumeId>,

@@ -12,8 +12,8 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of authorities that are kept for clients that trust an older one. webpki accepts no
-/// longer chain.
+/// The maximum number of authorities kept for clients that still trust an older authority. webpki
+/// rejects longer chains.
 pub(crate) const AUTHORITIES_MAX: usize = 6;
 /// The limit on an authority's certificate, several times its normal size.
 const CERTIFICATE_BYTES_MAX: usize = 2048;

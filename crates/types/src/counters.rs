@@ -88,6 +88,6 @@ counter! {
 pub struct EpochSpan {
     /// The epoch in which the span's records were created.
     pub epoch: Epoch,
-    /// LSN of its first record.
+    /// The LSN of the epoch's first record.
     pub first: Lsn,
 }

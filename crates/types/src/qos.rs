@@ -23,7 +23,7 @@ impl Qos {
     pub const WEIGHTS: RangeInclusive<u32> = 1..=10_000;
     /// The lowest IOPS limit. Below it, ordinary queue depths would reach clients' timeouts.
     pub const IOPS_MIN: u64 = 10;
-    /// The lowest bandwidth limit, for the same reason.
+    /// The lowest bandwidth limit. Below it, queued requests would reach clients' timeouts.
     pub const BYTES_PER_S_MIN: u64 = 1 << 20;
     /// The longest burst allowance.
     pub const BURST_SECONDS_MAX: u32 = 3600;
@@ -51,16 +51,16 @@ impl Qos {
 /// The setting that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QosError {
-    /// [`Qos::max_iops`].
+    /// [`Qos::max_iops`] is nonzero but below the minimum.
     #[error("an IOPS limit must be at least {}, or 0 for none", Qos::IOPS_MIN)]
     Iops,
-    /// [`Qos::max_bytes_per_s`].
+    /// [`Qos::max_bytes_per_s`] is nonzero but below the minimum.
     #[error("a bandwidth limit must be at least 1 MiB per second, or 0 for none")]
     Bandwidth,
-    /// [`Qos::burst_seconds`].
+    /// [`Qos::burst_seconds`] exceeds the maximum.
     #[error("a burst must not exceed {} seconds", Qos::BURST_SECONDS_MAX)]
     Burst,
-    /// [`Qos::weight`].
+    /// [`Qos::weight`] is outside the valid range.
     #[error("a weight must be between {} and {}", Qos::WEIGHTS.start(), Qos::WEIGHTS.end())]
     Weight,
 }

@@ -32,7 +32,7 @@ struct Scenario {
     identical: bool,
     /// The entries that the log holds, from the start that the superblock records.
     items: Vec<Item>,
-    /// The id of the first of these entries.
+    /// The id of the first entry in `items`.
     first: u64,
     /// Entries logged since the log was created and not discarded.
     sequence: u64,
@@ -175,7 +175,7 @@ impl Scenario {
         }
     }
 
-    /// Once the mark is recorded, the superblock moves on.
+    /// Advances the superblock's recovery start to the cut, once a recorded mark covers the cut.
     fn finish_checkpoint(&mut self) {
         let Some((cut, first)) = self.cut else { return };
         if self.rig.wal.recorded_mark() < cut.position {

@@ -44,7 +44,7 @@ pub struct DumpFrame {
     pub incarnation: u64,
     /// The durable mark: all earlier positions were durable when the frame was written.
     pub mark: Position,
-    /// Its checksum.
+    /// The checksum of the frame's header blocks.
     pub checksum: u32,
     /// The checksum of the frame before.
     pub previous: u32,
@@ -52,7 +52,7 @@ pub struct DumpFrame {
     pub header_bytes: u32,
     /// Bytes of payload.
     pub payload_bytes: u64,
-    /// Its entries, in order.
+    /// The frame's entries, in append order.
     pub entries: Vec<DumpEntry>,
 }
 

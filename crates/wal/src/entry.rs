@@ -151,9 +151,9 @@ impl<'a> EntryHeader<'a> {
 pub struct EntryLocation {
     /// The entry that was placed.
     pub entry: EntryId,
-    /// The position of its frame.
+    /// The position of the entry's frame.
     pub frame: Position,
-    /// The position of its payload. Meaningless if the entry has none.
+    /// The position of the entry's payload. Meaningless if the entry has none.
     pub payload_at: Position,
 }
 
@@ -162,9 +162,9 @@ pub struct EntryLocation {
 pub struct RecoveredEntry<'a> {
     /// The id of the entry in the reopened log.
     pub id: EntryId,
-    /// The position of its frame.
+    /// The position of the entry's frame.
     pub frame: Position,
-    /// The position of its payload. [`crate::Ring::offset`] converts it to a file offset.
+    /// The position of the entry's payload. [`crate::Ring::offset`] converts it to a file offset.
     pub payload_at: Position,
     /// Payload length in bytes, or 0 if there is no payload.
     pub payload_bytes: u32,

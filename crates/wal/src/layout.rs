@@ -87,8 +87,8 @@ pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 /// Number of segments that [`crate::Wal::append`] leaves free. They are reserved for control
 /// entries and carried-forward records, without which a checkpoint could not free any space.
 pub(crate) const HEADROOM_SEGMENTS: u64 = 1;
-/// Even [`crate::Wal::append_reserved`] leaves a segment divided by this value free, for mark
-/// frames and for the open frame that each restart writes.
+/// The fraction of a segment, as a divisor, that even [`crate::Wal::append_reserved`] leaves free.
+/// It holds mark frames and the open frame that each restart writes.
 pub(crate) const HEADROOM_MARKS_DIVISOR: u64 = 4;
 
 /// The size of a segment divided by the size of its index. That suffices while most frames carry

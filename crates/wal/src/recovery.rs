@@ -226,7 +226,7 @@ impl UnconfirmedFrame {
 /// A frame of the chain.
 struct ChainFrame<'a> {
     header: Header,
-    /// Its header blocks, up to the end of the last entry header.
+    /// The frame's header blocks, up to the end of the last entry header.
     bytes: &'a [u8],
 }
 

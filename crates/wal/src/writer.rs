@@ -39,12 +39,12 @@ pub struct Wal {
     condition: WalHealth,
     window: usize,
     flushes: bool,
-    /// Whether the owner's other writes count as a frame in flight.
+    /// Whether small entries are batched because the caller has other writes in flight.
     yields: bool,
 
     /// Where the next frame goes.
     head: Position,
-    /// Checksum of the frame before it.
+    /// The checksum of the last frame before `head`.
     chain: u32,
     incarnation: u64,
     /// The durable mark in the most recently built frame.
@@ -170,8 +170,8 @@ impl Wal {
         self.flushes
     }
 
-    /// Sets whether small entries wait as they do for a frame in flight, because the owner has
-    /// other writes in flight. It has no effect unless the log [is flushing](Self::is_flushing).
+    /// Sets whether the caller has other writes in flight. If so, small entries are batched as if a
+    /// frame were in flight. This has no effect unless the log [is flushing](Self::is_flushing).
     pub fn set_yielding(&mut self, yields: bool) {
         self.yields = yields;
     }

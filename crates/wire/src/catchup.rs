@@ -154,12 +154,12 @@ pub struct SourceState {
 pub struct SlotCopy {
     /// The slot's number within the volume.
     pub slot: SlotNo,
-    /// LSN of the record that changed it last.
+    /// The LSN of the last record that changed the slot.
     pub lsn: Lsn,
     /// The blocks that are sent.
     pub mask: BlockMask,
-    /// The other present blocks. They have not changed since the LSN that the sink asked from, so
-    /// it keeps its own. This is zero before protocol [`PARTIAL_SLOTS_SINCE`].
+    /// The blocks that hold data but are not sent. They have not changed since the requested LSN,
+    /// so the sink keeps its own copies. This is zero before protocol [`PARTIAL_SLOTS_SINCE`].
     pub kept: BlockMask,
     /// `block_crc` (not bound) of each block in `mask`, in address order.
     pub crcs: BlockCrcs,

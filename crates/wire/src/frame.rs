@@ -40,7 +40,8 @@ const READ_PAYLOAD_MAX: u32 = (32 << 20) + 2 * BLOCK_BYTES as u32;
 /// The maximum body of a read reply. It fits the largest read's list of pieces, and a checksum and
 /// authentication metadata for each block.
 const READ_BODY_MAX: u32 = 512 << 10;
-/// A source's list of maps: 1,024 snapshots with labels, and a cluster's worth of ancestors.
+/// The maximum body of a source's map list. It fits 1,024 snapshots with labels, and as many
+/// ancestors as a cluster can have.
 const MAPS_BODY_MAX: u32 = 16 << 20;
 /// The maximum size of a metadata group message. The longest is a snapshot of the catalogue.
 const META_BODY_MAX: u32 = 32 << 20;
@@ -261,9 +262,9 @@ pub enum FrameError {
     TooLarge {
         /// The kind of the rejected frame.
         kind: Kind,
-        /// Bytes of its body.
+        /// The length of the frame's body in bytes.
         body_bytes: u64,
-        /// Bytes of its payload.
+        /// The length of the frame's payload in bytes.
         payload_bytes: u64,
     },
     /// The header or the body was corrupted in transit.

@@ -61,8 +61,8 @@ pub struct Record {
 /// What a record does.
 #[derive(Clone, Debug)]
 pub enum RecordOp {
-    /// Stores whole blocks. At most [`holdfast_types::RECORD_BLOCKS_MAX`] blocks; `data` holds
-    /// `range.bytes()` bytes in address order, each piece a multiple of a block.
+    /// Stores up to [`holdfast_types::RECORD_BLOCKS_MAX`] whole blocks. `data` holds
+    /// `range.bytes()` bytes in address order.
     Write {
         /// The blocks to write.
         range: BlockRange,
@@ -150,7 +150,7 @@ pub enum Refusal {
     Mismatch {
         /// Last LSN held.
         last: Lsn,
-        /// The epoch of that record.
+        /// The epoch of the record at `last`.
         last_epoch: Epoch,
     },
     /// The replica belongs to another history of the volume.

@@ -73,7 +73,7 @@ pub struct Hello {
 pub enum Welcome {
     /// The connection is accepted.
     Accepted {
-        /// The node that accepted it.
+        /// The node that accepted the connection.
         node: NodeId,
     },
     /// The connection is refused and will be closed.

@@ -13,9 +13,9 @@ pub const REQUEST_DEPTH: u32 = 100;
 pub struct ClientLoad {
     /// The volume's weight.
     pub weight: u32,
-    /// The mean depth of its clients' requests, including those that waited for a share.
+    /// The mean depth of the volume's client requests, including those that waited for a share.
     pub depth: u32,
-    /// Their latency, as a percentage of the lowest recent latency.
+    /// The latency of client requests, as a percentage of the lowest recent latency.
     pub slowdown_percent: u32,
     /// Whether the engine also reads for a backup.
     pub has_background: bool,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The maximum size of a snapshot's label, which fits a WAL frame header and a volume page.
 pub const SNAPSHOT_LABEL_BYTES_MAX: usize = 1024;
 
-/// The epoch of the records that a clone inherits. Its first engine has a higher one.
+/// The epoch of the records that a clone inherits. The clone's first engine has a higher epoch.
 pub const CLONE_EPOCH: Epoch = Epoch::new(1);
 
 /// A log record that changes a volume's snapshots.
@@ -68,13 +68,13 @@ impl SnapshotOp {
 pub struct SnapshotReport {
     /// The id under which the snapshot was logged.
     pub id: SnapshotId,
-    /// The LSN of its record.
+    /// The LSN of the record that created the snapshot.
     pub lsn: Lsn,
     /// The volume's history when the snapshot was stored.
     pub history: HistoryId,
     /// The volume's size at that LSN.
     pub blocks: u64,
-    /// The label of its record.
+    /// The opaque label that the snapshot was created with.
     pub label: Vec<u8>,
     /// The nearest ancestor among the volume's snapshots. It is `None` until `applied` is set.
     pub parent: Option<SnapshotId>,
@@ -89,7 +89,7 @@ pub enum SnapshotRequest {
     Changes {
         /// The snapshot to compare with, which may be older or newer. `None` is an empty volume.
         base: Option<SnapshotId>,
-        /// The other snapshot.
+        /// The snapshot that is compared with `base`.
         target: SnapshotId,
         /// The first slot to compare.
         from: SlotNo,
@@ -135,15 +135,16 @@ pub enum SnapshotReply {
     Repaired,
 }
 
-/// The maps of a catch-up source. It is empty for a volume without snapshots that is no clone and
-/// was never reverted.
+/// The maps of a catch-up source. The list is empty if the volume has no snapshots, is not a clone,
+/// and was never reverted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceMaps {
     /// The LSN of the head's last revert, or of the snapshot that it was cloned from.
     pub since: Lsn,
     /// The head's parent, as an index into `frozen`.
     pub parent: Option<u32>,
-    /// The volume's snapshots and all their and the head's ancestors, parents first.
+    /// The volume's snapshots, and every ancestor of a snapshot or of the head. Parents precede
+    /// their children.
     pub frozen: Vec<FrozenMap>,
 }
 
@@ -174,7 +175,8 @@ pub struct FrozenMap {
 pub enum SourceMap {
     /// A map from [`SourceMaps::frozen`].
     Frozen(SnapshotId),
-    /// The head, or else the first snapshot of it that is newer than what the sink has.
+    /// The head. If the head descends from snapshots newer than the sink's data, the source serves
+    /// the oldest such snapshot instead.
     Head {
         /// [`SourceMaps::since`]. The request fails if the volume has been reverted again.
         since: Lsn,

@@ -152,9 +152,9 @@ pub enum FromReplica {
     Credits {
         /// The last record received.
         as_of: Lsn,
-        /// The number of data slots that it can accept.
+        /// The number of data slots that the replica can accept.
         slots: u64,
-        /// The payload bytes that its WAL can accept.
+        /// The payload bytes that the replica's WAL can accept.
         wal_bytes: u64,
     },
     /// A catch-up of this session has ended. On success, the result is the replica's new last LSN.

@@ -53,7 +53,8 @@ pub(super) struct Convergence {
     is_first_pass: bool,
     /// The clients' highest write rate in any round.
     free_rate: f64,
-    /// The limit on that rate, and when it lapses unless the member reports progress.
+    /// The limit on the clients' write rate, and the time at which it expires unless the member
+    /// reports progress.
     limit: Option<(f64, Instant)>,
     /// The smallest backlog under a limit. A round fails unless it lowers this, because passes
     /// over a small volume alternate between gains and losses.

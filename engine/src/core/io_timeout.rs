@@ -74,7 +74,7 @@ impl BlockingConditions {
         let Some(io_timeout) = wait.io_timeout else { return Ok(None) };
         let waited = self.now.saturating_duration_since(wait.arrived);
         let away = match (need, self.without_quorum, self.without_lease) {
-            // Reads were served until the later of the two losses.
+            // Reads were served until both the quorum and the leases were lost.
             (NeededResource::Read, Some(quorum), Some(lease)) => Some(quorum.min(lease)),
             (NeededResource::Read, quorum, lease) => quorum.or(lease),
             (NeededResource::Write, quorum, _) => quorum,

@@ -108,9 +108,10 @@ pub(super) struct MemberProgress {
     backoff: Backoff,
     /// The member's last refusal, kept until it streams or its connection is lost.
     pub(super) refused: Option<Refusal>,
-    /// The times of its first and its latest refusal for lack of space since it made progress.
+    /// The times of the member's first and latest out-of-space refusals since it last made
+    /// progress.
     full: Option<(Instant, Instant)>,
-    /// The last record that was sequenced without slots from this member.
+    /// The last record that was sequenced although this member had promised no slots for it.
     pub(super) unreserved: Lsn,
     /// The reason why the member is lost.
     pub(super) lost: Option<Refusal>,

@@ -96,7 +96,7 @@ pub enum EngineEvent {
     Ack {
         /// The member that acknowledged.
         member: MemberId,
-        /// The LSN up to which its log is durable, with the epoch and stream session.
+        /// The LSN up to which the member's log is durable, with the epoch and stream session.
         ack: Ack,
     },
     /// A member refused an append.

@@ -62,7 +62,7 @@ pub(super) enum OpPart {
     Whole,
     /// The read of a sub-block write's first block.
     Head,
-    /// The read of its last block.
+    /// The read of a sub-block write's last block.
     Tail,
 }
 
@@ -126,7 +126,7 @@ pub(super) struct Fetch {
     pub(super) on: Option<MemberId>,
     /// The members that have failed this read.
     pub(super) tried: MemberSet,
-    /// A block that one of those members reported as corrupt.
+    /// A block that a member in `tried` reported as corrupt.
     pub(super) bad: Option<BlockNo>,
     pub(super) expected: ExpectedVersions,
 }
@@ -159,18 +159,18 @@ pub(super) struct Write {
     pub(super) offset: u64,
     /// The length in bytes.
     pub(super) len: u64,
-    /// The blocks that it changes.
+    /// The blocks that the write changes.
     pub(super) range: BlockRange,
     /// The first block that has not been sequenced.
     pub(super) next: BlockNo,
     /// The LSN of the last record sequenced so far.
     pub(super) last: Lsn,
-    /// Reads of the partial blocks at its edges.
+    /// Reads of the partial blocks at the write's edges.
     pub(super) head: Option<Fetch>,
     pub(super) tail: Option<Fetch>,
     /// For a compare-and-write, the expected data and the read to compare it with.
     pub(super) compare: Option<Box<Compare>>,
-    /// The number of these reads that are still outstanding.
+    /// The number of edge and compare reads that are still outstanding.
     pub(super) reading: u8,
     pub(super) stage: WriteStage,
     pub(super) reserve: SpaceReservation,
@@ -197,7 +197,7 @@ pub(super) enum WriteStage {
     Reserving,
     /// Queued for sequencing, which needs capacity in the window and in the members' WALs.
     Ready,
-    /// All its records have LSNs.
+    /// All of the write's records have LSNs.
     Sequenced,
 }
 
@@ -222,7 +222,7 @@ pub(super) struct SpaceReservation {
     /// Members that have not answered.
     pub(super) asked: MemberSet,
     /// Members that have not answered a reservation for earlier blocks. A member gets one request
-    /// at a time, so one that is also in `asked` gets the new request after it has answered.
+    /// at a time, so a member that is also in `asked` gets the new request after it has answered.
     pub(super) owing: MemberSet,
     pub(super) granted: MemberSet,
     pub(super) denied: MemberSet,
@@ -241,9 +241,9 @@ impl Write {
         self.len == 0
     }
 
-    /// Returns whether a snapshot must wait until the write is sequenced, because it would void the
-    /// write's space reservation or split it. It may split a very long discard or write-zeroes,
-    /// which would hold back all other writes for too long.
+    /// Returns whether a snapshot must wait until this write is sequenced, to avoid splitting the
+    /// write or voiding its space reservation. A snapshot may split a very long discard or
+    /// write-zeroes, because waiting would block all other writes for too long.
     pub(super) fn is_under_way(&self) -> bool {
         let SpaceReservation { asked, granted, until, .. } = self.reserve;
         let is_reserved = until > self.next && !asked.union(granted).is_empty();
@@ -268,8 +268,8 @@ impl Write {
         compares || hit(&self.head) || hit(&self.tail)
     }
 
-    /// Whether the later of the two must wait until the earlier is committed:
-    /// one of them reads a block that the other writes.
+    /// Whether either write reads a block that the other modifies. If so, the later write must wait
+    /// until the earlier write commits.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.reads_within(other.range) || other.reads_within(self.range)
     }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// A request that has waited this long starts regardless of limits and shares. Together with the
 /// longest debt, this stays below the 30 s after which SCSI initiators and guests give up.
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
-/// A request costs as much as one more request for each multiple of this size.
+/// Each multiple of this size in a request adds the cost of one small request.
 const BYTES_PER_REQUEST: usize = 32 << 10;
 /// A share is dropped unless its replica confirms it within this time.
 const DISK_SHARE_LIFETIME: Duration = Duration::from_millis(500);
@@ -63,13 +63,13 @@ pub(super) struct Throttle {
     written: u64,
     /// Each member's latest share, and when it arrived.
     shares: [Option<(DiskShare, Instant)>; MEMBERS_MAX as usize],
-    /// The lowest depth among those shares.
+    /// The lowest depth limit in `shares`.
     depth_max: Option<u32>,
     /// The time until which throttling is suspended.
     lifted_until: Option<Instant>,
     /// Why the last attempt to start the queued client requests stopped.
     cause: Option<ThrottleCause>,
-    /// When that attempt must be repeated, unless a reply prompts it.
+    /// The time at which to retry the queued requests, unless a reply triggers the retry earlier.
     retry_at: Option<Instant>,
     /// Whether a background request has started since the last report.
     has_background: bool,

@@ -32,8 +32,8 @@ use holdfast_wire::Refusal;
 use smallvec::SmallVec;
 use std::time::{Duration, Instant};
 
-/// The maximum lag, in committed records, at which a learner is added. Writes may wait for it from
-/// then on, for as long as it takes to acknowledge that many.
+/// The maximum lag, in committed records, at which a learner is added. From then on, writes may
+/// stall until the new voter has acknowledged that backlog.
 pub(super) const GROW_LAG_RECORDS: u64 = 1024;
 
 /// The timeout for the new set to catch up before the change is proposed. If it expires, the change
@@ -112,8 +112,7 @@ impl ReplicaSet {
         u32::from(self.target.min_replicas).max(1)
     }
 
-    /// Returns the members of which one may be removed. At `min_replicas`, these are only the
-    /// suspects.
+    /// Returns the candidates for removal. At `min_replicas`, only suspect members are candidates.
     fn removable(&self, suspects: MemberSet) -> MemberSet {
         let current = self.quorums.current();
         match current.len() {
@@ -193,7 +192,8 @@ impl ReplicaSet {
     ) {
         self.target = target;
         self.dropped = self.dropped.union(dropped);
-        // A pending proposal is now outdated, and the answer to it will report that.
+        // Keep the generation while a change is pending. If the proposal is outdated, the metadata
+        // group's answer reports that.
         if self.change.is_none() {
             self.generation = self.generation.max(generation);
         }
@@ -357,7 +357,8 @@ impl SetChanger<'_> {
         self.members.iter().filter(level).find_map(|learner| {
             let replaced = self.set.colocated(learner.id).and(current);
             let next = current.without(replaced).union([learner.id].into_iter().collect());
-            // Majorities before and after a swap need not intersect, so both must witness it.
+            // Majorities of the sets before and after a swap need not intersect, so a majority of
+            // each set must be streaming.
             let may_swap = || {
                 replaced.without(target.leaving).is_empty()
                     && Quorums::new(current, Some(next)).commits(streaming)

@@ -87,7 +87,7 @@ pub enum SnapshotError {
     /// A revert does not have a higher serial number than the previous one.
     #[error("a later revert has superseded this one")]
     Superseded,
-    /// The engine tracks as many operations or snapshots as it can.
+    /// The engine has reached its limit on tracked operations or snapshots.
     #[error("the volume's engine has too many snapshot operations in progress")]
     Busy,
     /// The label exceeds [`holdfast_wire::snapshot::SNAPSHOT_LABEL_BYTES_MAX`].

@@ -275,7 +275,8 @@ impl SnapshotSequencer<'_> {
         // The repairs that a revert waits for must be sequenced. Later calls wait behind it.
         let reverts = |(_, it): &(_, SnapshotAction)| matches!(it, SnapshotAction::Revert { .. });
         let cuts = !snapshots.pauses.is_empty() || snapshots.waiting.iter().any(creates);
-        // Only a repeated revert can wait beside a confirmed pause, and it must not end that pause.
+        // The only revert that can be queued during a confirmed pause is a duplicate, which must
+        // not end the pause.
         let is_paused = snapshots.pauses.iter().any(|pause| pause.confirmed);
         self.requests.barrier = Barrier {
             holds_writes: is_paused || cuts && !snapshots.waiting.iter().any(reverts),

@@ -10,11 +10,11 @@ use std::time::Duration;
 pub struct VolumeCounters {
     /// Reads answered with data.
     pub reads: u64,
-    /// Bytes returned by those reads.
+    /// Bytes returned by successful reads.
     pub read_bytes: u64,
     /// Writes acknowledged.
     pub writes: u64,
-    /// Bytes written by those writes.
+    /// Bytes written by acknowledged writes.
     pub write_bytes: u64,
     /// Flushes answered.
     pub flushes: u64,

@@ -12,20 +12,23 @@ use holdfast_wire::Refusal;
 pub struct MemberView {
     /// The member that this view describes.
     pub member: MemberId,
-    /// Whether it is in the current replica set, or in the next one during a change.
+    /// Whether the member is in the current replica set, or in the next set during a change.
     pub voter: bool,
-    /// Its replication state.
+    /// The member's replication state, such as fencing or streaming.
     pub link: LinkState,
-    /// The highest LSN that it holds durably, or zero unless it streams or catches up.
+    /// The highest LSN that the member holds durably. Zero unless the member is streaming or
+    /// catching up.
     pub matched: Lsn,
-    /// The number of records that it has not acknowledged, or `None` unless it is streaming.
+    /// The number of records that the member has not acknowledged, or `None` unless it is
+    /// streaming.
     pub lag: Option<u64>,
-    /// The boot clock time in milliseconds at which its node's lease expires, or `u64::MAX` for
-    /// never.
+    /// The boot clock time in milliseconds at which the lease from the member's node expires, or
+    /// `u64::MAX` for never.
     pub lease_until_ms: u64,
-    /// It cannot keep up with the writes, and so is demoted to a learner where possible.
+    /// Whether the member cannot keep up with the writes. A slow member is demoted to a learner
+    /// where possible.
     pub slow: bool,
-    /// The refusal that keeps it from streaming, or the reason why it is lost.
+    /// The refusal that keeps the member from streaming, or the reason why it is lost.
     pub refused: Option<Refusal>,
 }
 

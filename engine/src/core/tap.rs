@@ -23,12 +23,13 @@ const CHANGE_BYTES: usize = 256;
 /// A committed write or discard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TappedChange {
-    /// Its record's LSN.
+    /// The LSN of the change's log record.
     pub lsn: Lsn,
-    /// When it was sequenced, on the boot clock. A record that commits was sequenced before any
-    /// later engine served, which does not hold for the time at which its acknowledgements arrive.
+    /// The boot clock time at which the record was sequenced. For a committed record, this always
+    /// precedes the time at which any later engine served. Its acknowledgements may arrive after
+    /// that.
     pub boot_ms: u64,
-    /// The blocks that it covers.
+    /// The blocks that were written or discarded.
     pub range: BlockRange,
     /// The offset of a write's plaintext in [`Commits::data`].
     pub data: Option<usize>,
@@ -37,13 +38,13 @@ pub struct TappedChange {
 /// Every change after `after`, up to and including `last`.
 #[derive(Debug)]
 pub struct Commits {
-    /// The LSN before the first one that is covered.
+    /// The exclusive lower bound of the covered LSNs.
     pub after: Lsn,
     /// The commit LSN.
     pub last: Lsn,
     /// The changes in LSN order.
     pub changes: Vec<TappedChange>,
-    /// Their plaintext.
+    /// The plaintext of all writes in `changes`.
     pub data: Vec<u8>,
 }
 
@@ -75,7 +76,8 @@ impl CommitTap {
         std::mem::replace(&mut self.commits, empty)
     }
 
-    /// When the engine stopped with its lease valid and all its records committed, if it has.
+    /// Returns the time at which the engine stopped cleanly, with a valid lease and all records
+    /// committed. Otherwise returns `None`.
     #[must_use]
     pub fn drained_ms(&self) -> Option<u64> {
         self.drained_ms

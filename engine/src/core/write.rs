@@ -191,8 +191,8 @@ impl Sequencer<'_> {
                 if short.without(denied).is_empty()
                     && self.set.quorums().commits(streaming.and(space))
                 {
-                    // A quorum has free slots, but some of it lacks WAL space, which frees up
-                    // without intervention. Asking the members that denied slots again would not
+                    // A quorum has free slots, but some of its members lack WAL space, which frees
+                    // up without intervention. Asking the members that denied slots again would not
                     // help.
                     return SequenceOutcome::Stalled;
                 }

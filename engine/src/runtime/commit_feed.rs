@@ -14,8 +14,8 @@ pub struct CommitBatch {
     pub blocks: u64,
     /// The current time.
     pub now_ms: u64,
-    /// A time before which no engine has acknowledged any further write, or `None` if that is
-    /// unknown because the engine has no lease.
+    /// No engine acknowledged a write beyond this batch before this time. `None` if that is unknown
+    /// because the engine has no lease.
     pub until_ms: Option<u64>,
     /// Whether the engine has stopped, so that this is the last batch.
     pub is_last: bool,

@@ -133,7 +133,7 @@ impl DiskBackend {
 }
 
 /// Moves all completions to `done` except the reads beyond [`TURN_READ_BYTES`], so that no commit
-/// waits behind those.
+/// waits behind bulk reads.
 fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) {
     let mut bytes = 0;
     done.extend(ended.extract_if(.., |ended| {

@@ -31,8 +31,8 @@ pub(super) struct Shards {
 }
 
 impl ShardHandle {
-    /// Starts a shard for each of `builds`, and waits until all of these have opened their disks.
-    /// They run in parallel on the new threads, and may block.
+    /// Starts a shard for each of `builds`, and waits until all shards have opened their disks. The
+    /// build closures run in parallel on the new threads, and may block.
     ///
     /// # Errors
     ///
@@ -84,14 +84,15 @@ impl ShardHandle {
         &self.0.threads[0]
     }
 
-    /// Returns the shard that owns a disk. For an unknown disk that is the first, which refuses it.
+    /// Returns the shard that owns a disk. An unknown disk maps to the first shard, which rejects
+    /// the call.
     #[must_use]
     pub fn of_disk(&self, disk: DiskId) -> &ShardThread {
         &self.0.threads[self.0.routes.lock().disks.get(disk).unwrap_or(0)]
     }
 
-    /// Returns the shard that has a volume's engine and clients. Unless [`Self::assign`] has chosen
-    /// one, that is the first.
+    /// Returns the shard that has a volume's engine and clients. Defaults to the first shard until
+    /// [`Self::assign`] has chosen a shard.
     #[must_use]
     pub fn of_volume(&self, volume: VolumeId) -> &ShardThread {
         &self.0.threads[self.0.routes.lock().volumes.get(volume).unwrap_or(0)]
@@ -333,9 +334,9 @@ impl ShardHandle {
         thread.spawn(move |shard| async move { shard.accept(connection, hello).await }).await
     }
 
-    /// Finds the shard that holds a replica, or else returns the first, which refuses it. A
-    /// greeting names no disk, so this asks all shards. It does not wait for others once one has
-    /// the replica.
+    /// Finds the shard that holds a replica, or else returns the first shard, which refuses the
+    /// connection. A greeting names no disk, so this asks all shards and returns as soon as one
+    /// reports the replica.
     async fn of_replica(&self, volume: VolumeId, replica: ReplicaId) -> &ShardThread {
         if self.count() == 1 {
             return self.first();
@@ -354,8 +355,8 @@ impl ShardHandle {
         self.first()
     }
 
-    /// Adds a disk to the shard with the fewest. `build` runs there with the shard's buffer pool
-    /// and opens the disk. It blocks that shard for as long as the disk's recovery takes.
+    /// Adds a disk to the shard with the fewest disks. `build` runs there with the shard's buffer
+    /// pool and opens the disk. It blocks that shard for as long as the disk's recovery takes.
     pub async fn add_disk<E, F>(&self, build: F) -> Result<DiskId, DiskChangeError<E>>
     where
         E: Send + 'static,
@@ -425,7 +426,7 @@ impl ShardHandle {
     }
 
     /// Detaches every volume, lets the disks apply and checkpoint, and ends the threads. Returns
-    /// when all have ended, also if one did so by itself.
+    /// once every thread has exited, including any that exited earlier.
     pub async fn shutdown(&self) -> Result<(), ShardGone> {
         // Each step ends on all shards before the next begins, because an engine may need another
         // shard's replica and the first shard's leases.

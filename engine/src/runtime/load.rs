@@ -10,15 +10,15 @@ use std::time::Duration;
 pub struct IoTotals {
     /// Completed reads.
     pub reads: u64,
-    /// The bytes of those reads.
+    /// The bytes returned by completed reads.
     pub read_bytes: u64,
-    /// The sum of their latencies in microseconds.
+    /// The sum of read latencies in microseconds.
     pub read_us: u64,
     /// Completed writes.
     pub writes: u64,
-    /// The bytes of those writes.
+    /// The bytes stored by completed writes.
     pub write_bytes: u64,
-    /// The sum of their latencies in microseconds.
+    /// The sum of write latencies in microseconds.
     pub write_us: u64,
     /// Requests that failed.
     pub errors: u64,
@@ -53,9 +53,9 @@ impl IoTotals {
 pub struct VolumeLoad {
     /// The volume that was measured.
     pub volume: VolumeId,
-    /// The index of its shard.
+    /// The index of the shard that runs the volume's engine.
     pub shard: usize,
-    /// The requests that it has completed since the previous [`Shard::take_volume_loads`].
+    /// The requests that the volume has completed since the previous [`Shard::take_volume_loads`].
     pub io: IoTotals,
     /// The requests in flight.
     pub in_flight: usize,
@@ -66,7 +66,8 @@ pub struct VolumeLoad {
 pub struct Census {
     /// The volumes whose engine is serving, sorted.
     pub serving: Vec<VolumeId>,
-    /// The replicas of those volumes that are not streaming, with the name of their state.
+    /// The replicas of the `serving` volumes that are not streaming, each with the name of its
+    /// state.
     pub lagging: Vec<(ReplicaId, String)>,
     /// The replicas on the shard's disks, sorted.
     pub held: Vec<ReplicaId>,
@@ -92,9 +93,9 @@ impl FromIterator<Self> for Census {
 /// What a shard owns, and how busy it has been.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardUsage {
-    /// The number of its engines.
+    /// The number of engines on the shard.
     pub engines: usize,
-    /// The number of its disks.
+    /// The number of disks that the shard owns.
     pub disks: usize,
     /// The thread's CPU times, or `None` if the kernel has no scheduler statistics.
     pub cpu: Option<CpuTimes>,
@@ -107,7 +108,7 @@ pub struct CpuTimes {
     pub running: Duration,
     /// The time for which the thread was runnable but had no core.
     pub waiting: Duration,
-    /// The part of `running` that it spent busy polling, which is available for work.
+    /// The part of `running` that the thread spent busy polling, which is available for work.
     pub polling: Duration,
 }
 

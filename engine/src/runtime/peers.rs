@@ -201,7 +201,8 @@ impl ShardState {
         if holders.len() >= HOLDERS_MAX && !holders.contains_key(&from) {
             return task.abort();
         }
-        // Each node has one such connection, so a new one means that the old one is dead.
+        // Each peer keeps only one lease connection, so a new connection means that the old one is
+        // dead.
         if let Some(older) = holders.insert(from, task.abort_handle()) {
             older.abort();
         }

@@ -38,8 +38,8 @@ impl Routes {
 }
 
 impl RouteTables {
-    /// Chooses a volume's shard: that of its local replica's disk, or else the one that it already
-    /// has, or else the one with the fewest volumes.
+    /// Chooses a volume's shard. In order of preference, this is the shard of its local replica's
+    /// disk, its current shard, or the shard with the fewest volumes.
     pub(super) fn choose(&self, volume: VolumeId, disk: Option<DiskId>) -> usize {
         let of_disk = disk.and_then(|disk| self.disks.get(disk));
         of_disk.or(self.volumes.get(volume)).unwrap_or_else(|| self.volumes.emptiest())
@@ -67,7 +67,8 @@ impl<K: Eq + Hash + Copy> Owners<K> {
         }
     }
 
-    /// Returns the last of the shards that own the fewest keys, since the first also renews leases.
+    /// Returns the shard that owns the fewest keys. Ties go to the last shard, because the first
+    /// shard also renews leases.
     pub(super) fn emptiest(&self) -> usize {
         (0..self.counts.len()).rev().min_by_key(|shard| self.counts[*shard]).unwrap_or(0)
     }

@@ -237,8 +237,8 @@ impl Shard {
 
     /// Removes an engine, including one that never served and whose streams are still connecting.
     fn retire(&self, attached: &VolumeRuntime) {
-        // A concurrent call may have removed it, and its number may belong to another engine by
-        // now.
+        // A concurrent call may have removed the volume, and its number may belong to another
+        // engine by now.
         if !self.inner.attached(attached.id()).is_some_and(|it| std::ptr::eq(&*it, attached)) {
             return;
         }

@@ -47,7 +47,7 @@ impl Siblings {
     pub(super) fn broadcast(&self, update: Option<Arc<LeaseUpdate>>) {
         let Some(update) = update else { return };
         for follower in &*self.followers {
-            // A shard whose queue is full misses the update. A later one makes up for it.
+            // A shard whose queue is full misses the update. The next update supersedes it.
             let _ = follower.try_send(update.clone());
         }
     }

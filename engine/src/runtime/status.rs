@@ -49,11 +49,11 @@ impl FromIterator<Self> for ShardStatus {
 pub struct PeerStatus {
     /// The other node.
     pub node: NodeId,
-    /// The address at which it is contacted.
+    /// The address at which this node contacts the peer.
     pub address: String,
-    /// Whether it answers renewals.
+    /// Whether the peer answers lease renewals.
     pub alive: bool,
-    /// The remaining time of the lease that it granted, in milliseconds.
+    /// The remaining time of the lease that the peer granted, in milliseconds.
     pub lease_ms: u64,
     /// Why the last connection failed, if none is open.
     pub error: Option<String>,
@@ -77,11 +77,11 @@ pub struct StreamStatus {
 pub struct CatchUpStatus {
     /// The volume that the replica belongs to.
     pub volume: VolumeId,
-    /// The node that it fetches from.
+    /// The node that the replica fetches from.
     pub source: Option<NodeId>,
     /// The name of the current phase.
     pub state: &'static str,
-    /// The last record that it holds.
+    /// The last LSN in the replica's log.
     pub last: Lsn,
     /// The progress so far.
     pub progress: CatchUpProgress,
@@ -94,31 +94,31 @@ pub struct CatchUpStatus {
 pub struct DiskStatus {
     /// The id that is stored on the disk.
     pub disk: DiskId,
-    /// The index of the shard that owns it.
+    /// The index of the shard that owns the disk.
     pub shard: usize,
     /// The disk's path, as the caller of [`super::ShardHandle::spawn`] named it.
     pub label: String,
-    /// A description of its I/O backend.
+    /// A description of the disk's I/O backend.
     pub backend: String,
-    /// The space that it can currently promise to engines.
+    /// The space that the disk can currently promise to engines.
     pub credits: Credits,
     /// Operations in flight on the device.
     pub in_flight: usize,
-    /// Why it has failed, if it has.
+    /// The cause of the disk's failure, or `None` if it has not failed.
     pub failure: Option<String>,
-    /// The result of its recovery when it was opened.
+    /// The result of WAL recovery when the disk was opened.
     pub recovery: RecoveryReport,
-    /// The replicas on it.
+    /// The state of each replica on the disk.
     pub replicas: Vec<VolumeReport>,
-    /// Its space usage.
+    /// The used and free space of the disk's data area.
     pub space: DiskSpace,
-    /// The space usage of its WAL.
+    /// The size and free space of the disk's WAL.
     pub log: LogSpace,
-    /// The size and the counters of its map cache.
+    /// The size and the counters of the disk's map cache.
     pub map_cache: MapCacheUsage,
     /// See [`holdfast_replica::DiskStore::background_rate`].
     pub background_rate: Option<u64>,
-    /// Its I/O counters since it was opened.
+    /// The I/O counters since the disk was opened.
     pub work: DiskCounters,
 }
 
@@ -139,11 +139,11 @@ pub struct DiskCounters {
 pub struct VolumeStatus {
     /// The volume that this status describes.
     pub volume: VolumeId,
-    /// The index of the shard that runs its engine.
+    /// The index of the shard that runs the volume's engine.
     pub shard: usize,
-    /// The lifecycle state of its engine.
+    /// The lifecycle state of the volume's engine.
     pub state: StateName,
-    /// Why it stopped, if it did.
+    /// The reason why the engine stopped, or `None` while it runs.
     pub stopped: Option<StopReason>,
     /// The engine's epoch.
     pub epoch: Epoch,
@@ -163,11 +163,11 @@ pub struct VolumeStatus {
     pub has_lease: bool,
     /// Whether a commit quorum is streaming. Writes wait otherwise.
     pub has_quorum: bool,
-    /// Its replicas, as the engine sees them.
+    /// The volume's replicas, as the engine sees them.
     pub members: Vec<MemberStatus>,
-    /// Its I/O counters since it was attached.
+    /// The I/O counters since the volume was attached.
     pub counters: VolumeCounters,
-    /// Its latency histograms since it was attached.
+    /// The latency histograms since the volume was attached.
     pub latencies: Latencies,
 }
 
@@ -182,14 +182,15 @@ pub struct MemberStatus {
     pub disk: DiskId,
     /// Whether the replica votes on commits.
     pub voter: bool,
-    /// Its replication state.
+    /// The replica's replication state, as the engine sees it.
     pub state: MemberState,
-    /// The highest LSN that it is known to hold durably.
+    /// The highest LSN that the replica is known to hold durably.
     pub matched: Lsn,
-    /// The number of records that it has not acknowledged, or `None` unless it is streaming.
+    /// The number of records that the replica has not acknowledged, or `None` unless it is
+    /// streaming.
     pub lag: Option<u64>,
-    /// The remaining time of its node's lease in milliseconds, or `None` for the engine's own
-    /// shard.
+    /// The remaining time in milliseconds of the lease from the replica's node, or `None` if the
+    /// replica is on the engine's own shard.
     pub lease_ms: Option<u64>,
     /// The bytes that are queued for sending to the replica.
     pub queued_bytes: usize,
@@ -202,15 +203,15 @@ pub struct MemberStatus {
 pub enum MemberState {
     /// The replica is unreachable, or is waiting for a retry after a refusal.
     Down,
-    /// It is being fenced, or its log is being reconciled.
+    /// The replica is being fenced, or its log is being reconciled.
     Joining,
-    /// It is fetching missing records from another replica.
+    /// The replica is fetching missing records from another replica.
     CatchingUp,
     /// The replica receives each record directly from the engine.
     Streaming,
-    /// It cannot keep up with the writes, and is demoted to a learner where possible.
+    /// The replica cannot keep up with the writes, and is demoted to a learner where possible.
     Slow,
-    /// It has failed permanently.
+    /// The replica has failed permanently.
     Lost,
 }
 

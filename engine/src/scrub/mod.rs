@@ -39,7 +39,8 @@ pub const PART_SLOTS: u64 = 1024;
 const PART_MS: u64 = 400;
 /// A part is not halved below this: 1 MiB.
 const PART_SLOTS_MIN: u64 = 16;
-/// A snapshot's parts are this many times as long, because it needs no hold and owns few slots.
+/// The size of a snapshot's parts as a multiple of the head's. A snapshot needs no hold and owns
+/// few slots.
 const SNAPSHOT_PART_FACTOR: u64 = DIGEST_SLOTS / PART_SLOTS;
 /// The initial delay before slots are read again. It doubles after each walk without progress.
 const RETRY_MS: u64 = 100;
@@ -94,7 +95,7 @@ struct ScrubbedSnapshot {
     slots: u64,
 }
 
-/// A slot of a snapshot, or of the head, whose index follows those of the snapshots.
+/// A position in the scrub: a map index and a slot. The head's index follows the last snapshot's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     map: usize,
@@ -225,7 +226,7 @@ impl Scrub {
     pub fn compared(&mut self, walked: &WalkResult, took_ms: u64) {
         let snapshot = self.snapshots.get(self.from.map).copied();
         if let Some(deleted) = snapshot.filter(|_| walked.deleted) {
-            // Its children have inherited the slots that are not scrubbed yet.
+            // The deleted snapshot's children have inherited the slots that are not scrubbed yet.
             for child in self.snapshots.iter_mut().filter(|it| it.own.above == deleted.lsn) {
                 child.own.above = deleted.own.above;
             }

@@ -32,7 +32,7 @@ const CORRUPT_MAX: u64 = DIGEST_SLOTS;
 pub struct SnapshotSlots {
     /// The snapshot to read.
     pub id: SnapshotId,
-    /// The LSN of its parent, or zero for all its slots.
+    /// The LSN of the snapshot's parent, or zero to select all slots.
     pub above: Lsn,
 }
 
@@ -110,11 +110,11 @@ pub struct WalkResult {
     pub at: Option<Lsn>,
     /// The number of slots that were compared.
     pub slots: u64,
-    /// The blocks and differences that were found in those slots.
+    /// The blocks and differences that were found in the compared slots.
     pub found: Comparison,
     /// For each replica, the reason why it was not read to the end, if any.
     pub errors: Vec<Option<String>>,
-    /// Whether one of those replicas is reachable but lags, and needs an engine to catch up.
+    /// Whether a replica in `errors` is reachable but lags, and needs an engine to catch up.
     pub behind: bool,
     /// No replica has the snapshot any more.
     pub deleted: bool,

@@ -38,7 +38,8 @@ pub(super) enum Route {
 /// Decides which replicas a shard's engines reach by calls. They reach all others by streams.
 pub(super) struct Reach {
     pub(super) node: NodeId,
-    /// The shard's disks, or `None` for a node's only shard, which also gets every later disk.
+    /// The shard's disks. `None` means that the node has only this shard, which owns all current
+    /// and future disks.
     pub(super) disks: Option<Vec<DiskId>>,
 }
 
@@ -149,7 +150,8 @@ impl AttachedVolume {
         })
     }
 
-    /// The members that belong on this shard: two while a replica moves between its disks.
+    /// Returns the members whose replica is on this shard. There are two while a replica moves
+    /// between the shard's disks.
     pub(super) fn local_specs(&self) -> impl Iterator<Item = MemberSpec> {
         let here = self.members.iter().filter(|member| matches!(member.route, Route::Here(_)));
         here.map(|member| member.spec)

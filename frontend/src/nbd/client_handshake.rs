@@ -64,7 +64,7 @@ pub struct AgreedExport {
 /// The server's refusal to serve the export to this client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportRefusal {
-    /// The type of its reply, such as `NBD_REP_ERR_UNKNOWN`.
+    /// The type of the server's reply, such as `NBD_REP_ERR_UNKNOWN`.
     pub kind: u32,
     /// The server's error message.
     pub reason: String,

@@ -57,7 +57,8 @@ mod feature {
 
 pub(super) const NAMESPACE_NOTICES: u32 = 1 << 8;
 pub(super) const ANA_NOTICES: u32 = 1 << 11;
-/// The queue size, contiguous queues, a ready timeout of 7.5 s, and the NVM command set.
+/// The `CAP` property: the queue size, contiguous queues, a ready timeout of 7.5 s, and the NVM
+/// command set.
 const CAPABILITIES: u64 = (QUEUE_ENTRIES_MAX as u64 - 1) | 1 << 16 | 15 << 24 | 1 << 37;
 /// The longest read of an I/O controller's log. It is twice the largest log, and bounds the
 /// responses that a host can leave unread.

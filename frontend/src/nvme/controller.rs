@@ -108,7 +108,8 @@ pub struct Controller {
     registrant: InitiatorNexus,
     decision: Option<Decision>,
     claim: Claim,
-    /// The confirmation of a reservation change, which takes the same steps as that of a claim.
+    /// The host's confirmation of a reservation change. It follows the same steps as the
+    /// confirmation of a write claim.
     confirmation: Claim,
     /// The earliest time for the next claim of a non-optimized path.
     claim_after: Instant,
@@ -220,7 +221,7 @@ impl Controller {
         self.queue(queue).read_buffers()
     }
 
-    /// Handles the `bytes` bytes that were read into those buffers.
+    /// Handles the `bytes` bytes that were read into the buffers from `read_buffers`.
     ///
     /// # Errors
     /// The controller has ended. The queue's remaining output tells the host why.
@@ -352,7 +353,7 @@ impl Controller {
         self.queue(queue).outbox.gather()
     }
 
-    /// Records that the first `bytes` bytes of those slices were sent.
+    /// Records that the first `bytes` bytes of the gathered output were sent.
     pub fn sent(&mut self, queue: u16, bytes: usize) {
         // Keep Alive commands must not hide a host that has stalled while holding memory.
         self.budget.moved(if queue == 0 { 0 } else { bytes });

@@ -45,14 +45,15 @@ pub use registry::{CONTROLLERS_MAX, ControllerHandle, ControllerSlot, Controller
 pub use reservations::{ConditionalChange, ConditionalRegistry, SharedReservations};
 pub use serve::serve;
 
-/// The I/O queues of a controller. One thread serves all of them, so more would only cost memory.
+/// The maximum number of I/O queues per controller. One thread serves all of them, so more would
+/// only cost memory.
 const IO_QUEUES_MAX: u16 = 4;
-/// The outstanding commands of a queue, which is the default of Linux.
+/// The maximum number of outstanding commands per queue, which matches Linux's default.
 const QUEUE_ENTRIES_MAX: usize = 128;
-/// The data of one command. Hosts split larger requests.
+/// The maximum transfer size of one command. Hosts split larger requests.
 const TRANSFER_BYTES_MAX: usize = 1 << 20;
-/// The data inside a command capsule, enough for a database page. Such data cannot wait for memory,
-/// so a full queue may overcommit the pool by 2 MiB.
+/// The maximum data inside a command capsule, enough for a database page. Such data cannot wait for
+/// memory, so a full queue may overcommit the pool by 2 MiB.
 const CAPSULE_DATA_BYTES_MAX: usize = 16 << 10;
 /// The id of a subsystem's only namespace, and of its ANA group.
 const NAMESPACE_ID: u32 = 1;

@@ -9,9 +9,11 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The controllers of one volume on one node, which is the size of the node's range of ids.
+/// The maximum number of controllers per volume on one node. Each node has a range of this many
+/// controller ids.
 pub const CONTROLLERS_MAX: u16 = 32;
-/// The number of such ranges, counted from 1, below the reserved controller ids.
+/// The number of per-node id ranges that fit below the reserved controller ids. Ranges are numbered
+/// from 1.
 pub const ID_RANGES: u16 = 0xfff0 / CONTROLLERS_MAX - 1;
 
 /// An I/O queue that is being handed over to the shard.
@@ -24,8 +26,8 @@ pub(super) struct ArrivingQueue {
 #[derive(Default)]
 struct Entries {
     open: BTreeMap<(VolumeId, u16), (Host, ControllerHandle)>,
-    /// Ids are allocated round-robin. Linux rejects an id that its controller for the node's
-    /// previous address still holds, so its next attempt must get a different one.
+    /// The next id to try. Ids are allocated round-robin, because Linux rejects an id that it still
+    /// uses for the node's previous address, and its retry must get a different id.
     next: u16,
 }
 

@@ -203,8 +203,8 @@ impl RelayCore {
         }
     }
 
-    /// Fails the requests whose I/O timeout has expired. It runs from the later of the request's
-    /// arrival and `away`, when the engine became unreachable.
+    /// Fails the requests whose I/O timeout has expired. The timeout runs from the later of the
+    /// request's arrival and `away`, when the engine became unreachable.
     pub(super) fn expire(&mut self, now: Instant, away: Instant) {
         for slot in 0..self.requests.len() {
             let Some(flight) = &self.requests[slot] else { continue };
@@ -306,8 +306,8 @@ impl RelayCore {
         connection.inbox.read_buffers(arriving)
     }
 
-    /// Records that `bytes` bytes were read into those buffers, and completes the requests that are
-    /// now fully answered.
+    /// Records that `bytes` bytes were read into the buffers from `read_buffers`, and completes the
+    /// requests that are now fully answered.
     ///
     /// # Errors
     /// The connection is unusable and must be closed.

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, ops::Range};
 const RUNS_MAX: usize = 4096;
 /// A query looks ahead by this multiple of its run's length.
 const GROWTH: u64 = 4;
-/// The cap on that lookahead. It costs a few microseconds and one or two block map leaves.
+/// The cap on a query's lookahead. It costs a few microseconds and one or two block map leaves.
 const GROWTH_BYTES_MAX: u64 = 2 << 20;
 
 /// A cache of byte ranges known to be mapped, valid until the next discard.
@@ -57,7 +57,8 @@ impl MappedCache {
                 (run.end, bytes.max(GROWTH_BYTES_MAX.min(GROWTH.saturating_mul(run.end - start))))
             }
         };
-        // Always query the device, so that the cache never answers for one that lost its volume.
+        // Always query the device, so that a device that has lost its volume fails instead of
+        // answering from the cache.
         let start = start.min(last.start);
         StatusQuery { from, asked: start..last.end.min(start + bytes), discards }
     }

@@ -48,10 +48,11 @@ pub(super) struct NexusState {
     pub(super) prevents_removal: Cell<bool>,
     /// The access that persistent reservations grant to this nexus.
     rights: Cell<AccessRights>,
-    /// The number of its own reservation changes in flight. They raise no unit attention for it.
+    /// The number of reservation changes that this nexus has in flight. A nexus gets no unit
+    /// attention for its own changes.
     pub(super) changes: Cell<u32>,
     pub(super) decisions: RefCell<Vec<Decision>>,
-    /// The task management functions of other nexuses that abort this one's tasks.
+    /// The task management functions of other nexuses that abort this nexus's tasks.
     pub(super) clearings: RefCell<Vec<Rc<PendingFunction>>>,
     /// The device session. `asked` counts its requests in flight.
     pub(super) session: RefCell<Rc<Session>>,

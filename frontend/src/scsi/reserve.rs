@@ -26,7 +26,7 @@ pub enum DecisionError {
     Unavailable,
 }
 
-/// Bytes of the parameter list; additional ones would name other initiators.
+/// The length of the basic parameter list. A longer list would name other initiators.
 pub(super) const LIST_BYTES: usize = 24;
 /// `SPEC_I_PT`, `ALL_TG_PT` and `APTPL`, in the parameter list.
 const OTHER_INITIATORS: u8 = 0x08;

@@ -42,7 +42,7 @@ pub struct UnitIdentity {
 /// The initiator's end of a nexus (SAM-5, 4.5.4). Registrations belong to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Initiator {
-    /// Its name (iSCSI: the `InitiatorName` of the login, normalized).
+    /// The initiator's name (iSCSI: the `InitiatorName` of the login, normalized).
     pub name: String,
     /// Distinguishes the ports of one initiator (iSCSI: the ISID).
     pub isid: [u8; 6],
@@ -51,7 +51,7 @@ pub struct Initiator {
 /// A path to the logical unit through one node's target port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// Its relative port identifier, as in [`UnitIdentity::port`].
+    /// The target port's relative port identifier, as in [`UnitIdentity::port`].
     pub port: u16,
     /// The volume's engine runs on that node. Other nodes relay their requests.
     pub optimized: bool,

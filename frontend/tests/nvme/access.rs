@@ -11,7 +11,8 @@ use holdfast_frontend::nvme::{
 
 const SECRET: &str = "DHHC-1:01:YWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWF3F7HK:";
 const CONTROLLER_SECRET: &str = "DHHC-1:00:YmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmLUSf1H:";
-// The responses to a challenge of ones and to one of twos, computed with Python's `hmac`.
+// The expected responses to challenges filled with the bytes 1 and 2, computed with Python's
+// `hmac`.
 const RESPONSE: &str = "5a5cc1aa0bc32ff8ca68c702a405641d57c110c73a2d81af696534a4f8e0633d";
 const CONTROLLER_RESPONSE: &str =
     "4cb3ab163b6864c025b18d5221516e1bf8979fe5ab489677799bad2fddcd0f34";

@@ -1,4 +1,5 @@
-//! Frees what a replica's source has freed, when the replica's disk is too full to catch up.
+//! When a replica's disk is too full to catch up, frees the data that its source has already
+//! deleted.
 //!
 //! The deletions and discards that would make room come after the data that does not fit. The
 //! replica therefore drops the deleted snapshots, and scans the rest of the pass for tombstones. The
@@ -7,7 +8,8 @@
 use super::{DiskStoreCall, Puller, PullerAction};
 use holdfast_types::Lsn;
 
-/// A scan also transfers the data that it skips, so the pause after it is this many times as long.
+/// The pause after a scan, as a multiple of the scan's duration. Scans are expensive because they
+/// also transfer the data that they skip.
 const PAUSE_PER_SCAN: u64 = 10;
 
 /// The state of the scan for tombstones.
@@ -39,7 +41,7 @@ impl Puller {
         if let Some(opened) = self.opened.clone().filter(|_| !self.scans_for_discards()) {
             self.out.push(PullerAction::DiskStore(DiskStoreCall::DropDeleted(opened)));
         }
-        // A new replica would have to scan the whole volume.
+        // Skip the scan for a new replica, which would have to scan the whole volume.
         if self.discard_scan == DiscardScan::Allowed && self.above > Lsn::ZERO {
             self.discard_scan = DiscardScan::Running { since_ms: now_ms };
         }

@@ -6,8 +6,8 @@ use holdfast_wire::{
     snapshot::SourceMap,
 };
 
-/// The largest ratio of a pass to the one before. Beyond it, the engine slows the writes down or
-/// reports that the replica cannot keep up.
+/// The cap on the estimated size of a pass relative to the previous pass. Above this ratio, the
+/// engine throttles writes or reports that the replica cannot keep up.
 const PASS_RATIO_MAX: f64 = 2.0 / 3.0;
 
 /// What a replica has fetched since it fell behind.
@@ -35,12 +35,12 @@ pub(super) struct ProgressMeter {
     pub(super) total: CatchUpProgress,
     /// The bytes of earlier passes.
     bytes_before: u64,
-    /// The pass moves the log from the first of these LSNs to the second.
+    /// The log's last LSN before and after this pass.
     span: (Lsn, Lsn),
     /// The newest LSN that a source has reported.
     newest: Lsn,
     slots: u64,
-    /// The weights of the maps before the current one, of that one, and of those after it.
+    /// The weights of the finished maps, the current map and the remaining maps, in that order.
     weights: [f64; 3],
 }
 
@@ -79,7 +79,8 @@ impl ProgressMeter {
             [self.weights[0] + self.weights[1], weights.next().unwrap_or(1.0), weights.sum()];
     }
 
-    /// Counts a reply from a source at `applied`, after which `scanned` slots of the map are done.
+    /// Counts a reply from a source whose applied LSN is `applied`. `scanned` is the number of the
+    /// map's slots that are now done.
     pub(super) fn slots_received(&mut self, slots: &[SlotCopy], scanned: u64, applied: Lsn) {
         let blocks: u64 = slots.iter().map(|slot| u64::from(slot.mask.count_ones())).sum();
         self.total.replies += 1;
@@ -90,8 +91,8 @@ impl ProgressMeter {
         let done = (before + current * scanned.max(1) as f64 / self.slots as f64)
             / (before + current + after);
         let fetched = (self.total.bytes - self.bytes_before) as f64;
-        // The next pass brings the records that were written during this one. A first pass says
-        // nothing about their size, so they count as one block each.
+        // The next pass fetches the records written during the current pass. The first pass gives
+        // no estimate of record size, so assume one block per record.
         let covered = match self.bytes_before {
             0 => fetched / BLOCK_BYTES as f64,
             _ => records(self.span.0, self.span.1) * done,

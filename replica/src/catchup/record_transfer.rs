@@ -84,7 +84,7 @@ impl Puller {
         if !batch.is_empty() {
             self.append(batch);
         }
-        // The reservation follows the append, or it would take the slots that the batch counts on.
+        // Reserve after appending. Otherwise the reservation would take slots that the batch needs.
         if let Some(range) = to_reserve {
             self.call(DiskStoreCall::Reserve(range));
         }

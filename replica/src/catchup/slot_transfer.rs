@@ -40,7 +40,7 @@ impl Puller {
                 let cause = format!("the log ends at {last}, expected {}", self.last);
                 self.fail_source(&cause, now_ms);
             }
-            // Another call has superseded this one, so the puller retries.
+            // A newer `settle_all` call has superseded the puller's call, so the puller retries.
             Err(Refusal::Full) => self.fail_source("the replica is busy", now_ms),
             Err(refusal) => self.end(Err(refusal.into())),
         }

@@ -55,7 +55,7 @@ pub(super) enum ControlKind {
 pub(super) struct PendingControlOps {
     /// Operations that a checkpoint must persist because the WAL is damaged.
     by_checkpoint: Vec<ControlOp>,
-    /// How many of them the running checkpoint includes.
+    /// The number of operations in `by_checkpoint` that the running checkpoint includes.
     in_checkpoint: usize,
     /// Suspect replicas that are waiting to be reset.
     pub(super) resets: Resets,

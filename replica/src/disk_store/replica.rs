@@ -27,7 +27,7 @@ pub(super) struct Replica {
     pub(super) id: VolumeId,
     pub(super) replica: ReplicaId,
     pub(super) history: HistoryId,
-    /// Whether its blocks have authentication metadata.
+    /// Whether the replica's blocks have authentication metadata.
     pub(super) encrypted: bool,
     pub(super) log: VolumeLog,
     pub(super) index: SlotIndex,
@@ -35,18 +35,19 @@ pub(super) struct Replica {
     /// The map that a catch-up from a source with snapshots is filling.
     pub(super) pass: SinkPass,
     pub(super) suspect: bool,
-    /// Whether it was abandoned because of a damaged map page (see `lost_map`).
+    /// Whether the replica was abandoned because of a damaged map page (see `lost_map`).
     pub(super) map_lost: bool,
-    /// Whether its promised epoch is at least as high as any promise that it may have lost. This is
-    /// false only for a suspect replica that has not been given that bound (see `rejoin`).
+    /// Whether the replica's promised epoch is at least as high as any promise that it may have
+    /// lost. This is false only for a suspect replica that has not been given that bound (see
+    /// `rejoin`).
     pub(super) floored: bool,
     /// The highest epoch that an engine was promised since the disk was opened.
     pub(super) heard: Epoch,
     /// Whether the replica's creation is on stable storage.
     pub(super) created: bool,
-    /// Whether it is being deleted and rejects all requests.
+    /// Whether the replica is being deleted and rejects all requests.
     pub(super) closing: bool,
-    /// The WAL entry of its deletion, once that is logged.
+    /// The WAL entry of the replica's deletion, once that is logged.
     pub(super) deleted: Option<EntryId>,
     /// Slots fetched from a source may be as new as this LSN.
     pub(super) fetched: Lsn,
@@ -54,13 +55,13 @@ pub(super) struct Replica {
     pub(super) fetched_stored: Lsn,
     /// The replica's label ([`super::DiskStore::set_replica_label`]).
     pub(super) replica_label: Arc<[u8]>,
-    /// The charge of its unapplied records.
+    /// The charge of the replica's unapplied records.
     pub(super) totals: VolumeTotals,
-    /// When its hold ends.
+    /// The time at which the replica's hold expires.
     pub(super) held_until_ms: Option<u64>,
     /// The last acknowledgement sent.
     pub(super) acked: Option<Ack>,
-    /// Whether it is in the list of replicas to acknowledge.
+    /// Whether the replica is queued for an acknowledgement.
     pub(super) ack_due: bool,
 }
 

@@ -16,7 +16,8 @@ use holdfast_wire::{ClientLoad, DiskShare};
 /// At this interval, background work and deep volumes drop to their minimum, so that engines measure
 /// their latency with little interference. They remember that measurement for longer.
 const PROBE_EVERY_MS: u64 = 10_000;
-/// The length of such a probe, which covers two whole measurements of each engine.
+/// The length of the probe that runs every `PROBE_EVERY_MS`, which covers two whole measurements of
+/// each engine.
 const PROBE_MS: u64 = 400;
 
 /// The reported loads of one disk, and the decisions that follow from them.

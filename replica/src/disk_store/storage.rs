@@ -94,8 +94,8 @@ impl Storage {
         self.available().saturating_sub(self.claimed())
     }
 
-    /// Returns the lent slots that are unavailable to other users. While the data area can grow,
-    /// they can be replaced.
+    /// Returns the number of lent slots that other writers cannot use. This is zero while the data
+    /// area can still grow.
     fn claimed(&self) -> u64 {
         if self.store.is_at_limit() { self.lent } else { 0 }
     }
@@ -106,7 +106,7 @@ impl Storage {
         self.claimed() > tolerated
     }
 
-    /// Whether a catch-up may allocate a slot to replace a writable one.
+    /// Whether a catch-up may allocate a slot to replace a writable slot.
     pub(super) fn can_exchange(&self) -> bool {
         self.store.can_exchange(self.reserved_slots() + self.claimed())
     }

@@ -28,7 +28,8 @@ pub(super) enum IoPurpose {
     Snapshot = 9,
     /// A WAL read for many slots, identified by request.
     Readback = 10,
-    /// A write of data from such a read, identified by slot or by group of redirected blocks.
+    /// A write of data that a `Readback` read fetched, identified by slot or by group of redirected
+    /// blocks.
     ReadbackWrite = 11,
     /// A read of the blocks that a fetched slot keeps, identified by task and slot.
     FillRead = 12,

@@ -34,13 +34,13 @@ pub struct LogSpace {
 pub struct MapCacheUsage {
     /// The size up to which the cache grows.
     pub limit_bytes: u64,
-    /// Its current size.
+    /// The current size of the cache.
     pub used_bytes: u64,
     /// The size of the replicas' maps, without those of snapshots.
     pub map_bytes: u64,
     /// The client reads since the disk was opened that did not wait for a map leaf.
     pub hits: u64,
-    /// The client reads that waited for one.
+    /// The client reads that waited for a map leaf to load.
     pub misses: u64,
 }
 

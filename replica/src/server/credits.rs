@@ -76,7 +76,7 @@ pub(super) struct DiskCredits {
     span: u64,
     writers: u64,
     writers_before: u64,
-    /// The watched streams, and some that no longer need to be.
+    /// The watched streams. The list may include streams that no longer need watching.
     watched: Vec<ConnId>,
 }
 
@@ -169,7 +169,8 @@ impl ReplicaServer {
             if let AcceptedConn::Stream(stream) = accepted
                 && stream.disk == disk
             {
-                // At the start nothing is recalled yet, and at the end nothing is left.
+                // These two lines both start and end a recall: `recalled` is zero at the start, and
+                // `left.slots` is zero at the end.
                 lending.slots -= stream.line.recalled;
                 stream.line.recalled = std::mem::take(&mut stream.line.left.slots);
                 if stream.line.recalled > 0 && stream.is(FencePhase::Promised) {

@@ -15,10 +15,11 @@ use std::collections::BTreeMap;
 /// Maximum number of concurrent catch-ups per disk. The others wait in order. Each holds up to four
 /// 4 MiB replies in memory, and a few are enough to saturate a disk.
 pub(super) const PULLS_PER_DISK: usize = 4;
-/// The limit for a catch-up that continues an earlier one. It overtakes the others, because its
-/// backlog would grow back while it waited.
+/// The per-disk limit for catch-ups that continue an earlier catch-up. They bypass the queue,
+/// because their backlog would grow again while they waited.
 const CONTINUED_PER_DISK: usize = 2 * PULLS_PER_DISK;
-/// A catch-up that is ordered within this time after another has succeeded continues that one.
+/// A catch-up counts as a continuation if it is ordered within this time after the replica's last
+/// successful catch-up.
 const CONTINUES_MS: u64 = 10_000;
 /// Maximum number of sources for one catch-up. No replica set has more members.
 const SOURCES_MAX: usize = 16;
@@ -30,7 +31,7 @@ pub(super) struct Pulls {
     pulls: BTreeMap<ReplicaKey, Pull>,
     /// The catch-ups that may be continued, and until when.
     ended: BTreeMap<ReplicaKey, (CatchUpProgress, u64)>,
-    /// The times until which full replicas do not scan for discards again.
+    /// For each replica that ran out of space, the earliest time for its next discard scan.
     scans_paused_ms: BTreeMap<ReplicaKey, u64>,
     last_number: u64,
     last_link: u64,

@@ -65,7 +65,7 @@ pub(super) struct InboundStream {
     pub(super) generation: Generation,
     /// The last record received, or the replica's last record at the time of the fence.
     pub(super) received: Lsn,
-    /// The volume's size, as of that record.
+    /// The volume's size in blocks as of `received`.
     pub(super) blocks: u64,
     /// The outstanding requests, each with its disk store tag once it has been submitted.
     pub(super) asked: HashMap<RequestKey, Option<Tag>>,

@@ -45,7 +45,7 @@ pub(super) struct LeafCache {
     unused: Vec<u32>,
     hand: usize,
     limit: usize,
-    /// Numbers the time between two checkpoints, from one.
+    /// The number of the current interval between checkpoints, starting at 1.
     interval: u64,
     annexes: usize,
     dirty_annexes: usize,

@@ -5,8 +5,8 @@
 //! the child does not name, and the rest passes to the child. Its cursor is stored with the same
 //! checkpoint as the freed space, so it resumes after a crash and frees nothing twice.
 //!
-//! A child that is a head keeps changing. What it drops ahead of the cursor is left to the
-//! collector, and what it drops behind the cursor it frees itself
+//! A child that is a head keeps changing. The collector frees the space that the head drops ahead
+//! of the cursor, and the head itself frees the space that it drops behind the cursor
 //! ([`Volumes::inherited_upto`](super::forest::Volumes::inherited_upto)). A map is never collected
 //! together with its parent or child.
 
@@ -36,7 +36,7 @@ pub(super) struct Collector {
     has_more: bool,
     /// The maps that the next checkpoint drops.
     finished: BTreeSet<u32>,
-    /// The heads that may overwrite more slots once that checkpoint is durable.
+    /// The heads that may overwrite more slots once the next checkpoint is durable.
     heirs: Vec<u32>,
     /// The number of writes in flight that repair a snapshot's block.
     pauses: u32,
@@ -160,7 +160,8 @@ impl SlotStore {
             && !self.volumes.parent(index).is_some_and(has_begun)
     }
 
-    /// Collects the next leaf, or finishes the map. Returns the cost in shared leaves.
+    /// Collects the next leaf, or finishes the map. Returns the work done, where skipping one
+    /// shared leaf counts as 1.
     fn collect_step(&mut self, index: u32) -> Result<usize, NotReady> {
         let Some(frozen) = self.volumes.frozen(index) else {
             unreachable!("only frozen maps are collected")
@@ -198,7 +199,8 @@ impl SlotStore {
         self.volumes.dirty.insert(index);
     }
 
-    /// Frees a page that the map owns, or passes it to the child if that names it too.
+    /// Frees a page that the map owns, or transfers ownership to the child if the child refers to
+    /// the page too.
     fn release_page(&mut self, index: u32, child: Option<u32>, level: usize, at: u64) {
         let page_of =
             |index| self.volumes.get(index).map_or(PageRef::NONE, |it| it.map.page(level, at));

@@ -134,8 +134,8 @@ impl SlotStore {
         Ok(Some(self.unshared_space(key, inherited, heirs)))
     }
 
-    /// Returns the space in a loaded leaf that was born after `inherited` and that the same leaf of
-    /// no `others` names.
+    /// Returns the allocations in a loaded leaf that are newer than `inherited`, and that no map in
+    /// `others` refers to.
     pub(super) fn unshared_space(
         &mut self,
         key: LeafKey,
@@ -145,7 +145,8 @@ impl SlotStore {
         let others: Vec<_> = others.iter().map(|other| self.records_of((*other, key.1))).collect();
         let mut space = Vec::new();
         for (slot, record) in self.records_of(key) {
-            // Space never changes its address in the volume.
+            // An allocation never changes its volume address, so only the same record of another
+            // map can share it.
             let is_shared = |wanted: &Allocation| {
                 others.iter().any(|records| {
                     let at = records.binary_search_by_key(&slot, |(slot, _)| *slot);

@@ -113,7 +113,8 @@ impl SlotStore {
     fn scan_leaf(&mut self, index: u32) -> Result<bool, NotReady> {
         let parent = self.volumes.parent(index);
         let maps: Vec<u32> = [index].into_iter().chain(parent).collect();
-        // The end of a merge queues the child again.
+        // Skip the map while it or its parent is being freed. A finished merge queues the child
+        // again.
         let is_intact = maps.iter().all(|map| self.volumes.is_intact(*map));
         let next = self.volumes.get(index).and_then(|it| it.counts.next_leaf);
         let Some(from) = next.filter(|_| is_intact) else { return Ok(false) };

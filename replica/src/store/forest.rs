@@ -103,21 +103,21 @@ pub(super) struct Frozen {
     /// The map's pages were written by this checkpoint or earlier, and its children's own pages by
     /// later ones.
     pub(super) generation: u64,
-    /// The number of its pages.
+    /// The number of pages in the map.
     pub(super) pages: u64,
     pub(super) retention: Retention,
     /// Once the collector has begun, the leaves below this one are freed or belong to the child.
     pub(super) cursor: Option<u64>,
     pub(super) children: Vec<u32>,
     pub(super) residency: Residency,
-    /// The time of its last use, which decides when its interior pages leave memory.
+    /// The time of the map's last use, which decides when its interior pages are evicted.
     pub(super) used_ms: u64,
     /// The collector skips the map until this time, because a catch-up needs it.
     pub(super) pinned_until_ms: u64,
 }
 
 impl Frozen {
-    /// Whether its retention and its children keep it from being collected.
+    /// Whether the map's retention and its children prevent its collection.
     pub(super) fn is_kept(&self) -> bool {
         self.retention.keeps(self.children.len())
     }
@@ -243,7 +243,8 @@ impl Volumes {
     }
 
     /// Returns the birth LSN and the page generation up to which a map's leaf belongs to an
-    /// ancestor. Behind the cursor of a parent that is being collected, the grandparent decides.
+    /// ancestor. If the collector has already passed this leaf in the parent, the grandparent's
+    /// values apply.
     pub(super) fn inherited_upto(&self, index: u32, leaf: u64) -> (Lsn, u64) {
         let is_passed = |parent: &u32| {
             self.frozen(*parent).is_some_and(|it| it.cursor.is_some_and(|cursor| leaf < cursor))

@@ -117,7 +117,7 @@ pub struct FsckReport {
     pub volumes: Vec<VolumeSummary>,
     /// The number of frozen maps: snapshots, origins of clones, and deleted ones that are not freed.
     pub frozen_maps: u64,
-    /// The number of those that the collector has yet to merge or free.
+    /// The number of frozen maps that the collector has yet to merge or free.
     pub mergeable_maps: u64,
     /// Blocks compared with their checksum.
     pub blocks_checked: u64,

@@ -69,8 +69,8 @@ impl Growth {
         !self.running.is_empty()
     }
 
-    /// Records the completion of one range of a growth step. If a full step ran out of space, the
-    /// next one is small. If a small step did, growth waits for a retry.
+    /// Records the completion of one range of a growth step. After a full step runs out of space,
+    /// the next step is small. After a small step runs out of space, growth waits for a retry.
     fn complete(&mut self, nth: usize, fits: bool) -> GrowthStep {
         let Some(step) = self.running[nth].take() else { unreachable!("a range completed twice") };
         self.is_partial |= !fits;
@@ -146,7 +146,8 @@ impl SlotStore {
     /// are reallocated first, which keeps the file short.
     pub(super) fn flush_growth(&mut self, queue: &mut IoQueue) {
         let step = self.growth_step();
-        // Most reservations for shared slots are never used, so they may overlap the second step.
+        // Most reservations for shared slots are never used, so they count towards the second
+        // growth step of headroom.
         let needed = self.kept_free() + (STEPS_AHEAD * step).max(step + self.growth.reserved_slots);
         let plenty = self.slots.total(SlotState::Free) > needed;
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {

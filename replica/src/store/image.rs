@@ -261,7 +261,8 @@ impl CheckpointImage {
                 self.volumes.unlist(index);
             } else if self.volumes.frozen(index).is_some_and(|it| it.retention == Retention::Listed)
             {
-                // A snapshot of an earlier replica may have taken its name.
+                // A snapshot of an earlier replica may have taken this map's entry in the name
+                // index.
                 self.volumes.register(index);
             }
         }

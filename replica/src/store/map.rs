@@ -245,8 +245,8 @@ impl SlotStore {
         Some(self.load_event(map, key.0, LeafNo(key.1), failure))
     }
 
-    /// Returns the event for a finished load of the map at `index`. If its name has passed to
-    /// another map, a failure is not reported, and the waiters look again.
+    /// Returns the event for a finished load of the map at `index`. If `map` now refers to a
+    /// different index, a failure is not reported, and the waiters repeat their lookup.
     pub(super) fn load_event(
         &self,
         map: MapId,

@@ -222,7 +222,7 @@ pub(crate) struct SlotStore {
     allows_redirects: bool,
     /// The next leaf of each head that is being scanned for blocks to fold.
     fold_scans: BTreeMap<u32, u64>,
-    /// The checkpoint that stores the leaves which those scans have returned.
+    /// The checkpoint that will store the leaves that the fold scans have returned.
     folded_by: u64,
     volumes: Volumes,
     cache: LeafCache,

@@ -162,7 +162,7 @@ pub(super) fn seal_with_annex(
     crc
 }
 
-/// Why a page is invalid. A text names the page.
+/// Why a page is invalid. The string in a variant identifies the page.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadPage {
     #[error("{0} does not match its checksum")]

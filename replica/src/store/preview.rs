@@ -27,9 +27,9 @@ pub struct Deletion {
 /// A map that the deletion removes.
 #[derive(Debug)]
 struct Merge {
-    /// The map, and its heir if it has one. The names reveal that an index was reused.
+    /// The map, followed by its heir if it has one. Each `MapId` detects reuse of its index.
     maps: Vec<(u32, MapId)>,
-    /// The birth LSN and the page generation up to which its contents belong to an ancestor.
+    /// The birth LSN and the page generation up to which the map's contents belong to an ancestor.
     inherited: (Lsn, u64),
     next_leaf: u64,
 }

@@ -79,8 +79,8 @@ impl MapRecord {
         Some(self.redirects.get(i).map_or_else(|| phys.block(i), |redirect| redirect.block))
     }
 
-    /// Whether a successor as of `lsn` can keep this physical slot without writing to it, if it
-    /// keeps the blocks in `kept` and redirects those in `written`.
+    /// Whether an update at `lsn` can leave the physical slot unwritten, by keeping the blocks in
+    /// `kept` and redirecting the blocks in `written`.
     pub(crate) fn fits_redirects(&self, lsn: Lsn, kept: BlockMask, written: BlockMask) -> bool {
         self.phys.is_some()
             && (self.redirects.mask() & kept | written).count_ones() <= REDIRECTS_MAX

@@ -12,7 +12,8 @@
 use super::PhysSlot;
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS};
 
-/// The most redirected blocks in one slot. A further one merges the slot into a new physical slot.
+/// The maximum number of redirected blocks per slot. Beyond this, the slot is merged into a new
+/// physical slot.
 pub(crate) const REDIRECTS_MAX: u32 = 7;
 pub(super) const REDIRECTS_BYTES: usize = 88;
 const MASK_BYTES: usize = 2;

@@ -67,7 +67,7 @@ impl Removals {
         self.running.get(&index).is_some_and(|removal| removal.finished)
     }
 
-    /// Whether no read is in flight.
+    /// Whether no read is in flight and no leaf is waiting to be freed.
     pub(super) fn is_waiting(&self) -> bool {
         self.reads() == 0 && self.waiting.is_empty()
     }

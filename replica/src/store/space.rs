@@ -26,15 +26,17 @@ const _: () = assert!(
 /// The dirty page limit is at most the number of slots divided by this value, so that a small disk
 /// does not reserve more space for checkpoints than for data.
 const DIRTY_LIMIT_DIVISOR: u64 = 8;
-/// The lower bound on that limit. Below it, apply passes are too short to coalesce writes.
+/// The lower bound on the dirty page limit. With fewer pages, apply passes are too short to
+/// coalesce writes.
 const DIRTY_LIMIT_MIN: u64 = 64;
-/// The upper bound on that limit (32 MiB). A pass that needs more pages borrows free space for them.
+/// The upper bound on the dirty page limit (32 MiB). A pass that needs more pages borrows free
+/// space for them.
 const DIRTY_LIMIT_MAX: u64 = 8192;
 /// The fraction of free slots that can be promised. In the worst case, an isolated slot needs its
 /// own leaf and interior page (⅛ of a slot), so eight of nine free slots are promised.
 const PROMISED_OF: (u64, u64) = (8, 9);
-/// This fraction of the slots, up to 16 MiB, is never promised. A catch-up overwrites nothing in
-/// place, so on a full disk it replaces that many slots per checkpoint.
+/// This fraction of the slots, up to 16 MiB, is never promised. A catch-up writes whole slots to
+/// new locations, so on a full disk it replaces that many slots per checkpoint.
 const EXCHANGE_DIVISOR: u64 = 128;
 const EXCHANGE_SLOTS_MAX: u64 = 256;
 
@@ -122,8 +124,8 @@ impl SlotStore {
         Self::promised(self.slots.total(SlotState::Free).saturating_sub(self.kept_free()))
     }
 
-    /// Returns the pages that may be needed without any promise. A discard copies the shared pages
-    /// that it changes, and deleting a snapshot rewrites its catalogue page.
+    /// Returns the pages that may be needed without a reservation. A discard copies the shared
+    /// pages that it changes, and deleting a snapshot rewrites its catalogue page.
     fn copy_pages(&self) -> u64 {
         self.shared_pages + self.volumes.frozen_count()
     }

@@ -53,7 +53,7 @@ impl PageTree {
         Self { kind, owner, root, levels, dirty, leaves: 0 }
     }
 
-    /// Returns a tree with the same stored pages. This one must not be dirty.
+    /// Returns a tree with the same stored pages. `self` must not be dirty.
     pub(super) fn fork(&self) -> Self {
         assert_eq!(self.dirty_pages(), 0, "only stored pages are shared");
         Self { levels: self.levels.clone(), leaves: self.leaves, ..self.unloaded() }

@@ -10,7 +10,8 @@ use super::{
 use holdfast_types::{IdMap, ReplicaId, SnapshotId, VolumeId};
 use std::cell::LazyCell;
 
-/// The most layers that are reported for a replica. Newer ones count as its own data.
+/// The maximum number of layers reported for a replica. Newer layers count as the replica's own
+/// data.
 const LAYERS_MAX: usize = 64;
 
 impl Volumes {
@@ -105,7 +106,8 @@ impl SlotStore {
             live += maps.counts(index)?.owned - dropped;
             child = index;
         }
-        // Each redirected block of the head leaves one in a shared slot that only snapshots read.
+        // Each redirected block of the head supersedes a block in a shared slot, which only
+        // snapshots still read.
         let head = maps.named(volume).filter(|it| it.lineage.parent.is_some());
         let replaced = head.filter(|_| maps.parent(child).is_none()).map_or(0, |it| it.redirected);
         Some(unsigned(maps.frozen_blocks(volume)? - live.max(0)) + replaced)

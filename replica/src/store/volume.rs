@@ -115,8 +115,8 @@ impl VolumeState {
 
 /// A map with the state that its catalogue page stores.
 pub(super) struct StoredReplica {
-    /// For a frozen map, this is the replica that lists it, with the snapshot's LSN as `applied`
-    /// and the snapshot's label.
+    /// The replica's state. A frozen map stores the state of the replica that lists it, with the
+    /// snapshot's LSN as `applied` and the snapshot's label.
     pub(super) state: VolumeState,
     pub(super) map: PageTree,
     pub(super) removing: bool,

@@ -1,7 +1,7 @@
 //! Finds the holes in the runs of the log.
 //!
-//! Only its own index says how long a log object should be. The root keeps the total size of each
-//! group whose indexes have been read, so later checks need only the listing.
+//! A log object's expected size is stored only in its own index. The root keeps the total size of
+//! each group whose indexes have been read, so later checks need only the listing.
 
 use super::{Findings, Selection};
 use crate::{
@@ -23,7 +23,7 @@ const READS_MAX: usize = 6;
 /// size.
 const HOLES_MAX: usize = 200;
 
-/// The part of a listing that has these numbers.
+/// Returns the entries of a sorted listing whose object numbers are in `numbers`.
 pub(super) fn within(listed: &[(u64, u64)], numbers: Range<u64>) -> &[(u64, u64)] {
     let rest = &listed[listed.partition_point(|it| it.0 < numbers.start)..];
     &rest[..rest.partition_point(|it| it.0 < numbers.end)]
@@ -89,8 +89,8 @@ struct Listed {
 }
 
 impl Listed {
-    /// Compares the object's size with its index. If it is selected, also authenticates its data, and
-    /// returns the size of that.
+    /// Compares the object's size with its index. If the object is selected, also authenticates its
+    /// data and returns the data's size.
     async fn read(self, repository: &Repository) -> Result<u64> {
         let (target, (object, _)) = (&repository.target, repository.log_object(self.number).await?);
         let (name, bytes) = (object.name.clone(), object.byte_range(0..object.frames()));
@@ -108,7 +108,7 @@ impl Listed {
     }
 }
 
-/// The holes of `run`, with the positions that the readable objects beside them state.
+/// Returns the holes of `run`. Their boundaries come from the adjacent readable objects.
 async fn holes(
     repository: &Repository,
     run: &Run,

@@ -27,7 +27,7 @@ pub(crate) struct Inventory {
 }
 
 impl Inventory {
-    /// Lists the packs. The corrupt parts of those in `known` count as absent.
+    /// Lists the packs. The corrupt ranges recorded in `known` count as absent.
     pub(crate) async fn list(repository: &Repository, known: &[BadPack]) -> Result<Self> {
         let listed = repository.target.list(&repository.directory("packs"), "").await?;
         let sizes = listed.iter().filter_map(|(name, bytes)| Some((PackId::parse(name)?, *bytes)));
@@ -56,7 +56,8 @@ impl Inventory {
         }
     }
 
-    /// The digest term for `bytes` in the packs of `attempt`, which is a random number.
+    /// Returns the contribution of `bytes` pack bytes to the digest. The random `attempt` id serves
+    /// as the multiplier.
     pub(crate) fn weight(attempt: u64, bytes: u64) -> u64 {
         (attempt | 1).wrapping_mul(bytes)
     }
@@ -119,7 +120,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Examines `tree`, except for what it shares with `previous`, which was examined before.
+    /// Returns whether `tree` is intact. Skips the subtrees shared with `previous`, which was
+    /// already examined.
     pub(super) async fn is_intact(
         &self,
         tree: Option<ChunkRef>,
@@ -131,7 +133,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The damaged packs, and the data that was read and found intact.
+    /// Returns the damaged packs, and the number of data bytes that were read and found intact.
     pub(super) fn finish(self) -> (Vec<BadPack>, u64) {
         let state = self.state.lock();
         (state.packs.values().cloned().collect(), state.data_bytes)

@@ -1,5 +1,5 @@
-//! Continues from an earlier root when the newest one is lost, reinstates a promotion that was lost
-//! with it, and merges a lost root that is back.
+//! Handles the loss of the newest root: falls back to an earlier root, reinstates any lost
+//! promotion, and merges the lost root if it reappears.
 
 use super::{EMPTIED, Repository};
 use crate::{
@@ -9,11 +9,12 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The earlier roots that are tried. The collector leaves only eight.
+/// The maximum number of earlier roots to try. The collector keeps only eight.
 const CANDIDATES_MAX: usize = 64;
 
 impl Repository {
-    /// The newest readable root below `lost`, or an empty one, with a record of the loss.
+    /// Returns the newest readable root below `lost`, or else an empty root. The result records the
+    /// loss.
     pub(super) async fn fall_back(&self, lost: u64, error: Error) -> Result<Root> {
         let mut earlier = self.list_numbered("roots", 0).await?;
         earlier.retain(|(number, bytes)| *number < lost && *bytes != EMPTIED.len() as u64);
@@ -42,7 +43,8 @@ impl Repository {
         root: Arc<Root>,
         known: Option<Promotion>,
     ) -> Result<Arc<Root>> {
-        // Release 0.5 has made the last commit, and possibly a later promotion.
+        // Release 0.5 drops `promotion` when it commits, so this root may stem from a later
+        // promotion than `known`.
         let is_unordered = root.promotion.is_none() && root.taken_over.is_some();
         let is_forgotten = |it: &Promotion| it.generation > Promotion::rank(root.promotion);
         let Some(promotion) = known.filter(|it| is_forgotten(it) && !is_unordered) else {
@@ -59,7 +61,7 @@ impl Repository {
         Ok(Arc::new(next))
     }
 
-    /// Adds what the lost roots of `root` held, as far as they can be read again.
+    /// Merges the contents of lost roots that are readable again into `root`.
     pub(super) async fn merge_returned(&self, mut root: Arc<Root>) -> Result<Arc<Root>> {
         for number in root.damage.roots.clone().into_keys() {
             let read = unless_lost(self.read_root(number).await)?;
@@ -77,7 +79,8 @@ impl Repository {
     }
 }
 
-/// The collector has removed nothing since the loss, so whatever `root` lacks was never in it.
+/// Merges a lost root that has reappeared into `root`. The collector has removed nothing since the
+/// loss, so the merge cannot resurrect collected entries.
 fn merge(root: &mut Root, returned: Root) {
     root.owner = root.owner.or(root.promotion.map(|it| it.owner)).or(returned.owner);
     root.keep_ms = root.keep_ms.max(returned.keep_ms);

@@ -17,7 +17,7 @@ const IDLE_MS: u64 = 60_000;
 /// The contents of one log object.
 pub(super) struct Segment {
     pub(super) batch: Batch,
-    /// Its share of the volume's buffer.
+    /// The bytes that the segment takes from the volume's buffer budget.
     pub(super) bytes: u64,
     _permit: Option<OwnedSemaphorePermit>,
 }

@@ -19,7 +19,7 @@ const HANDOVER_POLL: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_secs(1);
 /// The root is read at least this often, to store a new retention and to notice a collected run.
 const ROOT_INTERVAL_MS: u64 = 600_000;
-/// The runs in a root beyond which those without a base are dropped.
+/// Once a root has this many runs, starting a new run drops an old run that has no base.
 const RUNS_MAX: usize = 1000;
 
 struct Uploader<'a> {
@@ -133,7 +133,8 @@ impl Uploader<'_> {
     ) -> Result<Option<(u64, Mark)>> {
         let repository = self.volume.repository().await?;
         let (run, end, sealed) = match attempt.clone() {
-            // The same bytes are sent again, by which a success that was not reported is recognised.
+            // Resend identical bytes, so that an earlier write whose response was lost is
+            // recognised as a success.
             Some(unknown) => {
                 repository.target.check().await?;
                 unknown
@@ -208,7 +209,8 @@ impl Uploader<'_> {
             }
             host.sleep(HANDOVER_POLL).await;
         };
-        // A check in another cluster has only the root to report damage in.
+        // A check in another cluster cannot notify this shipper, and reports damage only through
+        // the root.
         if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {
             self.rechecks = self.shipment.rechecks.fetch_add(1, SeqCst) + 1;
         }

@@ -9,7 +9,8 @@ use std::{ops::Range, time::Duration};
 
 /// A request may take this long, plus the time for its bytes at [`SLOWEST_RATE`].
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(30);
-/// In bytes per second. Three uploads at this rate fit a link of 2 Mbit/s.
+/// The slowest tolerated transfer rate, in bytes per second. Three uploads at this rate fit a link
+/// of 2 Mbit/s.
 const SLOWEST_RATE: u64 = 64 << 10;
 /// The library repeats a failed request this often, within about three seconds. Transfers then
 /// report the error and keep retrying.
@@ -98,7 +99,7 @@ impl Adapter {
     }
 }
 
-/// The error's text with those of its causes that it does not contain.
+/// Returns the error's message, followed by each cause that the message does not already include.
 pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let all = std::iter::successors(Some(error), |error| error.source());
     all.map(ToString::to_string).fold(String::new(), |text, cause| match text.contains(&cause) {

@@ -40,7 +40,7 @@ pub struct Location {
 /// How to authenticate to a store.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Credentials {
-    /// A directory needs none.
+    /// No credentials, as for a directory.
     None,
     /// The process's `AWS_*`, `GOOGLE_*` or `AZURE_*` variables, or else its machine's identity.
     Environment,

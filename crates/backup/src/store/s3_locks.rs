@@ -17,7 +17,7 @@ use object_store::{
 };
 use std::{ops::Range, time::Duration};
 
-/// The pause before a failed request is repeated. All repeats take about as long as the library's.
+/// The delay between retries. In total, the retries take about as long as those of `object_store`.
 const RETRY: Duration = Duration::from_millis(500);
 const COMPLIANCE: &str = "COMPLIANCE";
 

@@ -1,7 +1,8 @@
 //! Keeps a backup from referring to chunks that the store has lost.
 //!
-//! Reading every node of a tree would make a small backup of a large volume slow. A tree is therefore
-//! walked only if the listing of the packs differs from one that is known to have had all of them.
+//! Reading every node of a tree would make a small backup of a large volume slow. A tree is
+//! therefore walked only if the listing of the packs differs from a listing that is known to have
+//! contained all of the tree's packs.
 
 use super::{Job, plan};
 use crate::{
@@ -10,9 +11,9 @@ use crate::{
 use holdfast_types::mutant::{Mutant, active};
 
 impl Job<'_> {
-    /// Returns the writer to continue with. If its starting tree is damaged, it starts from an
-    /// empty one. It then reads all data, and uploads what its parent lacks. `known` is the root's
-    /// inventory.
+    /// Returns the writer to continue with. If the starting tree is damaged, the writer starts from
+    /// an empty tree, reads all data, and uploads the chunks that the parent backup lacks. `known`
+    /// is the root's inventory.
     pub(super) async fn checked_writer(
         &self,
         known: Option<(ChunkRef, u64)>,

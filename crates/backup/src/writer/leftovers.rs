@@ -3,8 +3,8 @@
 use crate::{Contents, Repository, Root, pack::PackId};
 
 impl Contents {
-    /// The number of the first packs of `attempt` that its checkpoint can refer to. A node is stored
-    /// after its children, so the top node is in the last of them.
+    /// Returns how many packs of `attempt`, counted from the first, its checkpoint can refer to. A
+    /// node is stored after its children, so the top node is in the last of those packs.
     pub(super) fn packs_of(&self, attempt: u64) -> u32 {
         let top = self.tree.filter(|top| top.pack.attempt == attempt);
         top.map_or(0, |top| top.pack.number.saturating_add(1))
@@ -12,8 +12,8 @@ impl Contents {
 }
 
 impl Root {
-    /// Closes the writers whose parent is gone, which would otherwise keep all its data. Their uploads
-    /// start again.
+    /// Closes the writers whose parent backup is gone, because they would keep all of the parent's
+    /// data from being collected. Their uploads start again.
     pub(crate) fn close_orphaned_writers(&mut self) {
         let trees: Vec<_> = self.backups.iter().map(|backup| backup.contents.tree).collect();
         self.close_writers(|writer| writer.parent.is_some() && !trees.contains(&writer.parent));

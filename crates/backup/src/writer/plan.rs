@@ -23,7 +23,7 @@ use std::{
 /// The limit on older packs that a rewritten leaf refers to. Chunks in its least used packs are
 /// uploaded again, which bounds a restore's requests and lets the collector delete sparse packs.
 const PACKS_PER_LEAF_MAX: usize = 16;
-/// The leaves that are downloaded ahead.
+/// The number of leaves that are prefetched.
 const LEAVES_AHEAD: usize = 16;
 
 /// A leaf in which something has changed.
@@ -41,7 +41,8 @@ impl LeafPlan {
         (self.index + 1) * LEAF_SLOTS
     }
 
-    /// The parent's chunk, if it has this data.
+    /// Returns the parent backup's chunk for `slot`, if the hash matches and its pack is not
+    /// evicted.
     pub(super) fn reusable(&self, slot: u64, hash: Hash) -> Option<ChunkRef> {
         self.parent.get(slot).filter(|it| it.hash == hash && !self.evicted.contains(&it.pack))
     }

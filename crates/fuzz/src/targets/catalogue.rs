@@ -47,7 +47,8 @@ mod mode {
 const COMMANDS_MAX: usize = 400;
 /// Bytes before the body of a snapshot.
 const HEADER_BYTES: usize = 20;
-/// A body is read as each of these: the first and the last positional format, and the tagged one.
+/// The snapshot versions as which a body is parsed: the first and last positional formats, and the
+/// tagged format.
 const BODY_VERSIONS: [u32; 3] = [2, 11, 12];
 /// The log index of the first entry that is applied after loading a snapshot.
 const INDEX: u64 = 1 << 40;

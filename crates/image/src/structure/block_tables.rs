@@ -15,7 +15,7 @@ fn entries(
 }
 
 pub(super) fn vdi(file: &mut Layout<'_>) -> io::Result<()> {
-    /// This entry marks a discarded block, and the next value an unallocated one.
+    /// The table entry of a discarded block. The next higher value marks an unallocated block.
     const DISCARDED: u64 = 0xffff_fffe;
     let header = file.table(0, SECTOR)?;
     let [kind, table, data, block, count] =

@@ -12,7 +12,7 @@ const CORRUPT: u64 = 1 << 1;
 const EXTERNAL_DATA: u64 = 1 << 2;
 const ZSTD: u64 = 1 << 3;
 const EXTENDED_L2: u64 = 1 << 4;
-// The parts of its table entries.
+// The bit fields of a qcow2 table entry.
 const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZERO: u64 = 1;

@@ -155,7 +155,8 @@ impl Drop for HeapBuffer {
 /// Length of the region of zeroes: one record's payload.
 const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
 
-/// Returns a mapping that is never written, because [`BufferRef::is_unique`] denies it.
+/// Returns the shared zero region. It is never written, because [`BufferRef::is_unique`] is always
+/// false for it.
 fn zeroes() -> &'static MmapRaw {
     static ZEROES: OnceLock<MmapRaw> = OnceLock::new();
     ZEROES.get_or_init(|| map(ZEROES_BYTES))

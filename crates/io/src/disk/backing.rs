@@ -65,7 +65,7 @@ pub enum BackingFault {
     Truncated {
         /// The file or device.
         path: PathBuf,
-        /// Its current length.
+        /// The current length of the file or device.
         bytes: u64,
         /// The length that the disk uses.
         needed_bytes: u64,

@@ -24,7 +24,7 @@ use std::{
 /// directory lock, so no live process should have the file open. A device that takes longer for one
 /// write has effectively failed.
 const FILE_BUSY_WAIT: Duration = Duration::from_secs(30);
-/// The interval between attempts during that wait.
+/// The interval between attempts to lock a busy file.
 const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// The bytes that allocation leaves free on a file system. Without them, a full disk could keep the

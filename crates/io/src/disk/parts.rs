@@ -18,7 +18,7 @@ use std::io;
 pub(super) struct PartLocation {
     pub(super) file: FileId,
     pub(super) offset: u64,
-    /// The bytes from that offset to the end of the part.
+    /// The bytes from the located byte to the end of the part.
     pub(super) bytes: u64,
 }
 

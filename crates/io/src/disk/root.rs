@@ -55,7 +55,7 @@ enum RootKind {
 pub(super) struct OpenFile {
     fd: OwnedFd,
     pub(super) name: String,
-    /// The path that it was opened by.
+    /// The path by which the file was opened.
     pub(super) path: PathBuf,
     pub(super) identity: FileIdentity,
     pub(super) read_only: bool,

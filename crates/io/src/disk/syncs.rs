@@ -19,7 +19,7 @@ pub(super) struct SyncCoalescer {
 struct FileSyncs {
     /// The operations that the sync in flight covers. The first one makes the system call.
     served: Vec<u32>,
-    /// The operations that arrived after it started, and need the next sync.
+    /// The operations that arrived after the current sync started, and need the next sync.
     waiting: Vec<u32>,
     failed: Option<Errno>,
 }

@@ -5,12 +5,12 @@
 //! One system call submits a batch ([`Disk::submit`]), and reading completions needs none. The
 //! ring's descriptor is readable while completions are pending.
 //!
-//! **Durable writes** carry RWF_DSYNC where that holds (see `filesystem`). The
-//! alternative, a write followed by an fdatasync, takes two requests, of which the
-//! second always runs on a kernel worker thread. `examples/durable_write.rs`
-//! measures both; on ext4 over virtio with a volatile write cache (Linux 6.18), 4 KiB
-//! overwrites: one in flight 127 µs median against 132, four in flight 18,800 a
-//! second against 15,000.
+//! **Durable writes** carry RWF_DSYNC where the file system honours it (see `filesystem`). The
+//! alternative, a write followed by an fdatasync, takes two requests, of which the second always
+//! runs on a kernel worker thread. `examples/durable_write.rs` measures both; on ext4 over virtio
+//! with a volatile write cache (Linux 6.18), 4 KiB overwrites with RWF_DSYNC have a median latency
+//! of 127 µs instead of 132 µs at queue depth 1, and reach 18,800 IOPS instead of 15,000 at queue
+//! depth 4.
 //!
 //! **Memory in flight.** The kernel reads and writes a buffer until the
 //! operation's completion has been seen. Until then the buffer is owned by the

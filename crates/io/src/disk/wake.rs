@@ -5,8 +5,8 @@ use crate::watch::watch;
 use std::{io, os::fd::OwnedFd};
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// A disk's [`wake_fd`](Disk::wake_fd) in the reactor of a tokio runtime. Holds
-/// a duplicate of it, so it may outlive the disk.
+/// A disk's [`wake_fd`](Disk::wake_fd) in the reactor of a tokio runtime. It holds a duplicate of
+/// the descriptor, and so may outlive the disk.
 #[derive(Debug)]
 pub struct DiskWake {
     fd: AsyncFd<OwnedFd>,

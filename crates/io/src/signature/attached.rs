@@ -26,7 +26,7 @@ impl DeviceInstance {
     /// Returns the instance of the block device at `path`, or the default value for any other file.
     ///
     /// # Errors
-    /// It cannot be opened.
+    /// The device cannot be opened.
     pub fn of(path: &Path) -> io::Result<Self> {
         let device =
             open(path, OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty())?;
@@ -79,7 +79,7 @@ struct BlkpgRequest {
 /// would remain usable, although their space now belongs to something else.
 ///
 /// # Errors
-/// Something uses one of them, or the caller is not root.
+/// A partition is in use, or the caller is not root.
 pub fn forget_partitions(device: &Path) -> io::Result<()> {
     let device = open(device, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     let mut tries = 0;

@@ -34,7 +34,7 @@ const RESIZABLE: u64 = 1 << 10;
 const STRUCTURE_BYTES: usize = 64;
 /// The device id that asks the kernel to choose a free one.
 const ANY_ID: u32 = u32::MAX;
-/// The requests that a device has in flight, which is as many as a loop device has.
+/// The device's queue depth, which matches that of a loop device.
 const DEPTH: u16 = 128;
 /// The largest read or write. Every request in flight has a buffer of this size.
 const REQUEST_BYTES_MAX: u32 = 256 << 10;
@@ -52,7 +52,8 @@ pub struct Params {
     pub block_bytes: u32,
     /// Whether the kernel refuses writes.
     pub read_only: bool,
-    /// Any number, by which [`Device::find`] tells this device from a later one with the same id.
+    /// An arbitrary number by which [`Device::find`] distinguishes this device from a later device
+    /// with the same id.
     pub owner: u64,
 }
 

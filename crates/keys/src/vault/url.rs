@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The name is part of a wrapped key, whose length is limited.
+/// The maximum length of a transit key's name, which must fit in a wrapped key.
 const NAME_BYTES_MAX: usize = 100;
 
 /// The URL of a transit key in Vault's API: `https://HOST:PORT/v1/MOUNT/keys/NAME`.

@@ -30,15 +30,15 @@ pub enum AdmissionRequest {
 pub struct Applicant {
     /// The join token that authorises the request.
     pub token: Token,
-    /// The cluster that it is bound to, if any.
+    /// The cluster that the joining node is bound to, if any.
     pub cluster: Option<ClusterId>,
     /// The id of the joining node.
     pub node: NodeId,
     /// The name of the joining node.
     pub name: String,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach the joining node.
     pub address: String,
-    /// Whether it is a compute node. The request's variant carries this.
+    /// Whether the applicant is a compute node. On the wire, the request's variant encodes this.
     #[serde(skip)]
     pub is_compute: bool,
 }

@@ -294,8 +294,8 @@ fn the_new_incarnation_exceeds_those_in_the_discarded_tail() {
     assert_eq!(five.rig.recover().unwrap().1.incarnation, 10);
 }
 
-/// The first sector of a frame arrives, the others do not; recovery discards it
-/// and is itself cut short, twice, while it writes to the same block.
+/// Only the first sector of a frame reaches the disk. Recovery discards the frame, and is itself
+/// interrupted twice while it writes to the same block.
 #[test]
 fn a_torn_frame_is_never_completed_by_what_recovery_writes() {
     const MASKS: [u8; 4] = [0xfe, 0x01, 0x00, 0xaa];

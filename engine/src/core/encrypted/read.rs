@@ -17,9 +17,9 @@ use holdfast_types::{
 };
 use holdfast_wire::BlockAuth;
 
-/// The number of inconclusive replies from one member before another is tried. An honest member
-/// causes one only if it applies a write to these blocks during the read and a further write
-/// commits.
+/// The number of inconclusive replies from one member before another is tried. A correct member
+/// sends an inconclusive reply only if it applies a write to these blocks during the read and a
+/// further write commits.
 const INCONCLUSIVE_MAX: u8 = 16;
 /// The number of forged copies that are reported individually. After that, only counts that are
 /// powers of two are reported.

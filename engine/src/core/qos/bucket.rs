@@ -23,7 +23,7 @@ pub(super) struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Sets the limit. A new one starts with a full bucket.
+    /// Sets the limit. A new limit starts with a full bucket.
     pub(super) fn configure(&mut self, rate: u64, burst: Duration) {
         let burst = burst.max(BURST_MIN);
         if (rate, burst) != (self.rate, self.burst) {

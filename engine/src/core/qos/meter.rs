@@ -16,8 +16,9 @@ const QUIET_REPORT_NS: u64 = 200 * MS;
 const QUIET_DEPTH: u32 = REQUEST_DEPTH / 10;
 /// Latency is averaged over at least this long.
 const LATENCY_NS: u64 = 100 * MS;
-/// The lowest latency is remembered for one to two such periods. Disks pause their background work
-/// more often than that, and a lasting change of the workload becomes the new baseline.
+/// The length of a baseline period. The lowest latency is remembered for one to two periods. Disks
+/// pause their background work more often than that, and a lasting change of the workload becomes
+/// the new baseline.
 const BASELINE_NS: u64 = 15_000 * MS;
 
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +32,7 @@ pub(super) enum Direction {
 pub(super) struct LoadSample {
     /// The mean depth, including the requests that waited for a share.
     pub(super) depth: u32,
-    /// The part of it that writes make up.
+    /// The part of `depth` that is due to writes.
     pub(super) write_depth: u32,
     pub(super) slowdown_percent: u32,
 }
@@ -42,7 +43,8 @@ struct Flow {
     depth: u32,
     /// The integral of `depth` over the report interval, in depth times nanoseconds.
     area: u64,
-    /// The same integral over the latency interval, and the depth of the requests that ended in it.
+    /// The integral of `depth` over the latency interval. The next field is the total depth of the
+    /// requests that ended in that interval.
     latency_area: u64,
     ended: u64,
     /// The lowest latency of the current and of the previous baseline period.

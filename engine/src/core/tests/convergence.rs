@@ -15,7 +15,7 @@ struct Returned {
     rig: TestEngine,
     /// The LSN of the member's last record.
     last: u64,
-    /// The target of its catch-up, and the number of records that it has yet to fetch.
+    /// The target of the member's catch-up, and the number of records that it has yet to fetch.
     pass: Option<(u64, u64)>,
 }
 
@@ -38,7 +38,7 @@ impl Returned {
         self.rig.core.status().find(|view| view.member == MemberId(2)).unwrap()
     }
 
-    /// Runs for a second, and returns the client's rate. That and the member's `speed` are
+    /// Runs for a second, and returns the client's rate. The result and the member's `speed` are
     /// percentages of the client's full rate.
     fn second(&mut self, speed: u64) -> u64 {
         let before = self.rig.core.commit_lsn().get();
@@ -114,7 +114,8 @@ fn writes_are_limited_only_as_far_and_as_long_as_a_member_needs_it() {
 
 #[test]
 fn a_member_that_cannot_keep_up_is_reported_and_left_behind() {
-    // The faster one catches up under a limit, and falls behind again without it.
+    // At the higher speed, the member catches up under a write limit, and falls behind again once
+    // the limit is lifted.
     for speed in [20, 50] {
         let mut member = Returned::new();
         assert!(member.until(speed, |view| view.slow) >= 24, "{speed}");
@@ -128,7 +129,7 @@ fn a_member_that_cannot_keep_up_is_reported_and_left_behind() {
 fn reconnecting_does_not_hide_that_a_member_is_too_slow() {
     let mut member = Returned::new();
     let is_reported = (0..20).any(|round| {
-        // Its passes alternate between a gain and a loss, and it reconnects after each.
+        // The member's passes alternate between a gain and a loss, and it reconnects after each.
         (0..[10, 40][round % 2]).for_each(|_| _ = member.second(0));
         member.last += [30_000, 10_000][round % 2];
         member.rig.member_down(2);

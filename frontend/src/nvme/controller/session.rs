@@ -18,7 +18,7 @@ use std::{
 /// The tag of a claim's request, which no task has.
 const CLAIM_TAG: u64 = u64::MAX;
 /// A non-optimized path that has lost its claim waits this long before it claims again. If a host
-/// alternates between paths, the other one can complete its writes meanwhile.
+/// alternates between paths, the other path can complete its writes meanwhile.
 const RECLAIM_DELAY: Duration = Duration::from_millis(100);
 
 impl Controller {

@@ -62,7 +62,7 @@ pub(crate) struct ApplyBatch {
     slots: usize,
     /// The number of slots that discards and fresh-slot writes cover.
     freed: usize,
-    /// Whether the piece has slots only in order to fold their redirected blocks.
+    /// Whether the piece includes slots without new records, only to fold their redirected blocks.
     pub(super) has_folds: bool,
     /// The contents of `leaves` in address order, once the choice is complete.
     order: Vec<BatchLeaf>,
@@ -96,7 +96,8 @@ impl ApplyBatch {
         self.is_last = true;
     }
 
-    /// Returns the LSN up to which the piece applies a volume, or zero if it only folds slots of it.
+    /// Returns the LSN up to which the piece applies a volume, or zero if the piece only folds that
+    /// volume's slots.
     pub(crate) fn target(&self, at: VolIx) -> Lsn {
         let found = self.targets.binary_search_by_key(&at, |(volume, _)| *volume);
         found.map_or(Lsn::ZERO, |found| self.targets[found].1)
@@ -139,7 +140,8 @@ impl ApplyBatch {
         Some(found)
     }
 
-    /// Returns the next few slots, or `None` while those of the last call are still being started.
+    /// Returns the next few slots to prefetch, or `None` until all previously prefetched slots have
+    /// been started.
     pub(crate) fn slots_to_prefetch(&mut self) -> Option<(VolIx, SmallVec<[SlotNo; PREFETCHED]>)> {
         let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.given_out)?;
         let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);

@@ -26,9 +26,9 @@ use slab::Slab;
 
 /// Maximum number of payloads being read back at once (4 MiB).
 const CARRY_READS_MAX: usize = 16;
-/// Copies leave a segment divided by this value free for promises and epoch starts. With those,
-/// even a ring filled with copies by repeated crashes can be settled and emptied. With 64 MiB
-/// segments, that is space for 2048 frames.
+/// The fraction of a segment, as a divisor, that carry-forward leaves free for promises and epoch
+/// starts. A new engine needs those entries to settle and empty a ring that repeated crashes have
+/// filled with copies. With 64 MiB segments, the reserve holds 2048 frames.
 const KEPT_FOR_EPOCHS_DIVISOR: u64 = 8;
 
 /// The progress of carry-forward in the current pass.

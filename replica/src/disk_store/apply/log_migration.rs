@@ -37,9 +37,10 @@ use holdfast_types::{
 };
 use holdfast_wal::{RecoveryStart, Ring, RingConfig};
 
-/// Size of each zeroing write. The writes are durable, so no other flush waits for more than this.
-/// They run back to back on an idle disk, and on a busy one once per tick or as fast as clients
-/// fill the log. Under a heavy load, which needs the larger ring most, that takes one lap of it.
+/// Size of each zeroing write. The writes are durable, so no other flush waits for more data than
+/// this. An idle disk issues them back to back. A busy disk issues one per tick, or keeps pace with
+/// the clients' WAL writes, so under heavy load zeroing ends once clients have logged as much as
+/// the new ring holds.
 const ZEROES_BYTES: u64 = 256 << 10;
 /// The delay before preparation starts, which leaves a newly opened disk to more urgent work.
 const BEGIN_AFTER_MS: u64 = 3000;

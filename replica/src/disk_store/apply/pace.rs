@@ -49,14 +49,14 @@ pub(crate) const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// completes a WAL write.
 const APPLY_IN_FLIGHT_BACKGROUND: usize = 4;
 /// While the WAL has space, a group has at most this many writes for each entry of recent frames.
-/// That is enough to reduce the debt, and a light writer does not pay for a heavy one's backlog.
+/// That is enough to reduce the debt, and a light writer does not pay for a heavy writer's backlog.
 const WRITES_PER_ENTRY_MAX: usize = APPLY_IN_FLIGHT_BACKGROUND;
 /// The range of debt over which concurrency rises from its minimum to its maximum.
 const URGENT_DEBT: RangeInclusive<f64> = 1.0 / APPLY_AT_DIVISOR as f64..=0.47;
-/// The same ramp for actual WAL usage, regardless of debt.
+/// The range of actual WAL usage over which concurrency rises to its maximum, regardless of debt.
 const URGENT_TAKEN: RangeInclusive<f64> = 0.85..=0.95;
-/// The same ramp for [`ApplyPacer::fresh_passes_due`], because replaced slots stay allocated until a pass
-/// ends.
+/// The range of [`ApplyPacer::fresh_passes_due`] over which concurrency rises to its maximum.
+/// Replaced slots stay allocated until a pass ends.
 const URGENT_FRESH: RangeInclusive<f64> = 4.0..=12.0;
 /// Below this WAL usage, a pass that started while the disk was quiet pauses until it is quiet
 /// again.
@@ -107,7 +107,8 @@ impl ApplyPacer<'_> {
             || self.storage.store.dirty_bytes() >= self.storage.store.dirty_limit()
             || self.is_space_awaited() && (freeing || self.replicas.has_appliable())
             || self.is_apply_pass_awaited()
-            // The pause until the next tick lets a shutdown find the disk drained.
+            // Passes that only fold wait for the next tick, so that a shutdown can see the disk as
+            // drained between them.
             || self.may_fold()
                 && (self.is_space_awaited() || self.clock.now_ms() > self.apply_pass.checkpointed_ms())
             || self.has_snapshot_work() && !self.yields_to_clients()

@@ -95,11 +95,12 @@ pub(crate) struct ApplyPass {
     abandons_log: bool,
     draining: bool,
     checkpointed_ms: u64,
-    /// Whether anything has needed this pass to end, so that it must not pause for a light load.
+    /// Whether the pass has become urgent, and so must not pause under a light load.
     pub(crate) is_prompt: bool,
     /// The last entry that was durable when the pass last started writes.
     started_after: EntryId,
-    /// A decaying maximum of the entries that became durable between two such starts.
+    /// A decaying maximum of the number of entries that became durable between two groups of apply
+    /// writes.
     frame_entries: usize,
 }
 
@@ -134,7 +135,8 @@ impl ApplyPass {
         matches!(self.phase, ApplyPhase::Choosing | ApplyPhase::Applying)
     }
 
-    /// Whether slots may be written that have no records, so that a catch-up must wait.
+    /// Whether the pass may write slots that have no records, to fold them. A catch-up must wait
+    /// meanwhile.
     pub(crate) fn is_folding(&self) -> bool {
         self.phase == ApplyPhase::Applying && self.batch.has_folds
     }

@@ -35,14 +35,14 @@ const READ_AHEAD: usize = 2;
 
 /// Maximum size of one write of redirected blocks.
 const PACKED_BLOCKS_MAX: usize = 32;
-/// The token part of such a write.
+/// The token part that marks a write of redirected blocks.
 const PACKED: u32 = 1;
 
 /// A slot whose blocks have yet to be written.
 #[derive(Debug)]
 struct PlannedSlot {
     update: SlotUpdate,
-    /// The number of its runs that are not written yet, or of its blocks if they are redirected.
+    /// The number of the slot's unwritten runs, or of its unwritten blocks if they are redirected.
     left: u32,
     is_redirected: bool,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Readback {
     reads: Slab<SmallVec<[Transfer; READ_BLOCKS_MAX]>>,
     /// Verified data that waits to be written.
     ready: VecDeque<(Transfer, Buf)>,
-    /// Verified blocks to redirect, each with the key of its slot and its number there.
+    /// Verified blocks to redirect, each with its slot's key and its index within the slot.
     to_pack: VecDeque<(u32, usize, Buf)>,
     /// One pool block for each redirected block whose write has not started.
     pool_blocks: VecDeque<PhysBlock>,
@@ -85,7 +85,7 @@ pub(crate) struct Readback {
     /// Runs in `reads` and `ready`, and blocks in `to_pack`.
     ahead: usize,
     writes: usize,
-    /// Slots and runs added since the last time that none were left.
+    /// The number of slots and runs added since readback was last idle.
     added: (usize, usize),
 }
 

@@ -41,8 +41,8 @@ use slab::Slab;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// A slot is written here if that merges at least this many runs of the WAL into each write.
-/// `readback` would save its reads, but write each run separately.
+/// A slot bypasses `readback` if each of its writes would merge at least this many WAL runs.
+/// `readback` would need fewer reads, but would write each run separately.
 const RUNS_PER_WRITE_MIN: usize = 2;
 
 /// A slot that is being applied.

@@ -16,7 +16,7 @@ pub(super) struct ReadRun {
     pub(super) from: ReadSource,
     /// The index of the run whose disk request fetches this one.
     pub(super) fetched_by: usize,
-    /// The blocks that this run's request reads beyond the run.
+    /// The number of blocks beyond this run that its disk request also reads.
     pub(super) extra: u32,
 }
 

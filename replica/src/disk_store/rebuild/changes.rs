@@ -17,14 +17,15 @@ const ENTRIES_MAX: usize = 2 << 20;
 /// Beyond this many intervals, the oldest two are merged. Each sink needs two.
 const INTERVALS_MAX: usize = 4;
 
-/// The blocks that changed after one pass began, until the next one did.
+/// The blocks that changed between the start of one pass and the start of the next.
 #[derive(Debug)]
 struct Interval {
     since: Lsn,
     entries: BTreeMap<u64, [BlockMask; ENTRY_SLOTS as usize]>,
 }
 
-/// The intervals of one replica, oldest first. There are none unless it is a source.
+/// The change intervals of one replica, oldest first. The list is empty unless the replica is a
+/// catch-up source.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeTracker {
     intervals: Vec<Interval>,

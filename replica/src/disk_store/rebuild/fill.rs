@@ -321,7 +321,7 @@ impl FillHandler<'_> {
         }
     }
 
-    /// Frees the space of a plan that no map names.
+    /// Frees the space allocated for a plan that was never applied to the map.
     fn abandon(&mut self, plan: SlotFillPlan) {
         let store = &mut self.storage.store;
         match plan {

@@ -68,7 +68,7 @@ impl SinkPass {
 pub(crate) struct FillTarget {
     pub(crate) map: MapId,
     serial: u64,
-    /// The head's last revert.
+    /// The LSN of the head's last revert.
     since: Lsn,
 }
 
@@ -83,7 +83,8 @@ enum PassStep {
 #[derive(Debug, Default)]
 pub(crate) struct Passes {
     waiting: Vec<(Tag, VolIx, PassStep)>,
-    /// The full replicas that are to drop what their source has deleted.
+    /// The replicas that ran out of space, and must drop the snapshots that their source has
+    /// deleted.
     pub(super) deletions: Vec<(VolIx, SourceState)>,
     begun: u64,
 }
@@ -116,8 +117,8 @@ impl Replica {
     }
 }
 
-/// Gives a replica the head and the list of snapshots of its source, for the checkpoint that moves
-/// its log there.
+/// Gives a replica its source's head and snapshot list, ahead of the checkpoint that moves the log
+/// to the source's applied LSN.
 pub(crate) fn adopt_source_state(
     volume: &mut Replica,
     opened: &SourceState,

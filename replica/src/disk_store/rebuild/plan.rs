@@ -47,8 +47,8 @@ pub(super) fn needed<'a>(
     }
     let has_map = |map: &&FrozenMap| store.has_map(MapId::Frozen(map.id));
     let newest_held = maps.frozen.iter().rfind(has_map).map_or(Lsn::ZERO, |map| map.lsn);
-    // A new replica fetches the fork points, which clones share. Fetching one that is older than a
-    // map on this disk would store their common data twice.
+    // A new replica fetches the fork points, which clones share. Fetching a fork point that is
+    // older than a map on this disk would store their common data twice.
     let is_new_fork = |map: &FrozenMap| applied == Lsn::ZERO && map.lsn >= newest_held;
     let is_needed = |(at, map): &(usize, &FrozenMap)| match map.volume == volume.id {
         // A deleted snapshot is needed only so that its children share it.
@@ -69,8 +69,9 @@ pub(super) fn plan<'a>(volume: &Replica, opened: &'a SourceState, store: &SlotSt
     for (at, map) in ancestors(opened, maps.parent) {
         is_ahead[at] = map.lsn > complete;
     }
-    // The head can pass through each of its missing ancestors unless it is on another branch, has
-    // slots that are newer than one of them, or would duplicate one.
+    // The existing head can be filled and frozen as each missing ancestor in turn. That is
+    // impossible if the head is on another branch, has slots newer than an ancestor, or would
+    // duplicate a map on this disk.
     let in_place = (maps.since <= volume.log.applied() || mutant::active(Mutant::RevertMissed))
         && needed.iter().filter(|(at, _)| is_ahead[*at]).all(|(_, map)| {
             is_missing(map) && map.volume == volume.id && map.lsn >= volume.fetched

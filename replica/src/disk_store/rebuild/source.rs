@@ -261,7 +261,8 @@ impl Copier<'_> {
                 Err(ViewError::Miss) => return Ok(Some(slot)),
                 Ok(Some(mut view)) if view.lsn > slots.above => {
                     if slots.accepts_partial {
-                        // The sink can then share as many blocks with its snapshots as this replica.
+                        // Sending only the newer blocks lets the sink share as many blocks with its
+                        // snapshots as this replica does.
                         let newer = view.written_after(slots.above);
                         view.narrow(changes.map_or(newer, |changes| newer & changes.blocks(slot)));
                     }

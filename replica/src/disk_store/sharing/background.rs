@@ -13,17 +13,18 @@ use std::collections::VecDeque;
 pub(super) const RATE_MIN: u64 = 16 << 20;
 /// The highest paced rate. Its transfers have the size of unpaced ones.
 const RATE_MAX: u64 = 4 << 30;
-/// The rate falls while clients' mean latency exceeds this percentage of the normal one.
+/// The rate falls while clients' mean latency exceeds this percentage of their normal latency.
 pub(super) const SLOWDOWN_MAX_PERCENT: u64 = 175;
-/// Each tick moves the rate half of the way to where latency would be at that bound, if it were
-/// proportional to the rate. One interval may be slow for other reasons, so the step is bounded.
+/// The bounds on the new rate, as a percentage of the old rate. Each tick moves the rate halfway to
+/// the value that would yield `SLOWDOWN_MAX_PERCENT` if latency were proportional to the rate. The
+/// bounds limit the effect of an interval that is slow for other reasons.
 const STEP_PERCENT: std::ops::RangeInclusive<u64> = 70..=140;
 /// The size of a transfer is the current rate multiplied by this duration.
 const TRANSFER_US: u64 = 1000;
 /// Unused time is credited up to this much, which makes up for a late timer.
 const CREDIT_US: u64 = 3000;
-/// If a disk is too slow for such small transfers, they grow to make up for the delay at the
-/// guaranteed rate. This is the longest delay that is made up for.
+/// The longest delay that the pacer compensates for. If small transfers complete too slowly, the
+/// pacer enlarges them to sustain the guaranteed rate.
 const LATE_US_MAX: u64 = 100_000;
 
 /// What is known about the disk's clients.
@@ -32,7 +33,7 @@ pub(super) enum ClientState {
     Absent,
     /// There are requests but no reports, as from engines of an older release.
     Unknown,
-    /// Their latency, as a percentage of its lowest recent value.
+    /// The clients' latency, as a percentage of its lowest recent value.
     Slowed {
         percent: u64,
     },

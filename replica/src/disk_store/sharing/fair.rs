@@ -9,11 +9,12 @@ use holdfast_types::{IdMap, VolumeId};
 use holdfast_wire::{ClientLoad, REQUEST_DEPTH};
 use std::ops::RangeInclusive;
 
-/// The range of the *floor*: the depth that a volume keeps beside one of equal weight that always has
-/// one request in flight. Above its end, weights would have no effect at ordinary queue depths.
+/// The range of the *floor*: the queue depth that a volume is allowed when it competes with a
+/// volume of equal weight at queue depth 1. With a higher floor, weights would have no effect at
+/// ordinary queue depths.
 const FLOOR: RangeInclusive<u64> = 2 * REQUEST_DEPTH as u64..=32 * REQUEST_DEPTH as u64;
 /// The floor rises by one request per tick while the lightest volume's latency is within this
-/// percentage of the normal one, and is halved otherwise.
+/// percentage of its normal latency, and is halved otherwise.
 const SLOWDOWN_MAX_PERCENT: u64 = 115;
 /// A volume is limited only if it exceeds its share by more than this. Similar volumes would
 /// otherwise limit each other because of noise.

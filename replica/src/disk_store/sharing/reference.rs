@@ -3,7 +3,8 @@
 //! Engines report latency relative to its lowest recent value, which a noisy disk rarely reaches.
 //! Whatever they report while the loop is at its minimum has other causes, and counts as normal.
 
-/// A report covers the last two ticks, so the loop must be at its minimum for this many.
+/// The number of ticks for which the loop must be at its minimum before a report counts as normal.
+/// A report covers the last two ticks.
 const SETTLED_TICKS: u32 = 2;
 
 #[derive(Debug, Default)]

@@ -34,7 +34,8 @@ impl PendingOps {
         }
     }
 
-    /// Keeps the records above `applied` and up to `last`. Returns the pages of the others.
+    /// Keeps the records above `applied` and up to `last`. Returns the number of pages that were
+    /// reserved for the dropped records.
     #[must_use]
     pub(crate) fn keep(&mut self, applied: Lsn, last: Lsn) -> u64 {
         let stays = |lsn: Lsn| applied < lsn && lsn <= last;

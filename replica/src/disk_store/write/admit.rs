@@ -84,7 +84,8 @@ impl Appender<'_> {
         let Some(volume) = self.replicas.get(at) else {
             return Err(Refusal::Unknown);
         };
-        // Each slot is counted once for each number of barriers before it in this append.
+        // A slot needs new space after each barrier, so count it once per interval between
+        // barriers.
         let (mut lacking, mut barriers) = (BTreeSet::new(), 0);
         for record in new {
             let range = match &record.op {

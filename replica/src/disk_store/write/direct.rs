@@ -38,8 +38,8 @@ struct FreshWrite {
     ops: u32,
     /// The write's WAL entry, once it has one.
     entry: Option<EntryId>,
-    /// The next write, if it was merged entirely into an operation of this one and completes with
-    /// it.
+    /// The next write, if it was merged entirely into one of this write's operations and completes
+    /// with that operation.
     rider: Option<usize>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct FreshWrites {
 pub(crate) struct DurableFreshWrite {
     /// The WAL entry that can now be released.
     pub(crate) entry: Option<EntryId>,
-    /// The next write, which was in the same operation.
+    /// The next write, if it was merged into the same disk operation.
     pub(crate) rider: Option<usize>,
 }
 

@@ -59,7 +59,8 @@ impl ReserveHandler<'_> {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
         let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
-            // On such a disk, even overwriting a mapped slot would consume space.
+            // The underlying storage is nearly full, and even overwriting a mapped slot would
+            // consume space.
             return self.deny_reserve(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {

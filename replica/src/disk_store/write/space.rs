@@ -26,8 +26,8 @@ use holdfast_types::SlotNo;
 use holdfast_wal::EntryId;
 use holdfast_wire::{Credits, Refusal};
 
-/// Below these credits, the disk store reports every increase. They cover 32 of the largest client
-/// requests in slots, and one in the WAL.
+/// The credit levels below which the disk store reports every increase. The slots cover 32 of the
+/// largest client requests, and the WAL bytes cover one such request.
 const SHORT_SLOTS: u64 = 16384;
 const SHORT_WAL_BYTES: u64 = 32 << 20;
 

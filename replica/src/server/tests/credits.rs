@@ -176,7 +176,7 @@ fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
     let mut busy = Engine { conn: 2, epoch: 5, session: 1, last: 0, last_epoch: 0 };
     let _ = credit_updates(&mut rig);
     rig.now_ms += CREDITS_EVERY_MS;
-    // The other volume halves the idle one's share, which would be worth an update.
+    // The second volume halves the idle volume's share, which would normally trigger an update.
     rig.send(2, ToReplica::Append(Append { volume: other, ..busy.append(vec![write(0, 1, 1)]) }));
     rig.server.event(crate::Event::CreditsGrew, &mut rig.disk_store, rig.now_ms);
     let updates = credit_updates(&mut rig);
