@@ -179,7 +179,7 @@ impl LocalDatabase {
 
 impl Drop for BindMount {
     fn drop(&mut self) {
-        // It may never have been mounted.
+        // The directory may never have been mounted.
         let _ = tools::run(&mut command!("umount", "--lazy", self.0.path()));
     }
 }

@@ -73,7 +73,7 @@ pub enum Nodes {
 /// How to start a daemon.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its data directory.
+    /// The directory in which the daemon keeps its data.
     pub data_dir: PathBuf,
     /// How many nodes, and where they serve.
     pub nodes: Nodes,

@@ -70,7 +70,7 @@ impl<'a> Device<'a> {
         id.ok_or_else(|| Error::Server("the device has no helper process".to_owned()))
     }
 
-    /// Waits until its link is in `state`.
+    /// Waits until the device's link is in `state`.
     ///
     /// # Errors
     /// The wait times out. The error includes the current state.
@@ -91,8 +91,8 @@ impl<'a> Device<'a> {
         self.cluster.here(&["device", "detach", &self.volume]).map(drop)
     }
 
-    /// Whether its mounted ext4 is frozen. A freeze clears the journal's "needs recovery" flag in the
-    /// superblock, and a thaw sets it.
+    /// Whether the device's mounted ext4 is frozen. A freeze clears the journal's "needs recovery"
+    /// flag in the superblock, and a thaw sets it.
     ///
     /// # Errors
     /// `dumpe2fs` cannot be started.

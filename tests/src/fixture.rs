@@ -48,7 +48,7 @@ impl Fixture {
         })
     }
 
-    /// URI over TCP.
+    /// The volume's NBD URI over TCP.
     ///
     /// # Panics
     /// The daemon was started without TCP.
@@ -58,7 +58,7 @@ impl Fixture {
         uri
     }
 
-    /// URI over its unix socket.
+    /// The volume's NBD URI over the daemon's Unix socket.
     #[must_use]
     pub fn unix(&self) -> &str {
         &self.serving.unix

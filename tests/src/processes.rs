@@ -14,7 +14,7 @@ const POLL_MS: u64 = 10;
 pub struct Process {
     /// The process id.
     pub id: u32,
-    /// Its command line.
+    /// The process's command line, one argument per entry.
     pub args: Vec<String>,
 }
 

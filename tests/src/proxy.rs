@@ -51,7 +51,7 @@ impl Proxy {
         Ok(Proxy { address, impairment, listener })
     }
 
-    /// The address at which it listens.
+    /// The address at which the proxy listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address

@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// What a program printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToolOutput {
-    /// Its exit code; -1 when a signal ended it.
+    /// The program's exit code, or -1 if a signal ended it.
     pub code: i32,
     /// Standard output.
     pub out: String,

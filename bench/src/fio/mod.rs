@@ -55,8 +55,8 @@ pub(crate) enum Length {
     /// This many requests on each connection, but at most one pass.
     Requests(u64),
     Seconds(f64),
-    /// Both minimums, or else the maximum. fio cannot require both, so it reports its progress
-    /// every second and is interrupted.
+    /// Until both `bytes` and `seconds` are reached, but at most `seconds_max`. fio cannot require
+    /// two minimums, so it reports its progress every second and is interrupted.
     Written {
         bytes: u64,
         seconds: f64,

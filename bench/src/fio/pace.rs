@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn reads_the_logs() {
-        // As fio 3.33 writes them.
+        // These lines have the format of fio 3.33.
         let lat = "1, 28404, 1, 0, 0\n2, 656, 1, 0, 0\n7, 6473, 1, 0, 0\n";
         assert_eq!(moments(lat).unwrap(), [1, 2, 7]);
         let hist = "1001, 1, 4096, 0, 2663, 239, 57\n2003, 1, 4096, 2, 2458, 0, 0\n";

@@ -42,13 +42,13 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
         pgbench(nodes, options, table)?;
     }
     if ["reads", "restart", "unshared-writes"].iter().any(|row| options.wants(row)) {
-        // A second cluster has the many snapshots, so that the two sides can take turns.
+        // The snapshots go on a second cluster, so that runs with and without them can alternate.
         many([nodes, &Nodes::filled(dir, 1, options)?], options, table)?;
     }
     Ok(())
 }
 
-/// Returns the rate of random writes, and the bytes that a replica writes for each of their bytes.
+/// Returns the IOPS of random writes, and each replica's write amplification.
 fn writes(nodes: &Nodes, options: &Options) -> Result<(f64, f64)> {
     let (fio, used) = usage(&nodes.processes()?, || {
         let fio = Fio::run(WRITES, &nodes.target(VOLUME, 0)?, Length::Seconds(options.seconds))?;
@@ -138,7 +138,8 @@ fn pgbench(nodes: &Nodes, options: &Options, table: &mut Table) -> Result<()> {
     database.remove()
 }
 
-/// Gives both clusters the same writes, and the second a snapshot after every few.
+/// Sends both clusters the same writes. The second cluster also takes a snapshot after every few
+/// writes.
 fn many(clusters: [&Nodes; 2], options: &Options, table: &mut Table) -> Result<()> {
     const CHANGES: u32 = 4;
     const RESTARTED: usize = 2;

@@ -35,11 +35,11 @@ impl fmt::Display for RequestOrigin {
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Its name in the audit log.
+    /// The caller's name in the audit log.
     pub name: String,
-    /// Its permissions.
+    /// The role that determines which operations the caller may use.
     pub role: Role,
-    /// The name of a `user` token's volume, unless that was deleted.
+    /// The name of the volume that a `user` token is limited to, unless the volume was deleted.
     pub volume: Option<String>,
 }
 

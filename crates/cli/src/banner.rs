@@ -37,7 +37,7 @@ pub(crate) struct ServedVolume<'a> {
     pub(crate) tcp: Option<SocketAddr>,
     /// The volume's iSCSI URL, if it has one.
     pub(crate) iscsi: Option<String>,
-    /// Its NVMe subsystem, if it is served over NVMe.
+    /// The volume's NVMe subsystem, if it is served over NVMe.
     pub(crate) nvme: Option<NvmeSubsystem>,
     /// The Unix socket of the NBD server.
     pub(crate) unix: &'a Path,

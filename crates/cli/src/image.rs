@@ -12,7 +12,8 @@ use holdfast_types::BLOCK_BYTES;
 use std::{fs::File, io, pin::pin, thread};
 use tokio::sync::{mpsc, oneshot};
 
-/// The chunks between a stream's thread and the volume, which let both work at the same time.
+/// The number of chunks that are queued between the stream's thread and the volume, so that both
+/// can work concurrently.
 const QUEUED_CHUNKS: usize = 2;
 
 /// Copies an image to a volume of `size_bytes` that reads as zeroes.
@@ -109,7 +110,8 @@ async fn write(
         && queue.send(piece).await.is_ok()
     {}
     drop(queue);
-    // The queue also closes after a failure, so its thread must not complete the image.
+    // The image is finished here and not by the writer thread, which also sees the queue close
+    // after a failure.
     let writer = written.await?;
     on_thread(move || writer.finish(size_bytes)).await
 }

@@ -1,5 +1,5 @@
-//! What a data directory holds: the data of one node, or a directory for each node of a
-//! quick start. One is never used as the other.
+//! What a data directory holds: the data of one node, or a directory for each node of a quick
+//! start. The two layouts are not interchangeable.
 //!
 //! A quick start's directory holds the file `nodes`, which contains the number of nodes, and the
 //! data directories `node1`, `node2` and so on. The file is written first. A missing node directory

@@ -92,8 +92,9 @@ fn trim(volume: &str, is_ours: impl Fn(&ListedDevice, &Path) -> bool) -> Result<
     }
 }
 
-/// Waits for a running step, and prevents further ones while the result lives. A step does not take
-/// the lock of changes, because its I/O may be waiting for a new helper, whose start needs that lock.
+/// Waits for a running trim step, and blocks further steps while the returned lock is held. Trims
+/// do not use the lock for device changes, because their I/O may be waiting for a new helper, which
+/// needs that lock to start.
 pub(crate) fn suspend(volume: &str) -> Option<Lock> {
     let until = Instant::now() + STEP_WAIT_MAX;
     loop {

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 /// By default, the autoscaler deletes a node only after it has been idle for ten minutes.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";
-/// Records that Holdfast set the other annotation, and may therefore remove it.
+/// Records that Holdfast set the `SCALE_DOWN_DISABLED` annotation, and may therefore remove it.
 const HOLDS_DATA: &str = "csi.holdfast.internal/holds-data";
 
 pub(crate) async fn run(kube: &Client, client: &holdfast_api::client::Client) -> Infallible {

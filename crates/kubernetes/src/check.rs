@@ -90,7 +90,7 @@ impl Check {
 /// Names some of the snapshots, which outlive their volumes, if there are any.
 async fn remaining_snapshots(client: &Client) -> Result<Option<String>, Error> {
     let snapshots = match client.snapshots(SnapshotFilter::default()).await {
-        // A node of an earlier release has none.
+        // A node of an earlier release has no snapshots.
         Err(ClientError::Refused(body)) if body.reason == Reason::NoPath => return Ok(None),
         page => page?.snapshots,
     };

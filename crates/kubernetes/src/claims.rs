@@ -87,7 +87,7 @@ async fn reconcile(
         }
     }
     let handles = stored.keys().cloned().chain(wanted.keys().map(ToString::to_string));
-    // A handle without an id names the same volume as a stored one with an id.
+    // A wanted handle `NAME` refers to the same volume as a stored handle `NAME.ID`.
     let is_renamed = |handle: &str| {
         let bare = handle.split_once('.').map(|(name, _)| name);
         !wanted.contains_key(handle) && bare.is_some_and(|name| wanted.contains_key(name))

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const FOUNDER: &str = "founder";
 /// The key that exists if new nodes need a join token. Earlier releases never wrote it.
 const SECURE: &str = "secure";
-/// Takes the place of a lot if the cluster is older than the ConfigMap.
+/// The value of `FOUNDER` if the cluster is older than the ConfigMap.
 const EXISTING: &str = "the cluster already exists";
 
 /// The ConfigMap's data.
@@ -22,11 +22,12 @@ pub(crate) type Record = BTreeMap<String, String>;
 pub(crate) struct Candidate<'a> {
     pub(crate) name: &'a str,
     pub(crate) lot: &'a str,
-    /// Its data belongs to a cluster.
+    /// The node's data belongs to a cluster.
     pub(crate) is_member: bool,
-    /// For a member, its cluster is secure. Otherwise, a cluster that it forms is to be secure.
+    /// For a member, whether its cluster is secure. For a new node, whether it would form a secure
+    /// cluster.
     pub(crate) secure: bool,
-    /// It has the devices that it needs.
+    /// The node has the devices that it needs.
     pub(crate) can_start: bool,
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct Peers<'a> {
     pub(crate) nodes: Vec<&'a str>,
     /// How many pods the DaemonSet needs.
     pub(crate) expected: usize,
-    /// A pod is past this decision.
+    /// At least one pod has already passed the founder decision and started.
     pub(crate) any_started: bool,
 }
 

@@ -25,7 +25,7 @@ pub struct Rebind {
     pub claim: Option<String>,
     /// Selects only this volume.
     pub volume: Option<String>,
-    /// Changes nothing.
+    /// Only reports what would be done.
     pub dry_run: bool,
 }
 
@@ -67,7 +67,7 @@ pub enum RebindError {
     /// The PersistentVolume of this name belongs to another volume.
     #[error("the PersistentVolume {0} belongs to another volume; delete one of the two")]
     NameTaken(String),
-    /// This other volume has recorded the same claim.
+    /// Another volume, named here, has recorded the same claim.
     #[error("volume {0} has had the same claim; choose one with --volume")]
     Ambiguous(String),
     /// The volume has clients, and is attached to these nodes.
@@ -106,7 +106,8 @@ impl ExistingObjects {
         })
     }
 
-    /// A claim that still waits for its first pod is not taken, and binds to the old volume.
+    /// Whether the recorded claim exists and has or awaits another volume. A claim that still waits
+    /// for its first pod is not taken, and binds to the old volume.
     fn is_claim_taken(&self, record: &Record) -> bool {
         let is_it = |it: &&PersistentVolumeClaim| {
             record.is_of(it.metadata.namespace.as_deref(), it.metadata.name.as_deref())

@@ -23,13 +23,13 @@ pub struct Restore {
     pub claim: Option<String>,
     /// Restores only the claims of the Holdfast cluster with this id.
     pub cluster: Option<String>,
-    /// Changes nothing.
+    /// Only reports what would be restored.
     pub dry_run: bool,
     /// Placement settings that replace the stored ones.
     pub overrides: RestoreVolume,
 }
 
-/// What became of a claim, or of a stored volume that has none.
+/// The outcome of restoring one claim, or one stored volume without a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredClaim {
     /// `claim NAMESPACE/NAME`, or `volume NAME`.
@@ -40,7 +40,7 @@ pub struct RestoredClaim {
     pub objects: Vec<serde_json::Value>,
 }
 
-/// See [`RestoredClaim`].
+/// The result of one volume's restore; see [`RestoredClaim`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The volume gets the state of this time, in milliseconds since the Unix epoch.
@@ -81,7 +81,7 @@ struct Candidate {
     stored: StoredVolume,
     record: Record,
     state: Option<State>,
-    /// Names the rivals, if other clusters have stored the same claim or volume.
+    /// Lists the competing candidates, if other clusters have stored the same claim or volume.
     ambiguity: Option<String>,
 }
 
@@ -112,8 +112,8 @@ impl Restore {
         Ok(all)
     }
 
-    /// Returns one stored volume for each selected claim, and reports those without a claim. A claim
-    /// that a cluster has recreated has several, of which the one with the latest state wins.
+    /// Returns one stored volume for each selected claim, and reports those without a claim. A
+    /// recreated claim has several stored volumes, and the one with the latest state is chosen.
     fn choose(&self, stored: Vec<StoredVolume>) -> (Vec<Candidate>, Vec<RestoredClaim>) {
         let (mut candidates, mut others) = (Vec::new(), Vec::new());
         for stored in stored.into_iter().filter(|it| it.is_of(self.cluster.as_deref())) {
@@ -211,8 +211,8 @@ impl Restore {
     }
 }
 
-/// The state at `at_ms`, or else the last one before it. A time in a gap of the log has none, because
-/// the user expects the exact state of a protected volume.
+/// The state at `at_ms`, or else the last one before it. Returns `None` for a time in a gap of the
+/// log, because the user expects the exact state of a protected volume.
 fn state(stored: &StoredVolume, at_ms: Option<u64>) -> Option<State> {
     let newest_ms = stored.newest_ms()?;
     match at_ms {

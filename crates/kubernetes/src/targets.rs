@@ -21,7 +21,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 pub struct Targets {
     /// The targets, without their secrets.
     pub declared: Vec<AddBackupTarget>,
-    /// Has each target's Secret in a directory of its name.
+    /// The directory that holds each target's Secret, in a subdirectory named after the target.
     pub secrets: PathBuf,
     /// A file that exists while the cluster has all targets as they are declared.
     pub ready_file: PathBuf,

@@ -112,8 +112,9 @@ impl TokenStore {
                 }
             };
             tracing::info!(name, secret = self.secret, "stored a new token");
-            // A lost Secret leaves tokens that nothing names. The list predates this version of the
-            // Secret, so no other node can still store one of its tokens.
+            // Also revoke tokens that were orphaned when a Secret was lost. The list of grants
+            // predates this version of the Secret, so no other node can be about to store a listed
+            // token.
             let is_old =
                 |name: &str| old.is_some_and(|it| it.name == name) || is_managed(name, key);
             for grant in grants.iter().filter(|it| is_old(&it.name)) {

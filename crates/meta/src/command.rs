@@ -48,17 +48,17 @@ pub enum Command {
     },
     /// Adds a volume with its first replica set, at generation 1 and epoch 0.
     CreateVolume {
-        /// Its id, chosen by the proposer so that applying stays deterministic.
+        /// The new volume's id, chosen by the proposer so that applying stays deterministic.
         volume: VolumeId,
-        /// Its name.
+        /// The new volume's name, which no active volume may have.
         name: VolumeName,
         /// Size in bytes; a multiple of 4096.
         size_bytes: u64,
         /// The sector size, 512 or 4096.
         logical_block_bytes: u32,
-        /// Its first history.
+        /// The volume's initial history id.
         history: HistoryId,
-        /// Its first members, as many as `replicas`, each on a node of its own.
+        /// The initial voters: `replicas` of them, each on a different node.
         members: Vec<ReplicaMember>,
         /// How many replicas are wanted: 1 to 7.
         replicas: u8,
@@ -127,7 +127,7 @@ pub enum Command {
     Resize {
         /// The volume to grow.
         volume: VolumeId,
-        /// Its new size in bytes; a multiple of 4096, not below the present one.
+        /// The new size in bytes: a multiple of 4096, and at least the current size.
         size_bytes: u64,
     },
     /// Adds a replica to a volume, as a learner that is yet to be created.
@@ -222,7 +222,7 @@ pub enum Command {
     MoveDisk {
         /// The disk as its new node registers it.
         disk: DiskSpec,
-        /// The node that the proposer believes to have it.
+        /// The disk's current owner, according to the proposer.
         from: NodeId,
     },
     /// An initiator changes the persistent reservations of a volume.
@@ -283,7 +283,7 @@ pub enum Command {
     CreateWithPlacement {
         /// The volume to create. Its epoch, attachment, phase and learners are ignored.
         volume: Box<VolumeSummary>,
-        /// Its placement rules.
+        /// The placement rules for the volume's replicas.
         rules: PlacementRules,
     },
     /// Replaces a volume's placement rules. Replicas that violate them are moved.
@@ -396,7 +396,7 @@ pub enum Command {
         volume: Box<VolumeSummary>,
         /// The placement rules for the volume's replicas.
         rules: PlacementRules,
-        /// Its wrapped key, if it is encrypted.
+        /// The volume's wrapped key, if it is encrypted.
         wrapped: Option<String>,
     },
     /// Changes snapshots, clones or schedules.

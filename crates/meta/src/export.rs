@@ -38,7 +38,7 @@ pub enum CatalogueExportError {
 pub struct CatalogueExport {
     /// The cluster that the catalogue belongs to.
     pub cluster: ClusterId,
-    /// When it was written, by the clock of its node (RFC 3339).
+    /// When the export was written, by the clock of its node (RFC 3339).
     pub written: String,
     /// The node that wrote the export.
     pub node: NodeId,
@@ -89,7 +89,7 @@ impl CatalogueExport {
     /// everything that was committed when this one was written. It must also have the same
     /// incarnation, because a recovered group may merely have forgotten a volume.
     pub fn deleted_by(&self, later: &Self) -> impl Iterator<Item = VolumeId> {
-        // At index 0, a node that has just joined a recovered group still shows the old one's
+        // At index 0, a node that has just joined a recovered group still shows the old group's
         // catalogue.
         let same = (self.cluster, self.incarnation) == (later.cluster, later.incarnation)
             && (1..=later.log_index).contains(&self.log_index);

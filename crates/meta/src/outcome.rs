@@ -50,7 +50,7 @@ pub enum Rejected {
     EpochMoved {
         /// The current epoch.
         held: Epoch,
-        /// Expected by the proposer.
+        /// The epoch that the proposer expected.
         expected: Epoch,
     },
     /// The volume is attached to this node.
@@ -81,7 +81,7 @@ pub enum Rejected {
     /// No such disk.
     #[error("there is no disk {0}; see `holdfast disk list`")]
     NoDisk(DiskId),
-    /// The disk is another node's.
+    /// The disk belongs to another node.
     #[error("disk {disk} belongs to node {node}; remove it there first")]
     DiskElsewhere {
         /// The disk named in the command.
@@ -122,7 +122,7 @@ pub enum Rejected {
     GenerationMoved {
         /// The current generation.
         held: Generation,
-        /// Expected by the proposer.
+        /// The generation that the proposer expected.
         expected: Generation,
     },
     /// Volumes only grow.
@@ -152,7 +152,7 @@ pub enum Rejected {
     /// A list of the catalogue is full.
     #[error("the catalogue is limited to {0}")]
     Full(String),
-    /// The volume's reservations do not allow it.
+    /// The volume's persistent reservations forbid the change.
     #[error("{0}")]
     Reservation(ReservationError),
     /// The volume is unconfirmed ([`UnconfirmedVolume`](crate::UnconfirmedVolume)).
@@ -174,7 +174,7 @@ pub enum Rejected {
     AttachmentMoved {
         /// The current attachment number.
         held: AttachmentNo,
-        /// Expected by the proposer.
+        /// The attachment number that the proposer expected.
         expected: AttachmentNo,
     },
     /// The change to keys, tokens or clients is not allowed.

@@ -18,7 +18,7 @@ pub struct PlacementRequest<'a> {
     pub replicas: u8,
     /// The size of each replica when the volume is full.
     pub size_bytes: u64,
-    /// The constraints on their disks.
+    /// The constraints on the replicas' disks.
     pub rules: &'a PlacementRules,
 }
 
@@ -225,7 +225,7 @@ impl PlacementContext<'_> {
         self.beside.iter().filter(|other| zone(self.catalogue, **other) == here).count()
     }
 
-    /// Whether the volume's rules allow a replica there.
+    /// Whether the volume's rules allow a replica on this disk.
     pub(crate) fn allows(&self, disk: &Disk) -> bool {
         let free = self.rules.zones == ZonePolicy::Soft || self.replicas_in_zone(disk.node) == 0;
         free && is_tagged(self.catalogue, self.rules, disk.id)

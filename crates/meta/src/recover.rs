@@ -32,7 +32,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the store of a stopped node holds.
 #[derive(Clone, Debug)]
 pub struct SurvivingState {
-    /// Its catalogue.
+    /// The catalogue that was read from the store.
     pub export: CatalogueExport,
     /// The number of entries at the end of its log that may never have been committed.
     pub unconfirmed: u64,
@@ -87,7 +87,7 @@ pub struct FoundDisk {
     pub disk: DiskId,
     /// The disk's path on this node.
     pub path: String,
-    /// Its replicas.
+    /// The label report of each replica on the disk.
     pub replicas: Vec<LabelReport>,
 }
 

@@ -29,7 +29,7 @@ pub struct ReplicaLabel {
     pub incarnation: Incarnation,
     /// The volume's history.
     pub history: HistoryId,
-    /// Its name.
+    /// The volume's name when the label was written.
     pub name: VolumeName,
     /// Size in bytes.
     pub size_bytes: u64,
@@ -39,11 +39,12 @@ pub struct ReplicaLabel {
     pub replicas: u8,
     /// The minimum number of voters.
     pub min_replicas: u8,
-    /// Its replicas.
+    /// The volume's voters and learners when the label was written.
     pub set: ReplicaSet,
     /// The names of the replicas' nodes, in the order of the set.
     pub nodes: Vec<String>,
-    /// This is stored with the label, but the released messages and commands cannot carry it.
+    /// The lineage is stored with the label, but the released messages and commands cannot carry
+    /// it.
     #[serde(skip)]
     pub lineage: Lineage,
 }
@@ -119,7 +120,7 @@ pub struct LabelReport {
     pub promised: Epoch,
     /// The volume's size according to the replica's log, in blocks of 4096 bytes.
     pub blocks: u64,
-    /// Its label. A replica that an earlier release wrote has none.
+    /// The replica's stored label. A replica that an earlier release wrote has none.
     pub replica_label: Option<ReplicaLabel>,
 }
 

@@ -14,9 +14,9 @@ const ANNOUNCEMENTS: &str = "5";
 /// An address that only the current server has.
 #[derive(Clone, Debug)]
 pub struct FloatingAddress {
-    /// The address.
+    /// The IP address at which clients reach the share.
     pub ip: Ipv4Addr,
-    /// The network interface that gets it.
+    /// The network interface to which the address is added.
     pub interface: String,
 }
 

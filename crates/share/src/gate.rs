@@ -22,20 +22,20 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 /// lost is repeated on the next server, where a second `rename` or `unlink` would fail.
 const DRAIN_QUIET: Duration = Duration::from_millis(250);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// For each direction of a connection.
+/// The buffer size for each direction of a connection.
 const BUFFER_BYTES: usize = 256 << 10;
 /// Ganesha's own limit. A Linux client uses one connection unless it mounts with `nconnect`.
 const CONNECTIONS_MAX: usize = 1024;
-/// Refused clients have their own limit, so that they cannot use up the other one.
+/// Refused clients have their own limit, so that they cannot use up `CONNECTIONS_MAX`.
 const REFUSALS_MAX: usize = 64;
 const REFUSAL_MAX: Duration = Duration::from_secs(10);
 
 /// The clients that may use a share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// Their addresses.
+    /// The networks from which clients may connect.
     pub networks: Vec<IpNet>,
-    /// Whether they may use source ports above 1023, which any user of their machine can bind.
+    /// Whether clients may use source ports above 1023, which any user of their machine can bind.
     pub any_port: bool,
 }
 

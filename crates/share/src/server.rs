@@ -56,7 +56,7 @@ pub struct Settings {
 pub struct Server {
     /// See [`Settings`].
     pub settings: Settings,
-    /// What is served.
+    /// The volume to export, with its file system settings.
     pub share: Share,
     /// Where clients connect.
     pub listener: TcpListener,

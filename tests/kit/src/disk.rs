@@ -20,10 +20,10 @@ use std::collections::BTreeSet;
 enum Timing {
     /// Operations take effect on submission, and the next poll completes them all in order.
     InOrder,
-    /// They take effect on submission, and complete in random order. Only this disk punches holes
-    /// and can lose a file's length in a power cut.
+    /// Operations take effect on submission, and complete in random order. Only this disk punches
+    /// holes and can lose a file's length in a power cut.
     Shuffled,
-    /// They take effect in random order, some time before they complete. Each page of a write
+    /// Operations take effect in random order, some time before they complete. Each page of a write
     /// survives a power cut independently.
     Delayed,
     /// Operations stay in flight until the test ends them, or waits for them.
@@ -69,7 +69,8 @@ pub struct TestDisk {
     pub ops: u64,
     /// The number of bytes that operations have read.
     pub bytes_read: u64,
-    /// The number of writes and syncs that a [manual](Self::manual) disk ends before all fail.
+    /// The number of writes and syncs that a [manual](Self::manual) disk completes before all
+    /// further ones fail.
     pub fuse: Option<u32>,
     /// Free space in bytes.
     pub available: u64,

@@ -5,7 +5,7 @@ use crate::bounds::Bounds;
 /// Named bounds, with the expected size of their state space.
 #[derive(Clone, Copy, Debug)]
 pub struct Configuration {
-    /// Its name on the command line.
+    /// The name that selects the configuration on the command line.
     pub name: &'static str,
     /// The limits of the exploration.
     pub bounds: Bounds,

@@ -22,7 +22,7 @@ impl Record {
         Self(epoch << 4 | write)
     }
 
-    /// Its epoch; zero where there is no record.
+    /// The record's epoch, or zero for the empty record.
     #[must_use]
     pub fn epoch(self) -> u8 {
         self.0 >> 4

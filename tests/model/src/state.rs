@@ -107,11 +107,11 @@ pub struct Replica {
     pub owes_all: u8,
     /// Whether the log is intact, or how far it has recovered from damage.
     pub health: Health,
-    /// The highest epoch whose engine has asked for its promise since its log was damaged.
+    /// The highest epoch whose engine has fenced the replica since the log was damaged.
     pub heard: u8,
     /// Leases, by node.
     pub leases: [Lease; NODES],
-    /// What engines know of it.
+    /// Each engine's view of this replica.
     pub views: [View; ENGINES_MAX],
 }
 
@@ -160,7 +160,7 @@ pub struct Engine {
     pub commit: u8,
     /// The ticks until earlier engines' leases have expired.
     pub wait: u8,
-    /// The generation of its set.
+    /// The generation of the replica set that the engine uses.
     pub generation: u8,
     /// The state of the engine's pending set change.
     pub change: Change,

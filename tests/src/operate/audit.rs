@@ -137,8 +137,8 @@ impl Tenant<'_> {
     }
 
     /// Compares every backup that the cluster offers, and every restorable second since the last
-    /// audit. Of the seconds between two writes, it takes the first.
-    /// Until a new backup has repaired reported damage, the newest state may be refused.
+    /// audit. Between two writes, only the first second is compared. Until a new backup has
+    /// repaired reported damage, the newest state may be refused.
     async fn audit_offers(&mut self, is_repaired: bool) -> Checked {
         let stored = self.stored().await?;
         let backups: BTreeSet<_> =

@@ -171,7 +171,8 @@ impl Tenant<'_> {
                 {
                     site.call("adopt_volume", &[&volume.id], NONE).await?;
                 }
-                // This is refused unless the cluster cannot tell whether a copy had ended.
+                // The cluster accepts this request only if it cannot tell whether the restore or
+                // standby had ended.
                 site.attempt("resolve_volume", &[&volume.name], json!({"ended": !is_standby}))
                     .await;
                 let status = site.call("show_volume", &[&volume.name], NONE).await?;

@@ -14,8 +14,8 @@ fn causes(conditions: &Value) -> BTreeSet<String> {
 }
 
 impl Site {
-    /// Waits until `status`, the console's summary and `explain` agree, and whether they report
-    /// `cause` is as expected. Release 0.5 has no conditions, so it reports none.
+    /// Waits until `status`, the console's summary and `explain` agree, and report `cause` exactly
+    /// if `is_expected`. Release 0.5 has no conditions, so it reports none.
     pub(super) async fn audit_reports(&self, cause: &str, is_expected: bool) -> Checked {
         eventually(async || {
             let status = self.call("status", &[], NONE).await?["conditions"].take();

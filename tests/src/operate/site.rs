@@ -161,7 +161,7 @@ impl Site {
     /// Deletes a volume and its snapshots, if they exist.
     pub(super) async fn delete_volume(&self, name: &str) -> Checked {
         self.remove("detach_volume", &[name]).await?;
-        // A backup outlives its volume, and that of a former primary can never complete.
+        // A backup job outlives its volume, and a former primary's job can never complete.
         for job in self.transfers(name, "backup").await? {
             let backup = format!("{name}@{}", text(&job["backup"]));
             self.attempt("delete_backup", &[text(&job["target"]), &backup], NONE).await;

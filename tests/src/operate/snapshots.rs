@@ -63,7 +63,7 @@ impl Snapshot {
 }
 
 impl Tenant<'_> {
-    /// The index of a random snapshot, if that belongs to the primary.
+    /// Picks a random snapshot, and returns its index if the snapshot is in the primary's cluster.
     pub(super) fn pick_snapshot(&self) -> Option<usize> {
         let index = self.random.index(self.snapshots.len());
         (self.snapshots.get(index)?.site.index == self.primary.site.index).then_some(index)

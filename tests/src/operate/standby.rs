@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 const PLANNED_ATTEMPTS: u32 = 7;
 
 pub(super) struct Standby {
-    /// The id of the stored volume that it follows.
+    /// The id of the stored volume that the standby follows.
     source: Value,
-    /// The newest time that it has reported to hold, or 0. It must never hold an older state.
+    /// The newest time that the standby has reported, or 0. The standby must never return to an
+    /// older state.
     until_ms: u64,
     is_failback: bool,
 }

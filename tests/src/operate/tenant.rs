@@ -47,7 +47,7 @@ pub(super) struct Tenant<'a> {
     pub(super) number: u64,
     /// Counts the volumes that the tenant has started with.
     generation: u64,
-    /// The name of its volume in both clusters.
+    /// The name of the tenant's volume in both clusters.
     pub(super) name: String,
     pub(super) random: Random,
     pub(super) sites: [Site; 2],
@@ -112,7 +112,7 @@ impl<'a> Tenant<'a> {
         }
     }
 
-    /// Whether its first step has created the volume.
+    /// Whether the tenant's first step has created the volume.
     pub(super) fn has_volume(&self) -> bool {
         !self.primary.id.is_empty()
     }

@@ -27,7 +27,7 @@ pub(super) struct Volume {
     pub(super) name: String,
     pub(super) id: String,
     pub(super) history: RefCell<History>,
-    /// The node on which the client has attached it.
+    /// The node on which the client has attached the volume.
     pub(super) node: Cell<Option<usize>>,
     /// The client sends its changes over NVMe instead of NBD.
     pub(super) uses_nvme: Cell<bool>,
@@ -146,7 +146,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Sends one command until it succeeds, and returns the same as an option of `qemu-io`.
+    /// Sends one command until it succeeds, and returns the equivalent `qemu-io` option.
     pub(super) async fn change(
         &self,
         command: u16,
@@ -215,7 +215,8 @@ impl Volume {
         .await
     }
 
-    /// Waits for the end of its restore. Returns false if that `may_fail` and reports an error.
+    /// Waits until the volume's restore has ended. With `may_fail`, returns false if the restore
+    /// reports an error.
     pub(super) async fn wait_restored(&self, may_fail: bool) -> Checked<bool> {
         eventually(async || {
             let Some(restore) = self.site.transfers(&self.name, "restore").await?.pop() else {

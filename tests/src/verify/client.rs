@@ -73,7 +73,7 @@ impl Default for Load {
 /// Where the server is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its endpoints; connections are spread over them.
+    /// The server's endpoints, over which the connections are spread.
     pub endpoints: Vec<Endpoint>,
     /// Export name.
     pub name: String,

@@ -99,7 +99,8 @@ pub(super) fn relay_everywhere(cluster: &Cluster, asked: usize) -> Result<usize>
     Ok(engine)
 }
 
-/// Runs a removal. If there are other volumes, it is refused until those have left too.
+/// Runs a command that removes a node or disk. If the cluster has other volumes, the command is
+/// retried until their replicas have moved too.
 fn remove(cluster: &Cluster, asked: usize, command: &[&str]) -> Result<()> {
     let began = Instant::now();
     loop {

@@ -80,7 +80,7 @@ fn writes_acknowledged_after_an_old_export_are_not_lost() {
     let done = cluster.ask(left, &from);
     assert!(done.code == 0 && done.out.contains("has a newer replica set than"), "{done:?}");
 
-    // These hold two of the three replicas in the export, and one of them is unaware of the
+    // These nodes hold two of the three replicas in the export, and one of them is unaware of the
     // change.
     cluster.start(left).unwrap();
     cluster.start(gone).unwrap();

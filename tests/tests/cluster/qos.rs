@@ -16,7 +16,7 @@ fn a_throttled_client_survives_a_snapshot_and_a_move_and_the_limit_shows() {
     assert!(created.contains("limits     2MiB/s\nweight     7\n"), "{created}");
 
     assert!(cli("volume qos demo --max-iops 10").out.contains("limits     10 IOPS"));
-    // At that limit, its queue takes 12 s and the whole job 14 minutes.
+    // At 10 IOPS, fio's queue takes 12 s to drain, and the whole job takes 14 minutes.
     let fio = command!("fio", "--name=client", "--ioengine=nbd", "--uri", cluster.unix(0, VOLUME));
     let job = "--rw=randwrite --iodepth=128 --size=16M --verify=crc32c --verify_state_save=0";
     let client = std::thread::spawn(move || run_with(fio, job));

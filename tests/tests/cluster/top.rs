@@ -74,7 +74,7 @@ pub(crate) fn api(data_dir: &Path, method: &str, path: &str, body: &str) -> Valu
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
     if response.starts_with("HTTP/1.1 504") {
-        // The API asks for the same request again. A slow machine needs that to create many volumes.
+        // Status 504 asks for a retry, which happens when a slow machine creates many volumes.
         return api(data_dir, method, path, body);
     }
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");

@@ -140,7 +140,8 @@ const THERE_AND_BACK: &[Step] = &[
         assert_eq!(level(cluster, 0), 2);
     }),
     ("downgrade every node", |cluster| {
-        // The engine's node goes last, as docs/upgrading.md says. It is the source of the others.
+        // The engine's node goes last, as docs/upgrading.md says. The other replicas catch up from
+        // that node.
         (0..3).rev().for_each(|node| replace(cluster, node, Release::Previous));
         (0..3).for_each(|node| wait_follows(cluster, node, "upgraded"));
     }),

@@ -132,7 +132,7 @@ impl Database {
         }
     }
 
-    /// Returns how many numbers it holds, and checks that they have no gap.
+    /// Returns how many numbers the database holds, and checks that they have no gap.
     pub(crate) fn count(&self) -> u64 {
         let mut client = Client::new((self.kind.client)(&self.dir));
         client.say(self.kind.count);

@@ -48,7 +48,7 @@ fn clones_and_snapshots_mount_beside_their_origin() {
             // Only the freeze flushes this file.
             fs::write(dir.join("cached"), "frozen").unwrap();
             cluster.run_at(0, &format!("snapshot create {name} clean --freeze"));
-            // Only the journal has this one.
+            // This file is durable only through the journal.
             fs::write(dir.join("synced"), "journalled").unwrap();
             File::open(dir.join("synced")).unwrap().sync_all().unwrap();
             cluster.run_at(0, &format!("snapshot create {name} unclean"));
@@ -186,7 +186,7 @@ fn a_clone_of_a_busy_postgres_has_exactly_the_transactions_before_its_snapshot()
         cluster.run_at(0, &format!("volume clone {name}@busy {copy}"));
         let (clone, clone_dir) = mount(cluster, &copy, "ext4");
         let mut cloned = Database::existing(&POSTGRES, &clone_dir);
-        // These name the original server, which is still running.
+        // These lock files name the original server, which is still running.
         for lock in ["data/postmaster.pid", ".s.PGSQL.5432.lock"] {
             fs::remove_file(cloned.dir.join(lock)).unwrap_or_default();
         }

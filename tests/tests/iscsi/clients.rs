@@ -87,7 +87,7 @@ fn a_throttled_session_stays_up_and_loses_nothing() {
     let fixture = serve(&[]);
     let (_bridge, uri) = bridge(&fixture);
     fixture.run("volume qos demo --max-iops 10");
-    // At that limit, the job takes 7 minutes.
+    // At 10 IOPS, the job takes 7 minutes.
     let mut fio = command!("fio", "--name=client", "--ioengine=nbd", "--rw=randwrite", "--size=8M");
     fio.args(["--iodepth=64", "--verify=crc32c", "--verify_state_save=0", "--uri", &uri]);
     let client = std::thread::spawn(move || ok(&mut fio));

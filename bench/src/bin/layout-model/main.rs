@@ -17,7 +17,7 @@ const SLOT_BLOCKS: usize = 16;
 const LEAF_SLOTS: usize = 46;
 /// The size of the traced volume, which starts fully allocated.
 const BLOCKS: usize = (512 << 20) / BLOCK_BYTES;
-/// The same share of the volume as 100,000 blocks are of 20 GiB.
+/// The blocks per apply pass, scaled down from 100,000 blocks for a volume of 20 GiB.
 const PASS_BLOCKS: usize = 2500;
 /// A client at queue depth 32 fills frames of this size.
 const FRAME_BLOCKS: usize = 32;

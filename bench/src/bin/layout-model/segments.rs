@@ -19,7 +19,8 @@ pub(crate) struct Segments {
     disk: Vec<Option<usize>>,
     /// The number of live blocks in each segment.
     live: Vec<usize>,
-    /// The rest of the open segments. Survivors have their own, which separates cold data.
+    /// The unused part of each open segment. Blocks that survive cleaning go to a separate segment,
+    /// which keeps cold data apart.
     open: [Range<usize>; 2],
     free: Vec<usize>,
     dirty: BTreeSet<usize>,

@@ -108,7 +108,7 @@ fn protection(
 ) -> Result<()> {
     let (nodes, volume) = (session.nodes, &database.volume);
     let mut lag_ms = 0;
-    // Both sides poll, so that the polling costs both the same.
+    // The baseline polls too, so that both runs have the same polling overhead.
     let mut run = || {
         database.checkpoint()?;
         database.pgbench(length, || {

@@ -18,7 +18,7 @@ const REST: Duration = Duration::from_secs(5);
 /// The volumes that are created, attached and read in each round.
 const SAMPLES: u32 = 50;
 /// Each operation, and how often it runs for each volume. CPU time is counted in ticks of 10 ms, so
-/// the cheap one needs more runs.
+/// the cheap operation needs more runs.
 const OPERATIONS: [(&str, u32); 3] = [("create", 1), ("attach", 1), ("show", 10)];
 
 /// Records the highest CPU and memory usage of any node, by the number of attached volumes.

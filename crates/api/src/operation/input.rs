@@ -64,7 +64,7 @@ pub trait Input: Sized {
     const IS_PRECONDITION: bool = false;
     /// Extracts the argument from a request.
     fn decode(call: &Call<'_>) -> Result<Self, ErrorBody>;
-    /// Adds its parameters to the OpenAPI document.
+    /// Adds the argument's parameters to the OpenAPI document.
     fn describe(_: &mut Description) {}
 }
 
@@ -101,7 +101,7 @@ pub trait Query {
     fn encode(value: Self::Value) -> String;
     /// Extracts the argument from a request.
     fn decode(call: &Call<'_>) -> Result<Self::Value, ErrorBody>;
-    /// Adds its parameters to the OpenAPI document.
+    /// Adds the argument's parameters to the OpenAPI document.
     fn describe(description: &mut Description);
 }
 
@@ -123,7 +123,8 @@ pub(crate) fn encode_query(fields: &impl serde::Serialize) -> String {
 pub struct Since {
     /// Omits events before this time, in milliseconds since the Unix epoch.
     since_ms: u64,
-    // `Pages` documents and applies the other two, but they must not be rejected as unknown here.
+    // `Pages` documents and applies `limit` and `continue`, but they must not be rejected as
+    // unknown here.
     #[param(ignore, value_type = Option<u32>)]
     #[serde(rename = "limit")]
     _limit: Option<NonZeroU32>,

@@ -194,14 +194,15 @@ pub struct StoredVolume {
 }
 
 impl StoredVolume {
-    /// The time of its newest backup, or of the end of its log if that is later.
+    /// The time of the stored volume's newest backup, or of the end of its log if that is later.
     #[must_use]
     pub fn newest_ms(&self) -> Option<u64> {
         let backups = self.backups.iter().map(|backup| backup.taken_ms);
         backups.chain(self.restorable.iter().map(|span| span.until_ms)).max()
     }
 
-    /// Whether it has the backup and the time, as far as they are given.
+    /// Whether the stored volume has the given backup and can restore the given time. `None`
+    /// matches anything.
     #[must_use]
     pub fn has(&self, backup: Option<&str>, at_ms: Option<u64>) -> bool {
         let covers =
@@ -210,15 +211,16 @@ impl StoredVolume {
             && at_ms.is_none_or(covers)
     }
 
-    /// Its id and its cluster, by which an error tells it from a volume of the same name.
+    /// Describes the stored volume by id and cluster, so that an error can distinguish volumes of
+    /// the same name.
     #[must_use]
     pub fn candidate(&self) -> String {
         format!("{} of cluster {}", self.id, self.owner)
     }
 
-    /// Names the `namesakes` that a request can mean, if they belong to several clusters. Those are
-    /// the ones that have the backup, and existed at the time. No rule can choose among them,
-    /// because the newest one may be the copy of a rehearsal.
+    /// Lists the `namesakes` that have the backup and existed at the requested time, if they belong
+    /// to several clusters. None is chosen automatically, because the newest may come from a
+    /// restore rehearsal.
     #[must_use]
     pub fn ambiguity<'a>(
         namesakes: impl IntoIterator<Item = &'a Self>,
@@ -242,15 +244,17 @@ impl StoredVolume {
         ))
     }
 
-    /// Whether it may belong to `cluster`, if that is given. An unreadable entry may belong to any.
+    /// Whether the stored volume may belong to `cluster`. `None` and unreadable entries always
+    /// match.
     #[must_use]
     pub fn is_of(&self, cluster: Option<&str>) -> bool {
         cluster.is_none_or(|cluster| self.owner == cluster || self.owner.is_empty())
     }
 
-    /// Chooses what a restore of a whole target restores, sorted by name: for each name, the newest
-    /// volume that [`has`](Self::has) the backup or the time, or the newest if none does. Entries
-    /// with an [`error`](Self::error) have no name, and are all kept for the caller to report.
+    /// Selects the volumes for a restore of a whole target, sorted by name: for each name, the
+    /// newest volume that [`has`](Self::has) the backup or the time, or the newest if none does.
+    /// Entries with an [`error`](Self::error) have no name, and are all kept for the caller to
+    /// report.
     #[must_use]
     pub fn one_of_each_name(
         mut all: Vec<Self>,

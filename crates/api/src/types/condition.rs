@@ -46,13 +46,14 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Whether it keeps the cluster from being healthy.
+    /// Whether this condition keeps the cluster from being healthy.
     #[must_use]
     pub fn is_problem(&self) -> bool {
         self.severity > Severity::Info
     }
 
-    /// The health that it gives its volume, if it is about availability or redundancy.
+    /// The volume health that this condition implies, if the condition concerns availability or
+    /// redundancy.
     #[must_use]
     pub fn health(&self) -> Option<HealthState> {
         match (self.severity, self.cause) {

@@ -104,7 +104,7 @@ pub enum Reason {
 }
 
 impl ErrorCode {
-    /// The HTTP status that carries it (RFC 9110 §15).
+    /// The HTTP status for this error code (RFC 9110 §15).
     #[must_use]
     pub fn http_status(self) -> u16 {
         match self {

@@ -23,7 +23,7 @@ pub struct SetQos {
 }
 
 impl SetQos {
-    /// Whether it changes nothing.
+    /// Whether the request leaves every setting unchanged.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

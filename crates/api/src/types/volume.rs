@@ -215,7 +215,7 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Whether it is in sync: it votes and holds every committed write.
+    /// Whether the replica is in sync: it votes and holds every committed write.
     #[must_use]
     pub fn holds_all(&self) -> bool {
         self.voter && matches!(self.state.as_str(), "streaming" | "idle")

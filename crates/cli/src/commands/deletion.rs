@@ -73,7 +73,8 @@ async fn delete(name: &str, yes: bool, mut expect: Expect, api: &ApiArgs) -> Res
     if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
         let size = match client.volume(name).await {
             Ok(volume) => {
-                // The answer must not apply to a volume that takes the name in the meantime.
+                // The user's confirmation must not apply to a volume that takes the name in the
+                // meantime.
                 expect.if_id.get_or_insert(volume.id);
                 format!(" ({})", size::show(volume.size_bytes))
             }

@@ -150,7 +150,8 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
     Ok(find(name).unwrap_or(attached.device))
 }
 
-/// The attachment number that a device names. A reader of a shared volume borrows that of one of its users.
+/// The attachment number that a device presents. A reader of a shared volume uses the number of one
+/// of the sharing nodes.
 pub(super) fn number(volume: &VolumeStatus) -> u64 {
     let shared = volume.attached.as_ref().filter(|attached| attached.shared);
     shared.and_then(|it| it.users.values().next().copied()).unwrap_or(volume.attachment)

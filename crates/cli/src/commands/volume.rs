@@ -159,7 +159,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let wanted = RelayVolume { node: args.node(), relays };
             let gone: &[_] = if relays { &[] } else { &[Reason::NoVolume, Reason::NoNode] };
             match call.client().await?.relay_volume(name.as_str(), &wanted).await {
-                // This call has no conditions, so the reason means that the volume is detached.
+                // This call has no preconditions, so `AttachedElsewhere` means that the volume is
+                // detached.
                 Err(ClientError::Refused(error))
                     if !relays && error.reason == Reason::AttachedElsewhere =>
                 {

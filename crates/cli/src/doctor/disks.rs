@@ -40,7 +40,8 @@ enum Role {
     LogDisk,
 }
 
-/// Lists the paths of the settings and of `disk add`, with a finding if the latter are unknown.
+/// Lists the configured paths and the disks from `disk add`, with a finding if the list of added
+/// disks cannot be read.
 pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
     let added = added_disks(&config.data_dir);
     let unreadable = added.as_ref().err().map(|error| {

@@ -32,7 +32,7 @@ const SKEW_WARNING_S: u64 = 5;
 /// What is known of a peer before it is probed.
 #[derive(Default)]
 struct Peer {
-    /// The address of its management API, if that can be reached from here.
+    /// The address of the peer's management API, if that can be reached from here.
     api: Option<String>,
     /// The local node's view of this peer, if a local node is running.
     seen: Option<NodeClock>,

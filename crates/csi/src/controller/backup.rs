@@ -41,7 +41,8 @@ impl ControllerService {
         name: &str,
     ) -> Result<BackupStatus, Status> {
         let source = VolumeHandle::parse(volume_id).map(|it| it.id.unwrap_or(it.name));
-        // This comes first, so that the call that starts a backup always returns its handle.
+        // Upload failures are checked first, so that the call that starts a backup always returns
+        // the backup's handle.
         if let Some(source) = &source {
             self.check_upload(source, target, name).await?;
         }

@@ -159,7 +159,8 @@ impl ControllerService {
             let set = SetPlacement { local: Some(local), ..SetPlacement::default() };
             self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
         }
-        // A restore does not take these settings, and neither does a volume that exists.
+        // QoS is set separately, because neither a restore nor an existing volume takes it from the
+        // create request.
         if !asked.parameters.qos.is_empty() {
             let set = self.client.set_qos(name, &asked.parameters.qos).await;
             set.map_err(|error| of_api(&error))?;

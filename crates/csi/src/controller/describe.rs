@@ -77,8 +77,9 @@ pub(super) fn published(volume: &VolumeStatus, share: Option<&ShareRecord>) -> V
     }
 }
 
-/// A volume's conditions. Those about its health share an entry, whose reason is that health. Each
-/// other cause has one entry, because the specification allows each reason only once.
+/// Converts a volume's conditions to CSI health entries. Conditions about the volume's health share
+/// one entry, whose reason is the health state. Each other cause has one entry, because the
+/// specification allows each reason only once.
 pub(super) fn health(volume: &VolumeStatus) -> proto::VolumeHealth {
     let entry = |is_inaccessible, reason: String, message: &String| VolumeHealthEntry {
         status: match is_inaccessible {

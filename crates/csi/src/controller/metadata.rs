@@ -49,7 +49,8 @@ impl ControllerService {
         // A deleted volume keeps its labels, and is known by its id while it has snapshots.
         let name = if snapshot.volume_deleted { &snapshot.volume_id } else { &snapshot.volume };
         let labels = self.client.volume(name).await.map_err(|error| of_api(&error))?.labels;
-        // Static volumes and those of earlier releases have only the record of their claim.
+        // Static volumes and volumes of earlier releases lack the LUKS label, so their recorded
+        // PersistentVolume attributes are checked too.
         if labels.contains_key(LUKS_LABEL)
             || recorded_attribute(&labels, ENCRYPTION).is_some_and(|it| it == "luks")
         {

@@ -98,7 +98,7 @@ impl ControllerService {
     }
 
     /// Ends conflicting attachments if their nodes are gone. `read_only` is the mode of the new
-    /// attachment, and `may_join` says whether it can have other nodes.
+    /// attachment, and `may_join` says whether other nodes may share it.
     async fn make_way(
         &self,
         volume: &VolumeStatus,

@@ -25,10 +25,11 @@ use tonic::{Request, Response, Status};
 
 /// The key of the attachment number in the publish context.
 pub(crate) const ATTACHMENT: &str = "attachment";
-/// The key that a writable attachment has instead if it must be mounted read-only; see `journal`. A
-/// driver of an earlier release refuses this context, instead of mounting the volume writable.
+/// The key that replaces `ATTACHMENT` if the attachment is writable but must be mounted read-only;
+/// see `journal`. A driver of an earlier release refuses this context, instead of mounting the
+/// volume writable.
 pub(crate) const REPLAY_ATTACHMENT: &str = "replayAttachment";
-/// The key that a share has instead, whose value is the `IP:PORT` of its NFS server.
+/// The key that replaces `ATTACHMENT` for an NFS share. The value is the server's `IP:PORT`.
 pub(crate) const NFS_SERVER: &str = "nfsServer";
 /// The capabilities that the node service advertises.
 const CAPABILITIES: [rpc::Type; 5] = [

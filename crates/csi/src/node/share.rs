@@ -84,7 +84,7 @@ impl NodeService {
             }
             sleep(POLL_INTERVAL).await;
         }
-        // After any other code, the kubelet would refuse to start pods.
+        // After any other gRPC status code, the kubelet would refuse to start pods.
         Err(Status::failed_precondition(format!(
             "the file system of volume {} stays usable at its previous size, because its NFS server \
              has not expanded it; see the logs of the holdfast-shares pods",

@@ -164,8 +164,9 @@ impl NodeService {
                 grow(&grown, dir).map_err(|error| {
                     let volume = &volume.name;
                     tracing::warn!(volume, %error, "cannot expand the file system");
-                    // The kubelet refuses to start the pod after any other code. After this one, it
-                    // reports the error on the claim, and retries at the next mount.
+                    // The kubelet refuses to start the pod after any other gRPC status code. After
+                    // `FailedPrecondition`, it reports the error on the claim, and retries at the
+                    // next mount.
                     Status::failed_precondition(format!(
                         "the file system of volume {volume} stays usable at its previous size, \
                          because it cannot be expanded: {error}"

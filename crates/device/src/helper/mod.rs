@@ -131,13 +131,14 @@ fn protect() {
 /// The state that all device backends share.
 struct Helper {
     order: DeviceSpec,
-    /// The identity of the latest connection that no relay has made.
+    /// The client identity of the latest direct connection. A relay starts from this identity.
     identity: Cell<ClientIdentity>,
     kind: DeviceKind,
     supervisor: Option<u64>,
     ownership: Ownership,
     record: RefCell<Option<DeviceRecord>>,
-    /// The first connection after a handover replaces none that was lost.
+    /// Set after a handover, so that the first connection attempt is not reported as a lost
+    /// connection.
     has_just_taken_over: Cell<bool>,
     signals: RefCell<Signals>,
 }

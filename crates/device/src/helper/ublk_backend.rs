@@ -144,7 +144,8 @@ async fn hand_over(helper: &Helper, uplink: &Uplink) {
 
 async fn handle_signals(helper: &Helper, device: Device, uplink: &Uplink) -> Infallible {
     loop {
-        // Both changes wait for requests that this thread answers.
+        // Removal and resize run on other threads, because both wait for requests that this thread
+        // answers.
         tokio::select! {
             told = helper.told() => match told {
                 HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),

@@ -109,7 +109,7 @@ pub struct Supervisor {
 #[derive(Debug)]
 struct Shared {
     id: u64,
-    /// Whether it is stopping. A read lock is held while a helper starts.
+    /// Whether the supervisor is stopping. A read lock is held while a helper starts.
     is_stopping: RwLock<bool>,
 }
 

@@ -169,7 +169,8 @@ impl Watch<'_> {
             {
                 NodeLiveness::Alive
             }
-            // A lease that this process has only just read is not late, but proves nothing.
+            // Only an observed renewal proves that the kubelet is alive, because a lease that was
+            // just read for the first time never looks overdue.
             (Some(false), _) if self.renewals.has_changed(node) => NodeLiveness::KubeletOnly,
             _ => NodeLiveness::Unsure,
         })

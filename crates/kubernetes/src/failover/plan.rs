@@ -38,13 +38,13 @@ pub(super) enum FailoverTaint {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ObservedNode {
     pub(super) mark: Option<FailoverTaint>,
-    /// It has the out-of-service taint that Holdfast applied.
+    /// The node has the out-of-service taint that Holdfast applied.
     pub(super) out_of_service: bool,
-    /// Holdfast volumes that can fail over are attached to it.
+    /// Holdfast volumes that can fail over are attached to the node.
     pub(super) has_ours: bool,
-    /// It has volumes that Holdfast cannot fence.
+    /// The node has volumes that Holdfast cannot fence.
     pub(super) has_others: bool,
-    /// It has pods that can fail over.
+    /// The node has pods that can fail over.
     pub(super) has_pods: bool,
 }
 

@@ -1,9 +1,10 @@
-//! Decides how the disruption budget follows the guards that may be evicted. This module does no I/O.
+//! Decides how to update the disruption budget when the set of evictable guard pods changes. This
+//! module does no I/O.
 //!
-//! Each of those guards is safe to evict alone. They get a label that moves them from a budget that
-//! allows nothing to the *open* budget, which allows one eviction, so the API server picks one of
-//! several concurrent drains. The labels and the budget cannot change atomically, and two
-//! controllers write them. Every change is therefore a numbered *round* of conditional writes:
+//! Each evictable guard is safe to evict alone. These guards get a label that moves them from a
+//! budget that allows nothing to the *open* budget, which allows one eviction, so the API server
+//! picks one of several concurrent drains. The labels and the budget cannot change atomically, and
+//! two controllers write them. Every change is therefore a numbered *round* of conditional writes:
 //!
 //! 1. Close the budget, and record the round and its guards in the same write. This fails if an
 //!    eviction has changed the budget since the guards were chosen.

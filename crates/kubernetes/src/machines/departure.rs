@@ -7,12 +7,13 @@ use std::fmt;
 /// Why an offline node is not expected to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Absence {
-    /// Its Node object is gone, but its disks may still exist.
+    /// The machine's Node object is gone, but its disks may still exist.
     Deleted {
-        /// It has been unreachable for long enough to be removed.
+        /// The node has been unreachable for long enough to be removed.
         is_overdue: bool,
     },
-    /// Its machine has returned with an empty data directory, and waits for the name.
+    /// The machine has returned with an empty data directory, and waits for its node name to be
+    /// freed.
     Reinstalled,
 }
 
@@ -34,7 +35,8 @@ pub(super) enum Verdict {
 }
 
 /// A deleted node stays until all its replicas are rebuilt. A reinstalled machine may be the only
-/// place for them, so its old node goes as soon as each volume has a quorum without it.
+/// place for those replicas, so its old node is removed as soon as each volume has a quorum without
+/// it.
 pub(super) fn decide(storage: &Storage, name: &str, absence: Absence) -> Verdict {
     if absence == (Absence::Deleted { is_overdue: false }) {
         return Verdict::Wait;

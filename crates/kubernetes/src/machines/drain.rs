@@ -1,4 +1,4 @@
-//! Decides whether the cluster can bear the loss of one more node. This module does no I/O.
+//! Decides whether the cluster can tolerate the loss of one more node. This module does no I/O.
 //!
 //! A drained machine may be deleted at any moment, so it counts as lost while its node still runs.
 

@@ -276,8 +276,8 @@ impl Controller<'_> {
         let (reason, message) = match departure::decide(storage, &node.name, absence) {
             Verdict::Wait => return,
             Verdict::Keep(cause) => (Reason::StorageNodeKept, cause),
-            // The id cannot name the machine's new node. Even with `force`, the catalogue refuses
-            // while the node has a voting replica or an attachment.
+            // Removing by id cannot affect the machine's new node. Even with `force`, the catalogue
+            // refuses while the node has a voting replica or an attachment.
             Verdict::Remove => match self.config.client.remove_node(&node.id, true).await {
                 Ok(()) => (
                     Reason::StorageNodeRemoved,

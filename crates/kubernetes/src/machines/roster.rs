@@ -8,9 +8,9 @@
 use crate::founder::Record;
 use holdfast_api::types::NodeStatus;
 
-/// The prefix of a node id whose value is the machine's name.
+/// The prefix of the keys that map a node id to its machine's name.
 const MEMBER: &str = "member.";
-/// The prefix of the id of a node whose data is gone.
+/// The prefix of the keys that mark a node id as having lost its data.
 const REINSTALLED: &str = "reinstalled.";
 
 /// The ConfigMap's data, of which this type changes only its own keys.

@@ -11,7 +11,7 @@ pub(super) enum Situation {
     InService,
     /// The machine is cordoned and still has its guard.
     Cordoned,
-    /// The machine is cordoned, and volumes cannot bear its loss.
+    /// The machine is cordoned, and volumes cannot tolerate its loss.
     Needed,
     /// The machine may be turned off at any moment.
     Drained,
@@ -37,8 +37,8 @@ pub(super) fn changes(node: &NodeStatus, situation: Situation) -> Vec<Change> {
         Situation::Cordoned | Situation::InService => NodeDuty::Full,
     };
     match (is_ours, node.duty) {
-        // The tag goes a pass later than the state, so that it covers a late write of the other
-        // controller.
+        // The tag is removed one pass after the state is restored, so that a late write by the
+        // other controller is still corrected.
         (true, NodeDuty::Full) if wanted == NodeDuty::Full => vec![Change::Untag],
         (_, now) if now == wanted => Vec::new(),
         (true, _) => vec![Change::Set(wanted)],

@@ -24,7 +24,7 @@ const HANDOVER_MAX: Duration = Duration::from_secs(30);
 /// The thread of one share.
 struct Worker {
     access: watch::Sender<Access>,
-    /// Dropping it stops the server.
+    /// Dropping this sender stops the server.
     stop: Option<oneshot::Sender<()>>,
     thread: thread::JoinHandle<()>,
     /// When the assignment was last seen, or last could not be read.

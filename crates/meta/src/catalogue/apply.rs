@@ -1,4 +1,4 @@
-//! Dispatches commands, and gives their handlers the means to change records.
+//! Dispatches commands to their handlers, and provides helpers that read and update records.
 
 use super::{Attachment, Catalogue, Cluster, Disk, LifecyclePhase, Node, ReplicaSet, Volume};
 use crate::{Command, CommandOutcome, FeatureLevel, PlacementRules, Rejected, VolumeSummary};
@@ -18,7 +18,7 @@ impl Catalogue {
         self.check_growth(command, &next)?;
         // The released snapshot formats would lose whatever a newer command has stored.
         let level = command.minimum_level();
-        // Release 0.2 lets users choose any tag, so a tag proves nothing about the level.
+        // Release 0.2 already accepts any tag, so `ChangeTags` never raises the stored level.
         let is_newer = level >= FeatureLevel::V3 && !matches!(command, Command::ChangeTags { .. });
         if is_newer && level > next.cluster.stored_level {
             next.cluster_mut().stored_level = level;

@@ -22,7 +22,8 @@ impl Catalogue {
         self.nodes().filter(|node| !node.is_compute)
     }
 
-    /// All nodes except idle compute nodes, by id. Nothing depends on those, so they are not polled.
+    /// All nodes except idle compute nodes, by id. Nothing depends on idle compute nodes, so they
+    /// are not polled.
     pub fn active_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes().filter(|node| !self.is_idle(node))
     }

@@ -73,7 +73,7 @@ pub enum Fullness {
 pub struct ReplicaMove {
     /// The volume that the replica belongs to.
     pub volume: VolumeId,
-    /// The disk for its replacement.
+    /// The disk that receives the replacement replica.
     pub to: DiskId,
 }
 

@@ -62,7 +62,8 @@ impl Catalogue {
                 LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
             return Ok(vec![Command::ReportReplicas { disk, replicas: vec![report] }]);
         }
-        // A node holds one listed replica of a volume, and the recovery gives up all others anyway.
+        // Drop the node's other learners: only one replica per node may be listed, and the recovery
+        // discards all other replicas anyway.
         let mut steps = Vec::new();
         for beside in held.set.learners.iter().filter(|copy| copy.node == member.node) {
             steps.push(Command::DropReplica { volume, generation, replica: beside.replica });
@@ -120,7 +121,8 @@ impl Catalogue {
         held.unconfirmed = None;
         held.maintenance_node = None;
         held.replica_moves.clear();
-        // Connected clients may have seen data that is lost now, so their numbers expire.
+        // Connected clients may have seen data that is lost now, so their attachment numbers
+        // expire.
         if let Some(last) = held.attachment_generation.filter(|_| held.attached.is_some()) {
             self.begin_attachment(&mut held, last.node);
             held.shared_attachments

@@ -21,14 +21,14 @@ pub struct ReplicaState {
     pub last: Lsn,
     /// The last record that it knows to be committed.
     pub commit: Lsn,
-    /// Its log and map are undamaged, and it is not in the middle of a rebuild.
+    /// The replica's log and map are undamaged, and it is not in the middle of a rebuild.
     pub intact: bool,
 }
 
 /// Why a retired replica is not deleted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RetainReason {
-    /// A volume recovery, or the correction of a restored catalogue, has listed it again.
+    /// A volume recovery, or the correction of a restored catalogue, has listed the replica again.
     #[error("the volume lists it again")]
     Listed,
     /// The replica set comes from a restored catalogue and may be outdated.

@@ -25,9 +25,9 @@ pub enum SecurityChange {
     CreateEncrypted {
         /// The volume to create.
         volume: Box<VolumeSummary>,
-        /// Its placement rules.
+        /// The placement rules for the volume's replicas.
         rules: PlacementRules,
-        /// Its wrapped key.
+        /// The volume's encryption key, in wrapped form.
         wrapped: String,
     },
     /// Stores a volume's key under another wrapping key.

@@ -1,7 +1,7 @@
-//! Changes of a replica set: by compare-and-swap on epoch and generation, one
-//! member at a time, so that any quorum of the old set meets any of the new one. The
-//! exception is a swap of two replicas on one node: there, the quorums still share a node.
-//! From level 6 on, several members can leave at once, because full disks may need that (ADR 0070).
+//! Changes of a replica set: by compare-and-swap on epoch and generation, one member at a time, so
+//! that any quorum of the old set intersects any quorum of the new set. The exception is a swap of
+//! two replicas on one node: there, the quorums still share a node. From level 6 on, several
+//! members can leave at once, because full disks may need that (ADR 0070).
 //!
 //! The engine enforces `min_replicas`, because members with a damaged log are exempt from it and
 //! only the engine knows of them. No safety property depends on that minimum.

@@ -4,7 +4,7 @@ use crate::record::Fields;
 use immutable_chunkmap::map::{Map, NodeRef};
 use std::{cmp::Ordering, sync::Arc};
 
-/// The entries of one tree node. A change copies one node's entries and the path to it.
+/// The number of entries of one tree node. A change copies one node's entries and the path to it.
 pub(super) const CHUNK_ENTRIES: usize = 16;
 
 /// Records by id.

@@ -128,7 +128,7 @@ impl Catalogue {
         // The replica's log has reached this size, and volumes never shrink.
         held.size_bytes = held.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
         // The survivor of a volume recovery may not have begun the new history yet. Nothing can
-        // have been written in that history without it.
+        // have been written in that history without that replica.
         let begins =
             || matches!(held.set.members.as_slice(), [only] if only.replica == report.replica);
         if report.history != held.history && !begins() {

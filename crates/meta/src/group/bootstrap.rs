@@ -24,7 +24,7 @@ pub(crate) struct Ballot {
 pub(crate) struct InitialMembership {
     /// The cluster's id.
     pub(crate) cluster: ClusterId,
-    /// Its first voters.
+    /// The voters with which the Raft group starts.
     pub(crate) voters: BTreeMap<NodeId, InitialVoter>,
 }
 

@@ -45,7 +45,8 @@ impl GroupInner {
         for round in 0_u32.. {
             let member = self.shared.cluster.borrow().is_some() && self.failed().is_none();
             if member && !self.is_active_member() {
-                // A replaced pod's previous address never answers, and its volumes wait meanwhile.
+                // The first round has a short timeout, because a replaced pod's old address never
+                // answers and its volumes are waiting.
                 let within = if round == 0 { STARTUP_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
                 self.probe_members(&mut search, within).await;
             } else if member && self.leads() && round.is_multiple_of(LATER_EVERY) {
@@ -117,7 +118,7 @@ impl GroupInner {
                 }
             }
         }
-        // An address that has just been silent would only cost a second timeout.
+        // Skip addresses that have just failed to answer, to avoid a second timeout.
         let may_answer = |at: &&String| !asked.contains(*at) || found.iter().any(|it| it.0 == **at);
         for at in elsewhere.into_iter().filter(|at| *at != here).filter(may_answer) {
             if self.yields_to(at).await {

@@ -28,7 +28,8 @@ use tokio::time::{Instant, timeout_at};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a refused node is logged again.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Bounds the sets whose ids other processes choose: as many as a cluster has nodes.
+/// The size limit for the sets of node ids that peers can add to. It equals the cluster's node
+/// limit.
 const REMEMBERED_MAX: usize = 1024;
 
 /// A peer whose release does not support the cluster's feature level.

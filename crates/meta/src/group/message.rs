@@ -110,9 +110,9 @@ Self::Observe { .. } | Self::Presence => FeatureLevel::V6,
 pub(crate) struct Discovery {
     /// The responding node.
     pub(crate) node: NodeId,
-    /// Its cluster.
+    /// The responding node's cluster, if it has joined one.
     pub(crate) cluster: Option<ClusterId>,
-    /// The members it knows.
+    /// The members that the responding node knows, with their addresses.
     pub(crate) members: BTreeMap<NodeId, String>,
     /// The cluster's initial membership, if the node knows it.
     pub(crate) founding: Option<InitialMembership>,

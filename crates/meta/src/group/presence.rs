@@ -1,5 +1,5 @@
 //! The leader's record of which nodes are alive. No other node hears from an idle compute node, so
-//! the leader reports on those, and forgets the ones that stay silent (ADR 0084).
+//! the leader reports on such nodes, and forgets any that stay silent (ADR 0084).
 
 use super::handle::LEADER_TIMEOUT;
 use super::inner::GroupInner;
@@ -14,13 +14,14 @@ use std::{collections::BTreeMap, time::Duration};
 const VERSION_BYTES_MAX: usize = 64;
 /// The maximum number of nodes that one pass forgets, so that a change of voters is not delayed.
 const FORGOTTEN_MAX: usize = 16;
-/// No node is forgotten sooner, because a working one may be silent for a poll and an election.
+/// The minimum silence before a node is forgotten. A working node may be silent for a poll and an
+/// election.
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// What the current leader has heard from a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
-    /// A lower bound on the time since its last message.
+    /// A lower bound on the time since the node's last message.
     pub silent_ms: u64,
     /// The release of a compute node that has polled this leader.
     pub version: Option<String>,

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The most that one pass adds, so that a leader's own pause does not count as its members'
-/// silence.
+/// The maximum silence that one pass can add, so that a leader's own pause does not count as its
+/// members' silence.
 const STEP_MAX: Duration = Duration::from_secs(2);
 
 /// The members that have responded since the last pass.

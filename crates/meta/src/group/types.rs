@@ -54,7 +54,7 @@ pub enum BootstrapMode {
     Never,
 }
 
-/// Takes messages to other nodes' [`MetaGroup::handle`](crate::MetaGroup::handle).
+/// Delivers messages to other nodes' [`MetaGroup::handle`](crate::MetaGroup::handle).
 pub trait Transport: Send + Sync + 'static {
     /// Sends one request and returns its response. `to` is the node that must answer at `address`,
     /// or `None` if only the address is known. The caller times out by dropping the future. The
@@ -112,7 +112,7 @@ pub enum MetaError {
         /// The underlying error message.
         cause: String,
     },
-    /// The store is another node's.
+    /// The store belongs to another node.
     #[error("the metadata store {path} belongs to node {held}, not to this one", path = path.display())]
     OtherNode {
         /// The path of the store.
@@ -130,7 +130,7 @@ pub enum MetaError {
     LostState {
         /// This node.
         node: NodeId,
-        /// The cluster.
+        /// The cluster that still lists this node.
         cluster: ClusterId,
     },
     /// The node's disks hold volumes, but it has lost its metadata and has no other seed to ask.

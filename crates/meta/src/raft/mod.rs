@@ -47,8 +47,8 @@ impl RequestId {
 pub(crate) struct Proposal {
     /// The idempotency key, by which a retry gets the original result.
     pub(crate) request: RequestId,
-    /// The proposer had applied the log up to here when it first sent the proposal: no copy of it
-    /// has a lower index. See [`state::ANSWERS_SPAN`].
+    /// The proposer's applied index when it first sent the proposal. No copy of the proposal has a
+    /// lower log index. See [`state::ANSWERS_SPAN`].
     pub(crate) since: u64,
     pub(crate) command: Command,
 }

@@ -1,4 +1,4 @@
-//! Starts a clone of which half or more of the first members cannot be created.
+//! Starts a clone when at least half of its initial members cannot be created.
 //!
 //! Normally only an engine changes the voters, and it needs a quorum. A clone that has never had an
 //! epoch holds no writes, so any replica that exists is complete. The catalogue rejects both
@@ -35,7 +35,8 @@ impl VolumePlanner<'_> {
         if holders.clone().any(|holder| self.present().any(|copy| copy.disk == holder.disk)) {
             return None;
         }
-        // A replica that is dropped would occupy its disk until the new member exists.
+        // Avoid the clone's current disks: a dropped replica occupies its disk until the new member
+        // exists.
         let holder = holders.find(|holder| set.all().all(|copy| copy.disk != holder.disk))?;
         let member = ReplicaMember { replica: new_id(), ready: false, ..*holder };
         Some(Command::Snapshot(SnapshotChange::RestartClone { volume, generation, member }))

@@ -107,8 +107,9 @@ pub fn plan(
 /// volume. Returns `None` if [`plan`] may have any other command for one of them or for a disk.
 /// `observed` needs to cover only those volumes.
 ///
-/// Ignoring the rebuilds and moves of other volumes may give a false alarm. It misses only a move
-/// that another move in the same plan makes possible, and that other move raises the alarm.
+/// Because the rebuilds and moves of other volumes are ignored, this may return `None`
+/// unnecessarily. It can overlook only a move that depends on another move in the same plan, and
+/// that other move already causes `None`.
 #[must_use]
 pub fn plan_maintenance(
     catalogue: &Catalogue,
@@ -340,7 +341,8 @@ impl VolumePlanner<'_> {
         let Some((_, best)) = self.choose_disk(|_| true) else {
             return self.evict_failed_replica();
         };
-        // A move waits for a busy node that has its shared data, but a repair takes any node.
+        // A move waits for the disk that already has the shared data, even if that node is busy. A
+        // repair takes any idle node.
         let is_repair = self.present().count() < self.wanted();
         let is_cheap = |disk| is_repair || self.needed_bytes(disk) <= self.needed_bytes(best);
         let (node, disk) = self.choose_disk(|disk| idle(disk.node) && is_cheap(disk.id))?;
@@ -364,8 +366,9 @@ impl VolumePlanner<'_> {
         self.volume.set.all().filter(move |copy| copy.node == node)
     }
 
-    /// Whether a learner is what a finished or cancelled move left beside an in-sync voter on its
-    /// node. It is dropped even while other nodes lag, since their moves wait for this one to end.
+    /// Whether a learner is left over from a finished or cancelled move within its node, which has
+    /// an in-sync voter. The learner is dropped even while other nodes lag, because their moves
+    /// wait for this move to end.
     fn is_superseded(&self, learner: &ReplicaMember, level: &BTreeSet<ReplicaId>) -> bool {
         self.volume.set.members.iter().any(|voter| {
             voter.node == learner.node
@@ -404,7 +407,8 @@ impl VolumePlanner<'_> {
         // A replica that is still being deleted blocks a new one on the same node.
         let mut old = self.catalogue.dropped().filter(|dropped| leaves(dropped));
         let space = self.observed.spaces.get(&disk.id);
-        // A lost learner is dropped first instead, which earlier releases understand too.
+        // A lost learner is not replaced within its node. It is dropped first, which earlier
+        // releases also support.
         let is_replaced = |copy: &ReplicaMember| {
             let is_voter = self.volume.set.members.contains(copy);
             copy.disk != disk.id

@@ -34,13 +34,13 @@ const NEGLIGIBLE_DIVISOR: u64 = 1000;
 /// Why a replica is to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveReason {
-    /// Its node is being drained.
+    /// The replica's node is being drained.
     Drained,
-    /// Its disk is being drained.
+    /// The replica's disk is being drained.
     DiskDrained,
-    /// Its disk lacks a tag that the volume asks for, or another replica is in its zone.
+    /// The replica's disk lacks a tag that the volume asks for, or another replica is in its zone.
     Rules,
-    /// Its disk is full.
+    /// The replica's disk is full.
     Full,
     /// The target disk is in a zone with fewer of the volume's replicas.
     Zone,
@@ -303,7 +303,8 @@ impl<'a> MovePlanner<'a> {
                             && self.with(to.id, needed(to)) <= most
                     })
                 };
-                // A full disk accepts a target above the average, but only once no disk is busy.
+                // A replica on a full disk may move to a disk above the average utilisation, but
+                // only while no disk is busy.
                 let any = || to(most).filter(|_| must && self.busy.is_empty());
                 let to = to(mean.min(most)).or_else(any)?;
                 let left = self.observed.spaces.get(&from.id)?.without(freed).millionths();
@@ -387,8 +388,8 @@ impl<'a> MovePlanner<'a> {
         PlacementContext { catalogue: self.catalogue, rules, beside }
     }
 
-    /// Whether a disk can have one more replica of the volume. Only the one that `moves` may be on
-    /// its node.
+    /// Whether a disk can have one more replica of the volume. The disk's node may hold no replica
+    /// other than the one that `moves`.
     fn accepts_replica(
         &self,
         placed: &PlacedVolume<'_>,

@@ -1,12 +1,12 @@
-//! What a move needs and frees when clones share data, and the order that preserves the sharing
-//! (ADR 0073).
+//! Computes the space that a move needs and frees when clones share data, and orders moves so that
+//! the sharing is preserved (ADR 0073).
 
 use super::{ObservedState, VolumePlanner};
 use crate::{Catalogue, ReplicaMember, Volume};
 use holdfast_types::{DiskId, ReplicaId, SnapshotId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The data of a replica that can share some of it.
+/// A replica's space usage, split into exclusive and shareable data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
     /// The bytes that only this replica needs.
@@ -70,7 +70,8 @@ impl ObservedState {
         sizes.max().copied().unwrap_or(0)
     }
 
-    /// The layers of `volume` that a disk has neither for a clone nor as another volume's snapshot.
+    /// The layers of `volume` that the disk does not store yet, either for a clone or as another
+    /// volume's snapshot.
     fn missing_layers(
         &self,
         catalogue: &Catalogue,

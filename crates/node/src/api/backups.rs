@@ -175,7 +175,7 @@ impl BackupApi for ApiService {
     }
 }
 
-/// A target of the current catalogue.
+/// An open backup target from the current catalogue.
 struct Opened<'a> {
     context: &'a NodeContext,
     name: TargetName,

@@ -9,10 +9,10 @@ use holdfast_types::Lsn;
 #[derive(Clone, Debug)]
 pub(super) struct SurvivingReplica {
     pub(super) at: ReplicaMember,
-    /// The name of its node.
+    /// The name of the replica's node.
     pub(super) node: String,
     pub(super) voter: bool,
-    /// Whether the volume's replica set lists it, as a member or as a learner.
+    /// Whether the volume's replica set lists this replica, as a member or as a learner.
     pub(super) listed: bool,
     pub(super) found: Result<SurvivingState, QueryError>,
 }

@@ -18,7 +18,7 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum delay, which is short because the volume waits for the answer.
 const RETRY_MAX: Duration = Duration::from_millis(200);
 
-/// The count that the volume should have.
+/// The replica count that the volume should have.
 pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
     // A node that was wiped is registered twice, at the same address.
     let registered: BTreeSet<&str> =
@@ -31,7 +31,7 @@ pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
     registered.len().max(joined).max(seeds).clamp(1, REPLICAS_DEFAULT) as u8
 }
 
-/// The count that the volume can start with.
+/// The replica count that the volume can start with.
 pub(super) fn available(catalogue: &Catalogue) -> u8 {
     let disks = catalogue.disks().filter(|disk| !catalogue.is_draining(disk.id));
     let nodes = disks
@@ -40,8 +40,8 @@ pub(super) fn available(catalogue: &Catalogue) -> u8 {
     nodes.collect::<BTreeSet<_>>().len().clamp(1, REPLICAS_DEFAULT) as u8
 }
 
-/// The count that a volume with `allow_degraded` starts with: the highest that `fits`, but not less
-/// than its minimum unless the cluster has fewer `nodes` than that.
+/// The replica count that a volume with `allow_degraded` starts with: the highest that `fits`, but
+/// not less than its minimum unless the cluster has fewer `nodes` than that.
 pub(super) fn degraded(
     wanted: u8,
     min_replicas: u8,

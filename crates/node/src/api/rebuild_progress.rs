@@ -11,7 +11,8 @@ pub(super) async fn add(cluster: &Cluster, volume: &Volume, replicas: &mut [Repl
         let Some(copy) = copies.find(|copy| copy.replica.to_string() == replica.id) else {
             continue;
         };
-        // A node reports progress per volume. Beside a learner on the same node, it is the learner's.
+        // A node reports one progress value per volume. If the node has both a voter and a learner,
+        // the value belongs to the learner.
         let has_learner = volume.set.learners.iter().any(|other| other.node == copy.node);
         if replica.holds_all() && has_learner {
             continue;

@@ -191,7 +191,8 @@ fn assess_loss(cluster: &Cluster, volume: &Volume, copies: &[SurvivingReplica]) 
         let reason = "no replica records the replica count, so more up-to-date replicas may exist";
         return LossVerdict::Lost(reason.to_owned());
     }
-    // One of two members has every committed write, but cannot confirm that the set is the latest.
+    // In a set of two, one member has every committed write, but cannot confirm alone that the set
+    // is current.
     let answered = copies.iter().filter(|copy| copy.voter && copy.found.is_ok()).count();
     let members = volume.set.members.len();
     if 2 * answered <= members {

@@ -207,8 +207,8 @@ pub(super) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
     }
 }
 
-/// Has an engine compare the catalogue's snapshots with those of the replica that a volume was
-/// recovered from, and waits for that.
+/// Requests a check of the catalogue's snapshots against the replica that the volume was recovered
+/// from, and waits for the result.
 pub(super) async fn check_after_recovery(
     context: &NodeContext,
     volume: VolumeId,

@@ -204,14 +204,15 @@ pub(super) async fn create_from(
     Ok(both(degraded, both(thin, missing)))
 }
 
-/// The count that is still to be set if an earlier attempt at this request failed between its two
-/// commands. Such a volume has never been attached.
+/// The replica count that is still to be set if an earlier attempt at this request failed between
+/// its two commands. Such a volume has never been attached.
 fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
     let may_be_unfinished = create.allow_degraded && held.epoch == Epoch::ZERO;
     create.replicas.filter(|wanted| may_be_unfinished && held.replicas < *wanted)
 }
 
-/// Refuses a volume of the requested name that was restored from something else, or not at all.
+/// Fails unless the existing volume was restored from `source`. `None` requires a volume that was
+/// not restored.
 fn check_restored_from(held: &Volume, source: Option<&String>) -> Result<(), ErrorBody> {
     if held.restored_from.as_ref() == source {
         return Ok(());

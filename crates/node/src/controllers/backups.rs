@@ -38,12 +38,13 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The backups that a node uploads at the same time. Each holds up to 200 MiB.
+/// The number of backups that a node uploads at the same time. Each holds up to 200 MiB.
 const UPLOADS_MAX: usize = 2;
-/// The restores and standbys that a node copies in bulk at the same time. Each holds up to 200 MiB.
-/// On-demand fetches for clients are not limited.
+/// The number of restores and standbys that a node copies in bulk at the same time. Each holds up
+/// to 200 MiB. On-demand fetches for clients are not limited.
 const DOWNLOADS_MAX: usize = 4;
-/// The drills that a node runs at the same time. Drills do not count against the limit on restores.
+/// The number of drills that a node runs at the same time. Drills do not count against the limit on
+/// restores.
 const DRILLS_MAX: usize = 1;
 /// The memory for changes that wait for an unreachable store, on the node and for one volume.
 const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);

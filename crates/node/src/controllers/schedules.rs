@@ -193,7 +193,8 @@ fn timed_name(
         Some(cron) => cron.latest_s(now_s).ok_or(CalendarError::OutOfRange)?,
         None => spec.schedule.interval_start_s(now_s),
     };
-    // A recovered catalogue may have forgotten a run that has used the name of that time.
+    // A recovered catalogue may have forgotten a run with this name, so the name's timestamp is
+    // never earlier than the recovery.
     let recovered_s = volume.recovered_ms().map_or(0, |at_ms| now_s.min(at_ms.div_ceil(1000)));
     let name =
         compact_time(due_s.max(recovered_s)).and_then(|time| format!("{name}-{time}").parse().ok());

@@ -83,8 +83,9 @@ impl ScrubSchedule {
         self.woken.notify_one();
     }
 
-    /// Records whether each of these volumes exists, and returns whether one is new. Its interval
-    /// starts now on every node, so a volume that moves is read too soon rather than too late.
+    /// Adds and removes scrub records to match the volumes that exist, and returns whether any was
+    /// added. A new volume's interval starts now on every node, so a volume that moves is scrubbed
+    /// early rather than late.
     fn sync_volumes(&self, volumes: impl IntoIterator<Item = (VolumeId, bool)>) -> bool {
         let (mut held, mut is_new) = (self.records.lock(), false);
         for (volume, exists) in volumes {

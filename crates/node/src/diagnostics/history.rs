@@ -5,7 +5,8 @@ use crate::peer::{HealthHistory, Onset, Subject, Task, TaskKind};
 use holdfast_api::types::Cause;
 use std::collections::BTreeMap;
 
-/// The start and the end of these conditions are events. Controllers record the others.
+/// The survey records an event when a condition with one of these causes starts or ends.
+/// Controllers record the events for other causes.
 const ANNOUNCED: [Cause; 5] = [
     Cause::NodeDown,
     Cause::NetworkPartition,

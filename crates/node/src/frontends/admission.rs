@@ -130,8 +130,8 @@ impl Admission {
         Self { names_attachment: true, ..self }
     }
 
-    /// Whether this node serves a volume only to clients that name their attachment, and this one
-    /// can do that only in the export name.
+    /// Whether this client must put the attachment number in the export name. A node that became an
+    /// NVMe path requires the number, and only NVMe hosts can supply it in another way.
     fn needs_number(&self, volume: &Volume) -> bool {
         !self.names_attachment && volume.nvme_paths.contains(&self.control.cluster.me.id)
     }

@@ -141,7 +141,8 @@ impl Acceptor {
             return tracing::debug!(%peer, host, ?end, "NVMe discovery ended");
         };
         let state = nvme_paths::open(&self.control.cluster, subsystem).await;
-        // Linux removes the disk after this refusal. For a local device, its helper does that.
+        // Linux removes the disk after this refusal. A local device is exempt, because its helper
+        // removes the disk.
         if state == PathState::Ended && self.nvme_hosts.local(&host).is_none() {
             let reason = "the attachment has ended; `holdfast volume show` prints the current NQN";
             tracing::info!(%peer, nqn = subsystem.nqn, reason, "NVMe host refused");

@@ -24,13 +24,14 @@ const SLOT: u64 = SLOT_BYTES as u64;
 /// Slots are fetched in aligned groups of this many, because an extra request to the store costs
 /// far more than downloading another 192 KiB.
 const GROUP_SLOTS: u64 = 4;
-/// The groups that are remembered as present. Beyond that, the engine is asked again.
+/// The number of slot groups that are remembered as present. Beyond that, the engine is asked
+/// again.
 const PRESENT_MAX: usize = 1 << 18;
 /// The pause after the store has failed.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A request to make slots of one leaf present. The answer lists the runs of them that must stay
-/// allocated. [`BlockError::TimedOut`] means that the request can be repeated.
+/// A request to fetch slots of one leaf on demand. The response lists the slot ranges that must
+/// stay allocated. [`BlockError::TimedOut`] means that the request can be repeated.
 pub(crate) struct Demand {
     pub(crate) slots: Range<u64>,
     pub(crate) done: oneshot::Sender<Result<Vec<Range<u64>>, BlockError>>,

@@ -22,7 +22,7 @@ pub(crate) struct SurveyedVolume {
     pub(crate) id: VolumeId,
     pub(crate) name: String,
     pub(crate) size_bytes: u64,
-    /// The space of its largest replica; absent if no replica's node responded.
+    /// The space of the volume's largest replica; absent if no replica's node responded.
     pub(crate) used_bytes: Option<u64>,
 }
 

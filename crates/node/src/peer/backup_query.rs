@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum BackupQuery {
     /// Reports the node's transfers, of all volumes or of the one volume or snapshot view.
     Transfers(Option<VolumeId>),
-    /// Has the volume's shipper upload what it holds, and reports like [`Self::Transfers`].
+    /// Makes the volume's shipper upload its buffered writes, and reports like [`Self::Transfers`].
     Flush(VolumeId),
     /// Checks that the node can read a target.
     Probe(Box<BackupTarget>),
@@ -30,7 +30,7 @@ pub(crate) enum TransferRole {
 /// The state of a transfer on its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransferReport {
-    /// The volume or snapshot view whose engine it uses.
+    /// The volume or snapshot view whose engine the transfer uses.
     pub(crate) volume: VolumeId,
     pub(crate) role: TransferRole,
     pub(crate) done_bytes: u64,

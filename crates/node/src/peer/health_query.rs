@@ -36,7 +36,7 @@ pub(crate) struct HealthHistory {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Onset {
     pub(crate) since_ms: u64,
-    /// Its subject and summary, if its start was recorded as an event.
+    /// The condition's subject and summary, if its start was recorded as an event.
     pub(crate) announced: Option<(Subject, String)>,
 }
 
@@ -74,9 +74,9 @@ pub(crate) enum TaskKind {
 /// Work that was requested and has not finished.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Task {
-    /// What it waits for, or its last error.
+    /// What the task waits for, or its last error.
     pub(crate) state: String,
-    /// A number that changes whenever it makes progress.
+    /// A number that changes whenever the task makes progress.
     pub(crate) mark: u64,
     /// The Unix time of the first survey with this mark.
     pub(crate) progressed_ms: u64,

@@ -346,7 +346,7 @@ impl From<&CatchUpStatus> for RebuildReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SurvivingState {
     pub(crate) history: HistoryId,
-    /// The last record of its log.
+    /// The last record of the replica's log.
     pub(crate) last: LogEnd,
     /// The last record that a recovery from this replica would keep. A damaged log is truncated to
     /// the records that are known to be committed.

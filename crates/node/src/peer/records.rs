@@ -1,4 +1,5 @@
-//! Parts of responses whose counterparts in the management API may gain fields. These never do.
+//! Frozen copies of management API types, for use in responses to peers. The API's types may gain
+//! fields, but these must not.
 
 use serde::{Deserialize, Serialize};
 

@@ -55,7 +55,8 @@ pub(super) fn spawn(
     tasks.spawn(expiry::announce(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
     tasks.spawn(backups::checks::run(node.backups.clone()));
-    // The other controllers act on the leader, or keep what a recovery needs.
+    // The remaining controllers are for storage nodes: they do the leader's work, or save state for
+    // a cluster recovery.
     if config.is_compute {
         return;
     }

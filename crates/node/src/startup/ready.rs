@@ -36,7 +36,7 @@ pub struct ReadyVolume {
     pub logical_block_bytes: u32,
     /// The volume's iSCSI URL, if it has a portal.
     pub iscsi: Option<String>,
-    /// Its NVMe subsystem, if the node serves NVMe.
+    /// The volume's NVMe subsystem, if the node serves NVMe.
     pub nvme: Option<holdfast_api::types::NvmeSubsystem>,
     /// Whether this start created the volume.
     pub created: bool,

@@ -78,8 +78,9 @@ fn daily_backups(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(days)
 }
 
-/// Stores `text`, which was written `at` that time (RFC 3339), as the newest copy. With `may_rotate`, the
-/// previous one becomes the daily copy of its day if that day is over and has none. Returns whether it did.
+/// Stores `text`, which was written `at` that time (RFC 3339), as the newest copy. With
+/// `may_rotate`, the previous copy is kept as a daily copy if its day is over and has no daily copy
+/// yet. Returns whether a copy was rotated.
 fn store_backup(dir: &Path, at: &str, text: &str, may_rotate: bool) -> io::Result<bool> {
     crashsafe::create_dir(dir)?;
     let latest = dir.join(LATEST);

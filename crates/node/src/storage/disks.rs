@@ -70,7 +70,7 @@ pub(crate) struct UnopenedDisk {
 /// An open disk.
 struct InventoryEntry {
     config: DiskConfig,
-    /// Why the next start could not open it, although it may still serve.
+    /// Why the next start could not open the disk, although it may still serve.
     fault: Option<String>,
     capacity_bytes: u64,
     open_took: Duration,
@@ -277,7 +277,8 @@ pub(crate) fn open(
     let log_path = log_disk.map(|log_disk| &*log_disk.path);
     let disk = holdfast_io::open_disk_with_log(&path, log_path, store.backend, &pools);
     let mut disk = disk.map_err(open_failed)?;
-    // A directory was locked when it was prepared, a device just now.
+    // The disk is locked by now: a directory since it was prepared, and a device since it was
+    // opened.
     let locked_ms = BootClock::default().now_ms();
     if let Some(faults) = &store.fault {
         let faults = fault::FaultConfig::parse(faults)

@@ -82,7 +82,7 @@ async fn a_thousand_idle_volumes_would_fit_a_scrape_of_500_kib() {
     let page = eventually("idle and healthy volumes", settled).await;
     let lines = page.split_inclusive('\n').filter(|line| line.contains("volume=\"pvc-"));
     let of_volumes: usize = lines.map(str::len).sum();
-    // Real sizes and amounts of used space have up to 20 more digits together.
+    // Allow 20 more digits per volume for realistic sizes and space usage.
     let projected = page.len() - of_volumes + 1000 * (of_volumes / VOLUMES + 20);
     assert!(projected < 500 << 10, "{projected} bytes:\n{page}");
 

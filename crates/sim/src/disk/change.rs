@@ -15,7 +15,8 @@ pub(super) struct Change {
     pub(super) first: u64,
     /// The change to each page, starting at `first`.
     pub(super) pages: Vec<PageChange>,
-    /// A sync that should have covered it failed: no later sync makes it durable.
+    /// A sync that should have covered this change failed, so no later sync makes the change
+    /// durable.
     pub(super) doomed: bool,
     /// A read saw part of the change while it was in flight, so killing the process cannot undo it.
     pub(super) seen: bool,

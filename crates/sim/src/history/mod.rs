@@ -64,7 +64,7 @@ struct Write {
     step: BlockOp,
     /// The write took effect before this time, or never will.
     decided: Option<LogicalTime>,
-    /// A write that this one must precede, if this one takes effect.
+    /// A write that must come after this write, if this write takes effect.
     behind: Option<WriteId>,
     /// The write stores zeroes, so its value is not unique.
     zeroes: bool,
@@ -98,9 +98,9 @@ struct BlockHistory {
 /// A block or sector that is read and written atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
-    /// The block.
+    /// The block's number within the volume.
     pub block: BlockNo,
-    /// One of its sectors; `None`: all of them.
+    /// The sector within the block, or `None` for the whole block.
     pub sector: Option<u8>,
 }
 
@@ -250,7 +250,7 @@ impl History {
         }
     }
 
-    /// A read of `at` found `id`.
+    /// Records that a read of `at` returned the data of write `id`.
     pub fn read(&mut self, at: impl Into<Location>, id: WriteId, step: BlockOp) {
         if step.begun >= self.since {
             self.locations.entry(at.into()).or_default().reads.push((id, step));

@@ -56,15 +56,15 @@ impl Image {
 /// A snapshot whose creation is committed.
 #[derive(Clone, Debug)]
 pub struct ModelSnapshot {
-    /// The LSN of its record.
+    /// The LSN of the record that created the snapshot.
     pub lsn: Lsn,
     /// The committed state at that LSN.
     pub image: Rc<Image>,
-    /// The label of its record.
+    /// The label of the record that created the snapshot.
     pub label: Arc<[u8]>,
     /// The snapshot that the volume had last created or reverted to.
     pub parent: Option<SnapshotId>,
-    /// The LSN of its committed deletion.
+    /// The LSN of the snapshot's committed deletion.
     pub deleted: Option<Lsn>,
 }
 
@@ -77,7 +77,7 @@ pub enum SnapshotChange {
     Deleted {
         /// The deleted snapshot.
         id: SnapshotId,
-        /// The volume was last reverted to it.
+        /// The volume was last reverted to this snapshot.
         was_revert_target: bool,
     },
     /// The volume was reverted.

@@ -57,14 +57,14 @@ impl RecordEffect {
 pub struct RecordId {
     /// The record's LSN, or zero for an empty log.
     pub lsn: Lsn,
-    /// Its epoch.
+    /// The epoch of the engine that created the record.
     pub epoch: Epoch,
 }
 
 #[derive(Clone, Debug)]
 struct EpochRecords {
     first: Lsn,
-    /// The epoch of the record before its first.
+    /// The epoch of the record that precedes this epoch's first record.
     behind: Epoch,
     records: Vec<RecordEffect>,
 }

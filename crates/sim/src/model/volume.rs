@@ -15,7 +15,7 @@ pub enum Existence {
     Deleting,
 }
 
-/// What a record that was sent does.
+/// The operation of a record that was sent to the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SentOp {
     /// Stores this write's content.
@@ -31,9 +31,9 @@ pub enum SentOp {
 /// A record that was sent.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEntry {
-    /// The epoch that it was sent under.
+    /// The epoch in which the record was sent.
     pub epoch: Epoch,
-    /// What it does.
+    /// The operation that the record performs.
     pub sent: SentOp,
 }
 
@@ -43,11 +43,11 @@ const VERSIONS_KEPT: usize = 8;
 /// The reference model of one volume, from the point of view of its engine.
 #[derive(Clone, Debug)]
 pub struct VolumeModel {
-    /// Its id.
+    /// The id under which the disk store knows the volume.
     pub id: VolumeId,
-    /// The copy on the disk.
+    /// The id of the volume's replica on the simulated disk.
     pub replica: ReplicaId,
-    /// Its history.
+    /// The history id with which the replica is created.
     pub history: HistoryId,
     /// Whether the volume must exist after a crash.
     pub existence: Existence,

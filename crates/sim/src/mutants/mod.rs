@@ -12,7 +12,8 @@ use crate::{invariants::Invariant, runs::Scenario, trace::Trace};
 use holdfast_types::mutant::{self, Mutant};
 use std::{collections::BTreeMap, panic::AssertUnwindSafe};
 
-/// A mutant, the scenario and the invariant that must catch it, and a seed in which they did.
+/// A mutant, the scenario and the invariant that must catch it, and a seed in which the mutant was
+/// caught.
 pub type MutantCase = (Mutant, Scenario, Invariant, u64);
 
 /// Returns the number of seeds within which a scenario must catch each mutant. They take minutes at

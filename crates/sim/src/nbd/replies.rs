@@ -23,7 +23,7 @@ pub enum ExpectedReply {
     Done,
     /// The data of a read.
     Data {
-        /// First byte.
+        /// The byte offset at which the read starts.
         offset: u64,
         /// The length in bytes.
         len: u32,
@@ -55,9 +55,9 @@ pub enum NbdReply {
     Done,
     /// What was read.
     Data(Vec<u8>),
-    /// Lengths and flags.
+    /// The length and flags of each block status extent.
     Extents(Vec<(u64, u64)>),
-    /// An error's number.
+    /// The request failed with this NBD error number.
     Error(u32),
 }
 

@@ -30,14 +30,14 @@ pub struct ConnId(pub u64);
 /// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndId {
-    /// The connection.
+    /// The connection that this end belongs to.
     pub conn: ConnId,
-    /// Whether it is the end that connected.
+    /// Whether this end initiated the connection.
     pub dialled: bool,
 }
 
 impl EndId {
-    /// The other end.
+    /// Returns the opposite end of the same connection.
     #[must_use]
     pub fn other(self) -> Self {
         Self { dialled: !self.dialled, ..self }
@@ -47,7 +47,7 @@ impl EndId {
 /// What arrives at an end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Arrival<M> {
-    /// A message.
+    /// The next message that the peer sent.
     Message(M),
     /// The other end has closed. Nothing arrives after this.
     Closed,
@@ -165,7 +165,7 @@ impl<M> Network<M> {
         self.conns.keys().copied().collect()
     }
 
-    /// The nodes of a connection: who dialled, and whom.
+    /// Returns the node that initiated the connection, and the node that it connected to.
     #[must_use]
     pub fn nodes_of(&self, conn: ConnId) -> Option<(usize, usize)> {
         self.conns.get(&conn).map(|conn| (conn.node(true), conn.node(false)))

@@ -100,7 +100,8 @@ fn compare(scene: &Scene, case: &Case) -> Result<(), String> {
     let explanation = scene.explain(&[]);
     let (mut explained, mut known) =
         (set(items(&explanation["findings"]), "cause"), set(causes(), "cause"));
-    // A measurement can also reveal why a replica is not in sync, which makes that a symptom.
+    // A measurement can also reveal why a replica is not in sync, which turns the replica's
+    // condition into a symptom.
     let is_measured = case.cause.is_some_and(|(it, _)| MEASURED.contains(&it));
     for causes in [&mut explained, &mut known] {
         causes.retain(|it| {

@@ -138,7 +138,8 @@ fn clones_and_groups_are_backed_up_whole() {
         assert_same("the device", &fs::read(disk.path()).unwrap(), &model);
     }
 
-    // The name now stands for two stored volumes, and means the cluster's own.
+    // Two stored volumes now have this name, which resolves to the one that the cluster's current
+    // volume writes to.
     rig.run("volume delete copy");
     rig.run("volume create copy --size 1MiB");
     rig.run("backup create copy --name empty");

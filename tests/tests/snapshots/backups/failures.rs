@@ -154,7 +154,7 @@ fn an_interrupted_command_leaves_the_backup_running_and_a_deletion_cancels_it() 
     has(&rig.run("backup show demo@one"), &["uploading"]);
     has(&rig.run("backup status"), &["backup one", "node1", "of 8MiB"]);
     WAIT.until("the second command", || {
-        // It handles SIGINT (bit 1) only while it waits.
+        // The command handles SIGINT (bit 1) only while it waits.
         let status = fs::read_to_string(format!("/proc/{}/status", waiting.id())).unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
         u64::from_str_radix(caught.trim(), 16).unwrap() & 2 != 0

@@ -18,7 +18,7 @@ fn a_lost_clusters_volume_is_purged_and_a_live_one_only_by_force() {
     other.refuses(&format!("backup purge {id} --cluster {owner}"), "may be in use");
     assert_eq!(other.backups(), ["demo@one"]);
 
-    // An owner that is alive after all protects its volume again.
+    // If the owner is still alive after a forced purge, it protects its volume again.
     let purge = format!("backup purge {id} --cluster {owner} --force");
     has(&other.run(&purge), &["1 backup"]);
     rig.change(0, "demo", &mut model, 1);

@@ -31,7 +31,7 @@ fn secrets_stay_hidden_and_a_target_survives_a_rewrap() {
             .all(|(key, data)| !key.contains("demo") && !contains(data, b"\"demo\""))
     );
 
-    // The store's answer repeats the token. One backup meets it in the background.
+    // The store's error response echoes the token. A background backup also receives that error.
     store.set(|faults| faults.full = true);
     rig.run("backup create demo --name two --no-wait");
     store.set(|faults| faults.expired_key = Some(ACCESS_KEY_ID.into()));

@@ -18,7 +18,7 @@ use holdfast_types::{VolumeId, size, text::printable};
 use serde::Serialize;
 use std::{io, path::Path, sync::Arc};
 
-/// The repositories that are read at the same time.
+/// The number of repositories that are read concurrently.
 const READS_MAX: usize = 32;
 
 /// The result of an export.
@@ -142,7 +142,8 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     let all = read(&target, url, Some(&source.volume)).await?;
     let (id, point) = choose(&all, source, at_ms).await?;
     let Point { size_bytes, time_ms, .. } = point;
-    // A signal must still end the wait for the reader of a named pipe.
+    // Opening a named pipe blocks until it has a reader, so the signal handlers are installed
+    // afterwards.
     let file = Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
     let mut interrupts = Interrupts::new()?;
     let copy = async {

@@ -24,7 +24,7 @@ struct Outcome {
     result: &'static str,
     /// The time of the state that the volume gets.
     time_ms: Option<u64>,
-    /// Why it was skipped or has failed.
+    /// Why the volume was skipped, or why its restore failed.
     reason: Option<String>,
 }
 

@@ -34,7 +34,7 @@ const fn ranked_column(heading: &'static str, dispensable: u8, ranking: Activity
 pub(super) struct TableSpec {
     pub(super) title: &'static str,
     pub(super) columns: &'static [Column],
-    /// The column by which it is sorted at first.
+    /// The index of the initial sort column.
     pub(super) sort: usize,
     pub(super) rows: fn(&Activity) -> Vec<Vec<Cell>>,
 }

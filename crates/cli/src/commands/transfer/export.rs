@@ -58,7 +58,8 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
     let cannot = |error: std::io::Error| failed("export to", &args.image, error);
     qemu_img::check_installed().map_err(cannot)?;
     let client = args.call.client().await?;
-    // A signal must still end the wait for the reader of a named pipe.
+    // Opening a named pipe blocks until it has a reader, so the signal handlers are installed
+    // afterwards.
     let image =
         Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
     let mut interrupts = Interrupts::new()?;
@@ -101,7 +102,8 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
     })
 }
 
-/// Copies a snapshot and returns its size. An export that others have attached or use stays.
+/// Copies a snapshot and returns its size. The snapshot stays attached if others have attached it
+/// or are using it.
 async fn export_snapshot(
     client: &Client,
     name: &str,

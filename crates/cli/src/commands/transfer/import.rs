@@ -69,7 +69,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     check_name_is_free(&client, name).await?;
     let mut interrupts = Interrupts::new()?;
     let volume = client.create_volume(&args.options.request(&args.name, size_bytes)).await?.volume;
-    // A node with an outdated catalogue may have denied a volume that has been in use.
+    // The name check may have missed an existing volume, if the node's catalogue was stale.
     if volume.attached.is_some() || volume.epoch > 0 {
         return Err(name_taken(name));
     }

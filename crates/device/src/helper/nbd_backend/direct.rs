@@ -240,8 +240,9 @@ impl DirectDevice<'_> {
 
     /// Resolves when a successor has taken the device. The kernel's connection is not disturbed.
     async fn hand_over(&self) -> io::Result<Outcome> {
-        // An older release takes the first descriptor for its connection to the kernel. It finds
-        // that one closed, fences the direct connection, and relays from then on.
+        // A successor of an older release treats the first descriptor as its connection to the
+        // kernel. It finds that socket closed, fences the direct connection, and relays from then
+        // on.
         let closed = pair()?.0.socket;
         let state = HandoverState { is_direct: true, ..HandoverState::default() };
         loop {
@@ -250,8 +251,8 @@ impl DirectDevice<'_> {
             let mut descriptors = vec![closed.as_fd()];
             descriptors.extend(connection.as_ref().map(OwnedFd::as_fd));
             if self.helper.hand_over(successor, &state, &descriptors) {
-                // The successor has missed any earlier report. This helper must not run its other
-                // tasks any more, so the call blocks.
+                // Make the kernel repeat any dead link report, which the successor has missed. This
+                // helper must not run its other tasks any more, so the call blocks.
                 Nbd::open()?.reconnect(self.index, closed.as_fd())?;
                 return Ok(Outcome::Exit(Exit::HandedOver));
             }
@@ -281,7 +282,7 @@ impl DirectDevice<'_> {
     /// Ends the kernel's connection, which closing this process's descriptor would not do.
     fn cut(&self) {
         if let Some(connection) = self.connection.take() {
-            // This fails only if it has ended already.
+            // This fails only if the connection has ended already.
             let _ = shutdown(connection, Shutdown::Both);
         }
     }

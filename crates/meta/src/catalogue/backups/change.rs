@@ -67,7 +67,7 @@ pub enum BackupChange {
         volume: Box<VolumeSummary>,
         /// The placement rules for the volume's replicas.
         rules: PlacementRules,
-        /// Its wrapped key, if it is encrypted.
+        /// The volume's wrapped key, if it is encrypted.
         wrapped: Option<String>,
         /// The source of the volume's data.
         inflow: Box<Inflow>,
@@ -89,7 +89,7 @@ pub enum BackupChange {
         volume: VolumeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
-        /// The new stage. A request for promotion stays as it is.
+        /// The new progress. A pending promotion request is not affected.
         stage: InflowStage,
     },
     /// Requests the promotion of a standby.
@@ -112,7 +112,7 @@ pub enum BackupChange {
         /// The new value.
         to: InflowGuard,
     },
-    /// Brings back the inflow whose marker the replicas hold.
+    /// Recreates a restore or standby in the catalogue from the marker on the replicas.
     FindInflow {
         /// The volume whose replicas hold the marker.
         volume: VolumeId,
@@ -121,7 +121,7 @@ pub enum BackupChange {
         /// The inflow in the marker.
         inflow: Box<Inflow>,
     },
-    /// Completes the promotion of a standby that has not taken its stored volume over.
+    /// Completes the promotion of a standby that has not taken ownership of its stored volume.
     PromoteLocally {
         /// The standby to promote.
         volume: VolumeId,
@@ -136,7 +136,7 @@ pub enum BackupChange {
         volume: VolumeId,
         /// The target that holds those backups.
         target: TargetName,
-        /// The report.
+        /// The node's observations and check results.
         check: Box<super::BackupCheck>,
     },
     /// Adds, replaces or removes a schedule of any action.
@@ -156,10 +156,10 @@ pub enum BackupChange {
         target: TargetName,
         /// The Unix time of the request.
         requested_ms: u64,
-        /// The step.
+        /// The state change to apply to the drill.
         change: crate::DrillChange,
     },
-    /// Gives a recovered volume back the stored volume whose root names it as the owner.
+    /// Reconnects a recovered volume to the stored volume whose root names it as the owner.
     Relink {
         /// The recovered volume.
         volume: VolumeId,
@@ -167,7 +167,8 @@ pub enum BackupChange {
         target: TargetName,
         /// The stored volume.
         repository: VolumeId,
-        /// The retention of the protection that the root records. It replaces no other protection.
+        /// The protection's retention as recorded in the root. An existing protection takes
+        /// precedence.
         keep_s: Option<u64>,
     },
 }

@@ -8,18 +8,19 @@ use crate::{Catalogue, Rejected, TargetName, Volume};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 
-/// The state of the stored volume that a volume writes to. In a report, a default value leaves its
-/// field as it is, and so does an object number that is lower than the stored one.
+/// The known state of the stored volume that a volume backs up to. When a report is merged in,
+/// default values and object numbers below the recorded ones are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCheck {
     /// The stored volume.
     pub repository: VolumeId,
     /// The number of the newest root that a node has seen.
     pub root: u64,
-    /// The number after the last log object that a node has seen, and that position as JSON that
-    /// `holdfast-backup` defines.
+    /// The number that follows the last log object seen by any node, and the same position in the
+    /// JSON format of `holdfast-backup`.
     pub log: (u64, String),
-    /// The generation of the last promotion that a node has seen, and that promotion as such JSON.
+    /// The generation of the last promotion seen by any node, and that promotion in the JSON format
+    /// of `holdfast-backup`.
     pub promotion: (u64, String),
     /// The number of the root at the last check, and a description of the damage that it found.
     pub damage: (u64, Option<String>),
@@ -57,7 +58,7 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         self.backup_target(target)?;
         let mut volume = self.active(id)?;
-        // A standby reports its promotion before it ends.
+        // A volume reports its promotion while it is still a standby.
         let followed = volume.inflow().filter(|it| volume.is_standby() && it.target == *target);
         if followed.map_or(volume.repository(target), |it| it.repository) != new.repository {
             return Ok(());
@@ -69,7 +70,8 @@ impl Catalogue {
             log: old.log.max(new.log),
             promotion: old.promotion.max(new.promotion),
             damage: if new.damage.0 >= old.damage.0 { new.damage } else { old.damage },
-            // A clock that was once far ahead must not freeze the times.
+            // New timestamps win even if they are lower, because a clock may once have been far
+            // ahead.
             daily: if new.daily.0 > 0 { new.daily } else { old.daily },
             checked_ms: if new.checked_ms > 0 { new.checked_ms } else { old.checked_ms },
             read_ms: if new.read_ms > 0 { new.read_ms } else { old.read_ms },

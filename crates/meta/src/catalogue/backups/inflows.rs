@@ -1,5 +1,5 @@
-//! Restores and standbys. Only the volume's current engine reports their progress, so the state
-//! that a new engine reads after its epoch grant is final.
+//! Restores and standbys, together called *inflows*. Only the volume's current engine reports their
+//! progress, so the state that a new engine reads after its epoch grant is final.
 
 use super::BackupRejection;
 use crate::{
@@ -138,7 +138,8 @@ impl Catalogue {
             ) => {
                 position.clone_from(new);
             }
-            // A proposal that timed out can be committed after a later one.
+            // The cursor never moves back, because a timed-out proposal can commit after a newer
+            // one.
             (
                 Some(InflowStage::Restore { cursor, done_bytes, .. }),
                 &InflowStage::Restore { cursor: slot, done_bytes: bytes, .. },

@@ -11,10 +11,11 @@ use holdfast_types::VolumeId;
 /// The label of a snapshot that a backup has taken for itself. Its value is the target's name. The
 /// newest one stays, so that the next backup reads only what has changed.
 pub const BACKUP_LABEL: &str = "holdfast.io/backup-target";
-/// The jobs of one volume for one target. See [`Catalogue::may_run`] for their order.
+/// The maximum number of jobs per volume and target. See [`Catalogue::may_run`] for their order.
 const JOBS_MAX: usize = 8;
 const SCHEDULES_MAX: usize = 8;
-/// The backups that a volume's schedules keep together, which bounds the size of its root.
+/// The maximum number of backups that all schedules of a volume may retain. This bounds the size of
+/// the stored volume's root.
 pub(in crate::catalogue) const KEEP_MAX: u64 = 2000;
 /// An error's text is cut to this many characters.
 const ERROR_CHARS_MAX: usize = 1000;
@@ -153,7 +154,8 @@ impl Catalogue {
             }
             self.volumes.put(source);
         }
-        // A user's snapshot may be deleted at any time, so it does not replace the kept one.
+        // A user's snapshot may be deleted at any time, so it does not replace the snapshot that is
+        // kept for the next incremental backup.
         let replaces = is_complete && snapshot.label.labels.contains_key(BACKUP_LABEL);
         let is_unneeded = |target: &str, it: &Snapshot| {
             is_retained

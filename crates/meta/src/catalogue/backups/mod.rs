@@ -18,7 +18,7 @@ use crate::{CommandOutcome, Rejected};
 use holdfast_types::VolumeId;
 
 const TARGETS_MAX: usize = 16;
-/// The texts of a target together. A chain of certificates fits.
+/// The size limit for all text fields of a target combined, enough for a certificate chain.
 const TARGET_BYTES_MAX: usize = 32 << 10;
 const KEEP_S_MAX: u64 = 366 * 86_400;
 
@@ -201,7 +201,7 @@ impl Catalogue {
         let is_moved = volume.repository(target) != repository;
         volume.repositories.insert(target.clone(), repository);
         volume.backup_results.entry(target.clone()).or_default();
-        // A protection that moves to another stored volume starts again, with a base.
+        // If the stored volume changes, protection restarts with a new base backup.
         let moved = volume.protection.take_if(|it| is_moved && it.target == *target);
         let resumed = moved.map(|it| it.keep_s).or(keep_s).filter(|_| volume.protection.is_none());
         self.volumes.put(volume);

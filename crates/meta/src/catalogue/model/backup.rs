@@ -21,13 +21,13 @@ pub struct BackupTarget {
     pub ca_certificates: Option<String>,
     /// The key of everything in the target.
     pub key: TargetKey,
-    /// Identifies that key.
+    /// The identifier of `key`.
     pub key_id: String,
     /// The store's credentials and proxy, encrypted with that key.
     pub credentials: Vec<u8>,
     /// The limit on each node's backup uploads, in bytes per second.
     pub rate_bytes: Option<u64>,
-    /// For how long the data of a deleted backup stays.
+    /// How long the data of a deleted backup is retained.
     pub grace_s: u64,
     /// Whether the cluster only restores from the target.
     pub read_only: bool,
@@ -48,11 +48,11 @@ impl fmt::Debug for TargetKey {
     }
 }
 
-/// A backup that has yet to be uploaded. It belongs to the view of its snapshot, whose engine's
-/// node uploads it.
+/// A backup that has yet to be uploaded. The job is stored with the snapshot view, and the node
+/// that runs the view's engine performs the upload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupJob {
-    /// A random number, which the backup keeps in the target.
+    /// A random id, which also identifies the finished backup in the target.
     pub id: u64,
     /// The target to upload to.
     pub target: TargetName,
@@ -60,18 +60,18 @@ pub struct BackupJob {
     pub name: SnapshotName,
     /// The reason for the backup.
     pub kind: BackupKind,
-    /// The volumes of its group, if it has one.
+    /// The volumes that are backed up together, if this is a group backup.
     pub group: Vec<VolumeName>,
-    /// Whether it shares no data with earlier backups.
+    /// Whether the backup shares no data with earlier backups.
     pub full: bool,
-    /// The Unix time at which it was requested, after its snapshot was taken.
+    /// The Unix time at which the backup was requested, after its snapshot was taken.
     pub started_ms: u64,
 }
 
 /// The reason for a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupKind {
-    /// A user asked for it.
+    /// A user requested the backup.
     Manual,
     /// The schedule of this name is due.
     Scheduled(SnapshotName),
@@ -121,7 +121,8 @@ pub struct Inflow {
     pub stage: InflowStage,
 }
 
-/// The kind and the progress of an [`Inflow`]. Its texts are JSON that `holdfast-backup` defines.
+/// The kind and the progress of an [`Inflow`]. The strings hold JSON in the format of
+/// `holdfast-backup`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InflowStage {
     /// One point in time is being restored. Clients may already use the volume.
@@ -133,7 +134,7 @@ pub enum InflowStage {
         /// The bytes of data below the cursor.
         done_bytes: u64,
     },
-    /// The volume follows the stored one, and cannot be attached.
+    /// The volume replicates a stored volume from the target, and cannot be attached.
     Standby {
         /// The position that the standby has reached, or an empty string if it is unknown.
         position: String,

@@ -1,5 +1,5 @@
-//! The marker of an inflow: a snapshot that only the replicas know, and that they hold for exactly
-//! as long as the restore or the standby may write (ADR 0065).
+//! Inflow markers. A marker is a snapshot that exists on the replicas but not in the catalogue. A
+//! restore or standby may write to the replicas only while they hold its marker (ADR 0065).
 
 use crate::{Inflow, InflowStage};
 use holdfast_types::codec;
@@ -10,13 +10,13 @@ const LABEL_VERSION: u8 = 0x81;
 /// The memory that decoding a label may take.
 const LABEL_DECODE_BYTES_MAX: usize = 8 << 10;
 
-/// What it means if the replicas of a restore or a standby have no marker.
+/// Determines how a missing marker on the replicas of a restore or standby is interpreted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InflowGuard {
-    /// The engine has yet to create one.
+    /// The engine has not created the first marker yet.
     #[default]
     Unmarked,
-    /// The replicas had a marker, so the inflow has ended.
+    /// A marker was created, so a missing marker means that the inflow has ended.
     Marked,
     /// A cluster recovery has brought back an unmarked inflow, which may have ended since. Nothing
     /// is copied until the operator decides.
@@ -40,7 +40,7 @@ impl Inflow {
         codec::decode::<_, LABEL_DECODE_BYTES_MAX>(label.strip_prefix(&[LABEL_VERSION])?).ok()
     }
 
-    /// Whether the two differ only in their progress. A volume is restored at most once.
+    /// Whether the two inflows differ only in their progress. A volume is restored at most once.
     #[must_use]
     pub fn has_same_source(&self, other: &Self) -> bool {
         let is_restore = |it: &Self| matches!(it.stage, InflowStage::Restore { .. });

@@ -6,7 +6,7 @@ use crate::{
     record::{self, Records},
 };
 
-/// The tags of the two fields as which a role is stored. A snapshot view is known by its name.
+/// A role is stored in two fields, with these tags. A snapshot view is recognised by its name.
 const RETAINED_TAG: u16 = 26;
 const INFLOW_TAG: u16 = 36;
 
@@ -18,12 +18,12 @@ pub enum VolumeRole {
     Primary,
     /// The read-only clone through which clients or backups read a snapshot.
     SnapshotView,
-    /// A deleted volume that stays for its snapshots. Its name is free, and it cannot be attached,
-    /// but it is still repaired.
+    /// A deleted volume that is kept because it still has snapshots. Its name is free, and it
+    /// cannot be attached, but it is still repaired.
     Retained,
     /// A user's volume whose data is still arriving from a backup target.
     Restoring(Box<Inflow>),
-    /// A volume that follows a stored one, and cannot be attached.
+    /// A volume that replicates a stored volume from a backup target, and cannot be attached.
     Standby(Box<Inflow>),
 }
 
@@ -76,13 +76,13 @@ impl Volume {
         Ok(())
     }
 
-    /// Whether the user has deleted the volume, and it stays only for its snapshots.
+    /// Whether the user has deleted the volume, and only its snapshots keep it in the catalogue.
     #[must_use]
     pub fn is_retained(&self) -> bool {
         self.role == VolumeRole::Retained
     }
 
-    /// Whether the volume follows a stored one.
+    /// Whether the volume is a standby, which replicates a stored volume from a backup target.
     #[must_use]
     pub fn is_standby(&self) -> bool {
         matches!(self.role, VolumeRole::Standby(_))

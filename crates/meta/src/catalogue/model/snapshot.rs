@@ -21,7 +21,7 @@ pub struct Snapshot {
     pub volume: VolumeId,
     /// The name of that volume.
     pub volume_name: VolumeName,
-    /// What the snapshot's creator chose.
+    /// The name, labels and other metadata that were set at creation.
     pub label: SnapshotLabel,
     /// The volume's size, which is at least the size that its log had reached.
     pub size_bytes: u64,
@@ -63,7 +63,8 @@ impl Snapshot {
         }
     }
 
-    /// Whether the snapshot exists only for a running request, and is left over if that crashes.
+    /// Whether the snapshot exists only for a running request, and is left over if that request
+    /// crashes.
     #[must_use]
     pub fn is_provisional(&self) -> bool {
         match self.stage {

@@ -101,19 +101,20 @@ pub struct Volume {
     pub protection: Option<Protection>,
     /// What is known about the marker of the inflow.
     pub inflow_guard: InflowGuard,
-    /// The state that a restore has copied, or in which a standby was promoted, as JSON that
-    /// `holdfast-backup` defines.
+    /// The state that a restore has copied, or in which a standby was promoted, in the JSON format
+    /// of `holdfast-backup`.
     pub copied_state: Option<String>,
-    /// The stored volumes that this one has taken over as a standby. See [`Self::repository`].
+    /// The stored volumes that this volume took over as a standby. See [`Self::repository`].
     pub repositories: BTreeMap<TargetName, VolumeId>,
     /// The source from which the volume was restored. It identifies a retried restore request.
     pub restored_from: Option<String>,
-    /// The limits and the weight.
+    /// The volume's QoS limits and weight.
     pub qos: Qos,
     /// Whether the catalogue rejects the volume's deletion.
     pub deletion_protection: bool,
-    /// The nodes that began to serve the volume because an NVMe host connected. Even with the engine,
-    /// they refuse clients that name no attachment, because those may belong to an earlier one.
+    /// The nodes that began to serve the volume because an NVMe host connected. Even if such a node
+    /// runs the engine, it refuses clients without an attachment number, because they may belong to
+    /// an earlier attachment.
     pub nvme_paths: BTreeSet<NodeId>,
 }
 
@@ -171,8 +172,8 @@ fields!(Volume {
     custom: { role in role }
 });
 
-/// The fields that a summary lacks get their defaults. For a summary from an outcome, read those
-/// fields from the catalogue instead.
+/// The fields that a summary lacks get their defaults. If the summary comes from a command's
+/// outcome, read the real values of those fields from the catalogue.
 impl From<VolumeSummary> for Volume {
     fn from(summary: VolumeSummary) -> Self {
         Self {
@@ -257,7 +258,7 @@ impl ReplicaSet {
         Self { generation: Generation::new(1), members, learners: Vec::new() }
     }
 
-    /// Members, then learners.
+    /// Iterates over the voting members, and then the learners.
     pub fn all(&self) -> impl Iterator<Item = &ReplicaMember> {
         self.members.iter().chain(&self.learners)
     }

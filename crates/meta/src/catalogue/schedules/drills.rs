@@ -1,6 +1,5 @@
-//! Restore drills. The request and the result belong to the volume, and the comparison to the
-//! view of a snapshot. Any command may remove that view, and the leader then starts the drill
-//! again.
+//! Restore drills. The request and the result are stored with the volume, and the comparison job
+//! with a snapshot view. If another command removes that view, the leader restarts the drill.
 
 use crate::{
     Catalogue, NewClone, Rejected, SnapshotName, SnapshotRejection, TargetName, Volume,
@@ -56,7 +55,7 @@ pub struct DrillJob {
 pub enum DrillChange {
     /// Requests a drill, for a user or the named schedule, unless one is requested already.
     Request(Option<SnapshotName>),
-    /// Has the view compare its snapshot with the backup that has this id.
+    /// Starts comparing the view's snapshot with the backup that has this id.
     Compare(Box<NewClone>, u64),
     /// Removes the comparison, so that the leader chooses a backup again.
     Restart,
@@ -189,7 +188,8 @@ impl Catalogue {
         true
     }
 
-    /// Removes a volume's comparison with `target`, and what existed only for it.
+    /// Removes the volume's comparison job for `target`, and any view or snapshot that only the job
+    /// needed.
     pub(super) fn release_drill(&mut self, volume: VolumeId, target: &TargetName) {
         let Some(view) = self.drill_view(volume).cloned() else { return };
         let Some(job) = view.drill_job.as_ref().filter(|job| job.target == *target) else {

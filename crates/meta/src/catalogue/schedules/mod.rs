@@ -17,9 +17,10 @@ use crate::{
 };
 use holdfast_types::VolumeId;
 
-/// The schedules of one action on a volume.
+/// The maximum number of schedules per volume and action.
 const SCHEDULES_MAX: usize = 8;
-/// The schedules with a selector. Every change of a label is compared with all of them.
+/// The maximum number of schedules with a selector. Each label change is matched against all of
+/// them.
 const SELECTING_MAX: usize = 64;
 
 impl Catalogue {
@@ -93,7 +94,8 @@ impl Catalogue {
         check_totals(*action, "a volume", &[spec.kept_max()])
     }
 
-    /// Gives a volume exactly the schedules that select it. Its own schedule of the same name wins.
+    /// Gives a volume exactly the schedules that select it. A schedule that was set directly on the
+    /// volume takes precedence over one of the same name.
     pub(super) fn select_schedules(&mut self, id: VolumeId) -> Result<(), Rejected> {
         let (volume, cluster) = (self.active(id)?, self.cluster.clone());
         for (key, options) in &volume.schedule_options {
@@ -115,7 +117,8 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Stores the interval and the count where release 0.5 has them, and the options beside them.
+    /// Stores the interval and the retention count in the fields that release 0.5 reads, and the
+    /// newer options separately.
     fn store_schedule(
         &mut self,
         id: VolumeId,
@@ -186,7 +189,8 @@ impl Catalogue {
     }
 }
 
-/// `kept` has the most items that each of a volume's schedules for `action` can keep.
+/// Checks the limits on a volume's schedules for `action`. `kept` holds the maximum number of items
+/// that each schedule retains.
 fn check_totals(action: ScheduleAction, volume: &str, kept: &[u64]) -> Result<(), Rejected> {
     let kept_max = match action {
         ScheduleAction::Snapshot => super::snapshots::KEEP_MAX,

@@ -1,20 +1,20 @@
-//! One view of all kinds of schedule.
+//! A common representation of snapshot, backup and drill schedules.
 
 use crate::{BackupSchedule, Rejected, Schedule, SnapshotName, TargetName, Volume};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-/// The texts of a schedule together. Each selected volume stores a copy.
+/// The size limit for all text fields of a schedule combined. Each selected volume stores a copy.
 const TEXT_BYTES_MAX: usize = 512;
 
 /// What a schedule does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ScheduleAction {
-    /// It takes a snapshot.
+    /// The schedule takes a snapshot.
     Snapshot,
-    /// It starts a backup.
+    /// The schedule starts a backup.
     Backup,
-    /// It requests a restore drill.
+    /// The schedule requests a restore drill.
     Drill,
 }
 
@@ -106,7 +106,7 @@ impl Volume {
             .filter_map(|key| self.schedule(&key).map(|spec| (key, spec)))
     }
 
-    /// One of [`Self::all_schedules`].
+    /// Looks up one entry of [`Self::all_schedules`] by its key.
     #[must_use]
     pub fn schedule(&self, key: &ScheduleKey) -> Option<ScheduleSpec> {
         let split = |it: &BackupSchedule| (Some(it.target.clone()), it.schedule);

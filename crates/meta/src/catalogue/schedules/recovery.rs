@@ -10,7 +10,8 @@ use crate::{
 pub const RECOVERED_LABEL: &str = "holdfast.io/recovered-ms";
 
 impl Incarnation {
-    /// A Unix time that is not earlier than the recovery which began this incarnation, if one did.
+    /// An upper bound on the Unix time of the recovery that began this incarnation, if there was
+    /// one.
     #[must_use]
     pub fn recovered_ms(self) -> Option<u64> {
         (self != Self::FIRST).then_some(self.0 / 1000)
@@ -25,7 +26,8 @@ impl Volume {
         self.labels.get(RECOVERED_LABEL).map(|text| text.parse().unwrap_or(u64::MAX))
     }
 
-    /// Has a scheduled backup or a base made again, and reports a manual backup.
+    /// Handles a job that a recovery interrupted. A scheduled or base backup becomes due again, and
+    /// a manual backup is recorded as failed.
     fn note_interrupted(&mut self, job: BackupJob) {
         match &job.kind {
             BackupKind::Scheduled(name) => {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum SnapshotChange {
     /// Stores the intent to create snapshots, and binds each to the epoch of its volume's engine.
     Begin {
-        /// The description that they share.
+        /// The metadata that all snapshots in `parts` share.
         label: SnapshotLabel,
         /// One snapshot, or those of a group.
         parts: Vec<SnapshotPart>,
@@ -54,7 +54,7 @@ pub enum SnapshotChange {
         /// `None` removes the schedule, and exempts its snapshots from retention.
         schedule: Option<Schedule>,
     },
-    /// Has an engine compare a volume's snapshots with those that its replicas hold.
+    /// Requests that an engine compare a volume's snapshots with those that its replicas hold.
     RequestCheck(VolumeId),
     /// Reports differences that such a comparison has found.
     Checked {
@@ -81,11 +81,11 @@ pub enum SnapshotChange {
     /// Replaces all replicas of a clone that [cannot start](crate::Volume::awaits_first_members).
     /// This needs feature level 6.
     RestartClone {
-        /// The clone.
+        /// The clone that cannot start.
         volume: VolumeId,
-        /// The generation of its replica set.
+        /// The expected generation of the clone's replica set.
         generation: Generation,
-        /// Its only member from now on, on a disk that has the origin.
+        /// The clone's only member from now on, on a disk that has the origin.
         member: ReplicaMember,
     },
 }
@@ -104,25 +104,25 @@ pub struct SnapshotPart {
 /// The parameters of a clone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewClone {
-    /// The origin.
+    /// The snapshot to clone.
     pub snapshot: SnapshotId,
     /// The new volume. Its members must be on disks of the origin's members, and may be fewer than
     /// its replica count. Its sector size, epoch, attachment, phase and learners are ignored.
     pub volume: VolumeSummary,
-    /// The rules that its replicas are moved to satisfy.
+    /// The clone's placement rules. Replicas that violate them are moved later.
     pub rules: PlacementRules,
 }
 
 /// A snapshot as a replica reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundSnapshot {
-    /// Its id.
+    /// The id under which the replica stores the snapshot.
     pub id: SnapshotId,
-    /// Its position in the log.
+    /// The LSN of the snapshot's log record.
     pub lsn: Lsn,
-    /// The size that the volume had.
+    /// The volume's size when the snapshot was taken.
     pub size_bytes: u64,
-    /// The label that it was logged with.
+    /// The label from the snapshot's log record.
     pub label: SnapshotLabel,
 }
 
@@ -147,7 +147,7 @@ pub enum SnapshotRejection {
     /// The operation needs a writable volume.
     #[error("{0} is a snapshot, which is read-only")]
     ReadOnly(VolumeName),
-    /// The volume stays only for its snapshots.
+    /// The volume was deleted, and is kept only for its snapshots.
     #[error("volume {0} was deleted, and only its snapshots remain")]
     Retained(VolumeName),
     /// A clone cannot be smaller than its origin.

@@ -24,8 +24,9 @@ impl Volume {
         self.origin.as_ref().filter(|_| self.set.members.iter().any(|member| !member.ready))
     }
 
-    /// Whether this is a clone that has never had an engine, and too few members exist for one.
-    /// Nodes take no epoch in this state, which proves that every replica equals the origin.
+    /// Whether this is a clone that has never had an engine, and too few of its members exist to
+    /// start an engine. Nodes acquire no epoch in this state, which proves that every replica
+    /// equals the origin.
     #[must_use]
     pub fn awaits_first_members(&self) -> bool {
         let ready = self.set.members.iter().filter(|member| member.ready).count();
@@ -48,8 +49,8 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// The volume or snapshot view with this name, or the retained volume with this id, which has
-    /// no name.
+    /// Looks up a volume or snapshot view by name. A retained volume has no name, so it is looked
+    /// up by id.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
         let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.is_retained());

@@ -10,7 +10,8 @@ use crate::{
 use holdfast_types::{Epoch, Lsn, NodeId, SnapshotId, VolumeId};
 use std::collections::BTreeSet;
 
-/// The most user labels, and their total size. With these, a stored label fits a log record.
+/// The limits on the number and total size of user labels, chosen so that a stored label fits in a
+/// log record.
 const LABELS_MAX: usize = 16;
 const LABELS_BYTES_MAX: usize = 512;
 
@@ -59,8 +60,8 @@ impl Catalogue {
         volume.check_no_inflow()?;
         self.require_confirmed(volume.id)?;
         let full_name = label.name.as_ref().map(|name| volume.name.at(name));
-        // The view of a snapshot that a recovery has lost would be served in place of the new
-        // one.
+        // A recovery can lose a snapshot but keep its view. That view blocks the name, or it would
+        // be served in place of the new snapshot.
         let is_taken =
             |it: &VolumeName| self.snapshot_by_name(it).is_some() || self.by_name(it).is_some();
         let rejection = if let Some(taken) = full_name.filter(is_taken) {

@@ -11,9 +11,9 @@ impl Catalogue {
         self.clones_of(snapshot).nth(1).is_some()
     }
 
-    /// Whether a clone or a clone's origin is moving off `disk` or may soon move to it. The disk
-    /// then keeps all deleted origins, because the catalogue does not know which of them share data
-    /// with that replica.
+    /// Whether a replica of a clone, or of a clone's source volume, is moving off `disk` or may
+    /// soon move to it. The disk then keeps all deleted origin snapshots, because the catalogue
+    /// does not know which of them share data with the moving replica.
     #[must_use]
     pub fn has_clones_in_transit(&self, disk: &Disk) -> bool {
         let clones = self.volumes().filter(|it| it.view_origin().is_none());

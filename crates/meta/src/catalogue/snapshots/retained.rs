@@ -1,4 +1,4 @@
-//! Deleted volumes that stay for their snapshots.
+//! Retained volumes: deleted volumes that are kept because they still have snapshots.
 
 use crate::{
     Catalogue, CommandOutcome, Rejected, Snapshot, SnapshotStage, Volume,
@@ -29,8 +29,8 @@ impl Catalogue {
         Ok(outcome)
     }
 
-    /// Whether a deleted volume stays only for a check of its snapshots that no engine can make.
-    /// After a cluster recovery, that is the state of a volume whose replicas were already deleted.
+    /// Whether a deleted volume is kept only for a snapshot check that no engine can run. After a
+    /// cluster recovery, that is the state of a volume whose replicas were already deleted.
     #[must_use]
     pub fn is_forgettable(&self, volume: &Volume) -> bool {
         self.feature_level() >= crate::FeatureLevel::V6

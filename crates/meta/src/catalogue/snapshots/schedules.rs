@@ -5,10 +5,12 @@ use crate::{Catalogue, FeatureLevel, Rejected, Schedule, ScheduleAction, Snapsho
 use holdfast_types::VolumeId;
 
 const SCHEDULES_PER_VOLUME_MAX: usize = 8;
-/// Leaves room for the time in the names of the schedule's snapshots.
+/// The maximum length of a schedule's name, which leaves room for the timestamp in the names of the
+/// schedule's snapshots.
 const NAME_BYTES_MAX: usize = 47;
 const INTERVAL_S_MAX: u64 = 366 * 86_400;
-/// Leaves room below the volume's limit for the next snapshot and for deletions in progress.
+/// The maximum number of snapshots that a volume's schedules retain. This leaves room below the
+/// volume's limit for the next snapshot and for deletions in progress.
 pub(in crate::catalogue) const KEEP_MAX: u64 = 1000;
 
 impl Catalogue {

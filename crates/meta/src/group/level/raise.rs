@@ -43,7 +43,7 @@ impl GroupInner {
                 let answer = self.raise_level_here(Trigger::Timer).await;
                 tracing::trace!(?answer, "tried to raise the feature level");
             } else if level < FeatureLevel::V2 {
-                // Each node needs its own evidence of level 2, also for when another one goes down.
+                // Each node collects its own evidence of level 2 now, in case a peer is down later.
                 self.survey().await;
             }
         }

@@ -42,9 +42,9 @@ pub enum BlockReason {
 pub struct Blocker {
     /// The node's id.
     pub node: NodeId,
-    /// Its name, or its id if it has joined the Raft group and has not registered.
+    /// The node's name, or its id if it has joined the Raft group and has not registered.
     pub name: String,
-    /// Why it blocks the level.
+    /// Why the node prevents the level from rising.
     pub reason: BlockReason,
 }
 

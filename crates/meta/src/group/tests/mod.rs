@@ -27,7 +27,7 @@ struct TestCluster {
     at: Mutex<BTreeMap<String, (NodeId, MetaGroup)>>,
     /// The blocked directions, as (from, to).
     cut: Mutex<BTreeSet<(String, String)>>,
-    /// Answers from there are lost, but requests arrive.
+    /// The addresses that receive requests, but whose responses are dropped.
     deaf: Mutex<BTreeSet<String>>,
     /// Addresses whose hosts answer as a release of this level does.
     releases: Mutex<BTreeMap<String, FeatureLevel>>,

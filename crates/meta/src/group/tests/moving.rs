@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Stops all, and gives each another address.
+/// Stops all hosts, and assigns each a new address.
 async fn move_all(hosts: &mut [Host], addresses: &[&str]) {
     for (host, address) in hosts.iter_mut().zip(addresses) {
         host.stop().await;

@@ -70,7 +70,7 @@ pub(super) async fn create(
     existing(opened, &volumes, &snapshots, &request.name).await
 }
 
-/// Gives the volume a new stored volume, if another volume owns its present one.
+/// Switches the volume to a new stored volume if its current stored volume has another owner.
 async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody> {
     let (node, target) = (opened.context, &opened.name);
     let root = opened.target.repository(volume.repository(target)).root().await.map_err(failed)?;
@@ -94,7 +94,8 @@ async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody>
     Ok(())
 }
 
-/// The volumes, and their snapshots unless their current contents are meant.
+/// Resolves the volumes and snapshots to back up. A backup of current contents has no snapshots
+/// yet.
 fn sources(
     opened: &Opened<'_>,
     create: &CreateBackup,
@@ -147,7 +148,8 @@ async fn existing(
                     .map(|backup| stored::describe(&opened.name, &stored, backup))
             }
         };
-        // A snapshot's name can be used again, and its old backup must not pass for the new one's.
+        // A snapshot name can be reused, and the old snapshot's backup must not be mistaken for a
+        // backup of the new snapshot.
         let is_other = |it: &BackupStatus| {
             snapshots.get(at).is_some_and(|own| own.label.created_ms != it.taken_ms)
         };

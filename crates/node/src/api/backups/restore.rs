@@ -76,7 +76,8 @@ pub(super) async fn restore(
         Some(held) if is_repeated(&held, &request, &source, &point) => {
             let notice =
                 format!("volume {name} was already restored from there, and is left as it is");
-            // A request that failed after the creation still lacks its settings.
+            // An earlier attempt may have created the volume and failed before applying its
+            // settings.
             if held.inflow().is_some() {
                 apply_settings(opened, &held, &settings, &request).await?;
             }
@@ -195,7 +196,8 @@ async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let _ = timeout(MARKER_MAX, marked).await;
 }
 
-/// Has this cluster's protected volume ship everything up to `at_ms`, as far as it can.
+/// If `source` is a protected volume of this cluster, asks its shipper to upload all writes up to
+/// `at_ms`. This is best effort.
 async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
     let is_shipping =
         |it: &Volume| it.protection.as_ref().is_some_and(|it| it.target == opened.name);
@@ -218,8 +220,8 @@ async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
     let _ = timeout(FLUSH_MAX, shipped).await;
 }
 
-/// The restorable time that has the state of `at_ms`. A volume of this cluster that has had no engine
-/// since its log ended still has that state.
+/// Maps `at_ms` to a restorable time with the same contents. If a volume of this cluster has had no
+/// engine since its log ended, any later time maps to the end of the log.
 fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Option<u64> {
     let owner =
         timeline.root.owner.filter(|owner| *owner == opened.context.backups.owner(owner.volume));

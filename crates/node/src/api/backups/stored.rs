@@ -8,7 +8,7 @@ use holdfast_backup::{Backup, Check, Error, Purpose, Repository, Timeline};
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 
-/// The repositories that are read at the same time.
+/// The number of repositories that are read concurrently.
 const READS_MAX: usize = 32;
 /// How long the deletion of a damaged backup waits for the damage status to be refreshed. After a
 /// timeout, the status is refreshed later.

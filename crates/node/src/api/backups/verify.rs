@@ -14,7 +14,8 @@ pub(super) async fn backup(opened: &Opened<'_>, text: &str) -> Result<BackupVeri
     let verified = image.verify().await.map_err(failed)?;
     let is_intact = verified.problems.is_empty();
     if !is_intact || !stored.timeline.problems().is_empty() {
-        // The verification has skipped the rest of each damaged leaf, and the other backups.
+        // The verification skipped the other backups and the rest of each damaged leaf, so a check
+        // determines the full damage.
         let reading = if is_intact { Reading::Suspects } else { Reading::All };
         let check = Check { reading, ..Check::default() };
         opened.context.backups.check_or_log(&opened.name, stored.repository.id(), check).await;

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 /// The time that a probe or a key source gets. A starved node answers late, and is the very node
 /// that the diagnosis needs to hear from.
 const PROBE_MAX: Duration = PROBE_WINDOW.saturating_add(Duration::from_secs(3));
-/// For the cluster, this many volumes are traced by each of two rankings.
+/// A diagnosis of the whole cluster traces this many top volumes from each of two rankings.
 const TRACED_PER_RANKING: usize = 8;
 /// For a volume, further nodes are probed for comparison until there are this many.
 const COMPARED_NODES: usize = 5;

@@ -9,8 +9,8 @@ use holdfast_meta::{
 
 /// Sets the schedules of a volume that already has its labels.
 ///
-/// A restore must not affect other volumes, so a schedule that had a selector becomes the volume's
-/// own, unless this cluster selects the volume for a schedule of that name.
+/// A restore must not affect other volumes, so a schedule that had a selector is set on this volume
+/// only. That schedule is skipped if the volume already has one of the same name.
 pub(in crate::api) async fn apply(
     cluster: &Cluster,
     volume: &str,

@@ -92,7 +92,8 @@ impl Finder<'_> {
                 .as_ref()
                 .map_or(evidence.now_ms, |it| it.rebuild_marks.iter().map(|(_, mark)| mark).sum())
         });
-        // A small replica is copied between two surveys, and leaves only a new generation.
+        // A small rebuild can start and finish between two surveys, so a new set generation also
+        // counts as progress.
         let sets = catalogue.volumes().map(|it| it.set.generation.get().saturating_sub(1));
         let queue = copied.chain(sets).fold(0, u64::wrapping_add);
         for (subject, drain) in &evidence.drains {

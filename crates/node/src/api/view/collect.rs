@@ -26,8 +26,8 @@ impl ClusterView {
         Self::with_conditions(context, &catalogue, &volumes, true).await
     }
 
-    /// Finds the same conditions as [`Self::collect`], but asks only about the volumes that may have
-    /// one, and about `also`. The view cannot describe other volumes.
+    /// Finds the same conditions as [`Self::collect`], but asks only about the volumes that may
+    /// have a condition, and about `also`. The view cannot describe other volumes.
     pub(in crate::api) async fn of_health(context: &NodeContext, also: &[VolumeId]) -> Self {
         let mut ids = suspects::find(&context.cluster).await;
         ids.extend(also);

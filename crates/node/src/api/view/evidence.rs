@@ -1,4 +1,4 @@
-//! Describes a view to the rules that find conditions.
+//! Converts a cluster view to the evidence that the diagnostic rules evaluate.
 
 use super::{ClusterView, has_health, shown_name, stale_reason};
 use crate::{

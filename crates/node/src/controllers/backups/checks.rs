@@ -12,14 +12,16 @@ use holdfast_types::VolumeId;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 
-/// How often the leader looks for checks that are due, and a node forgets its suspects.
+/// How often the leader looks for checks that are due, and a node forgets the objects that it
+/// suspected of damage.
 const TICK: Duration = Duration::from_secs(600);
 /// How long reports of unreadable objects are batched for one check.
 const SUSPECTS_INTERVAL: Duration = Duration::from_secs(1);
 const DAY_MS: u64 = 86_400_000;
 /// A failed check is repeated after this long, and so is one that found damage, which may be repaired.
 const REPEAT_MS: u64 = 3_600_000;
-/// The objects of a stored volume whose data is read each day. As packs, they are up to 128 GiB.
+/// The number of objects that the daily check reads per stored volume. If all are packs, that is up
+/// to 128 GiB.
 const DAILY_OBJECTS: u64 = 4096;
 /// The maximum number of damaged backups that a summary names.
 const BACKUPS_NAMED_MAX: usize = 5;
@@ -95,13 +97,14 @@ fn due(record: Option<&BackupCheck>, now_ms: u64) -> Option<Reading> {
 /// The sample to read from a stored volume that has no cursor in the catalogue.
 pub(super) fn sample_of_day(now_ms: u64) -> Reading {
     let cursor = now_ms / DAY_MS % READ_PERIOD_CHECKS * (u64::MAX / READ_PERIOD_CHECKS);
-    // Smaller samples would leave the same objects out in every period.
+    // The budget is unlimited, because a limited sample would skip the same objects in every
+    // period.
     Reading::Sample { cursor, budget: u64::MAX }
 }
 
 impl Backups {
     /// Checks a stored volume. If a volume of this cluster writes to it, also records the result in
-    /// the catalogue, and has that volume's protection make a base if it needs one.
+    /// the catalogue, and requests a new base backup if the volume's protection needs one.
     pub(crate) async fn check(
         &self,
         target: &TargetName,

@@ -76,7 +76,8 @@ pub(crate) async fn collect_target(
     Ok(total)
 }
 
-/// The daily checks iterate over the catalogue, so they miss such a stored volume.
+/// Whether this stored volume belongs to a deleted volume of this cluster. The daily checks miss
+/// such stored volumes, because they iterate over the catalogue.
 async fn is_of_deleted_volume(
     backups: &Backups,
     name: &TargetName,

@@ -53,7 +53,8 @@ pub(crate) async fn run(backups: Backups) {
     }
 }
 
-/// The requests to start now. The leader already works on those of the `local` volumes.
+/// The drill requests to start now. `local` lists the volumes whose drills the leader is already
+/// running itself.
 fn startable(
     catalogue: &Catalogue,
     local: &BTreeSet<VolumeId>,
@@ -110,7 +111,7 @@ async fn attempts<F: Future<Output = Result<Option<DrillChange>>>>(
     }
 }
 
-/// One request. Its steps return the change that is still to be proposed.
+/// One drill request. Its steps return the change that is still to be proposed.
 struct Drill {
     backups: Backups,
     volume: VolumeId,

@@ -246,7 +246,8 @@ impl Protected for Shipper {
                     full: false,
                 };
                 let (cluster, volume) = (cluster.clone(), self.engine.volume);
-                // In a task of its own, a snapshot gets its job even if the engine stops meanwhile.
+                // A separate task ensures that the snapshot gets its backup job even if the engine
+                // stops meanwhile.
                 let started = tokio::spawn(async move {
                     start::from_volumes(&cluster, &[volume], &request).await
                 });

@@ -45,7 +45,8 @@ pub(crate) async fn from_volumes(
     let ids = create(cluster, volumes, &label).await?;
     let begun = from_snapshots(cluster, &ids, request).await;
     if begun.is_err() {
-        // This is refused if the jobs were stored after all. Otherwise the next backup cleans up.
+        // The deletion is rejected if the jobs were stored despite the error. If it fails for
+        // another reason, the next backup cleans up.
         let _ = snapshots::propose(cluster, SnapshotChange::Delete(ids)).await;
     }
     begun

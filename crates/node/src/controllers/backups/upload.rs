@@ -1,4 +1,4 @@
-//! Uploads the backups whose view has its engine on this node.
+//! Uploads the backups of the snapshot views whose engines run on this node.
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
 use crate::peer::TransferRole;
@@ -161,8 +161,8 @@ impl Upload<'_> {
         let throttle = backups.targets.throttle(&job.target).await?;
         let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
         if matches!(result, Err(Error::Superseded)) {
-            // A collector has closed the writer, and the packs that arrived later take the space that
-            // it freed. Only another collection can prove that nothing refers to them.
+            // A garbage collection has closed this writer, and packs uploaded since then still use
+            // space. Only another collection can prove that they are unreferenced.
             let sweep = Collection { grace_ms: u64::MAX, protected: true, force: true };
             collect(&target.with_half_reserve().repository(repository.id()), sweep).await?;
         }

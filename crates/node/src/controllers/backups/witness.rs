@@ -1,4 +1,4 @@
-//! Collects what this node's readers and writers see of the stored volumes that its cluster writes to.
+//! Records what this node's readers and writers observe in the cluster's stored volumes.
 
 use super::Backups;
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 /// The end of a running log is stored after this many objects, or about ten minutes of writes. A loss
 /// before that becomes a hole in the listing as soon as the next object is shipped.
 const LOG_OBJECTS_UNSTORED_MAX: u64 = 150;
-/// The suspects that are remembered for one stored volume.
+/// The maximum number of suspect objects that are remembered per stored volume.
 const SUSPECTS_MAX: usize = 1000;
 /// The retry interval for a report that the catalogue has not accepted.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);

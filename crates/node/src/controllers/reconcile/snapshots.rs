@@ -28,8 +28,8 @@ impl Reconciler {
         read_only: bool,
     ) {
         let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
-        // Without a label from the start, a recovered cluster could not tell a snapshot view from a
-        // clone.
+        // The replica is created with its label, which a cluster recovery needs to tell a snapshot
+        // view from a clone.
         let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
         let label =
             catalogue.volume(volume).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));

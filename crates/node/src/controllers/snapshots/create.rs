@@ -1,7 +1,7 @@
 //! Creates a snapshot or a group: stores the intent, has the engines log it, and stores the LSNs.
 //!
-//! Any node can coordinate this, and can complete an intent that another one has stored, because an
-//! engine answers a repeated call with its first result.
+//! Any node can coordinate this, and can complete an intent that another node has stored, because
+//! an engine answers a repeated call with its first result.
 
 use super::{engine_node, propose};
 use crate::{
@@ -160,7 +160,7 @@ async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateErr
     for &id in ids {
         let snapshot = catalogue.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
         let snapshot = snapshot.ok_or(Rejected::Snapshot(SnapshotRejection::NoSnapshot(id)))?;
-        // Otherwise a concurrent request has finished all of them.
+        // Any other stage means that a concurrent request has finished all the snapshots.
         let SnapshotStage::Creating(epoch) = snapshot.stage else { return Ok(()) };
         let has_clients = catalogue.volume(snapshot.volume).is_some_and(|it| it.attached.is_some());
         parts.push(Part {

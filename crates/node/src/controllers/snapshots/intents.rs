@@ -31,7 +31,8 @@ pub(crate) async fn follow(
     loop {
         touched.mark_unchanged();
         let catalogue = cluster.catalogue();
-        // If maintenance ends and starts again at once, this node may never see it end.
+        // A maintenance attachment can end and restart before this node notices, so check whether a
+        // snapshot is waiting for a newer epoch.
         let is_outdated = |it: &Volume| it.epoch == epoch && catalogue.awaits_next_engine(it);
         if access == AttachMode::Maintenance && catalogue.volume(volume).is_some_and(is_outdated) {
             return;

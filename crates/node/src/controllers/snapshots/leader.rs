@@ -17,7 +17,8 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// The scheduled snapshots that are created at the same time. Many are due at each full hour.
+/// The number of scheduled snapshots that are created at the same time. Many are due at each full
+/// hour.
 const RUNNING_MAX: usize = 16;
 /// The pause after a scheduled snapshot has failed, unless its interval is shorter.
 const RETRY_S: u64 = 60;

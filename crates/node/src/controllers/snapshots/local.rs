@@ -108,8 +108,9 @@ impl LocalEngine<'_> {
         state.is_ok_and(|it| it.holds(volume.history, commit))
     }
 
-    /// Tells the catalogue of an inflow that only the markers in `snapshots` know, and returns whether
-    /// there was one. A deleted volume loses its markers instead. `volume` was read before `snapshots`.
+    /// Reports an inflow that has a marker in `snapshots` but is unknown to the catalogue, and
+    /// returns whether there was one. For a deleted volume, this deletes the markers instead. The
+    /// caller must read `volume` before `snapshots`.
     pub(crate) async fn reconcile_markers(
         &self,
         volume: &Volume,

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// How long replicas that have the snapshot wait for those that lag.
+/// How long to wait for lagging replicas once some replica has the snapshot.
 const LAG_MAX: Duration = Duration::from_millis(500);
 /// The wait for any replica to learn that the snapshot is committed, which may need a new engine.
 const COMMIT_MAX: Duration = Duration::from_secs(15);

@@ -93,7 +93,7 @@ fn answers(probe: &ProbeReport, node: NodeId) -> bool {
     probe.round_trips.iter().any(|(peer, _)| *peer == node)
 }
 
-/// The vitals of the nodes for which no probe has better evidence.
+/// The vitals of the nodes that have no probe result.
 fn unprobed(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &Vitals)> {
     let nodes = evidence.nodes.iter().filter(|(_, node)| node.probe.is_none());
     nodes.filter_map(|(id, node)| Some((*id, node.vitals.as_ref()?)))

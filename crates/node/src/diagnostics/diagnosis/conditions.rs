@@ -17,7 +17,7 @@ const LISTED_MAX: usize = 100;
 /// A condition and its identity.
 pub(crate) struct Entry {
     pub(crate) subject: Subject,
-    /// Its key in the history.
+    /// The key that identifies the condition in the health history.
     pub(crate) key: String,
     pub(crate) condition: Condition,
 }

@@ -48,20 +48,20 @@ pub(crate) struct Evidence {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeEvidence {
     pub(crate) name: String,
-    /// Its peer address.
+    /// The address at which peers reach the node.
     pub(crate) address: String,
-    /// Absent if it did not respond, or runs a release before 0.6.
+    /// Absent if the node did not respond, or runs a release before 0.6.
     pub(crate) vitals: Option<Vitals>,
-    /// Whether it votes in the metadata group.
+    /// Whether the node votes in the metadata group.
     pub(crate) is_voter: bool,
-    /// Why it did not respond to the node that gathered the evidence.
+    /// Why this node did not respond to the node that gathered the evidence.
     pub(crate) down: Option<String>,
     pub(crate) silent_ms: Option<u64>,
     pub(crate) metadata_fault: Option<String>,
     pub(crate) probe: Option<ProbeReport>,
-    /// Empty if it was not probed, or runs a release before 0.6.
+    /// Empty if the node was not probed, or runs a release before 0.6.
     pub(crate) map_caches: Vec<MapCacheSample>,
-    /// Why its probe failed.
+    /// Why the node's probe failed.
     pub(crate) not_probed: Option<String>,
 }
 
@@ -81,23 +81,23 @@ pub(crate) struct DiskEvidence {
 pub(crate) struct VolumeEvidence {
     pub(crate) id: VolumeId,
     pub(crate) name: String,
-    /// The node that it is attached to.
+    /// The node that the volume is attached to.
     pub(crate) engine: Option<NodeId>,
     pub(crate) relays: Vec<NodeId>,
     /// Whether users see the volume. They do not see the cluster's internal volumes.
     pub(crate) is_shown: bool,
-    /// Whether it is attached for writing.
+    /// Whether the volume is attached for writing.
     pub(crate) is_writable: bool,
     pub(crate) awaits_revert: bool,
-    /// Its state, if it is attached and its engine does not answer requests.
+    /// The volume's state, if it is attached and its engine does not answer requests.
     pub(crate) not_serving: Option<String>,
-    /// Why its share has no server, if it should have one.
+    /// Why the volume's NFS share has no server, if it should have one.
     pub(crate) share_error: Option<String>,
     pub(crate) replicas_wanted: usize,
     pub(crate) replicas: Vec<ReplicaEvidence>,
     pub(crate) placement_problem: Option<String>,
     pub(crate) qos: VolumeQos,
-    /// The nodes that were asked to unwrap its key, each with its error if it could not.
+    /// The nodes that were asked to unwrap the volume's key, each with its error if it could not.
     pub(crate) keys: Vec<(NodeId, Option<String>)>,
 }
 
@@ -141,14 +141,14 @@ pub(crate) struct Neighbour {
     pub(crate) volume: VolumeId,
     pub(crate) name: String,
     pub(crate) engine: NodeId,
-    /// The shard of its engine.
+    /// The shard that runs the volume's engine.
     pub(crate) shard: u16,
     pub(crate) iops: u64,
     pub(crate) bytes_per_s: u64,
 }
 
 impl VolumeEvidence {
-    /// The nodes that its I/O passes through, with repetitions.
+    /// The nodes that the volume's I/O passes through, with repetitions.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let replicas = self.replicas.iter().map(|replica| replica.node);
         self.engine.into_iter().chain(self.relays.iter().copied()).chain(replicas)

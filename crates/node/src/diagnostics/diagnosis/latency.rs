@@ -113,7 +113,7 @@ fn lower_median(values: impl Iterator<Item = u64>) -> Option<u64> {
 /// How a disk has behaved during a probe.
 #[derive(Clone, Copy)]
 pub(super) struct DiskTiming {
-    /// The latency that it has exceeded in most slices, so that one burst does not count.
+    /// The latency that the disk has exceeded in most slices, so that one burst does not count.
     pub(super) latency_us: u64,
     pub(super) operations_per_s: u64,
     /// The mean number of operations in flight.
@@ -297,7 +297,7 @@ pub(super) fn round_trips(report: &mut Report<'_>) {
     }
 }
 
-/// Finds connections that cannot carry a volume's writes although the receiver has time for them.
+/// Finds connections that cannot carry a volume's writes although the receiver is not overloaded.
 pub(super) fn bandwidth(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let evidence = report.evidence;
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };

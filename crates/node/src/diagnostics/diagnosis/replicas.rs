@@ -37,7 +37,7 @@ impl ReplicaEvidence {
         self.voter && matches!(self.state.as_str(), "streaming" | "idle")
     }
 
-    /// Whether it is being brought in sync. That includes a learner that already streams.
+    /// Whether the replica is being brought in sync. That includes a learner that already streams.
     pub(crate) fn is_rebuilding(&self) -> bool {
         let states = ["creating", "joining", "catching-up", "streaming", "idle"];
         !self.is_in_sync() && states.contains(&self.state.as_str())

@@ -70,7 +70,7 @@ impl Draft {
         self
     }
 
-    /// Sets a start time before the first survey that finds the condition.
+    /// Sets the condition's start time, which is otherwise that of the first survey that finds it.
     pub(super) fn since(mut self, since_ms: u64) -> Self {
         self.condition.since_ms = since_ms;
         self

@@ -19,7 +19,7 @@ const SEE_TRANSFER: &str = "Check that the volume is available, and that the nod
 /// How a task is reported. In the texts, `{}` stands for the name of its subject.
 struct Rule {
     cause: Cause,
-    /// The time without progress after which it is a problem.
+    /// The time without progress after which the task is a problem.
     after_s: u64,
     category: &'static str,
     summary: &'static str,

@@ -33,8 +33,8 @@ pub(crate) struct PreparedDisk {
 pub(crate) struct CandidateDisk {
     pub(crate) config: DiskConfig,
     pub(super) prepared: Result<PreparedDisk, NodeError>,
-    /// Its failure stops the start. This holds only for the new disks of a new node, where a
-    /// failure is most likely a typing error.
+    /// Whether startup fails if the disk does not open. This holds only for the new disks of a new
+    /// node, where a failure is most likely a typing error.
     pub(crate) is_required: bool,
 }
 

@@ -154,7 +154,7 @@ pub(super) fn check_repository(sim: &Sim, times: usize) -> Checked {
     Ok(())
 }
 
-/// Checks that a collector's commit has kept those of the times `before` that have not expired.
+/// Checks that garbage collection has kept every unexpired time of the restorable spans `before`.
 pub(super) fn check_retention(sim: &Sim, before: &[RangeInclusive<u64>]) -> Checked {
     let cutoff_ms = sim.now_ms() + sim.with(|world| world.skew_ms) - sim.params.keep_ms;
     let after = spans(sim);

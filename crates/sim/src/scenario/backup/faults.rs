@@ -40,7 +40,7 @@ pub(super) enum Step {
     Standby,
 }
 
-/// A directory of the repository.
+/// The repository directory in which the next write triggers a fault.
 pub(super) type Ambush = &'static str;
 
 /// Each step with its weight.

@@ -20,7 +20,8 @@ use tokio::sync::oneshot;
 #[derive(Clone)]
 pub(super) enum Role {
     Unused,
-    /// Clients write to it and it is protected, although a standby may have been promoted since.
+    /// Clients write to the volume and it is protected, although a standby may have been promoted
+    /// since.
     Primary,
     Standby {
         position: Position,
@@ -34,7 +35,7 @@ pub(super) struct Volume {
     pub(super) state: State,
     pub(super) lsn: u64,
     pub(super) epoch: u64,
-    /// The index of its history, while it is a primary.
+    /// The index of the volume's history, while it is a primary.
     pub(super) history: usize,
     pub(super) snapshots: BTreeMap<u64, State>,
     /// The ids of the backups that are not complete, oldest first.

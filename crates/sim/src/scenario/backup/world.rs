@@ -35,7 +35,7 @@ pub(super) struct Params {
     pub(super) grace_ms: u64,
     /// The shipper's buffer.
     pub(super) buffer_bytes: u64,
-    /// The shares of requests that fail, and of those that take seconds.
+    /// The percentage of requests that fail. The next field is the percentage that take seconds.
     pub(super) failure_percent: u32,
     pub(super) slow_store_percent: u32,
     pub(super) slow_volume_percent: u32,

@@ -31,7 +31,7 @@ const COMPARE_EVERY: u64 = 211;
 /// The guarantees that a replica has given in its replies.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplicaPromises {
-    /// The highest epoch that it has promised.
+    /// The highest epoch that the replica has promised.
     pub(super) promised: Epoch,
     /// The last record that the replica has reported as durable.
     pub(super) durable: RecordId,

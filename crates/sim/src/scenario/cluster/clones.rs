@@ -27,7 +27,7 @@ const GROWTH_BLOCKS: u64 = 40;
 /// A clone whose first replicas are being created.
 pub(super) struct PendingClone {
     pub(super) origin: SnapshotId,
-    /// The volume that the origin belongs to.
+    /// The index of the origin snapshot's volume.
     source: usize,
     snapshot: ModelSnapshot,
     id: VolumeId,

@@ -12,11 +12,12 @@ use std::ops::Range;
 
 /// The time beyond one lease for which the old and new engines' nodes are partitioned beforehand.
 const OVERDUE_NS: Range<u64> = 50 * MS..300 * MS;
-/// How long the others are down: much shorter than a lease.
+/// How long the other nodes are down, which is much shorter than a lease.
 const DOWN_NS: Range<u64> = MS..8 * MS;
 
 impl World {
-    /// First phase: partitions the two nodes until the lease that the new one granted has expired.
+    /// First phase: partitions the old and the new engine's nodes until the lease that the new node
+    /// granted has expired.
     pub(super) fn hand_over_past_restart(
         &mut self,
         (volume, old, new): (usize, usize, usize),

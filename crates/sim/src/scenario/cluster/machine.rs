@@ -33,7 +33,7 @@ pub(super) struct Machine {
     /// The number of processes that the machine has started.
     pub(super) life: u64,
     pub(super) process: Option<Box<Process>>,
-    /// The source of its processes' scheduling and request delays.
+    /// The random source for the scheduling and request delays of the machine's processes.
     pub(super) rng: SimRng,
     /// The trigger of a pending power cut, and the cut's seed.
     pub(super) cut_trigger: Option<(PowerCutTrigger, u64)>,
@@ -52,9 +52,9 @@ pub(super) enum MachineState {
 /// The activity during which a targeted power cut happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PowerCutTrigger {
-    /// Its next checkpoint is being written.
+    /// The machine's next checkpoint is being written.
     Checkpoint,
-    /// Its log is being written.
+    /// The machine's log is being written.
     LogWrite,
 }
 
@@ -69,7 +69,7 @@ pub(super) enum Input {
 /// The purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPurpose {
-    /// The stream of a member of the engine in this attached volume.
+    /// The replication stream from this attached volume's engine to one member.
     Stream(AttachedVolumeNo, MemberId),
     /// Lease renewals with this node.
     Pair(usize),

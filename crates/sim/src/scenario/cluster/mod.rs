@@ -164,7 +164,7 @@ struct VolumeFacts {
     engines: BTreeMap<(usize, holdfast_types::Epoch), WatchedEngine>,
     /// The node to which the volume was last attached.
     home: usize,
-    /// The snapshot that it was cloned from.
+    /// The snapshot that the volume was cloned from.
     origin: Option<holdfast_types::SnapshotId>,
 }
 
@@ -241,7 +241,7 @@ pub struct World {
 pub enum DiskCapacity {
     /// The whole disks, except in a few seeds.
     Drawn,
-    /// Less than the volumes need.
+    /// The disks have less space than the volumes need.
     Little,
 }
 

@@ -54,7 +54,7 @@ impl ByteRange {
         (first..((self.offset + self.len) / unit).max(first)).map(locate)
     }
 
-    /// The whole blocks in it.
+    /// The blocks that the range covers completely.
     pub(super) fn inner(self) -> Self {
         const BLOCK: u64 = BLOCK_BYTES as u64;
         let offset = self.offset.next_multiple_of(BLOCK);

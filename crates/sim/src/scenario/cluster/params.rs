@@ -13,7 +13,7 @@ const TIGHT_VOLUMES: u64 = 2;
 const TIGHT_BLOCKS: std::ops::Range<u64> = 1150..1450;
 /// The percentage of clusters with several volumes whose nodes have two disks.
 const TWO_DISKS_PERCENT: u32 = 60;
-/// The percentage of those in which each disk has a shard of its own.
+/// The percentage of two-disk clusters in which each disk has a shard of its own.
 const SHARDS_PERCENT: u32 = 70;
 /// The percentage of clusters in which nodes relay volumes.
 const RELAYS_PERCENT: u32 = 25;

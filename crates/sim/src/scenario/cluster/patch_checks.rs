@@ -10,7 +10,8 @@ use holdfast_types::{SLOT_BLOCKS, SlotNo};
 use holdfast_wire::catchup::SlotCopy;
 
 impl World {
-    /// Schedules a check for about the time at which `node` writes the partial ones of `slots`.
+    /// Schedules a check for about the time at which `node` patches those `slots` that are only
+    /// partly copied.
     pub(super) fn watch_patches(&mut self, node: usize, slots: &[SlotCopy]) {
         let patches = slots.iter().filter(|slot| slot.kept != 0).count() as u64;
         self.counters.slots_patched += patches;

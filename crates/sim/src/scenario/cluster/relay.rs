@@ -32,7 +32,7 @@ use std::{
 const REDIAL_NS: std::ops::Range<u64> = 5 * MS..200 * MS;
 /// The longest that a moving engine waits for its requests in flight.
 const PAUSE_NS: u64 = 1000 * MS;
-/// The longest that it then waits for the catalogue to name the new node.
+/// The longest that a moving engine then waits for the catalogue to name the new node.
 const AGREE_NS: u64 = 2000 * MS;
 /// The delay before a failed move is retried.
 const MOVE_RETRY_NS: u64 = 500 * MS;

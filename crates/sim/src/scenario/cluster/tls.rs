@@ -28,7 +28,7 @@ const READ_PIECES: usize = 7;
 /// The length of a full TLS 1.3 record: header, content, content type and tag.
 const RECORD_BYTES: usize = 5 + (1 << 14) + 1 + 16;
 /// A header starts with a legacy type and version, whose exact values rustls does not require. A
-/// flip there need not damage the record, so it moves to the bytes that follow.
+/// flip there need not damage the record, so the flip is moved to the bytes that follow.
 const IGNORED_HEADER_BYTES: usize = 3;
 
 type Handshake = Box<dyn Fn() -> io::Result<[MemoryEndpoint; 2]>>;

@@ -60,7 +60,7 @@ impl Task<'_> {
         }
     }
 
-    /// Follows the stored volume until this one owns it, and returns its root.
+    /// Follows the stored volume until the standby owns it, and returns the stored volume's root.
     async fn follow(&self, repository: &Repository, follower: &mut Follower<'_>) -> Arc<Root> {
         let (engine, mut touched) = (self.engine, self.touched.clone());
         let me = engine.backups.owner(engine.volume);
@@ -121,7 +121,8 @@ impl Task<'_> {
         root.ok()?.ok().filter(|root| root.owner == Some(me))
     }
 
-    /// Promotes the standby in the state that it has, if it has one.
+    /// Promotes the standby with its current data. If the standby has no complete state, this
+    /// withdraws the release instead.
     async fn release(&self, held: Held) -> bool {
         if held.position != Position::Unknown {
             return self.finish(Some(held), self.owned_root().await).await;

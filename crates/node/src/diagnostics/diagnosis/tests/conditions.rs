@@ -1,4 +1,4 @@
-//! The views of the list, and its history.
+//! Tests of the views and the history of the condition list.
 
 use super::*;
 use crate::{
