@@ -98,7 +98,11 @@ pub async fn prepare(asked: &Prepare) -> Result<String, Error> {
     let machine = async || Ok(Api::<Node>::all(kube.clone()).get(&asked.name).await?);
     let node = persist(RETRY, machine).await;
     let pool_file = asked.lot.with_file_name(POOL_FILE);
-    let previous = fs::read_to_string(&pool_file).ok().filter(|_| is_member);
+    let previous = match fs::read_to_string(&pool_file) {
+        Ok(pool) => is_member.then_some(pool),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(failed(&pool_file, error)),
+    };
     let pool = NodePool::choose(&asked.pools, node.labels(), previous.as_deref());
     // A machine without its devices takes part in the decision, so that the others can go on.
     let disks = devices(pool.devices.as_ref().unwrap_or(&asked.devices));
