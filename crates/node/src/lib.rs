@@ -1,7 +1,7 @@
 //! The daemon that runs one node of a cluster. It opens a data directory and disks, takes part in
 //! the metadata group, and serves its replicas to other nodes' engines. It follows the catalogue by
-//! creating and deleting replicas, and by serving its attached volumes over NBD and iSCSI. The
-//! management API reads and changes the catalogue.
+//! creating and deleting replicas, and by serving its attached volumes over NBD, iSCSI and
+//! NVMe/TCP. The management API reads and changes the catalogue.
 //!
 //! The entry point is [`run`]. At startup, the node locks the directory and binds every listener,
 //! which detects a port conflict before anything is written. It then opens the disks and the

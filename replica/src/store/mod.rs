@@ -487,7 +487,7 @@ impl SlotStore {
             && self.checkpoint.is_none()
             && !self.growth.is_running()
             && !self.reclaim_state.is_running()
-            && self.removals.is_waiting()
+            && self.removals.is_idle()
     }
 
     /// Stops all writes because the disk failed outside the store. No event is emitted.

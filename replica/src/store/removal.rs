@@ -68,7 +68,7 @@ impl Removals {
     }
 
     /// Whether no read is in flight and no leaf is waiting to be freed.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.reads() == 0 && self.waiting.is_empty()
     }
 
