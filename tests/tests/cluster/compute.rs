@@ -65,6 +65,21 @@ fn a_volume_moves_between_compute_nodes_and_an_idle_one_is_forgotten_until_it_re
 }
 
 #[test]
+fn a_compute_node_serves_and_restarts_after_a_key_rotation() {
+    let cluster = &started(1, 1);
+    cluster.run_at(0, "volume attach demo --node node2");
+    write(cluster, 1, 0..2, 1);
+    cluster.run_at(0, "cluster rotate-keys");
+    write(cluster, 1, 0..1, 2);
+    cluster.kill(1).unwrap();
+    start_compute(cluster, 1);
+    await_log(cluster, 1, "ready node");
+    cluster.until_volume(1, |volume| volume["state"] == "serving");
+    assert_eq!(cluster.show_at(1, "status")["security"]["generation"], 2);
+    assert_eq!(read(cluster, 1, 0..3), [2, 1, 0]);
+}
+
+#[test]
 fn a_compute_node_follows_a_recovered_metadata_group() {
     let cluster = &started(2, 1);
     cluster.until_at(0, "node list", |nodes| {
