@@ -236,7 +236,8 @@ impl LeaseGranter {
         let before = std::mem::replace(&mut promised.to, Promisee::Node(node));
         promised.epoch = epoch;
         promised.debts.retain(|debt| debt.until_ms > now_ms && debt.to != Some(node));
-        // A lease granted before the restart may last until this time.
+        // No debt expires before this time, because a lease granted before the restart may last
+        // until then.
         let earliest_ms = self.started_ms + self.lease_ms;
         let mut owe = |to: NodeId, until_ms: u64| {
             let until_ms = until_ms.max(earliest_ms);
@@ -245,7 +246,8 @@ impl LeaseGranter {
             }
         };
         match before {
-            // A node runs only one engine per volume, so the new one has replaced the old one.
+            // There is no lease to wait for: a node runs only one engine per volume, so the new one
+            // has replaced the old one.
             Promisee::Node(old) if old == node => {}
             // Unless this node holds a lease from itself, its engine is on the replica's shard and
             // is stopped in the same turn.

@@ -5,7 +5,7 @@
 //! source replaces it and the pass continues.
 
 use super::{
-    CONNECT_MS, CatchUpState, Puller, PullerAction, QUESTION_MS, SourceConnId,
+    CONNECT_MS, CatchUpState, Puller, PullerAction, REQUEST_TIMEOUT_MS, SourceConnId,
     slot_transfer::{PendingSlots, fault_of},
 };
 use holdfast_types::{
@@ -20,7 +20,7 @@ const SOURCES_AT_ONCE: usize = 3;
 /// A source that is used in addition to the primary one.
 #[derive(Debug)]
 pub(super) struct ExtraSource {
-    lane: SourceConnId,
+    conn: SourceConnId,
     /// The index in the job's list of sources.
     source: usize,
     stage: ExtraSourceStage,
@@ -39,46 +39,46 @@ enum ExtraSourceStage {
 
 impl Puller {
     /// Connects to extra sources if enough of the pass is left to benefit from them.
-    pub(super) fn recruit(&mut self, now_ms: u64) {
-        if self.recruited || !self.walk.is_long() {
+    pub(super) fn add_extra_sources(&mut self, now_ms: u64) {
+        if self.extra_sources_decided || !self.scan.is_long() {
             return;
         }
-        self.recruited = true;
+        self.extra_sources_decided = true;
         let others = (0..self.job.catch_up.sources.len())
             .filter(|at| *at != self.source && !self.barred.contains(at))
             .take(SOURCES_AT_ONCE - 1);
         for source in others.collect::<Vec<_>>() {
-            let lane = self.new_lane();
+            let conn = self.new_conn_id();
             let deadline_ms = Some(now_ms + CONNECT_MS);
             self.others.push(ExtraSource {
-                lane,
+                conn,
                 source,
                 stage: ExtraSourceStage::Connecting,
                 deadline_ms,
             });
-            self.out.push(PullerAction::Connect(lane, self.job.catch_up.sources[source]));
+            self.out.push(PullerAction::Connect(conn, self.job.catch_up.sources[source]));
         }
     }
 
-    fn other(&mut self, lane: SourceConnId) -> Option<&mut ExtraSource> {
-        self.others.iter_mut().find(|other| other.lane == lane)
+    fn other(&mut self, conn: SourceConnId) -> Option<&mut ExtraSource> {
+        self.others.iter_mut().find(|other| other.conn == conn)
     }
 
     /// Sends a request to an extra source and starts its timeout.
-    fn ask_other(
+    fn ask_extra(
         &mut self,
-        lane: SourceConnId,
+        conn: SourceConnId,
         stage: ExtraSourceStage,
         question: CatchUpRequest,
         now_ms: u64,
     ) {
-        if let Some(other) = self.other(lane) {
-            (other.stage, other.deadline_ms) = (stage, Some(now_ms + QUESTION_MS));
-            self.out.push(PullerAction::Ask(lane, question));
+        if let Some(other) = self.other(conn) {
+            (other.stage, other.deadline_ms) = (stage, Some(now_ms + REQUEST_TIMEOUT_MS));
+            self.out.push(PullerAction::Ask(conn, question));
         }
     }
 
-    pub(super) fn other_up(&mut self, lane: SourceConnId, now_ms: u64) {
+    pub(super) fn extra_up(&mut self, conn: SourceConnId, now_ms: u64) {
         let Some(opened) = &self.opened else { return };
         // With `above` at zero, the source applies up to `settle` even if its log reaches back to
         // this replica's last record.
@@ -86,22 +86,22 @@ impl Puller {
         if mutant::active(Mutant::OtherSourceBehind) {
             settle = Lsn::ZERO;
         }
-        self.ask_other(
-            lane,
+        self.ask_extra(
+            conn,
             ExtraSourceStage::Opening,
             CatchUpRequest::Open { above, settle },
             now_ms,
         );
     }
 
-    pub(super) fn other_answers(
+    pub(super) fn extra_replied(
         &mut self,
-        lane: SourceConnId,
+        conn: SourceConnId,
         answer: CatchUpResponse,
         now_ms: u64,
     ) {
         let applied = self.opened.as_ref().map(|opened| opened.applied);
-        let Some(other) = self.other(lane) else { return };
+        let Some(other) = self.other(conn) else { return };
         other.deadline_ms = None;
         let (stage, source) =
             (std::mem::replace(&mut other.stage, ExtraSourceStage::Ready), other.source);
@@ -111,53 +111,53 @@ impl Puller {
             }
             (ExtraSourceStage::Asked, CatchUpResponse::Slots { slots, next, applied })
                 if self
-                    .walk
-                    .next(lane)
+                    .scan
+                    .next(conn)
                     .is_some_and(|from| fault_of(&slots, next, from).is_none()) =>
             {
-                self.take_slots(PendingSlots { by: lane, source, slots, applied }, next, now_ms);
+                self.take_slots(PendingSlots { by: conn, source, slots, applied }, next, now_ms);
             }
             _ => {
-                self.out.push(PullerAction::Hangup(lane));
-                self.lose_other(lane, now_ms);
+                self.out.push(PullerAction::Hangup(conn));
+                self.remove_extra(conn, now_ms);
             }
         }
-        self.employ(now_ms);
+        self.request_from_idle_sources(now_ms);
     }
 
     /// Removes an extra source and leaves the rest of its range to the remaining sources.
-    pub(super) fn lose_other(&mut self, lane: SourceConnId, now_ms: u64) {
-        self.others.retain(|other| other.lane != lane);
-        self.walk.lost(lane);
-        self.employ(now_ms);
+    pub(super) fn remove_extra(&mut self, conn: SourceConnId, now_ms: u64) {
+        self.others.retain(|other| other.conn != conn);
+        self.scan.lost(conn);
+        self.request_from_idle_sources(now_ms);
     }
 
-    pub(super) fn tick_others(&mut self, now_ms: u64) {
+    pub(super) fn tick_extras(&mut self, now_ms: u64) {
         let due = |other: &&ExtraSource| other.deadline_ms.is_some_and(|due_ms| due_ms <= now_ms);
-        for lane in self.others.iter().filter(due).map(|other| other.lane).collect::<Vec<_>>() {
-            self.out.push(PullerAction::Hangup(lane));
-            self.lose_other(lane, now_ms);
+        for conn in self.others.iter().filter(due).map(|other| other.conn).collect::<Vec<_>>() {
+            self.out.push(PullerAction::Hangup(conn));
+            self.remove_extra(conn, now_ms);
         }
     }
 
     /// Requests slots from every idle source.
-    pub(super) fn employ(&mut self, now_ms: u64) {
+    pub(super) fn request_from_idle_sources(&mut self, now_ms: u64) {
         if self.state != CatchUpState::Filling {
             return;
         }
         if self.connected
             && !self.asked
-            && !self.holds(self.lane)
-            && let Some(question) = self.next_slots_request(self.lane)
+            && !self.holds(self.conn)
+            && let Some(question) = self.next_slots_request(self.conn)
         {
             self.ask(question, now_ms);
         }
         let ready = self.others.iter().filter(|other| other.stage == ExtraSourceStage::Ready);
-        for lane in ready.map(|other| other.lane).collect::<Vec<_>>() {
-            if !self.holds(lane)
-                && let Some(question) = self.next_slots_request(lane)
+        for conn in ready.map(|other| other.conn).collect::<Vec<_>>() {
+            if !self.holds(conn)
+                && let Some(question) = self.next_slots_request(conn)
             {
-                self.ask_other(lane, ExtraSourceStage::Asked, question, now_ms);
+                self.ask_extra(conn, ExtraSourceStage::Asked, question, now_ms);
             }
         }
     }
@@ -169,16 +169,16 @@ impl Puller {
             matches!(other.stage, ExtraSourceStage::Ready | ExtraSourceStage::Asked)
         };
         let Some(at) = self.others.iter().position(is_open) else { return false };
-        let ExtraSource { lane, source, stage, deadline_ms } = self.others.swap_remove(at);
-        self.walk.lost(self.lane);
-        (self.lane, self.source, self.connected) = (lane, source, true);
+        let ExtraSource { conn, source, stage, deadline_ms } = self.others.swap_remove(at);
+        self.scan.lost(self.conn);
+        (self.conn, self.source, self.connected) = (conn, source, true);
         (self.asked, self.deadline_ms) = (stage == ExtraSourceStage::Asked, deadline_ms);
-        self.employ(now_ms);
+        self.request_from_idle_sources(now_ms);
         true
     }
 
     /// Disconnects from all extra sources.
-    pub(super) fn disband(&mut self) {
-        self.out.extend(self.others.drain(..).map(|other| PullerAction::Hangup(other.lane)));
+    pub(super) fn drop_extra_sources(&mut self) {
+        self.out.extend(self.others.drain(..).map(|other| PullerAction::Hangup(other.conn)));
     }
 }

@@ -1,8 +1,8 @@
 //! Catch-up, which brings a local replica up to date from a complete replica elsewhere.
 //!
 //! A [`Puller`] is the sans-IO state machine of one catch-up. It decides which source to connect
-//! to, what to request, and what the disk store does with the replies. [`crate::Server`] performs
-//! these actions.
+//! to, what to request, and what the disk store does with the replies. [`crate::ReplicaServer`]
+//! performs these actions.
 //!
 //! ```text
 //! Waiting ─▶ Connecting ─▶ Opening ─┬──────────────────────────▶ Recording ─▶ Finishing ─▶ Ended
@@ -61,7 +61,7 @@ use std::collections::VecDeque;
 pub(crate) const CONNECT_MS: u64 = 5_000;
 /// The timeout for a request. A source may have to apply a full log before its first reply, which
 /// takes seconds.
-pub(crate) const QUESTION_MS: u64 = 30_000;
+pub(crate) const REQUEST_TIMEOUT_MS: u64 = 30_000;
 /// The timeout for the local replica to apply its whole log. A full log takes seconds, so a replica
 /// that takes this long is blocked.
 pub(crate) const SETTLE_MS: u64 = 30_000;
@@ -131,9 +131,9 @@ pub(crate) struct Puller {
     job: CatchUpJob,
     state: CatchUpState,
     /// The number of connection ids issued so far.
-    lanes: u32,
+    conns_issued: u32,
     /// The connection to the primary source, which is the only connection outside *Filling*.
-    lane: SourceConnId,
+    conn: SourceConnId,
     /// The index of the primary source in the job's list of sources.
     source: usize,
     /// The number of times that every source has failed since the last progress.
@@ -159,14 +159,15 @@ pub(crate) struct Puller {
     /// The map that this pass fetches, if the source has listed any.
     map: Option<SourceMap>,
     /// The assignment of slot ranges to sources.
-    walk: SlotScan,
+    scan: SlotScan,
     others: Vec<ExtraSource>,
     /// Whether this pass has already connected to extra sources, or must not use any.
-    recruited: bool,
+    extra_sources_decided: bool,
     /// Sources that sent unusable slots, and are no longer used as extra sources.
     barred: Vec<usize>,
-    /// Sources whose partial slots could not be completed here.
-    whole_from: Vec<usize>,
+    /// Sources that are asked for whole slots, because they omitted blocks that are missing or
+    /// unreadable here.
+    whole_slot_sources: Vec<usize>,
     /// Replies that wait for the disk store, at most one from each source.
     held: VecDeque<PendingSlots>,
     /// The source of the slots that were last passed to the disk store.
@@ -191,8 +192,8 @@ impl Puller {
         Self {
             job,
             state: CatchUpState::Waiting,
-            lanes: 0,
-            lane: SourceConnId(0),
+            conns_issued: 0,
+            conn: SourceConnId(0),
             source: 0,
             source_passes: 0,
             passes: 0,
@@ -206,11 +207,11 @@ impl Puller {
             opened: None,
             above: Lsn::ZERO,
             map: None,
-            walk: SlotScan::default(),
+            scan: SlotScan::default(),
             others: Vec::new(),
-            recruited: false,
+            extra_sources_decided: false,
             barred: Vec::new(),
-            whole_from: Vec::new(),
+            whole_slot_sources: Vec::new(),
             held: VecDeque::new(),
             filling_from: 0,
             records: VecDeque::new(),
@@ -260,7 +261,7 @@ impl Puller {
 
     fn step(&mut self, to: CatchUpState) {
         if to != CatchUpState::Filling {
-            self.disband();
+            self.drop_extra_sources();
         }
         self.state = self.state.step(to);
     }
@@ -277,9 +278,9 @@ impl Puller {
     /// Handles a new connection. The replica's log ends at `last` and is on stable storage up to
     /// `durable`. The two differ if appends from an earlier catch-up for the same engine are still
     /// in flight.
-    pub(crate) fn source_up(&mut self, lane: SourceConnId, last: Lsn, durable: Lsn, now_ms: u64) {
-        if lane != self.lane {
-            return self.other_up(lane, now_ms);
+    pub(crate) fn source_up(&mut self, conn: SourceConnId, last: Lsn, durable: Lsn, now_ms: u64) {
+        if conn != self.conn {
+            return self.extra_up(conn, now_ms);
         }
         if self.state != CatchUpState::Connecting {
             return;
@@ -291,9 +292,9 @@ impl Puller {
     }
 
     /// Handles a connection that could not be opened or was lost.
-    pub(crate) fn source_down(&mut self, lane: SourceConnId, cause: &str, now_ms: u64) {
-        if lane != self.lane {
-            return self.lose_other(lane, now_ms);
+    pub(crate) fn source_down(&mut self, conn: SourceConnId, cause: &str, now_ms: u64) {
+        if conn != self.conn {
+            return self.remove_extra(conn, now_ms);
         }
         if self.state == CatchUpState::Connecting || std::mem::take(&mut self.connected) {
             self.lose_source(cause, now_ms);
@@ -301,9 +302,9 @@ impl Puller {
     }
 
     /// Handles a reply from a source.
-    pub(crate) fn answer(&mut self, lane: SourceConnId, answer: CatchUpResponse, now_ms: u64) {
-        if lane != self.lane {
-            return self.other_answers(lane, answer, now_ms);
+    pub(crate) fn answer(&mut self, conn: SourceConnId, answer: CatchUpResponse, now_ms: u64) {
+        if conn != self.conn {
+            return self.extra_replied(conn, answer, now_ms);
         }
         if !self.connected {
             return;
@@ -329,14 +330,14 @@ impl Puller {
 
     /// Handles expired timeouts and the end of a pause.
     pub(crate) fn tick(&mut self, now_ms: u64) {
-        self.tick_others(now_ms);
+        self.tick_extras(now_ms);
         if self.deadline_ms.is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return;
         }
         match self.state {
             CatchUpState::Pausing => self.connect(now_ms),
-            // The replica needs the commit LSN from its engine, which sends it with its next
-            // attempt.
+            // The replica cannot apply its log without the commit LSN, so end the catch-up. The
+            // engine sends that LSN with its next attempt.
             CatchUpState::Settling | CatchUpState::Draining => {
                 let cause = "the end of the replica's own log is not committed yet".to_owned();
                 self.end(Err(CatchUpError::NoSource(cause)));
@@ -349,19 +350,19 @@ impl Puller {
     fn connect(&mut self, now_ms: u64) {
         self.step(CatchUpState::Connecting);
         self.deadline_ms = Some(now_ms + CONNECT_MS);
-        self.lane = self.new_lane();
-        self.out.push(PullerAction::Connect(self.lane, self.job.catch_up.sources[self.source]));
+        self.conn = self.new_conn_id();
+        self.out.push(PullerAction::Connect(self.conn, self.job.catch_up.sources[self.source]));
     }
 
-    fn new_lane(&mut self) -> SourceConnId {
-        self.lanes += 1;
-        SourceConnId(self.lanes)
+    fn new_conn_id(&mut self) -> SourceConnId {
+        self.conns_issued += 1;
+        SourceConnId(self.conns_issued)
     }
 
     fn ask(&mut self, question: CatchUpRequest, now_ms: u64) {
         self.asked = true;
-        self.deadline_ms = Some(now_ms + QUESTION_MS);
-        self.out.push(PullerAction::Ask(self.lane, question));
+        self.deadline_ms = Some(now_ms + REQUEST_TIMEOUT_MS);
+        self.out.push(PullerAction::Ask(self.conn, question));
     }
 
     fn call(&mut self, call: DiskStoreCall) {
@@ -412,7 +413,7 @@ impl Puller {
         !matches!(self.state, CatchUpState::Draining | CatchUpState::Ended)
     }
 
-    /// Records that the log is on stable storage up to `durable`.
+    /// Records that the log is on stable storage up to `durable`, which may end the catch-up.
     pub(crate) fn acked(&mut self, durable: Lsn) {
         if self.durable.is_some_and(|before| before < durable) {
             self.durable = Some(durable);
@@ -423,11 +424,11 @@ impl Puller {
         }
     }
 
-    /// The disk store refused an append.
+    /// Handles the disk store's rejection of an append.
     pub(crate) fn refused(&mut self, refusal: Refusal, now_ms: u64) {
         match refusal {
-            // The append came from the previous source. The next source is asked for the records
-            // after the end of the log at that time.
+            // Ignore the rejection of an append from the previous source. The next source is asked
+            // for the records after the end of the log at that time.
             Refusal::Mismatch { .. } | Refusal::Full
                 if matches!(self.state, CatchUpState::Connecting | CatchUpState::Pausing) => {}
             Refusal::Mismatch { .. } | Refusal::Full => {
@@ -452,7 +453,7 @@ impl Puller {
     fn hang_up(&mut self) {
         self.asked = false;
         if std::mem::take(&mut self.connected) {
-            self.out.push(PullerAction::Hangup(self.lane));
+            self.out.push(PullerAction::Hangup(self.conn));
         }
     }
 

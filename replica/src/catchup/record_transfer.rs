@@ -12,8 +12,9 @@ impl Puller {
         if self.state != CatchUpState::Recording {
             self.step(CatchUpState::Recording);
         }
-        // The engine retains its own epoch's records after `settle`. A source that is being
-        // written to always has more, and may apply them before they are fetched.
+        // Finish as soon as the engine can take over: it retains its own epoch's records after
+        // `settle`. A source that is being written to always has more, and may apply them before
+        // they are fetched.
         if self.last >= self.job.catch_up.settle && self.prev_epoch == self.job.catch_up.epoch {
             return self.finish();
         }
@@ -42,7 +43,8 @@ impl Puller {
             if self.empty_answers > EMPTY_ANSWERS_MAX {
                 return self.fail_source("it reports more records but returns none", now_ms);
             }
-            // The source has more records, but they have left its log by now.
+            // The source has more records, but they have left its log. Start another pass to fetch
+            // them as slots.
             return self.open(now_ms);
         };
         self.empty_answers = 0;

@@ -6,12 +6,12 @@ use holdfast_wire::catchup::SlotCopy;
 
 /// A pass uses extra sources only after this many replies. For a shorter pass, they would have to
 /// apply their whole logs to send very little.
-pub(super) const ANSWERS_ALONE: u32 = 4;
+pub(super) const SINGLE_SOURCE_REPLIES: u32 = 4;
 
 /// A pass over a volume's slots. Each slot that is still to be fetched is in exactly one range.
 #[derive(Debug, Default)]
 pub(super) struct SlotScan {
-    stretches: Vec<ScanRange>,
+    ranges: Vec<ScanRange>,
     /// The volume's size in slots. Any slots beyond it belong to the last range.
     of: u64,
     /// The largest number of slots that one reply has covered.
@@ -37,29 +37,30 @@ impl ScanRange {
 impl SlotScan {
     pub(super) fn new(of: u64) -> Self {
         let all = ScanRange { by: None, next: SlotNo::new(0), end: SlotNo::new(u64::MAX) };
-        Self { stretches: vec![all], of, stride: 1, answers: 0 }
+        Self { ranges: vec![all], of, stride: 1, answers: 0 }
     }
 
     /// Returns the next slot to request from a source. A source without a range takes an unassigned
     /// one, or else the upper half of the longest.
-    pub(super) fn next(&mut self, lane: SourceConnId) -> Option<SlotNo> {
-        let of = |by| move |stretch: &&mut ScanRange| stretch.by == by;
-        if let Some(own) = self.stretches.iter_mut().find(of(Some(lane))) {
+    pub(super) fn next(&mut self, conn: SourceConnId) -> Option<SlotNo> {
+        let of = |by| move |range: &&mut ScanRange| range.by == by;
+        if let Some(own) = self.ranges.iter_mut().find(of(Some(conn))) {
             return Some(own.next);
         }
-        if let Some(left) = self.stretches.iter_mut().find(of(None)) {
-            left.by = Some(lane);
+        if let Some(left) = self.ranges.iter_mut().find(of(None)) {
+            left.by = Some(conn);
             return Some(left.next);
         }
-        let longest = self.stretches.iter_mut().max_by_key(|stretch| stretch.left(self.of))?;
+        let longest = self.ranges.iter_mut().max_by_key(|range| range.left(self.of))?;
         let left = longest.left(self.of);
-        // The upper half might overlap the outstanding request, and be fetched twice.
+        // Do not split a short range. Its upper half might overlap the outstanding request, and be
+        // fetched twice.
         if left < 2 * self.stride {
             return None;
         }
         let middle = SlotNo::new(longest.next.get() + left / 2);
         let end = std::mem::replace(&mut longest.end, middle);
-        self.stretches.push(ScanRange { by: Some(lane), next: middle, end });
+        self.ranges.push(ScanRange { by: Some(conn), next: middle, end });
         Some(middle)
     }
 
@@ -67,38 +68,38 @@ impl SlotScan {
     /// to another range.
     pub(super) fn record_reply(
         &mut self,
-        lane: SourceConnId,
+        conn: SourceConnId,
         slots: &mut Vec<SlotCopy>,
         next: Option<SlotNo>,
     ) {
         self.answers += 1;
-        let Some(at) = self.stretches.iter().position(|stretch| stretch.by == Some(lane)) else {
+        let Some(at) = self.ranges.iter().position(|range| range.by == Some(conn)) else {
             unreachable!("only a source with an assigned range gets requests")
         };
-        let own = &mut self.stretches[at];
+        let own = &mut self.ranges[at];
         slots.truncate(slots.partition_point(|slot| slot.slot < own.end));
         match next.filter(|next| *next < own.end) {
             Some(next) => {
                 self.stride = self.stride.max(next.get() - own.next.get());
                 own.next = next;
             }
-            None => drop(self.stretches.swap_remove(at)),
+            None => drop(self.ranges.swap_remove(at)),
         }
     }
 
     /// Unassigns the range of a source that has failed.
-    pub(super) fn lost(&mut self, lane: SourceConnId) {
-        let own = self.stretches.iter_mut().filter(|stretch| stretch.by == Some(lane));
-        own.for_each(|stretch| stretch.by = None);
+    pub(super) fn lost(&mut self, conn: SourceConnId) {
+        let own = self.ranges.iter_mut().filter(|range| range.by == Some(conn));
+        own.for_each(|range| range.by = None);
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.stretches.is_empty()
+        self.ranges.is_empty()
     }
 
     /// Returns whether enough slots remain to benefit from several sources.
     pub(super) fn is_long(&self) -> bool {
-        self.answers >= ANSWERS_ALONE && self.left() >= 2 * self.stride
+        self.answers >= SINGLE_SOURCE_REPLIES && self.left() >= 2 * self.stride
     }
 
     /// Returns the number of slots scanned so far, including those that needed no transfer.
@@ -107,7 +108,7 @@ impl SlotScan {
     }
 
     fn left(&self) -> u64 {
-        self.stretches.iter().map(|stretch| stretch.left(self.of)).sum()
+        self.ranges.iter().map(|range| range.left(self.of)).sum()
     }
 }
 
@@ -134,19 +135,19 @@ mod tests {
             };
             let of = 1 + below(300);
             let has: Vec<u64> = (0..of + 3).filter(|_| below(3) > 0).collect();
-            let mut walk = SlotScan::new(of);
+            let mut scan = SlotScan::new(of);
             let mut asked: Vec<(SourceConnId, SlotNo)> = Vec::new();
-            let (mut shown, mut lanes) = (BTreeSet::new(), 0);
-            while !walk.is_done() {
+            let (mut fetched, mut conns_issued) = (BTreeSet::new(), 0);
+            while !scan.is_done() {
                 if asked.is_empty() || asked.len() < 4 && below(5) == 0 {
-                    lanes += 1;
-                    let lane = SourceConnId(lanes);
-                    asked.extend(walk.next(lane).map(|from| (lane, from)));
+                    conns_issued += 1;
+                    let conn = SourceConnId(conns_issued);
+                    asked.extend(scan.next(conn).map(|from| (conn, from)));
                     continue;
                 }
-                let (lane, from) = asked.swap_remove(below(asked.len() as u64) as usize);
+                let (conn, from) = asked.swap_remove(below(asked.len() as u64) as usize);
                 if below(10) == 0 {
-                    walk.lost(lane);
+                    scan.lost(conn);
                     continue;
                 }
                 let left = has.iter().copied().filter(|slot| *slot >= from.get());
@@ -154,13 +155,13 @@ mod tests {
                 let until = next.map_or(u64::MAX, SlotNo::get);
                 let mut slots: Vec<SlotCopy> =
                     left.take_while(|slot| *slot < until).map(copy).collect();
-                walk.record_reply(lane, &mut slots, next);
+                scan.record_reply(conn, &mut slots, next);
                 for slot in slots {
-                    assert!(shown.insert(slot.slot.get()), "seed {seed}: {:?} twice", slot.slot);
+                    assert!(fetched.insert(slot.slot.get()), "seed {seed}: {:?} twice", slot.slot);
                 }
-                asked.extend(walk.next(lane).map(|from| (lane, from)));
+                asked.extend(scan.next(conn).map(|from| (conn, from)));
             }
-            assert!(shown.into_iter().eq(has), "seed {seed}");
+            assert!(fetched.into_iter().eq(has), "seed {seed}");
         }
     }
 }

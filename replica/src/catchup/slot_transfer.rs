@@ -54,7 +54,7 @@ impl Puller {
         self.call(DiskStoreCall::BeginPass(opened));
     }
 
-    /// The replica has chosen the next map.
+    /// Starts fetching the map that the disk store has chosen, or handles its error.
     pub(crate) fn pass_begun(&mut self, result: Result<FillPass, FillError>, now_ms: u64) {
         if !self.returned(now_ms) {
             return;
@@ -69,17 +69,17 @@ impl Puller {
     fn begin_filling(&mut self, map: Option<SourceMap>, above: Lsn, now_ms: u64) {
         (self.map, self.above) = (map, above);
         let blocks = self.opened.as_ref().map_or(0, |opened| opened.blocks);
-        self.walk = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
+        self.scan = SlotScan::new(blocks.div_ceil(SLOT_BLOCKS as u64));
         if let Some(opened) = &self.opened {
             self.progress.map_begins(opened, map, above);
         }
-        self.recruited = false;
+        self.extra_sources_decided = false;
         self.step(CatchUpState::Filling);
-        self.employ(now_ms);
+        self.request_from_idle_sources(now_ms);
     }
 
     /// Returns the next slot request for a source, or `None` if no range is left for it.
-    pub(super) fn next_slots_request(&mut self, lane: SourceConnId) -> Option<CatchUpRequest> {
+    pub(super) fn next_slots_request(&mut self, conn: SourceConnId) -> Option<CatchUpRequest> {
         let mut above = self.above;
         if mutant::active(Mutant::CatchUpOffByOne) {
             above = above.next();
@@ -87,9 +87,9 @@ impl Puller {
         if mutant::active(Mutant::DeltaBaseTooHigh) {
             above = above.max(self.job.catch_up.settle);
         }
-        let from = self.walk.next(lane)?;
+        let from = self.scan.next(conn)?;
         Some(match self.map {
-            map if lane == self.lane && self.whole_from.contains(&self.source) => {
+            map if conn == self.conn && self.whole_slot_sources.contains(&self.source) => {
                 CatchUpRequest::WholeSlots { map, from, above }
             }
             Some(map) => CatchUpRequest::MapSlots { map, from, above },
@@ -98,8 +98,8 @@ impl Puller {
     }
 
     /// Returns whether a reply from this source is waiting for the disk store.
-    pub(super) fn holds(&self, lane: SourceConnId) -> bool {
-        self.held.iter().any(|held| held.by == lane)
+    pub(super) fn holds(&self, conn: SourceConnId) -> bool {
+        self.held.iter().any(|held| held.by == conn)
     }
 
     /// Validates and queues a reply with slots from the primary source.
@@ -110,24 +110,25 @@ impl Puller {
         applied: Lsn,
         now_ms: u64,
     ) {
-        let from = self.walk.next(self.lane);
+        let from = self.scan.next(self.conn);
         if let Some(fault) = from.and_then(|from| fault_of(&slots, next, from)) {
             return self.fail_source(fault, now_ms);
         }
         self.take_slots(
-            PendingSlots { by: self.lane, source: self.source, slots, applied },
+            PendingSlots { by: self.conn, source: self.source, slots, applied },
             next,
             now_ms,
         );
     }
 
-    pub(super) fn take_slots(&mut self, mut came: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
-        self.walk.record_reply(came.by, &mut came.slots, next);
-        self.progress.slots_received(&came.slots, self.walk.passed(), came.applied);
-        // Other sources may not have tracked the changes, and would send whole slots.
-        self.recruited |= came.slots.iter().any(|slot| slot.kept != 0);
-        self.held.push_back(came);
-        self.recruit(now_ms);
+    pub(super) fn take_slots(&mut self, mut reply: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
+        self.scan.record_reply(reply.by, &mut reply.slots, next);
+        self.progress.slots_received(&reply.slots, self.scan.passed(), reply.applied);
+        // Add no extra sources once partial slots arrive. Other sources may not have tracked the
+        // changed blocks, and would send whole slots.
+        self.extra_sources_decided |= reply.slots.iter().any(|slot| slot.kept != 0);
+        self.held.push_back(reply);
+        self.add_extra_sources(now_ms);
         self.fill(now_ms);
     }
 
@@ -137,16 +138,16 @@ impl Puller {
         if self.calls > 0 {
             return;
         }
-        let early = self.walk.is_done() && mutant::active(Mutant::JumpBeforeComplete);
+        let early = self.scan.is_done() && mutant::active(Mutant::JumpBeforeComplete);
         if let Some(held) = self.held.pop_front().filter(|_| !early) {
             let PendingSlots { source, mut slots, applied, .. } = held;
             slots.retain(|slot| slot.mask | slot.kept == 0 || !self.scans_for_discards());
             self.filling_from = source;
             self.call(DiskStoreCall::Fill(slots, applied));
-            self.employ(now_ms);
-        } else if self.walk.is_done() && self.scans_for_discards() {
+            self.request_from_idle_sources(now_ms);
+        } else if self.scan.is_done() && self.scans_for_discards() {
             self.end(Err(CatchUpError::Full));
-        } else if self.walk.is_done() {
+        } else if self.scan.is_done() {
             let Some(opened) = self.opened.clone() else {
                 unreachable!("the source was opened before the pass")
             };
@@ -192,7 +193,7 @@ impl Puller {
     fn fill_failed(&mut self, error: FillError, now_ms: u64) {
         // The scan has already passed the rejected slots, so no extra source may continue this
         // pass.
-        self.disband();
+        self.drop_extra_sources();
         if matches!(error, FillError::Malformed(_) | FillError::NoBase)
             && self.filling_from != self.source
         {
@@ -201,7 +202,7 @@ impl Puller {
         match error {
             FillError::Full => self.end(Err(CatchUpError::Full)),
             FillError::NoBase => {
-                self.whole_from.push(self.filling_from);
+                self.whole_slot_sources.push(self.filling_from);
                 self.fail_source(&error.to_string(), now_ms);
             }
             FillError::Malformed(cause) => self.fail_source(cause, now_ms),
@@ -227,8 +228,8 @@ pub(super) fn fault_of(
     let numbers = slots.iter().map(|slot| slot.slot);
     let ascending = numbers.clone().zip(numbers.skip(1)).all(|(a, b)| a < b);
     let begins = slots.first().is_none_or(|first| first.slot >= from);
-    let goes_on =
+    let advances =
         next.is_none_or(|next| next > from && slots.last().is_none_or(|last| last.slot < next));
-    let sound = ascending && begins && goes_on;
+    let sound = ascending && begins && advances;
     (!sound).then_some("its slots are out of order")
 }

@@ -1,6 +1,6 @@
 //! Tests that drive one puller event by event and check its exact actions.
 
-use super::{slot_scan::ANSWERS_ALONE, *};
+use super::{slot_scan::SINGLE_SOURCE_REPLIES, *};
 use crate::disk_store::FillError;
 use CatchUpState::*;
 use holdfast_types::{BlockNo, EpochSpan, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo};
@@ -29,8 +29,8 @@ fn puller(sources: u128) -> Puller {
 /// Returns a puller at LSN 10, whose first source has applied its log up to `applied`.
 fn open(sources: u128, applied: u64) -> Puller {
     let mut puller = puller(sources);
-    puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
-    puller.answer(puller.lane, opened(applied), 2);
+    puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 1);
+    puller.answer(puller.conn, opened(applied), 2);
     puller
 }
 
@@ -115,19 +115,19 @@ const PLENTY: Credits = Credits { slots: 1000, wal_bytes: 1 << 30 };
 fn records_are_fetched_until_the_source_has_no_more() {
     let mut puller = puller(1);
     assert_eq!(take_actions(&mut puller), ["connect 1"]);
-    puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
+    puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 1);
     assert_eq!(take_actions(&mut puller), ["open 10 20"]);
-    puller.answer(puller.lane, opened(10), 2);
+    puller.answer(puller.conn, opened(10), 2);
     assert_eq!(take_actions(&mut puller), ["records 11"]);
-    puller.answer(puller.lane, records(11, 5, 19), 3);
+    puller.answer(puller.conn, records(11, 5, 19), 3);
     assert!(take_actions(&mut puller).is_empty(), "the records wait for credits");
     puller.offer(PLENTY, 3);
     assert_eq!(take_actions(&mut puller), ["append 5 after 10 commit 15", "records 16"]);
     assert!(puller.has_unacked());
-    puller.answer(puller.lane, records(16, 4, 19), 4);
+    puller.answer(puller.conn, records(16, 4, 19), 4);
     puller.offer(PLENTY, 4);
     assert_eq!(take_actions(&mut puller), ["append 4 after 15 commit 19", "records 20"]);
-    puller.answer(puller.lane, records(20, 0, 19), 5);
+    puller.answer(puller.conn, records(20, 0, 19), 5);
     assert_eq!(
         take_actions(&mut puller),
         ["append 0 after 19 commit 19", "hang up"],
@@ -142,13 +142,13 @@ fn records_are_fetched_until_the_source_has_no_more() {
 #[test]
 fn the_end_of_the_log_is_committed_where_the_source_has_applied_it() {
     let mut puller = puller(1);
-    puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
+    puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 1);
     let CatchUpResponse::Opened(mut ahead) = opened(15) else {
         unreachable!("`opened` returns this variant")
     };
     let span = |epoch, first| EpochSpan { epoch: Epoch::new(epoch), first: Lsn::new(first) };
     ahead.epochs = vec![span(1, 1), span(2, 9), span(3, 12)];
-    puller.answer(puller.lane, CatchUpResponse::Opened(ahead), 2);
+    puller.answer(puller.conn, CatchUpResponse::Opened(ahead), 2);
     let actions = puller.take_actions();
     let committed = actions.iter().find_map(|action| match action {
         PullerAction::DiskStore(DiskStoreCall::Append(append)) => {
@@ -170,30 +170,30 @@ fn slots_are_fetched_after_settling_with_one_reply_prefetched() {
     assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "settle"]);
     puller.settled_all(Ok(Lsn::new(10)), 3);
     assert_eq!(take_actions(&mut puller), ["slots 0 10"]);
-    puller.answer(puller.lane, slots(&[0, 3], Some(4)), 4);
+    puller.answer(puller.conn, slots(&[0, 3], Some(4)), 4);
     assert_eq!(take_actions(&mut puller), ["fill 2 18", "slots 4 10"]);
-    puller.answer(puller.lane, slots(&[4], Some(9)), 5);
+    puller.answer(puller.conn, slots(&[4], Some(9)), 5);
     assert!(take_actions(&mut puller).is_empty(), "only one reply is prefetched during a fill");
     puller.filled(Ok(()), 6);
     assert_eq!(take_actions(&mut puller), ["fill 1 18", "slots 9 10"]);
     puller.filled(Ok(()), 7);
     assert!(take_actions(&mut puller).is_empty());
-    puller.answer(puller.lane, slots(&[], None), 8);
+    puller.answer(puller.conn, slots(&[], None), 8);
     assert_eq!(take_actions(&mut puller), ["fill 0 18"]);
     puller.filled(Ok(()), 9);
     assert_eq!(take_actions(&mut puller), ["done 15"]);
     puller.fill_done(Ok(()), 10);
     assert_eq!(take_actions(&mut puller), ["records 16"]);
     // The source has applied more records, so another pass starts from the new position.
-    puller.answer(puller.lane, records(16, 0, 30), 11);
+    puller.answer(puller.conn, records(16, 0, 30), 11);
     assert_eq!(take_actions(&mut puller), ["append 0 after 15 commit 15", "open 15 20"]);
-    puller.answer(puller.lane, opened(30), 12);
+    puller.answer(puller.conn, opened(30), 12);
     puller.settled_all(Ok(Lsn::new(15)), 13);
     assert_eq!(take_actions(&mut puller), ["settle", "slots 0 15"]);
-    puller.answer(puller.lane, slots(&[], None), 14);
+    puller.answer(puller.conn, slots(&[], None), 14);
     puller.filled(Ok(()), 15);
     puller.fill_done(Ok(()), 16);
-    puller.answer(puller.lane, records(31, 0, 30), 17);
+    puller.answer(puller.conn, records(31, 0, 30), 17);
     let end = [
         "fill 0 18",
         "done 30",
@@ -208,7 +208,7 @@ fn slots_are_fetched_after_settling_with_one_reply_prefetched() {
 #[test]
 fn appends_are_limited_by_credits() {
     let mut puller = open(1, 10);
-    puller.answer(puller.lane, records(11, 3, 20), 3);
+    puller.answer(puller.conn, records(11, 3, 20), 3);
     let one = Credits::discard_wal_bytes(1);
     let _ = take_actions(&mut puller);
     puller.offer(Credits { slots: 0, wal_bytes: one - 1 }, 4);
@@ -233,7 +233,7 @@ fn space_is_reserved_when_slot_credits_are_short() {
     };
     let (prev_epoch, commit) = (Epoch::new(1), Lsn::new(11));
     granted.answer(
-        granted.lane,
+        granted.conn,
         CatchUpResponse::Records { records: vec![write], prev_epoch, commit },
         3,
     );
@@ -261,7 +261,7 @@ fn a_reservation_does_not_overtake_the_records_that_fit() {
         },
     };
     let (records, prev_epoch, commit) = (vec![write(11), write(12)], Epoch::new(1), Lsn::new(12));
-    puller.answer(puller.lane, CatchUpResponse::Records { records, prev_epoch, commit }, 3);
+    puller.answer(puller.conn, CatchUpResponse::Records { records, prev_epoch, commit }, 3);
     let _ = take_actions(&mut puller);
     puller.offer(Credits { slots: 1, ..PLENTY }, 4);
     assert_eq!(take_actions(&mut puller), ["append 1 after 10 commit 11", "reserve 1"]);
@@ -273,7 +273,7 @@ fn a_reservation_does_not_overtake_the_records_that_fit() {
 fn a_full_disk_fails_the_catch_up() {
     let mut puller = open(2, 15);
     puller.settled_all(Ok(Lsn::new(10)), 3);
-    puller.answer(puller.lane, slots(&[1], None), 4);
+    puller.answer(puller.conn, slots(&[1], None), 4);
     let _ = take_actions(&mut puller);
     puller.filled(Err(FillError::Full), 5);
     assert_eq!(take_actions(&mut puller), ["drop deleted", "hang up", "failed: the disk is full"]);
@@ -283,18 +283,18 @@ fn a_full_disk_fails_the_catch_up() {
 fn at(state: CatchUpState) -> Puller {
     let mut puller = puller(2);
     let steps: [&dyn Fn(&mut Puller); 6] = [
-        &|puller| puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1),
-        &|puller| puller.answer(puller.lane, opened(15), 2),
+        &|puller| puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 1),
+        &|puller| puller.answer(puller.conn, opened(15), 2),
         &|puller| puller.settled_all(Ok(Lsn::new(10)), 3),
         &|puller| {
-            puller.answer(puller.lane, slots(&[1], None), 4);
+            puller.answer(puller.conn, slots(&[1], None), 4);
             puller.filled(Ok(()), 5);
         },
         &|puller| puller.fill_done(Ok(()), 6),
         &|puller| {
-            puller.answer(puller.lane, records(16, 1, 16), 7);
+            puller.answer(puller.conn, records(16, 1, 16), 7);
             puller.offer(PLENTY, 7);
-            puller.answer(puller.lane, records(17, 0, 16), 8);
+            puller.answer(puller.conn, records(17, 0, 16), 8);
         },
     ];
     for step in steps {
@@ -312,7 +312,7 @@ fn at(state: CatchUpState) -> Puller {
 fn unexpected_or_invalid_replies_fail_the_source() {
     let failed = |mut puller: Puller, answer: CatchUpResponse| {
         let shown = format!("{:?} {answer:?}", puller.state());
-        puller.answer(puller.lane, answer, 9);
+        puller.answer(puller.conn, answer, 9);
         assert_eq!(take_actions(&mut puller), ["hang up", "connect 2"], "{shown}");
     };
     for answer in [slots(&[], None), records(11, 1, 11), CatchUpResponse::Failed("no".to_owned())] {
@@ -337,9 +337,9 @@ fn unexpected_or_invalid_replies_fail_the_source() {
     }
     // The puller waits for an outstanding disk store call before it tries the next source.
     let mut puller = at(Settling);
-    puller.answer(puller.lane, opened(15), 9);
+    puller.answer(puller.conn, opened(15), 9);
     assert_eq!(take_actions(&mut puller), ["hang up"]);
-    puller.answer(puller.lane, opened(15), 9);
+    puller.answer(puller.conn, opened(15), 9);
     puller.settled_all(Ok(Lsn::new(10)), 10);
     assert_eq!(take_actions(&mut puller), ["connect 2"]);
 }
@@ -349,9 +349,9 @@ fn a_source_may_disconnect_in_any_state() {
     let immediate = [Connecting, Opening, Filling, Recording];
     for state in immediate {
         let mut puller = at(state);
-        puller.source_down(puller.lane, "gone", 9);
+        puller.source_down(puller.conn, "gone", 9);
         assert_eq!(take_actions(&mut puller), ["connect 2"], "{state:?}");
-        puller.source_down(puller.lane, "gone", 10);
+        puller.source_down(puller.conn, "gone", 10);
         assert_eq!(
             take_actions(&mut puller),
             Vec::<String>::new(),
@@ -361,17 +361,17 @@ fn a_source_may_disconnect_in_any_state() {
         assert_eq!(take_actions(&mut puller), ["connect 1"]);
     }
     let mut settling = at(Settling);
-    settling.source_down(settling.lane, "gone", 9);
+    settling.source_down(settling.conn, "gone", 9);
     assert!(take_actions(&mut settling).is_empty());
     settling.settled_all(Err(Refusal::Full), 10);
     assert_eq!(take_actions(&mut settling), ["connect 2"]);
     let mut jumping = at(Jumping);
-    jumping.source_down(jumping.lane, "gone", 9);
+    jumping.source_down(jumping.conn, "gone", 9);
     jumping.fill_done(Ok(()), 10);
     assert_eq!(take_actions(&mut jumping), ["connect 2"]);
     assert_eq!(jumping.last(), Lsn::new(15), "the completed jump is kept");
     let mut finishing = at(Finishing);
-    finishing.source_down(finishing.lane, "gone", 9);
+    finishing.source_down(finishing.conn, "gone", 9);
     finishing.acked(Lsn::new(16));
     assert_eq!(take_actions(&mut finishing), ["level 16"]);
 }
@@ -382,7 +382,7 @@ fn connections_requests_and_settling_time_out_but_disk_writes_do_not() {
         let mut puller = at(state);
         puller.tick(CONNECT_MS - 1);
         assert!(take_actions(&mut puller).is_empty());
-        puller.tick(QUESTION_MS + 9);
+        puller.tick(REQUEST_TIMEOUT_MS + 9);
         assert_eq!(take_actions(&mut puller), ["hang up", "connect 2"], "{state:?}");
     }
     let mut settling = at(Settling);
@@ -416,7 +416,7 @@ fn disk_store_rejections_end_the_catch_up_unless_retryable() {
 #[test]
 fn a_late_rejection_does_not_fail_the_next_source() {
     let mut puller = at(Recording);
-    puller.source_down(puller.lane, "gone", 9);
+    puller.source_down(puller.conn, "gone", 9);
     assert_eq!(take_actions(&mut puller), ["connect 2"]);
     puller.refused(Refusal::Full, 9);
     assert_eq!(
@@ -424,7 +424,7 @@ fn a_late_rejection_does_not_fail_the_next_source() {
         [""; 0],
         "the connection attempt to the next source continues"
     );
-    puller.source_down(puller.lane, "gone", 9);
+    puller.source_down(puller.conn, "gone", 9);
     assert_eq!(puller.state(), Pausing);
     puller.refused(Refusal::Full, 9);
     puller.tick(9 + PAUSE_MS);
@@ -435,16 +435,16 @@ fn a_late_rejection_does_not_fail_the_next_source() {
 fn repeated_source_failures_without_progress_end_the_catch_up() {
     let mut puller = puller(1);
     for round in 1..SOURCE_PASSES_MAX {
-        puller.source_down(puller.lane, "gone", 0);
+        puller.source_down(puller.conn, "gone", 0);
         assert_eq!(puller.state(), Pausing, "round {round}");
         puller.tick(PAUSE_MS);
     }
     let _ = take_actions(&mut puller);
-    puller.source_down(puller.lane, "gone", 0);
+    puller.source_down(puller.conn, "gone", 0);
     assert_eq!(take_actions(&mut puller), ["failed: no usable catch-up source: gone"]);
     let mut puller = at(Recording);
     for _ in 0..2 * SOURCE_PASSES_MAX {
-        puller.source_down(puller.lane, "gone", 0);
+        puller.source_down(puller.conn, "gone", 0);
         puller.acked(Lsn::new(20));
         puller.tick(PAUSE_MS);
     }
@@ -454,17 +454,17 @@ fn repeated_source_failures_without_progress_end_the_catch_up() {
 #[test]
 fn the_number_of_passes_is_bounded() {
     let mut puller = puller(1);
-    puller.source_up(puller.lane, Lsn::new(0), Lsn::new(0), 1);
+    puller.source_up(puller.conn, Lsn::new(0), Lsn::new(0), 1);
     for pass in 1..=u64::from(PASSES_MAX) {
-        puller.answer(puller.lane, opened(10 * pass), 2);
+        puller.answer(puller.conn, opened(10 * pass), 2);
         puller.settled_all(Ok(Lsn::new(10 * (pass - 1))), 3);
-        puller.answer(puller.lane, slots(&[], None), 4);
+        puller.answer(puller.conn, slots(&[], None), 4);
         puller.filled(Ok(()), 5);
         puller.fill_done(Ok(()), 6);
-        puller.answer(puller.lane, records(10 * pass + 1, 0, 10 * pass + 9), 7);
+        puller.answer(puller.conn, records(10 * pass + 1, 0, 10 * pass + 9), 7);
     }
     let _ = take_actions(&mut puller);
-    puller.answer(puller.lane, opened(10_000), 8);
+    puller.answer(puller.conn, opened(10_000), 8);
     let end = take_actions(&mut puller);
     assert!(
         matches!(end.as_slice(), [hangup, end] if hangup == "hang up" && end.starts_with("failed: no usable catch-up source: catch-up did not converge after 32")),
@@ -475,9 +475,9 @@ fn the_number_of_passes_is_bounded() {
 #[test]
 fn a_catch_up_waits_until_earlier_appends_are_durable() {
     let mut puller = puller(1);
-    puller.source_up(puller.lane, Lsn::new(10), Lsn::new(7), 1);
-    puller.answer(puller.lane, opened(5), 2);
-    puller.answer(puller.lane, records(11, 0, 10), 3);
+    puller.source_up(puller.conn, Lsn::new(10), Lsn::new(7), 1);
+    puller.answer(puller.conn, opened(5), 2);
+    puller.answer(puller.conn, records(11, 0, 10), 3);
     assert_eq!(
         take_actions(&mut puller),
         ["connect 1", "open 10 20", "records 11", "append 0 after 10 commit 10", "hang up"],
@@ -492,7 +492,7 @@ fn a_catch_up_waits_until_earlier_appends_are_durable() {
 #[test]
 fn settling_still_times_out_after_the_source_disconnects() {
     let mut puller = open(2, 15);
-    puller.source_down(puller.lane, "it died", 3);
+    puller.source_down(puller.conn, "it died", 3);
     assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "settle"]);
     puller.tick(SETTLE_MS + 1);
     assert!(take_actions(&mut puller).is_empty());
@@ -504,7 +504,7 @@ fn settling_still_times_out_after_the_source_disconnects() {
 #[test]
 fn the_engine_takes_over_when_uncommitted_records_do_not_fit() {
     let mut puller = open(1, 10);
-    puller.answer(puller.lane, records(11, 12, 20), 3);
+    puller.answer(puller.conn, records(11, 12, 20), 3);
     assert_eq!(take_actions(&mut puller), ["connect 1", "open 10 20", "records 11"]);
     let each = Credits::of(&RecordOp::Discard { range: BlockRange::new(BlockNo::new(0), 1) });
     let room = |records| Credits { slots: 0, wal_bytes: records * each.wal_bytes };
@@ -525,17 +525,17 @@ fn the_engine_takes_over_when_uncommitted_records_do_not_fit() {
 /// source has sent one slot per reply.
 fn shared() -> Puller {
     let mut puller = puller(3);
-    puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 1);
+    puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 1);
     let CatchUpResponse::Opened(mut large) = opened(15) else {
         unreachable!("`opened` returns this variant")
     };
     large.blocks = 100 * SLOT_BLOCKS as u64;
-    puller.answer(puller.lane, CatchUpResponse::Opened(large), 2);
+    puller.answer(puller.conn, CatchUpResponse::Opened(large), 2);
     puller.settled_all(Ok(Lsn::new(10)), 3);
-    for answer in 0..u64::from(ANSWERS_ALONE) {
+    for answer in 0..u64::from(SINGLE_SOURCE_REPLIES) {
         let _ = take_actions(&mut puller);
-        puller.answer(puller.lane, slots(&[answer], Some(answer + 1)), 4);
-        if answer + 1 < u64::from(ANSWERS_ALONE) {
+        puller.answer(puller.conn, slots(&[answer], Some(answer + 1)), 4);
+        if answer + 1 < u64::from(SINGLE_SOURCE_REPLIES) {
             puller.filled(Ok(()), 4);
         }
     }
@@ -550,8 +550,8 @@ const THIRD: SourceConnId = SourceConnId(3);
 #[test]
 fn several_sources_each_send_one_range() {
     let mut puller = shared();
-    for lane in [SECOND, THIRD] {
-        puller.source_up(lane, Lsn::ZERO, Lsn::ZERO, 5);
+    for conn in [SECOND, THIRD] {
+        puller.source_up(conn, Lsn::ZERO, Lsn::ZERO, 5);
         assert_eq!(
             take_actions(&mut puller),
             ["open 0 15"],
@@ -567,7 +567,7 @@ fn several_sources_each_send_one_range() {
     puller.answer(THIRD, opened(14), 6);
     assert_eq!(take_actions(&mut puller), ["hang up"], "a lagging source is disconnected");
     // Slot 52 is dropped from the first source's reply, because it is in the second one's range.
-    puller.answer(puller.lane, slots(&[4, 51, 52], Some(53)), 7);
+    puller.answer(puller.conn, slots(&[4, 51, 52], Some(53)), 7);
     puller.answer(SECOND, slots(&[60], None), 7);
     assert!(
         take_actions(&mut puller).is_empty(),
@@ -587,7 +587,7 @@ fn an_extra_source_replaces_a_failed_primary() {
     puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
     puller.answer(SECOND, opened(15), 6);
     let _ = take_actions(&mut puller);
-    puller.source_down(puller.lane, "gone", 7);
+    puller.source_down(puller.conn, "gone", 7);
     assert!(take_actions(&mut puller).is_empty(), "the new primary source continues its own range");
     puller.answer(SECOND, slots(&[99], None), 8);
     puller.filled(Ok(()), 9);
@@ -624,7 +624,7 @@ fn the_range_of_a_failed_extra_source_is_reassigned() {
         ["hang up"],
         "the connection to the third source timed out"
     );
-    puller.answer(puller.lane, slots(&[4], Some(52)), 8);
+    puller.answer(puller.conn, slots(&[4], Some(52)), 8);
     puller.filled(Ok(()), 9);
     assert_eq!(take_actions(&mut puller), ["fill 1 18", "slots 52 10"]);
 }
@@ -646,11 +646,11 @@ fn an_extra_source_with_rejected_slots_is_barred() {
 fn a_sink_that_cannot_complete_partial_slots_asks_for_whole_ones() {
     let mut puller = puller(1);
     for request in ["slots 0 10", "whole slots 0 10"] {
-        puller.source_up(puller.lane, Lsn::new(10), Lsn::new(10), 0);
-        puller.answer(puller.lane, opened(18), 0);
+        puller.source_up(puller.conn, Lsn::new(10), Lsn::new(10), 0);
+        puller.answer(puller.conn, opened(18), 0);
         puller.settled_all(Ok(Lsn::new(10)), 0);
         assert_eq!(take_actions(&mut puller).last().unwrap(), request);
-        puller.answer(puller.lane, slots(&[1], None), 0);
+        puller.answer(puller.conn, slots(&[1], None), 0);
         puller.filled(Err(FillError::NoBase), 0);
         puller.tick(PAUSE_MS);
     }

@@ -6,7 +6,7 @@ pub(super) struct ClientActivity {
     calls: u64,
     /// The value of `calls` at the last tick.
     seen: u64,
-    are_there: bool,
+    is_recent: bool,
 }
 
 impl ClientActivity {
@@ -15,12 +15,12 @@ impl ClientActivity {
     }
 
     pub(super) fn tick(&mut self) {
-        self.are_there = self.calls != self.seen;
+        self.is_recent = self.calls != self.seen;
         self.seen = self.calls;
     }
 
     /// Whether any client read or wrote between the last two ticks.
-    pub(super) fn are_there(&self) -> bool {
-        self.are_there
+    pub(super) fn is_recent(&self) -> bool {
+        self.is_recent
     }
 }

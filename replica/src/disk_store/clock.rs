@@ -40,15 +40,15 @@ impl TickClock {
 
     /// Whether nothing has changed for `QUIET_MS`.
     pub(super) fn is_quiet(&self) -> bool {
-        self.has_rested(QUIET_MS)
+        self.is_unchanged_for(QUIET_MS)
     }
 
     /// Whether nothing has changed for `IDLE_MS`.
     pub(super) fn is_idle(&self) -> bool {
-        self.has_rested(IDLE_MS)
+        self.is_unchanged_for(IDLE_MS)
     }
 
-    fn has_rested(&self, for_ms: u64) -> bool {
+    fn is_unchanged_for(&self, for_ms: u64) -> bool {
         self.activity == self.activity_seen
             && self.now_ms.saturating_sub(self.idle_since_ms) >= for_ms
     }

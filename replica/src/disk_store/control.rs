@@ -12,7 +12,7 @@ use super::{
     log::{LogTransition, VolumeLog},
     meta::{EntryBody, EntryMeta},
     output::OutputQueues,
-    recovery::history::is_of,
+    recovery::history::history_matches,
     recovery::rejoin::Resets,
     replica::{Replica, VolIx},
     replica_label::ReplicaLabels,
@@ -99,7 +99,7 @@ impl ControlHandler<'_> {
         let Some(volume) = self.replicas.get_mut(at) else {
             return Err(Refusal::Unknown);
         };
-        if !is_of(volume.history, fence.history) {
+        if !history_matches(volume.history, fence.history) {
             return Err(Refusal::History { held: volume.history });
         }
         if fence.encrypted != volume.encrypted {
@@ -176,7 +176,8 @@ impl ControlHandler<'_> {
         let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
             (None, Err(_)) => Err(DiskStoreError::NoVolume(id)),
-            // A damaged WAL cannot record the deletion, so replay would restore the replica.
+            // Reject the deletion: a damaged WAL cannot record it, so replay would restore the
+            // replica.
             (None, Ok(_)) if self.health.is_damaged() => Err(damaged_log()),
             (None, Ok(at)) => Ok(at),
         };
@@ -368,15 +369,15 @@ impl PendingControlOps {
         }
     }
 
-    /// After a disk failure, rejects the operations waiting here and then those in `on_their_way`.
+    /// After a disk failure, rejects the operations waiting here and then those in `unconfirmed`.
     pub(super) fn refuse_all(
         &mut self,
-        on_their_way: Vec<ControlOp>,
+        unconfirmed: Vec<ControlOp>,
         health: &DiskStoreHealth,
         out: &mut OutputQueues,
     ) {
         let waiting = self.by_checkpoint.drain(..).chain(self.deletions.drain(..));
-        for control in waiting.chain(on_their_way) {
+        for control in waiting.chain(unconfirmed) {
             out.emit(control.refused(Refusal::DiskFailed, health));
         }
     }

@@ -20,7 +20,7 @@
 use super::{
     rebuild::changes::ChangeTracker,
     record::{LogOp, LogRecord},
-    recovery::history::is_of,
+    recovery::history::history_matches,
     write::admit::is_well_formed,
 };
 use holdfast_types::{
@@ -287,7 +287,7 @@ impl VolumeLog {
 
     /// Validates a whole append without changing anything.
     pub(super) fn accept(&self, held: HistoryId, append: &Append) -> Result<Accepted, Refusal> {
-        if !is_of(held, append.history) {
+        if !history_matches(held, append.history) {
             return Err(Refusal::History { held });
         }
         if append.epoch != self.promised {
@@ -427,8 +427,8 @@ impl VolumeLog {
                 assert!(epoch >= self.promised, "promises never go back");
                 (self.promised, self.stream) = (epoch, None);
                 self.changes.clear();
-                // The new history reuses the LSNs of committed records that never reached this
-                // replica.
+                // Cap the commit LSN at the end of the log, because the new history reuses the LSNs
+                // of committed records that never reached this replica.
                 self.commit = self.commit.min(self.last());
             }
             LogTransition::Hold(held) => {
@@ -443,7 +443,7 @@ impl VolumeLog {
                     self.records.is_empty() && applied >= self.applied,
                     "a jump needs an empty log and must not go backwards"
                 );
-                // The jump replaces the state that a hold kept readable.
+                // End any hold, because the jump replaces the state that it kept readable.
                 self.held = None;
                 self.changes.clear();
                 (self.applied, self.applied_epoch) = (applied, applied_epoch);
@@ -478,7 +478,7 @@ impl VolumeLog {
         let [from, to] = [above, self.floor].map(|lsn| (lsn.get() - self.applied.get()) as usize);
         for LogRecord { op, .. } in self.records.range(from..to) {
             match op {
-                // A revert may change any block.
+                // A revert may change any block, so stop tracking.
                 LogOp::Snapshot(SnapshotOp::Revert { .. }) => self.changes.clear(),
                 op => op.range().into_iter().for_each(|range| self.changes.add(range)),
             }

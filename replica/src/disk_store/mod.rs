@@ -53,7 +53,7 @@ pub use api::{
 };
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
 pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, FillPass, HOLD_MS_MAX, SlotDigest};
-pub(crate) use recovery::history::is_of;
+pub(crate) use recovery::history::history_matches;
 pub use replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
 
@@ -103,14 +103,14 @@ impl DiskStore {
         Self::format_over(disk, DiskId::random(), options, &WipeConsent::default())
     }
 
-    /// Formats an empty disk, or destroys the contents of a device that `leave` permits
+    /// Formats an empty disk, or destroys the contents of a device that `consent` permits
     /// overwriting. The disk gets the new `id`. Returns once the format is durable. An interrupted
     /// format needs the same permission again.
     pub fn format_over(
         disk: &mut dyn Disk,
         id: DiskId,
         options: &FormatOptions,
-        leave: &WipeConsent,
+        consent: &WipeConsent,
     ) -> Result<DiskId, DiskStoreError> {
         // With segments below 1 MiB, the ring's headroom would leave no space for the largest
         // record.
@@ -126,7 +126,7 @@ impl DiskStore {
             segments: options.segments,
             capacity_bytes: options.capacity_bytes,
         };
-        Ok(SlotStore::format(disk, &options, leave)?)
+        Ok(SlotStore::format(disk, &options, consent)?)
     }
 
     /// Opens a disk: reads the superblock and the WAL, and indexes the unapplied records. The store
@@ -409,10 +409,10 @@ impl DiskStore {
                 && !self.controls.await_checkpoint()
                 && self.controls.resets.is_empty()
                 && self.readers.reads.is_empty()
-                && !self.peers.is_showing()
+                && !self.peers.is_serving_peers()
                 && self.snapshots.is_quiescent()
                 && !self.peers.is_fetching()
-                && self.log_migration.rests()
+                && self.log_migration.has_no_io()
                 && self.out.ops.is_empty()
                 && self.storage.store.is_idle()
     }

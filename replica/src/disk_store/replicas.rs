@@ -118,7 +118,7 @@ impl ReplicaTable {
     }
 
     /// Finds the replica of `volume`, if it may take part in a catch-up or a comparison.
-    pub(super) fn may_show(
+    pub(super) fn find_trusted(
         &self,
         health: &DiskStoreHealth,
         volume: VolumeId,
@@ -309,7 +309,7 @@ impl ReplicaTable {
     pub(super) fn record_durable(&mut self, at: VolIx, lsn: Lsn, entry: EntryId) {
         let Some(volume) = self.all.get_mut(at) else { return };
         let Some(record) = volume.log.record(lsn) else { return };
-        // The record may have been truncated and replaced by another with the same LSN.
+        // Ignore the entry if its record was truncated and replaced by another with the same LSN.
         if record.logged.is_none_or(|logged| logged.entry != entry) {
             return;
         }
@@ -377,7 +377,7 @@ impl ReplicaTable {
 
     /// Removes applied records up to `target` from a log, within the budget `left`, and adds their
     /// charge to `charge`. Returns whether it reached `target`.
-    pub(super) fn leave_log(
+    pub(super) fn trim_log(
         &mut self,
         at: VolIx,
         target: Lsn,
@@ -385,7 +385,7 @@ impl ReplicaTable {
         charge: &mut u64,
     ) -> bool {
         let Some(volume) = self.all.get_mut(at) else {
-            unreachable!("no volume is removed while a piece is applied")
+            unreachable!("no volume is removed while a batch is applied")
         };
         while volume.log.applied() < target {
             if *left == 0 {
@@ -404,7 +404,7 @@ impl ReplicaTable {
     }
 
     /// Completes the snapshot records that have left the logs. Call this in the same turn as
-    /// [`Self::leave_log`].
+    /// [`Self::trim_log`].
     pub(super) fn finish_snapshot_ops(&mut self, storage: &mut Storage) {
         for (volume, id) in self.deleted_snapshots.drain(..) {
             storage.store.delete_snapshot(volume, id);

@@ -13,8 +13,9 @@ use fair::FairShares;
 use holdfast_types::VolumeId;
 use holdfast_wire::{ClientLoad, DiskShare};
 
-/// At this interval, background work and deep volumes drop to their minimum, so that engines measure
-/// their latency with little interference. They remember that measurement for longer.
+/// At this interval, background work and volumes with deep queues are throttled to their minimum,
+/// so that engines measure their latency with little interference. They remember that measurement
+/// for longer.
 const PROBE_EVERY_MS: u64 = 10_000;
 /// The length of the probe that runs every `PROBE_EVERY_MS`, which covers two whole measurements of
 /// each engine.

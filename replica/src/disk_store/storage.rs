@@ -150,7 +150,8 @@ impl Storage {
         }
         let freeing = applying || self.store.deferred_slots() > 0 || self.space.holds();
         if self.store.can_grow() {
-            // Slots that are reserved for other writes may stay reserved for a long time.
+            // Grow now, because slots that are reserved for other writes may stay reserved for a
+            // long time.
             self.store.want_growth();
         }
         self.store.can_grow()
@@ -190,7 +191,7 @@ impl Storage {
     pub(super) fn turn_reclaim(&mut self, now_ms: u64, is_unused: bool, out: &mut OutputQueues) {
         let reserved_slots = self.reserved_slots();
         let has_surplus = self.store.surplus(reserved_slots) > 0;
-        if self.reclaim_timer.takes_turn(has_surplus, now_ms, is_unused) {
+        if self.reclaim_timer.claim_run(has_surplus, now_ms, is_unused) {
             self.store.reclaim(&mut out.ops, reserved_slots);
         }
     }

@@ -8,7 +8,7 @@ pub(super) const TOKEN_OWNER: u8 = 0x48;
 /// The purpose of an operation, stored in the token's second-highest byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IoPurpose {
-    /// A client read, identified by task and piece.
+    /// A client read, identified by task and run.
     Read = 1,
     /// A write to fresh slots.
     Fresh = 2,

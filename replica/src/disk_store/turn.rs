@@ -80,12 +80,12 @@ impl DiskStore {
     /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
-        self.sharing.tick(now_ms, self.clock.clients.are_there());
+        self.sharing.tick(now_ms, self.clock.clients.is_recent());
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);
         self.replicas.end_old_holds(now_ms);
         self.peers.awaited.end_old_tracking(&mut self.replicas, now_ms);
-        for id in self.creditor().holds_in_the_way() {
+        for id in self.creditor().blocking_holds() {
             self.replicas.end_hold(id);
             self.storage.space.short_wal_quota_grew();
         }
@@ -136,7 +136,7 @@ impl DiskStore {
                 self.journal.wal.release(entry);
                 self.durable_advanced();
             }
-            next = written.rider;
+            next = written.merged_next;
         }
     }
 
@@ -187,8 +187,8 @@ impl DiskStore {
                     self.filler().fail_fill(number, slot, error.clone())
                 }
                 (Waiter::Apply(number), None) => self.resume_apply(number),
-                // Without the map leaf, the slot's records cannot be applied, and the WAL could
-                // never be recycled past them.
+                // Fail the disk. Without the map leaf, the slot's records cannot be applied, and
+                // the WAL could never be recycled past them.
                 (Waiter::Apply(_), Some(Some(error))) => self.fail(error.clone()),
                 (Waiter::Apply(number), Some(None)) => {
                     let MapId::Head(volume) = map else {
@@ -210,8 +210,8 @@ impl DiskStore {
 
     /// Flushes the WAL and starts the fresh-slot writes of the newly framed entries.
     fn flush_journal(&mut self, queue: &mut IoQueue) {
-        // The WAL itself may be healthy, but the entries that wait for a frame have already been
-        // rejected.
+        // Write no frame after a disk failure, even if the WAL itself is healthy. The entries that
+        // wait for one have already been rejected.
         if self.health.has_failed() {
             return self.journal.fresh.start(None, &mut self.out);
         }
@@ -252,8 +252,9 @@ impl DiskStore {
     }
 
     fn turn_reclaim(&mut self) {
-        // A shutdown does not wait for this, because the next start resumes it. With a damaged WAL,
-        // the unreadable part may refer to slots that appear to be free.
+        // Return no space during a shutdown, because the next start resumes this work. Return none
+        // with a damaged WAL either, because its unreadable part may refer to slots that appear to
+        // be free.
         if self.health.is_dead() || self.apply_pass.is_draining() {
             return;
         }
@@ -265,8 +266,8 @@ impl DiskStore {
     fn advance_apply_pass(&mut self) {
         while !self.health.has_failed() {
             let before = self.apply_pass.phase();
-            self.apply_pass.is_prompt |=
-                before != ApplyPhase::Idle && self.pace().needs_prompt_pass();
+            self.apply_pass.is_urgent |=
+                before != ApplyPhase::Idle && self.pace().needs_urgent_pass();
             match before {
                 ApplyPhase::Idle => self.begin_apply_pass(),
                 ApplyPhase::Marking => self.apply_pass.await_mark(&self.journal.wal),
@@ -312,7 +313,7 @@ impl DiskStore {
         }
     }
 
-    /// Starts applying more slots of the current piece, and ends the piece when all are done.
+    /// Starts applying more slots of the current batch, and ends the batch when all are done.
     fn apply_more(&mut self) {
         let at_a_time = self.pace().apply_at_a_time();
         self.apply_pass.note_start(self.journal.wal.durable());

@@ -29,7 +29,7 @@ pub struct LogSpace {
     pub free_bytes: u64,
 }
 
-/// The size and the effect of a disk's map cache.
+/// The size and the hit counts of a disk's map cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MapCacheUsage {
     /// The size up to which the cache grows.
@@ -45,7 +45,7 @@ pub struct MapCacheUsage {
 }
 
 impl DiskStore {
-    /// Returns the size and the effect of the map cache.
+    /// Returns the size and the hit counts of the map cache.
     #[must_use]
     pub fn map_cache(&self) -> MapCacheUsage {
         let (store, reads) = (&self.storage.store, &self.readers.reads);

@@ -6,7 +6,7 @@ use holdfast_types::{BlockRange, IdMap, VolumeId};
 use holdfast_wire::{StreamSession, StreamTag};
 
 /// The tag bit that marks the server's calls. It is clear in the driver's own tags.
-const OURS: u64 = 1 << 63;
+const SERVER_TAG_BIT: u64 = 1 << 63;
 
 /// The requester and purpose of an outstanding call.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ pub(super) struct PendingCalls {
 impl PendingCalls {
     pub(super) fn add(&mut self, call: PendingCall) -> Tag {
         self.last += 1;
-        let tag = Tag(OURS | self.last);
+        let tag = Tag(SERVER_TAG_BIT | self.last);
         self.open.insert(tag, call);
         tag
     }

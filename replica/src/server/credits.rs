@@ -85,9 +85,9 @@ impl DiskCredits {
         self.slots
     }
 
-    /// Call this whenever a stream's balance changes.
-    fn watch(&mut self, conn: ConnId, line: &mut StreamCredits) {
-        if !std::mem::replace(&mut line.is_watched, true) {
+    /// Adds a stream to the watched list. Call this whenever its balance changes.
+    fn watch(&mut self, conn: ConnId, balance: &mut StreamCredits) {
+        if !std::mem::replace(&mut balance.is_watched, true) {
             self.watched.push(conn);
         }
     }
@@ -114,8 +114,8 @@ impl ReplicaServer {
     ) {
         let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
-        lending.watch(conn, &mut stream.line);
-        let StreamCredits { left, recalled, wrote, .. } = &mut stream.line;
+        lending.watch(conn, &mut stream.balance);
+        let StreamCredits { left, recalled, wrote, .. } = &mut stream.balance;
         let held = if *recalled > 0 { recalled } else { &mut left.slots };
         let slots = cost.slots.min(*held);
         *held -= slots;
@@ -134,24 +134,24 @@ impl ReplicaServer {
         let Some(lending) = self.disks.get_mut(&disk) else { return listed };
         lending.watched.retain(|conn| {
             let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(conn) else { return false };
-            let is_writing = stream.line.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
-            stream.line.is_watched = is_writing || stream.line.is_short();
+            let is_writing = stream.balance.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
+            stream.balance.is_watched = is_writing || stream.balance.is_short();
             let is_owner = self.owners.get(&(disk, stream.volume)) == Some(conn);
-            if stream.line.is_watched && is_owner && stream.is(FencePhase::Promised) {
+            if stream.balance.is_watched && is_owner && stream.is(FencePhase::Promised) {
                 listed.push(*conn);
             }
-            stream.line.is_watched
+            stream.balance.is_watched
         });
         listed.sort_unstable();
         listed
     }
 
     /// Reclaims the unused credits of a closed stream.
-    pub(super) fn call_in(&mut self, disk_store: &mut DiskStore, line: &StreamCredits) {
+    pub(super) fn reclaim_credits(&mut self, disk_store: &mut DiskStore, balance: &StreamCredits) {
         if let Some(lending) = self.disks.get_mut(&disk_store.disk_id()) {
-            lending.slots -= line.left.slots + line.recalled;
+            lending.slots -= balance.left.slots + balance.recalled;
             disk_store.set_slots_lent(lending.slots);
-            lending.streams -= u64::from(line.sent_ms.is_some());
+            lending.streams -= u64::from(balance.sent_ms.is_some());
         }
     }
 
@@ -171,9 +171,9 @@ impl ReplicaServer {
             {
                 // These two lines both start and end a recall: `recalled` is zero at the start, and
                 // `left.slots` is zero at the end.
-                lending.slots -= stream.line.recalled;
-                stream.line.recalled = std::mem::take(&mut stream.line.left.slots);
-                if stream.line.recalled > 0 && stream.is(FencePhase::Promised) {
+                lending.slots -= stream.balance.recalled;
+                stream.balance.recalled = std::mem::take(&mut stream.balance.left.slots);
+                if stream.balance.recalled > 0 && stream.is(FencePhase::Promised) {
                     holders.push(*conn);
                 }
             }
@@ -194,8 +194,8 @@ impl ReplicaServer {
         now_ms: u64,
         always: bool,
     ) {
-        self.send_credits_if(conn, disk_store, now_ms, |line, now| {
-            always || line.is_outdated(now, now_ms)
+        self.send_credits_if(conn, disk_store, now_ms, |balance, now| {
+            always || balance.is_outdated(now, now_ms)
         });
     }
 
@@ -206,8 +206,8 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        self.send_credits_if(conn, disk_store, now_ms, |line, now| {
-            now.wal_bytes > line.left.wal_bytes
+        self.send_credits_if(conn, disk_store, now_ms, |balance, now| {
+            now.wal_bytes > balance.left.wal_bytes
         });
     }
 
@@ -220,29 +220,29 @@ impl ReplicaServer {
     ) {
         let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(&conn) else { return };
         let Some(lending) = self.disks.get_mut(&stream.disk) else { return };
-        let line = &mut stream.line;
+        let balance = &mut stream.balance;
         lending.turn(now_ms);
         let writers = lending.writers.max(lending.writers_before).max(1);
-        let streams = lending.streams + u64::from(line.sent_ms.is_none());
+        let streams = lending.streams + u64::from(balance.sent_ms.is_none());
         let all = disk_store.credits_of(stream.volume);
-        let free = all.slots.saturating_sub(lending.slots - line.left.slots);
+        let free = all.slots.saturating_sub(lending.slots - balance.left.slots);
         // A stream keeps its slots as long as they are free, because records that use them may
         // already be in flight.
         let fair = SLOTS_LENT_MAX.min(free / 2).min(all.slots / (2 * streams));
         let slots = match lending.recall_ends_ms {
             Some(_) => 0,
-            None => fair.max(line.left.slots.min(free)),
+            None => fair.max(balance.left.slots.min(free)),
         };
         let wal_bytes = (all.wal_bytes / writers).max(all.wal_bytes.min(LARGEST_BYTES));
         let now = Credits { slots, wal_bytes };
-        if !is_worth_it(line, now) {
+        if !is_worth_it(balance, now) {
             return;
         }
-        lending.slots = lending.slots - line.left.slots + slots;
+        lending.slots = lending.slots - balance.left.slots + slots;
         disk_store.set_slots_lent(lending.slots);
         lending.streams = streams;
-        lending.watch(conn, line);
-        (line.advertised, line.left, line.sent_ms) = (now, now, Some(now_ms));
+        lending.watch(conn, balance);
+        (balance.advertised, balance.left, balance.sent_ms) = (now, now, Some(now_ms));
         let as_of = stream.received;
         self.send(conn, FromReplica::Credits { as_of, slots, wal_bytes });
     }

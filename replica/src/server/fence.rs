@@ -3,7 +3,7 @@
 //! catch-up started for the old stream is aborted.
 
 use super::{ConnId, PendingCall, ReplicaServer, ServerOutput, stream::FencePhase};
-use crate::disk_store::{DiskStore, is_of};
+use crate::disk_store::{DiskStore, history_matches};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 use holdfast_wire::{Fence, FromReplica, Promise, Refusal, StreamSession};
 
@@ -42,7 +42,7 @@ impl ReplicaServer {
         let accepts = disk_store.failure().is_none()
             && report.floored
             && report.encrypted == fence.encrypted
-            && is_of(report.history, fence.history)
+            && history_matches(report.history, fence.history)
             && report.promised <= fence.epoch;
         if accepts {
             let refusal = FromReplica::Promised(Err(Refusal::Fenced { promised: fence.epoch }));
@@ -86,7 +86,7 @@ impl ReplicaServer {
         let accepts = disk_store.failure().is_none()
             && report.floored
             && report.encrypted == fence.encrypted
-            && is_of(report.history, fence.history)
+            && history_matches(report.history, fence.history)
             && report.promised <= fence.epoch
             && self.leases.lock().may_promise(fence.volume, fence.epoch, self.node);
         if !accepts {
@@ -147,7 +147,9 @@ impl ReplicaServer {
         self.leases.lock().unfloored()
     }
 
-    /// Returns `false` if a replica on another shard has made a conflicting promise meanwhile.
+    /// Ends the previous engine's catch-up and reservations, and records the promise with the lease
+    /// granter. Returns `false` if a replica on another shard has made a conflicting promise
+    /// meanwhile.
     fn promise(
         &mut self,
         volume: VolumeId,

@@ -87,7 +87,7 @@ impl ReplicaServer {
                     disk_store.disk_id(),
                     "the connection belongs to another disk"
                 );
-                self.call_in(disk_store, &stream.line);
+                self.reclaim_credits(disk_store, &stream.balance);
                 if self.owners.get(&replica_key) == Some(&conn) {
                     self.owners.remove(&replica_key);
                     // The engine that reserved this space is gone.
@@ -195,7 +195,7 @@ impl ReplicaServer {
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
             if let Some(stream) = self.stream(*conn) {
-                stream.line.lift_rate_limit();
+                stream.balance.lift_rate_limit();
                 self.send_credits(*conn, disk_store, now_ms, false);
             }
         }
@@ -209,7 +209,7 @@ impl ReplicaServer {
         self.review_loans(disk_store, now_ms);
         let conns = self.watched_on(disk_store.disk_id(), now_ms);
         for conn in &conns {
-            if self.stream(*conn).is_some_and(|stream| stream.line.is_short()) {
+            if self.stream(*conn).is_some_and(|stream| stream.balance.is_short()) {
                 self.send_grown_credits(*conn, disk_store, now_ms);
             }
         }

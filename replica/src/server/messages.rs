@@ -13,12 +13,12 @@ use holdfast_wire::{
 
 /// Maximum number of blocks in a read or reservation. The largest client request is 32 MiB, and may
 /// be unaligned at both ends.
-pub(super) const ASK_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64 + 2;
+pub(super) const REQUEST_BLOCKS_MAX: u64 = (32 << 20) / BLOCK_BYTES as u64 + 2;
 /// Maximum number of blocks in an allocation query. Engines ask for at most 128 MiB.
 pub(super) const STATUS_BLOCKS_MAX: u64 = (128 << 20) / BLOCK_BYTES as u64 + 2;
 /// Maximum number of outstanding requests per stream. An engine has up to 4096 client requests in
 /// flight, each with two reads or a reservation.
-pub(super) const ASKED_MAX: usize = 16384;
+pub(super) const OUTSTANDING_MAX: usize = 16384;
 /// Maximum bytes that one stream may have the disk store read concurrently. Further reads wait. Far
 /// less saturates a device.
 pub(super) const READ_BYTES_MAX: u64 = 64 << 20;
@@ -71,7 +71,8 @@ impl ReplicaServer {
                         now_ms,
                     );
                 }
-                // The records that replace the truncated ones have not arrived yet.
+                // Rewind the received LSN, because the records that replace the truncated ones have
+                // not arrived yet.
                 stream.received = stream.received.min(truncate.last);
                 let tag = self.calls.add(PendingCall::Truncate { conn, session });
                 disk_store.truncate(tag, &truncate);
@@ -79,8 +80,8 @@ impl ReplicaServer {
             ToReplica::Read { tag, epoch: of, at, range }
             | ToReplica::ReadAuth { tag, epoch: of, at, range } => {
                 let auth_only = matches!(message, ToReplica::ReadAuth { .. });
-                let most = if auth_only { BLOCK_AUTHS_MAX as u64 } else { ASK_BLOCKS_MAX };
-                if of != epoch || !is_askable(range, most) {
+                let most = if auth_only { BLOCK_AUTHS_MAX as u64 } else { REQUEST_BLOCKS_MAX };
+                if of != epoch || !is_valid_length(range, most) {
                     return self.violation(
                         conn,
                         "a read request with an invalid epoch or range",
@@ -100,7 +101,7 @@ impl ReplicaServer {
                 }
             }
             ToReplica::Status { tag, epoch: of, at, range } => {
-                if of != epoch || !is_askable(range, STATUS_BLOCKS_MAX) {
+                if of != epoch || !is_valid_length(range, STATUS_BLOCKS_MAX) {
                     return self.violation(
                         conn,
                         "a block status request with an invalid epoch or range",
@@ -119,7 +120,7 @@ impl ReplicaServer {
                 }
             }
             ToReplica::Reserve { tag, range } => {
-                if !is_askable(range, ASK_BLOCKS_MAX) {
+                if !is_valid_length(range, REQUEST_BLOCKS_MAX) {
                     return self.violation(
                         conn,
                         "a space reservation with an invalid range",
@@ -139,7 +140,7 @@ impl ReplicaServer {
                 }
             }
             ToReplica::Unreserve { tag, range } => {
-                if !is_askable(range, ASK_BLOCKS_MAX)
+                if !is_valid_length(range, REQUEST_BLOCKS_MAX)
                     || !stream.has(range, || size_of(disk_store, volume))
                 {
                     return self.violation(
@@ -199,7 +200,7 @@ impl ReplicaServer {
         now_ms: u64,
     ) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
-        if stream.asked.len() >= ASKED_MAX {
+        if stream.asked.len() >= OUTSTANDING_MAX {
             self.violation(conn, "too many outstanding requests", disk_store, now_ms);
             return false;
         }
@@ -248,13 +249,13 @@ impl ReplicaServer {
 
     /// Whether the stream is still waiting for the answer to call `tag`. If so, the request is
     /// removed.
-    fn hears(&mut self, conn: ConnId, asked: RequestKey, tag: Tag) -> bool {
+    fn take_pending(&mut self, conn: ConnId, asked: RequestKey, tag: Tag) -> bool {
         let Some(stream) = self.stream(conn) else { return false };
-        let hears = stream.asked.get(&asked) == Some(&Some(tag));
-        if hears {
+        let is_awaited = stream.asked.get(&asked) == Some(&Some(tag));
+        if is_awaited {
             stream.asked.remove(&asked);
         }
-        hears
+        is_awaited
     }
 
     pub(super) fn read_done(
@@ -266,10 +267,10 @@ impl ReplicaServer {
         result: Result<ReadSegments, ReadError>,
         disk_store: &mut DiskStore,
     ) {
-        let hears = self.hears(conn, RequestKey::Read(tag), call);
+        let is_awaited = self.take_pending(conn, RequestKey::Read(tag), call);
         let Some(stream) = self.stream(conn) else { return };
         stream.read_bytes -= bytes;
-        if hears {
+        if is_awaited {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::ReadDone { tag, result });
         }
@@ -283,13 +284,13 @@ impl ReplicaServer {
         call: Tag,
         result: Result<Extents, ReadError>,
     ) {
-        if self.hears(conn, RequestKey::Status(tag), call) {
+        if self.take_pending(conn, RequestKey::Status(tag), call) {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::StatusDone { tag, result });
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "one call's whole story")]
+    #[expect(clippy::too_many_arguments, reason = "the reply needs every field of the call")]
     pub(super) fn reserved(
         &mut self,
         conn: ConnId,
@@ -300,15 +301,15 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        if !self.hears(conn, RequestKey::Reserve(tag), call) {
+        if !self.take_pending(conn, RequestKey::Reserve(tag), call) {
             if granted {
                 disk_store.unreserve(call, volume, range);
             }
             return;
         }
         self.send(conn, FromReplica::Reserved { tag, granted });
-        // After a reservation, the engine assumes that it has no slot credits until the next
-        // update.
+        // Always send credits after a reservation, because the engine assumes that it has no slot
+        // credits until the next update.
         self.send_credits(conn, disk_store, now_ms, true);
     }
 
@@ -324,7 +325,7 @@ impl ReplicaServer {
     }
 }
 
-fn is_askable(range: BlockRange, blocks_max: u64) -> bool {
+fn is_valid_length(range: BlockRange, blocks_max: u64) -> bool {
     range.count > 0 && range.count <= blocks_max
 }
 

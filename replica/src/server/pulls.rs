@@ -197,23 +197,23 @@ impl ReplicaServer {
         link: PullId,
         disk_store: &DiskStore,
     ) -> Option<(ReplicaKey, SourceConnId, &mut Pull)> {
-        let (replica_key, lane, pull) =
+        let (replica_key, source_conn, pull) =
             self.pulls.pulls.iter_mut().find_map(|(replica_key, pull)| {
-                let (lane, _) = pull.links.iter().find(|(_, of)| **of == link)?;
-                Some((*replica_key, *lane, pull))
+                let (source_conn, _) = pull.links.iter().find(|(_, of)| **of == link)?;
+                Some((*replica_key, *source_conn, pull))
             })?;
         assert_eq!(replica_key.0, disk_store.disk_id(), "the connection belongs to another disk");
-        Some((replica_key, lane, pull))
+        Some((replica_key, source_conn, pull))
     }
 
     /// Reports that the connection to a source is established and its handshake has succeeded.
     pub fn source_up(&mut self, link: PullId, disk_store: &mut DiskStore, now_ms: u64) {
-        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
+        let Some((replica_key, source_conn, pull)) = self.linked(link, disk_store) else { return };
         match disk_store.volume_report(replica_key.1) {
             Some(report) => {
                 // Release the unused space that was reserved for an earlier connection's records.
                 disk_store.unreserve_all(replica_key.1);
-                pull.puller.source_up(lane, report.last_lsn, report.durable_lsn, now_ms);
+                pull.puller.source_up(source_conn, report.last_lsn, report.durable_lsn, now_ms);
                 self.act(replica_key, Some(disk_store), now_ms);
             }
             None => self.end_pull(replica_key, Err(Refusal::Unknown.into()), now_ms),
@@ -228,9 +228,9 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
-        pull.links.remove(&lane);
-        pull.puller.source_down(lane, &cause, now_ms);
+        let Some((replica_key, source_conn, pull)) = self.linked(link, disk_store) else { return };
+        pull.links.remove(&source_conn);
+        pull.puller.source_down(source_conn, &cause, now_ms);
         self.act(replica_key, Some(disk_store), now_ms);
     }
 
@@ -242,8 +242,8 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
-        let Some((replica_key, lane, pull)) = self.linked(link, disk_store) else { return };
-        pull.puller.answer(lane, answer, now_ms);
+        let Some((replica_key, source_conn, pull)) = self.linked(link, disk_store) else { return };
+        pull.puller.answer(source_conn, answer, now_ms);
         self.offer(replica_key, disk_store, now_ms);
     }
 
@@ -344,15 +344,15 @@ impl ReplicaServer {
         let number = pull.number;
         for action in pull.puller.take_actions() {
             match action {
-                PullerAction::Connect(lane, source) => self.connect(replica_key, lane, source),
-                PullerAction::Hangup(lane) => {
+                PullerAction::Connect(source_conn, source) => self.connect(replica_key, source_conn, source),
+                PullerAction::Hangup(source_conn) => {
                     let pull = self.pulls.pulls.get_mut(&replica_key);
-                    let link = pull.and_then(|pull| pull.links.remove(&lane));
+                    let link = pull.and_then(|pull| pull.links.remove(&source_conn));
                     self.out.extend(link.map(ServerOutput::Hangup));
                 }
-                PullerAction::Ask(lane, question) => {
+                PullerAction::Ask(source_conn, question) => {
                     let pull = self.pulls.pulls.get(&replica_key);
-                    let link = pull.and_then(|pull| pull.links.get(&lane));
+                    let link = pull.and_then(|pull| pull.links.get(&source_conn));
                     self.out.extend(link.map(|link| ServerOutput::Ask(*link, question)));
                 }
                 PullerAction::DiskStore(call) => match &mut disk_store {
@@ -366,7 +366,7 @@ impl ReplicaServer {
                     if let (Some(conn), Some(level), Some(disk_store)) =
                         (by, level, &mut disk_store)
                     {
-                        self.is_level(conn, level, disk_store, now_ms);
+                        self.refresh_credits(conn, level, disk_store, now_ms);
                     }
                 }
             }
@@ -376,18 +376,18 @@ impl ReplicaServer {
     /// Refreshes the engine's credits after a catch-up that ended at `level`. Its old credits
     /// predate the catch-up, so it would deduct all fetched records from them. With none left, it
     /// would send nothing that could trigger an update.
-    fn is_level(&mut self, conn: ConnId, level: Lsn, disk_store: &mut DiskStore, now_ms: u64) {
+    fn refresh_credits(&mut self, conn: ConnId, level: Lsn, disk_store: &mut DiskStore, now_ms: u64) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);
             self.send_credits(conn, disk_store, now_ms, true);
         }
     }
 
-    fn connect(&mut self, replica_key: ReplicaKey, lane: SourceConnId, source: CatchUpSource) {
+    fn connect(&mut self, replica_key: ReplicaKey, source_conn: SourceConnId, source: CatchUpSource) {
         self.pulls.last_link += 1;
         let link = PullId(self.pulls.last_link);
         if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
-            pull.links.insert(lane, link);
+            pull.links.insert(source_conn, link);
         }
         let (disk, volume) = replica_key;
         self.out.push(ServerOutput::Connect { pull: link, disk, volume, source });

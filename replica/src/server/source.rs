@@ -85,7 +85,7 @@ impl ReplicaServer {
         }
         let report = disk_store.volume_report(volume);
         let blocks = report.as_ref().map_or(0, |report| report.blocks);
-        let makes_sense = match question {
+        let is_in_range = match question {
             CatchUpRequest::Open { above, settle } => above <= LSN_MAX && settle <= LSN_MAX,
             CatchUpRequest::Slots { from, above }
             | CatchUpRequest::WholeSlots { from, above, .. }
@@ -94,7 +94,7 @@ impl ReplicaServer {
             }
             CatchUpRequest::Records { from } => from > Lsn::ZERO && from <= LSN_MAX,
         };
-        if !makes_sense {
+        if !is_in_range {
             return self.violation(
                 conn,
                 "a catch-up request with an invalid LSN or slot",
@@ -102,8 +102,9 @@ impl ReplicaServer {
                 now_ms,
             );
         }
-        // Under constant writes, a legacy sink would never return to its engine, which has the
-        // records after `settle` once its epoch has begun.
+        // A legacy sink fetches until no record is left, so under constant writes it would never
+        // finish. Send it an empty reply beyond `settle`. Its engine has those records once its
+        // epoch has begun.
         if is_legacy
             && matches!(question, CatchUpRequest::Records { from } if from > settle)
             && let Some(report) = report

@@ -72,7 +72,7 @@ pub(super) struct InboundStream {
     pub(super) reads: VecDeque<WaitingRead>,
     /// Bytes of reads in progress in the disk store.
     pub(super) read_bytes: u64,
-    pub(super) line: StreamCredits,
+    pub(super) balance: StreamCredits,
 }
 
 impl InboundStream {
@@ -91,7 +91,7 @@ impl InboundStream {
             asked: HashMap::new(),
             reads: VecDeque::new(),
             read_bytes: 0,
-            line: StreamCredits::default(),
+            balance: StreamCredits::default(),
         }
     }
 

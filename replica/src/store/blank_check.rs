@@ -48,7 +48,7 @@ fn mark(page: &mut [u8], fingerprint: Fingerprint) {
 
 /// Inspects a device. Returns `None` if it is empty, or its fingerprint if `consent` permits
 /// overwriting its contents. Any other device is an error.
-pub(super) fn look(
+pub(super) fn inspect_device(
     disk: &mut dyn Disk,
     file: FileId,
     consent: &WipeConsent,
@@ -104,7 +104,7 @@ pub(super) fn read_ends(
 }
 
 /// Zeroes both superblock copies and, if the device was not empty, every area in which other tools
-/// look for signatures. `held` is the result of [`look`].
+/// look for signatures. `held` is the result of [`inspect_device`].
 pub(super) fn clear(
     disk: &mut dyn Disk,
     file: FileId,
@@ -129,7 +129,7 @@ pub(super) fn clear(
 
 fn zero(disk: &mut dyn Disk, file: FileId, from: u64, to: u64) -> Result<(), StoreError> {
     for at in (from..to).step_by(STEP_BYTES as usize) {
-        // The device may end within the last block.
+        // Round up to whole blocks, because the device may end within the last one.
         let bytes = (to - at).min(STEP_BYTES).next_multiple_of(PAGE_BYTES as u64);
         write(disk, file, at, Buf::zeroes(bytes as usize))?;
     }

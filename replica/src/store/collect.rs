@@ -87,7 +87,8 @@ impl Collector {
 }
 
 impl SlotStore {
-    /// Does one turn's worth of collecting. Maps must not change during a checkpoint.
+    /// Does one turn's worth of collecting. It pauses during a checkpoint, when maps must not
+    /// change.
     pub(super) fn collect(&mut self) {
         self.collector.has_more = false;
         let mut budget = LEAVES_PER_TURN * SHARED_LEAVES_PER_LEAF;

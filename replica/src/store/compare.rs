@@ -115,7 +115,8 @@ impl SlotStore {
             return Ok(None);
         }
         let ((index, leaf), children) = (key, self.children(key.0));
-        // A child that is being collected has freed some of its leaves.
+        // A child that is being collected has freed some of its leaves, so compare with its
+        // children instead.
         let has_freed =
             |child: &u32| self.volumes.frozen(*child).is_some_and(|it| it.cursor.is_some());
         let heirs =

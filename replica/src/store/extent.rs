@@ -22,7 +22,7 @@ use holdfast_types::{DiskId, SLOT_BYTES};
 use std::{io, path::Path};
 
 /// Returns the disk ids in the two superblock copies at `path`, a directory or a device. The list
-/// is empty if there is no Holdfast disk. The disk may be in use. Blocks.
+/// is empty if there is no Holdfast disk. The disk may be in use. This call blocks.
 ///
 /// # Errors
 /// The superblocks exist but cannot be read.
@@ -69,7 +69,7 @@ impl SlotStore {
         self.slots.count().max(self.enlarged_slots)
     }
 
-    /// Step 3, after both superblocks are durable.
+    /// Makes the new slots allocatable, after both superblocks are durable (step 3).
     pub(super) fn adopt_recorded_slots(&mut self) {
         let slots = self.superblock.slots;
         if slots > self.slots.count() {

@@ -44,18 +44,18 @@ struct FormatPlan {
     slot_capacity: u64,
 }
 
-/// Formats the disk. A device need not be empty if `leave` permits overwriting it.
+/// Formats the disk. A device need not be empty if `consent` permits overwriting it.
 pub(super) fn format(
     disk: &mut dyn Disk,
     options: &StoreOptions,
-    leave: &WipeConsent,
+    consent: &WipeConsent,
 ) -> Result<DiskId, StoreError> {
     let config = RingConfig { segment_bytes: options.segment_bytes, segments: options.segments };
     let config = config.validate().map_err(|error| StoreError::Options(error.to_string()))?;
     let pool = BufPool::new(0);
     let superblock_file = open_superblock(disk, &pool)?;
     let held = match disk.is_device() {
-        true => blank_check::look(disk, superblock_file, leave)?,
+        true => blank_check::inspect_device(disk, superblock_file, consent)?,
         false => None,
     };
     let plan = plan(disk, superblock_file, config, options.capacity_bytes)?;

@@ -119,7 +119,8 @@ impl SlotStore {
         while self.frozen_loads.reading.len() < READS_MAX
             && let Some((index, wanted)) = self.frozen_loads.queue.pop_front()
         {
-            // A reference beyond the data area reads another page, which fails validation.
+            // Clamp a corrupt reference to the data area. The page that is read instead fails
+            // validation.
             let page = wanted.2.page.min(self.slots.count() * SLOT_PAGES - 1);
             let number = self.frozen_loads.reading.insert((index, wanted));
             let (file, offset) = (self.files.data, self.superblock.page_offset(page));

@@ -258,7 +258,8 @@ impl StoreChecker<'_> {
                 }
                 let (inherited, _) =
                     self.image.volumes.inherited_upto(index, format.locate(slot).0.0);
-                // An interrupted catch-up may have overwritten blocks that it will write again.
+                // Skip the checksums of slots that an interrupted catch-up may have partly
+                // overwritten. The catch-up will write those blocks again.
                 let is_checked = self.options.deep && summary.fetched <= summary.applied.max(lsn);
                 for (space, birth) in record.allocations() {
                     if self.name(id, space, birth <= inherited) && birth > inherited && is_checked {

@@ -261,8 +261,8 @@ impl CheckpointImage {
                 self.volumes.unlist(index);
             } else if self.volumes.frozen(index).is_some_and(|it| it.retention == Retention::Listed)
             {
-                // A snapshot of an earlier replica may have taken this map's entry in the name
-                // index.
+                // Register the map again, because a snapshot of an earlier replica may have taken
+                // its entry in the name index.
                 self.volumes.register(index);
             }
         }
@@ -332,7 +332,8 @@ impl CheckpointImage {
         wanted: &[PageToRead],
         mut each: impl FnMut(&mut Self, u64, &Buf),
     ) -> Result<(), StoreError> {
-        // A page beyond the data area cannot be read, and computing its offset could overflow.
+        // Report pages beyond the data area as faults without reading them. Computing their offsets
+        // could overflow.
         let there = self.slots.count() * SLOT_PAGES;
         let (wanted, beyond): (Vec<PageToRead>, Vec<PageToRead>) =
             wanted.iter().partition(|(_, _, child)| child.page < there);
@@ -427,7 +428,8 @@ impl CheckpointImage {
         if slots <= old {
             return Ok(());
         }
-        // The file's new length may have become durable without its space being allocated.
+        // Allocate the range again, because the file's new length may have become durable without
+        // its space being allocated.
         let allocate = Op::Allocate {
             file: self.files.data,
             offset: self.superblock.slot_offset(PhysSlot(old)),

@@ -261,18 +261,18 @@ pub(crate) struct SlotStore {
     lists: SpareLists,
     failure: Option<DiskError>,
     /// Whether the failure has yet to be reported.
-    failure_unsaid: bool,
+    failure_unreported: bool,
 }
 
 impl SlotStore {
-    /// Formats an empty disk, or a device that `leave` permits overwriting, including its WAL ring.
-    /// Returns once the format is durable.
+    /// Formats an empty disk, or a device that `consent` permits overwriting, including its WAL
+    /// ring. Returns once the format is durable.
     pub(crate) fn format(
         disk: &mut dyn Disk,
         options: &StoreOptions,
-        leave: &WipeConsent,
+        consent: &WipeConsent,
     ) -> Result<DiskId, StoreError> {
-        format::format(disk, options, leave)
+        format::format(disk, options, consent)
     }
 
     /// Returns the name of the WAL file of a stopped disk, without modifying the disk.
@@ -351,7 +351,7 @@ impl SlotStore {
             checkpoint: None,
             lists: SpareLists::default(),
             failure: None,
-            failure_unsaid: false,
+            failure_unreported: false,
         };
         let maps: Vec<u32> = store.volumes.iter().map(|(index, _)| index).collect();
         maps.into_iter().for_each(|index| store.scan_for_folds(index));
@@ -438,7 +438,7 @@ impl SlotStore {
             self.flush_checkpoint(queue);
             self.flush_growth(queue);
             self.flush_removals(queue);
-        } else if self.failure_unsaid {
+        } else if self.failure_unreported {
             self.flush_wakeup(queue);
         }
     }
@@ -473,7 +473,7 @@ impl SlotStore {
                 events.extend(self.superblock_written(detail));
             }
         }
-        if std::mem::take(&mut self.failure_unsaid)
+        if std::mem::take(&mut self.failure_unreported)
             && let Some(error) = &self.failure
         {
             events.push(StoreEvent::Failed(error.clone()));
@@ -493,7 +493,7 @@ impl SlotStore {
     /// Stops all writes because the disk failed outside the store. No event is emitted.
     pub(crate) fn stop(&mut self, error: &DiskError) {
         self.fail(error.clone());
-        self.failure_unsaid = false;
+        self.failure_unreported = false;
     }
 
     /// Latches the first failure. Nothing more is written, and a failed sync is never retried,
@@ -501,7 +501,7 @@ impl SlotStore {
     pub(crate) fn fail(&mut self, error: DiskError) {
         if self.failure.is_none() {
             self.failure = Some(error);
-            self.failure_unsaid = true;
+            self.failure_unreported = true;
             self.checkpoint = None;
         }
     }

@@ -95,7 +95,7 @@ pub(super) struct PageRef {
 }
 
 /// Stored page numbers and generations have this many bits, which suffice for a disk of 4 PiB.
-/// The halves of `annex` fill the rest of their fields.
+/// Each is stored in a 64-bit field, and `annex` is split across the upper 24 bits of the two.
 pub(super) const NUMBER_BITS: u32 = 40;
 const SPARE_BITS: u32 = u64::BITS - NUMBER_BITS;
 
@@ -167,11 +167,11 @@ pub(super) fn seal_with_annex(
 pub(super) enum BadPage {
     #[error("{0} does not match its checksum")]
     Checksum(String),
-    #[error("{0} is another page")]
+    #[error("{0} has the header of a different page")]
     Misplaced(String),
     #[error("{0} is not the version that its parent names")]
     Stale(String),
-    #[error("map leaf {0} was read for another reference")]
+    #[error("map leaf {0} and its parent disagree on whether it has an annex")]
     Annex(u64),
     #[error("the map of slot {0} names space that holds no data")]
     Dangling(holdfast_types::SlotNo),

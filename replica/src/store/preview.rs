@@ -99,14 +99,14 @@ impl SlotStore {
         changed.extend(deleted.map(|name| (name, Retention::Hidden)));
         changed.extend(deletion.origins.iter().map(|id| (MapId::Frozen(*id), Retention::Origin)));
         let after = volumes.heirs(&maps, &changed);
-        let stood = |index: &u32| before.get(index) == Some(index);
+        let survived_before = |index: &u32| before.get(index) == Some(index);
         let named = |index: &u32| Some((*index, volumes.get(*index)?.name()));
         let merge = |index: &u32| Merge {
             maps: [index].into_iter().chain(after.get(index)).filter_map(named).collect(),
-            inherited: volumes.frozen_at(volumes.ancestors(*index).find(stood)),
+            inherited: volumes.frozen_at(volumes.ancestors(*index).find(survived_before)),
             next_leaf: 0,
         };
-        let removed = maps.iter().filter(|it| stood(it) && after.get(it) != Some(it));
+        let removed = maps.iter().filter(|it| survived_before(it) && after.get(it) != Some(it));
         Measurement { merges: removed.map(merge).collect(), blocks: 0 }
     }
 

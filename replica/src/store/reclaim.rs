@@ -73,8 +73,8 @@ impl SlotStore {
             let first = hole.start.saturating_sub(base) / bytes;
             let end = hole.end.saturating_sub(base).div_ceil(bytes).min(self.slots.count());
             for slot in (first..end).map(PhysSlot) {
-                // A slot that is in use can have holes too, for example after a sparse copy of the
-                // file.
+                // Only free slots count as punched. A slot that is in use can have holes too, for
+                // example after a sparse copy of the file.
                 if self.slots.get(slot) == Some(SlotState::Free) {
                     self.slots.set(slot, SlotState::Held);
                     self.punched.add(PhysRun { start: slot, count: 1 });
@@ -137,7 +137,8 @@ impl SlotStore {
                 "neither the file system nor the device supports discard".to_owned()
             }
             Ok(_) => return self.punched.add(run),
-            // A failed discard loses no data, and a broken device will fail the next write.
+            // Only warn: a failed discard loses no data, and a broken device will fail the next
+            // write.
             Err(error) => error.to_string(),
         };
         // Stop the scan until more slots are freed.

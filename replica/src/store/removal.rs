@@ -119,7 +119,7 @@ impl SlotStore {
             let Some(volume) = self.volumes.get(*index) else { continue };
             let is_done = volume.map.next_leaf(removal.next).is_none()
                 && removal.reads == 0
-                // A load in flight still refers to the map by its index.
+                // Wait for loads in flight, which still refer to the map by its index.
                 && !self.loads.keys().any(|key| key.0 == *index);
             if is_done && !removal.stuck && !removal.finished {
                 removal.finished = true;
@@ -197,7 +197,8 @@ impl SlotStore {
         };
         removal.reads -= 1;
         match result {
-            // Maps do not change while a checkpoint runs.
+            // Queue the leaf for `step_removals`, because maps must not change while a checkpoint
+            // runs.
             Ok(result) => self.removals.waiting.push((key, read_result(result))),
             Err(error) => {
                 removal.stuck = true;

@@ -70,7 +70,7 @@ pub(super) struct SlotAllocator {
     /// No row of free slots begins in a word below this one.
     lowest_row: usize,
     /// Where the last search for a run ended.
-    look_from: u64,
+    search_from: u64,
     /// The on-disk tree of slot-state pages.
     pub(super) tree: PageTree,
 }
@@ -84,7 +84,7 @@ impl SlotAllocator {
             free_in_page: Vec::new(),
             lowest_free: 0,
             lowest_row: 0,
-            look_from: 0,
+            search_from: 0,
             tree,
         }
     }
@@ -113,7 +113,7 @@ impl SlotAllocator {
             let end = ((page + 1) * SLOTS_PER_PAGE).min(count);
             self.free_in_page[page as usize] += (end - first) as u32;
         }
-        self.row_may_reach(self.count);
+        self.rewind_row_search(self.count);
         self.totals[SlotState::Free as usize] += count - self.count;
         self.count = count;
     }
@@ -144,7 +144,7 @@ impl SlotAllocator {
         if to == SlotState::Free {
             self.free_in_page[page as usize] += 1;
             self.lowest_free = self.lowest_free.min(slot.0);
-            self.row_may_reach(slot.0);
+            self.rewind_row_search(slot.0);
         }
         if from.stored() != to.stored() {
             self.tree.touch(page);
@@ -199,16 +199,16 @@ impl SlotAllocator {
             return Some(PhysRun { start: PhysSlot(lowest), count: 1 });
         }
         if let Some(row) = self.find_row() {
-            self.look_from = row;
+            self.search_from = row;
         }
         let mut best: Option<PhysRun> = None;
         for _ in 0..SEARCH_RUNS_MAX {
-            let start = self.next_free(self.look_from).unwrap_or(lowest);
+            let start = self.next_free(self.search_from).unwrap_or(lowest);
             let end = (start + u64::from(max)).min(self.count);
             let after =
                 (start + 1..end).find(|slot| self.get(PhysSlot(*slot)) != Some(SlotState::Free));
             let count = (after.unwrap_or(end) - start) as u32;
-            self.look_from = start + u64::from(count);
+            self.search_from = start + u64::from(count);
             if best.is_none_or(|best| count > best.count) {
                 best = Some(PhysRun { start: PhysSlot(start), count });
             }
@@ -220,7 +220,7 @@ impl SlotAllocator {
     }
 
     /// Moves the row search back to include a slot that has become free.
-    fn row_may_reach(&mut self, slot: u64) {
+    fn rewind_row_search(&mut self, slot: u64) {
         let first = slot.saturating_sub(u64::from(ROW_SLOTS) - 1);
         self.lowest_row = self.lowest_row.min((first / SLOTS_PER_WORD) as usize);
     }

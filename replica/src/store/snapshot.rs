@@ -86,7 +86,8 @@ impl SlotStore {
     }
 
     /// Freezes a head as `map`, whose `parent` is ignored. A replica's head continues below the
-    /// frozen map, and a staging head becomes it. The map is listed if it is of the head's volume.
+    /// frozen map, and a staging head becomes it. The map is listed as a snapshot if it belongs to
+    /// the head's volume, and is kept as an origin otherwise.
     ///
     /// # Panics
     /// Unless [`Self::is_stored`] and [`Self::can_add_map`] hold.

@@ -1,9 +1,9 @@
-//! Chooses what an apply pass applies next: a *piece* (`ApplyBatch`), which is a prefix of each
+//! Chooses what an apply pass applies next: a *batch*, which is a prefix of each
 //! volume's log.
 //!
-//! Larger pieces write fewer blocks, because only the newest version of each block is written and
-//! adjacent blocks are merged. A piece is limited by the map pages that it dirties, and by the
-//! delay until its checkpoint releases the space that it freed. Choosing a large piece is spread
+//! Larger batches write fewer blocks, because only the newest version of each block is written and
+//! adjacent blocks are merged. A batch is limited by the map pages that it dirties, and by the
+//! delay until its checkpoint releases the space that it freed. Choosing a large batch is spread
 //! over several turns.
 
 use crate::disk_store::{
@@ -24,14 +24,16 @@ use holdfast_wal::EntryId;
 use holdfast_wire::snapshot::SnapshotOp;
 use smallvec::SmallVec;
 
-/// Maximum number of slots in a piece, whose plans take up to 160 MB. The last record may exceed it.
+/// Maximum number of slots in a batch, whose plans take up to 160 MB. The last record may exceed
+/// it.
 const SLOTS_MAX: usize = 1 << 19;
-/// Maximum number of slots that discards and fresh-slot writes free in a piece (4 GiB of data).
+/// Maximum number of slots that discards and fresh-slot writes free in a batch (4 GiB of data).
 const FREED_MAX: usize = 65_536;
-/// The lower limit used when free slots are scarce, since writers will wait for what the piece
+/// The lower limit used when free slots are scarce, since writers will wait for what the batch
 /// frees.
 const FREED_MAX_SHORT: usize = 8192;
-/// Slots to fold are added only while a piece has fewer slots than this, so that it stays short.
+/// Slots that only need their redirected blocks folded back are added only while a batch has fewer
+/// slots than this, so that it stays short.
 const FOLDED_MAX: usize = 4096;
 /// Maximum number of slots examined, or records removed from the log, in one turn. That blocks the
 /// thread for up to a millisecond.
@@ -57,24 +59,24 @@ pub(crate) struct ApplyBatch {
     leaves: IdMap<(VolIx, LeafFormat, LeafNo), u64>,
     /// The interior pages above those leaves, by level and index.
     interior: IdMap<(VolIx, u32, u64), ()>,
-    /// An upper bound on the pages that the piece dirties.
+    /// An upper bound on the pages that the batch dirties.
     pages: u64,
     slots: usize,
     /// The number of slots that discards and fresh-slot writes cover.
     freed: usize,
-    /// Whether the piece includes slots without new records, only to fold their redirected blocks.
+    /// Whether the batch includes slots without new records, only to fold their redirected blocks.
     pub(super) has_folds: bool,
     /// The contents of `leaves` in address order, once the choice is complete.
     order: Vec<BatchLeaf>,
     next: usize,
-    given_out: usize,
-    /// The value of `given_out` up to which the slots' records are prefetched.
+    dispatched: usize,
+    /// The value of `dispatched` up to which the slots' records are prefetched.
     prefetched: usize,
     /// The charge of the chosen records against the unapplied limit.
     charge: u64,
     /// The LSN up to which each volume is applied.
     targets: Vec<(VolIx, Lsn)>,
-    /// Whether this is the last piece of the pass.
+    /// Whether this is the last batch of the pass.
     is_last: bool,
     /// Whether choosing waits for the map of a snapshot to be loaded.
     waits: bool,
@@ -87,7 +89,7 @@ pub(crate) struct ApplyBatch {
 impl ApplyBatch {
     pub(crate) fn clear(&mut self) {
         (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
-        (self.given_out, self.charge, self.pages, self.copies) = (0, 0, 0, 0);
+        (self.dispatched, self.charge, self.pages, self.copies) = (0, 0, 0, 0);
         (self.prefetched, self.freed, self.has_folds) = (0, 0, false);
         self.interior.clear();
         self.leaves.clear();
@@ -96,7 +98,7 @@ impl ApplyBatch {
         self.is_last = true;
     }
 
-    /// Returns the LSN up to which the piece applies a volume, or zero if the piece only folds that
+    /// Returns the LSN up to which the batch applies a volume, or zero if the batch only folds that
     /// volume's slots.
     pub(crate) fn target(&self, at: VolIx) -> Lsn {
         let found = self.targets.binary_search_by_key(&at, |(volume, _)| *volume);
@@ -136,33 +138,33 @@ impl ApplyBatch {
         leaf.slots &= leaf.slots - 1;
         let found = (leaf.volume, leaf.format.slot(leaf.leaf, nth));
         self.next += usize::from(leaf.slots == 0);
-        self.given_out += 1;
+        self.dispatched += 1;
         Some(found)
     }
 
     /// Returns the next few slots to prefetch, or `None` until all previously prefetched slots have
     /// been started.
     pub(crate) fn slots_to_prefetch(&mut self) -> Option<(VolIx, SmallVec<[SlotNo; PREFETCHED]>)> {
-        let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.given_out)?;
+        let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.dispatched)?;
         let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);
         let slots: SmallVec<_> =
             numbers.take(PREFETCHED).map(|nth| leaf.format.slot(leaf.leaf, nth)).collect();
-        self.prefetched = self.given_out + slots.len();
+        self.prefetched = self.dispatched + slots.len();
         Some((leaf.volume, slots))
     }
 
     /// Whether every slot has been started.
-    pub(crate) fn is_given_out(&self) -> bool {
+    pub(crate) fn is_fully_started(&self) -> bool {
         self.next == self.order.len()
     }
 
-    /// Returns the part of the piece's charge that corresponds to the slots given out so far, not
+    /// Returns the part of the batch's charge that corresponds to the slots started so far, not
     /// counting `postponed` of them.
-    pub(crate) fn charge_given_out(&self, postponed: f64) -> f64 {
-        self.charge as f64 * (self.given_out as f64 - postponed) / self.slots.max(1) as f64
+    pub(crate) fn charge_dispatched(&self, postponed: f64) -> f64 {
+        self.charge as f64 * (self.dispatched as f64 - postponed) / self.slots.max(1) as f64
     }
 
-    /// Whether this is the last piece of the pass.
+    /// Whether this is the last batch of the pass.
     pub(crate) fn is_last(&self) -> bool {
         self.is_last
     }
@@ -172,7 +174,7 @@ impl ApplyBatch {
         self.waits
     }
 
-    /// Adds records from the entries up to `upto`, and returns whether the piece is complete.
+    /// Adds records from the entries up to `upto`, and returns whether the batch is complete.
     pub(crate) fn choose_more(
         &mut self,
         upto: EntryId,
@@ -223,7 +225,7 @@ impl ApplyBatch {
                                     &mut storage.store,
                                 );
                             }
-                            // The next piece begins with this record, after this piece's
+                            // The next batch begins with this record, after this batch's
                             // checkpoint.
                             self.is_last = false;
                             break;
@@ -275,7 +277,7 @@ impl ApplyBatch {
         self.order.sort_unstable();
         for (at, chosen) in &self.targets {
             let Some(volume) = replicas.get_mut(*at) else {
-                unreachable!("no volume is removed while a piece is selected")
+                unreachable!("no volume is removed while a batch is selected")
             };
             volume.log.step(LogTransition::Floor(*chosen));
             let blocks = volume.log.blocks_at(*chosen);
@@ -288,10 +290,10 @@ impl ApplyBatch {
 
     /// Removes the applied records from the logs, adding their charge to `charge`. Returns whether
     /// all have been removed, which may take several turns.
-    pub(crate) fn leave_logs(&mut self, replicas: &mut ReplicaTable, charge: &mut u64) -> bool {
+    pub(crate) fn trim_logs(&mut self, replicas: &mut ReplicaTable, charge: &mut u64) -> bool {
         let mut left = IN_TURN_MAX;
         while let Some((at, target)) = self.targets.last().copied() {
-            if !replicas.leave_log(at, target, &mut left, charge) {
+            if !replicas.trim_log(at, target, &mut left, charge) {
                 return false;
             }
             self.targets.pop();
@@ -301,7 +303,7 @@ impl ApplyBatch {
 }
 
 /// Whether a pass over the entries up to `upto` can apply at least one record at or below `end`.
-pub(crate) fn is_begun(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
+pub(crate) fn can_apply_any(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
     let next = log.applied().next();
     next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))
 }

@@ -98,7 +98,7 @@ impl CarryForwarder<'_> {
             };
             // A record that cannot be applied yet postpones the move to a new ring.
             if !mutant::active(Mutant::LogLeftUnapplied) {
-                self.log_migration.stay(self.clock.now_ms());
+                self.log_migration.postpone(self.clock.now_ms());
             }
             self.carry_one(at, lsn, of)?;
             self.carry.lsn = lsn;
@@ -196,8 +196,8 @@ impl CarryForwarder<'_> {
         payload: Option<Buf>,
     ) -> Result<(), CarryStall> {
         let Some(volume) = self.replicas.get(at) else { return Ok(()) };
-        // If a copy followed the replica's deletion entry, recovery would replay it without its
-        // predecessors.
+        // Skip a deleted replica. If a copy followed its deletion entry, recovery would replay it
+        // without its predecessors.
         if volume.deleted.is_some() {
             return Ok(());
         }
@@ -214,7 +214,8 @@ impl CarryForwarder<'_> {
             return Err(CarryStall::Full);
         }
         let copy = PendingWalEntry::Carried { volume: at, lsn, of, payload_at: None, committed };
-        // Data in fresh slots is already durable, because the original entry is.
+        // The copy need not wait for data in fresh slots, which became durable with the original
+        // entry.
         match wal_queue.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {
             Ok(_) => Ok(()),
             Err(AppendError::Full) => Err(CarryStall::Full),

@@ -22,14 +22,14 @@ use holdfast_wal::EntryId;
 
 /// Tells each log that the WAL was cut. Entries below the cut will not be replayed once a
 /// checkpoint stores it.
-pub(crate) fn cut_known(replicas: &mut ReplicaTable) {
+pub(crate) fn notify_wal_cut(replicas: &mut ReplicaTable) {
     for volume in replicas.iter_mut() {
         volume.log.step(LogTransition::Cut);
     }
 }
 
 /// Tells each log that a checkpoint has stored the cut.
-pub(crate) fn start_known(replicas: &mut ReplicaTable) {
+pub(crate) fn notify_cut_stored(replicas: &mut ReplicaTable) {
     for volume in replicas.iter_mut() {
         volume.log.step(LogTransition::Start);
     }
@@ -46,7 +46,8 @@ pub(crate) fn note_commits(
     let mut last = None;
     for (at, volume) in replicas.numbered() {
         let (log, replica) = (&volume.log, volume.replica);
-        // A note after the replica's deletion entry would refer to a replica that no longer exists.
+        // Skip deleted replicas. A note after the deletion entry would refer to a replica that no
+        // longer exists.
         if volume.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
             continue;
         }

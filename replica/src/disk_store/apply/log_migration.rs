@@ -107,7 +107,7 @@ enum MigrationOp {
 
 impl LogMigration {
     /// Whether no operation is in flight.
-    pub(crate) fn rests(&self) -> bool {
+    pub(crate) fn has_no_io(&self) -> bool {
         self.in_flight == 0
     }
 
@@ -192,7 +192,7 @@ impl LogMigration {
     }
 
     /// Postpones the move and resumes logging in the current ring.
-    pub(crate) fn stay(&mut self, now_ms: u64) {
+    pub(crate) fn postpone(&mut self, now_ms: u64) {
         if let Some(TargetRing { stage, .. }) = &mut self.target
             && let MigrationStage::Leaving { since_ms } = *stage
         {
@@ -254,7 +254,7 @@ impl LogMigration {
         };
         let is_empty = replicas.iter().all(is_empty);
         if !is_empty && !mutant::active(Mutant::LogLeftUnapplied) {
-            self.stay(now_ms);
+            self.postpone(now_ms);
             return None;
         }
         let ring = self.target.as_ref()?.ring;
@@ -313,7 +313,7 @@ impl LogMover<'_> {
         if self.apply_pass.is_draining() {
             // A shutdown does not wait for the migration.
             if self.apply_pass.is_idle() {
-                self.log_migration.stay(self.clock.now_ms());
+                self.log_migration.postpone(self.clock.now_ms());
             }
             return;
         }
@@ -370,7 +370,7 @@ impl LogMover<'_> {
             }
             MigrationStage::Leaving { since_ms } => {
                 if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX && self.apply_pass.is_idle() {
-                    self.log_migration.stay(self.clock.now_ms());
+                    self.log_migration.postpone(self.clock.now_ms());
                 }
             }
         }

@@ -120,7 +120,7 @@ impl ApplyPacer<'_> {
     /// frees space, so it waits until the disk is idle or the space is needed.
     pub(crate) fn may_fold(&self) -> bool {
         self.storage.store.has_folds()
-            && (self.clock.is_idle() && !self.clock.clients.are_there() || self.is_space_awaited())
+            && (self.clock.is_idle() && !self.clock.clients.is_recent() || self.is_space_awaited())
             && !self.health.is_damaged()
             && !self.peers.fills.has_plans()
     }
@@ -154,9 +154,9 @@ impl ApplyPacer<'_> {
         };
         let (settled, used) =
             (self.replicas.totals().settled as f64, self.journal.ring_used() as f64);
-        let (below, given_out) = (self.apply_pass.below(), self.apply_pass.charge_started());
-        let done = ((below.applied as f64 + given_out) / below.charge.max(1) as f64).min(1.0);
-        (part(settled, used), part(settled - given_out, used - done * below.ring_bytes as f64))
+        let (below, dispatched) = (self.apply_pass.below(), self.apply_pass.charge_started());
+        let done = ((below.applied as f64 + dispatched) / below.charge.max(1) as f64).min(1.0);
+        (part(settled, used), part(settled - dispatched, used - done * below.ring_bytes as f64))
     }
 
     /// How many slots to apply at a time, or zero while it is the WAL's turn.
@@ -177,7 +177,7 @@ impl ApplyPacer<'_> {
     fn alternates(&self, depth: usize) -> bool {
         self.journal.wal.is_flushing()
             && depth < APPLY_IN_FLIGHT_MAX
-            && !self.apply_pass.is_prompt
+            && !self.apply_pass.is_urgent
             && !self.health.full.holds()
     }
 
@@ -187,16 +187,17 @@ impl ApplyPacer<'_> {
             || self.journal.wal_queue.is_blocked()
             || self.is_space_awaited()
             || self.is_apply_pass_awaited();
-        let (is_quiet, has_clients) = (self.clock.is_quiet(), self.clock.clients.are_there());
+        let (is_quiet, has_clients) = (self.clock.is_quiet(), self.clock.clients.is_recent());
         if is_waited_for || is_quiet && !has_clients {
             return APPLY_IN_FLIGHT_MAX;
         }
-        // Clients only read, so the pass has no deadline, and must not lengthen their queue.
+        // Clients are only reading, so the WAL is not filling up. Use a low depth to keep their
+        // latency down.
         if is_quiet {
             return APPLY_IN_FLIGHT_BACKGROUND;
         }
         let ((taken, debt), fresh) = (self.taken_and_debt(), self.fresh_passes_due());
-        if taken < PAUSED_TAKEN && fresh == 0 && !self.apply_pass.is_prompt {
+        if taken < PAUSED_TAKEN && fresh == 0 && !self.apply_pass.is_urgent {
             return 0;
         }
         let urgency = [(debt, URGENT_DEBT), (taken, URGENT_TAKEN), (fresh as f64, URGENT_FRESH)]
@@ -208,7 +209,7 @@ impl ApplyPacer<'_> {
         let depth = APPLY_IN_FLIGHT_BACKGROUND + more as usize;
         let is_pressed = taken >= *URGENT_TAKEN.end()
             || fresh as f64 > *URGENT_FRESH.start()
-            || self.apply_pass.is_prompt;
+            || self.apply_pass.is_urgent;
         match self.journal.wal.is_flushing() && !is_pressed {
             true => depth.min(WRITES_PER_ENTRY_MAX * self.apply_pass.frame_entries()),
             false => depth,
@@ -221,7 +222,7 @@ impl ApplyPacer<'_> {
         let can_go_on = match pass.phase() {
             ApplyPhase::Choosing => !pass.batch.waits(),
             ApplyPhase::Applying => {
-                pass.in_flight() == 0 && (pass.is_piece_applied() || self.apply_at_a_time() > 0)
+                pass.in_flight() == 0 && (pass.is_batch_applied() || self.apply_at_a_time() > 0)
             }
             _ => false,
         };
@@ -230,7 +231,7 @@ impl ApplyPacer<'_> {
     }
 
     /// Whether something other than the WAL's free space needs the running pass to end.
-    pub(crate) fn needs_prompt_pass(&self) -> bool {
+    pub(crate) fn needs_urgent_pass(&self) -> bool {
         self.has_snapshot_work()
             || self.is_apply_pass_awaited()
             || self.peers.is_fetching()
@@ -243,7 +244,7 @@ impl ApplyPacer<'_> {
     }
 
     fn yields_to_clients(&self) -> bool {
-        self.clock.clients.are_there()
+        self.clock.clients.is_recent()
             && self.clock.now_ms() < self.apply_pass.checkpointed_ms() + SNAPSHOT_PASS_PAUSE_MS
     }
 

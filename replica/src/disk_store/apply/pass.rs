@@ -1,10 +1,10 @@
-//! Apply passes (`ApplyPass`). A pass writes settled records to the slot store and moves the recovery
+//! Apply passes. A pass writes settled records to the slot store and moves the recovery
 //! start point forward, so that WAL segments can be recycled.
 //!
 //! ```text
 //! Idle ─► Marking ─► Choosing ─► Applying ─► Carrying ─► Barrier ─► Checkpoint ─► Idle
-//!            ▲                          (last piece only)               │
-//!            └───────────────────────── more pieces ────────────────────┘
+//!            ▲                          (last batch only)               │
+//!            └───────────────────────── more batches ────────────────────┘
 //! ```
 //!
 //! A pass begins by *cutting* the WAL: it takes the current head as the next recovery start point.
@@ -21,15 +21,15 @@
 //! and map pages, with one sync; superblock A; superblock B. Only then are WAL segments recycled
 //! and freed slots reused.
 //!
-//! A pass is applied in *pieces* to keep the dirty map pages within the store's limit. Each piece
+//! A pass is applied in *batches* to keep the dirty map pages within the store's limit. Each batch
 //! is a prefix of each volume's log and ends with a checkpoint. All but the last leave the recovery
 //! start point unchanged and only raise its mark. Replay then skips records at or below the applied
 //! LSN, and does not verify fresh slots below the mark, so reusing those slots is safe.
 
 use crate::disk_store::{
-    apply::batch::{ApplyBatch, is_begun},
+    apply::batch::{ApplyBatch, can_apply_any},
     apply::carry_forward::CarryForward,
-    apply::commit_note::{cut_known, note_commits, start_known},
+    apply::commit_note::{notify_wal_cut, note_commits, notify_cut_stored},
     apply::pace::APPLY_IN_FLIGHT_MAX,
     apply::readback::Readback,
     apply::slot::SlotTask,
@@ -96,7 +96,7 @@ pub(crate) struct ApplyPass {
     draining: bool,
     checkpointed_ms: u64,
     /// Whether the pass has become urgent, and so must not pause under a light load.
-    pub(crate) is_prompt: bool,
+    pub(crate) is_urgent: bool,
     /// The last entry that was durable when the pass last started writes.
     started_after: EntryId,
     /// A decaying maximum of the number of entries that became durable between two groups of apply
@@ -123,7 +123,7 @@ impl ApplyPass {
             abandons_log: false,
             draining: false,
             checkpointed_ms: 0,
-            is_prompt: false,
+            is_urgent: false,
             started_after: EntryId::ZERO,
             frame_entries: 1,
         }
@@ -184,10 +184,10 @@ impl ApplyPass {
         self.draining = draining;
     }
 
-    /// Moves on to choosing a piece once a recorded mark covers the cut and the commit notes are
+    /// Moves on to choosing a batch once a recorded mark covers the cut and the commit notes are
     /// durable.
     pub(crate) fn await_mark(&mut self, wal: &Wal) {
-        // All entries of a damaged WAL are already below a durable mark.
+        // Do not wait for a damaged WAL, whose entries are all below a durable mark already.
         if self.abandons_log
             || wal.recorded_mark() >= self.cut.position && wal.durable() >= self.noted
         {
@@ -200,7 +200,7 @@ impl ApplyPass {
         self.phase = ApplyPhase::Choosing;
     }
 
-    /// Continues choosing the piece, and moves on to applying it when the choice is complete.
+    /// Continues choosing the batch, and moves on to applying it when the choice is complete.
     pub(crate) fn choose_more(
         &mut self,
         may_fold: bool,
@@ -212,9 +212,9 @@ impl ApplyPass {
         }
     }
 
-    /// Whether the data and map records of all slots in the piece are updated.
-    pub(crate) fn is_piece_applied(&self) -> bool {
-        self.batch.is_given_out() && self.tasks.is_empty() && self.readback.is_empty()
+    /// Whether the data and map records of all slots in the batch are updated.
+    pub(crate) fn is_batch_applied(&self) -> bool {
+        self.batch.is_fully_started() && self.tasks.is_empty() && self.readback.is_empty()
     }
 
     /// Returns the number of slots and `readback` requests that wait for the disk.
@@ -240,17 +240,17 @@ impl ApplyPass {
         }
     }
 
-    /// Returns the part of the piece's charge that corresponds to the writes started so far.
+    /// Returns the part of the batch's charge that corresponds to the writes started so far.
     pub(crate) fn charge_started(&self) -> f64 {
-        self.batch.charge_given_out(self.readback.slots_left())
+        self.batch.charge_dispatched(self.readback.slots_left())
     }
 
-    /// Ends the piece if all its slots are applied. Returns whether the barrier comes next. The
-    /// last piece is normally followed by carry-forward instead.
+    /// Ends the batch if all its slots are applied. Returns whether the barrier comes next. The
+    /// last batch is normally followed by carry-forward instead.
     #[must_use]
     pub(crate) fn end_batch(&mut self, replicas: &mut ReplicaTable, storage: &mut Storage) -> bool {
         let has_ended =
-            self.is_piece_applied() && self.batch.leave_logs(replicas, &mut self.below.applied);
+            self.is_batch_applied() && self.batch.trim_logs(replicas, &mut self.below.applied);
         replicas.finish_snapshot_ops(storage);
         if !has_ended {
             return false;
@@ -277,7 +277,7 @@ impl ApplyPass {
     }
 
     /// After a checkpoint of a damaged WAL, returns whether the WAL now starts above the damage. If
-    /// more pieces are needed first, this starts the next one.
+    /// more batches are needed first, this starts the next one.
     #[must_use]
     pub(crate) fn leaves_damage(&mut self) -> bool {
         if !self.abandons_log {
@@ -314,7 +314,7 @@ impl WalCutter<'_> {
         if self.journal.wal.recorded_mark() < self.apply_pass.cut.position {
             self.journal.wal.request_mark(self.apply_pass.cut.position);
         }
-        cut_known(self.replicas);
+        notify_wal_cut(self.replicas);
         self.note(|_| true);
     }
 
@@ -323,7 +323,7 @@ impl WalCutter<'_> {
         self.apply_pass.cut = self.journal.wal.beyond();
         self.apply_pass.upto = self.journal.wal_queue.framed_upto();
         self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_since_cut();
-        cut_known(self.replicas);
+        notify_wal_cut(self.replicas);
         self.apply_pass.abandons_log = true;
         self.apply_pass.phase = ApplyPhase::Marking;
     }
@@ -342,10 +342,10 @@ impl WalCutter<'_> {
         let more = self
             .replicas
             .numbered()
-            .any(|(_, Replica { log, .. })| is_begun(log, log.appliable().min(log.known()), upto));
+            .any(|(_, Replica { log, .. })| can_apply_any(log, log.appliable().min(log.known()), upto));
         if more {
             self.apply_pass.choose_batch();
-        } else if self.note(|log| is_begun(log, log.appliable(), upto)) {
+        } else if self.note(|log| can_apply_any(log, log.appliable(), upto)) {
             self.apply_pass.phase = ApplyPhase::Marking;
         } else if self.replicas.end_holds() {
             // A hold must not fill the WAL that all volumes share, so its comparison is given up.
@@ -357,18 +357,18 @@ impl WalCutter<'_> {
         }
     }
 
-    /// Follows up on a piece's durable checkpoint. After the last piece, the WAL starts at the cut
-    /// and earlier segments are recycled. Otherwise the next piece begins.
+    /// Follows up on a batch's durable checkpoint. After the last batch, the WAL starts at the cut
+    /// and earlier segments are recycled. Otherwise the next batch begins.
     pub(crate) fn recycle(&mut self) {
         self.journal.wal.note_recorded(&self.apply_pass.start);
         if self.apply_pass.batch.is_last() {
             self.apply_pass.below = BelowCut::default();
-            self.apply_pass.is_prompt = false;
-            start_known(self.replicas);
+            self.apply_pass.is_urgent = false;
+            notify_cut_stored(self.replicas);
             self.journal.wal.recycle(self.apply_pass.start.position);
             self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);
         } else {
-            // The cut is unchanged and its mark is recorded, so the next piece starts at once.
+            // The cut is unchanged and its mark is recorded, so the next batch starts at once.
             self.apply_pass.phase = ApplyPhase::Marking;
         }
     }

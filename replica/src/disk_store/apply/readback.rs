@@ -2,14 +2,14 @@
 //!
 //! The blocks of one slot lie far apart in the WAL, so applying slot by slot takes a read for each
 //! block. A slot that is overwritten in place is therefore only planned when its turn comes. Once
-//! all slots of the piece are planned, the WAL is read in large requests, and each block is written
+//! all slots of the batch are planned, the WAL is read in large requests, and each block is written
 //! as it arrives. The slot's map record is updated after its last block.
 //!
 //! Redirected blocks can go anywhere. They get their pool blocks in the order of arrival, so that one
 //! write stores blocks of many slots.
 //!
 //! The order of these writes is irrelevant to recovery and to readers. Each block is written once,
-//! with its newest version in the piece, and the index serves it from the WAL until the update.
+//! with its newest version in the batch, and the index serves it from the WAL until the update.
 
 use crate::disk_store::{
     apply::slot::{Applier, LogRun, SlotUpdate},
@@ -67,7 +67,7 @@ impl PartialOrd for LowestFirst {
     }
 }
 
-/// The planned slots of the current piece, and the progress of their blocks.
+/// The planned slots of the current batch, and the progress of their blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Readback {
     slots: Slab<PlannedSlot>,

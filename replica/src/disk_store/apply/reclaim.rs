@@ -23,7 +23,7 @@ impl ReclaimTimer {
 
     /// Whether a run should be returned now.
     #[must_use]
-    pub(crate) fn takes_turn(&mut self, has_surplus: bool, now_ms: u64, is_unused: bool) -> bool {
+    pub(crate) fn claim_run(&mut self, has_surplus: bool, now_ms: u64, is_unused: bool) -> bool {
         if !has_surplus {
             self.since_ms = None;
             return false;

@@ -148,7 +148,7 @@ impl SlotTask {
     }
 }
 
-/// Applies the slots of a piece. Any error is a disk failure that the caller must handle.
+/// Applies the slots of a batch. Any error is a disk failure that the caller must handle.
 pub(crate) struct Applier<'a> {
     pub(crate) batch: &'a mut ApplyBatch,
     pub(crate) tasks: &'a mut Slab<SlotTask>,
@@ -179,7 +179,7 @@ impl Applier<'_> {
             let Some((at, slot)) = self.batch.next_slot() else { break };
             started += 1;
             let Some(volume) = self.replicas.get(at) else {
-                unreachable!("no volume is removed while a piece is applied")
+                unreachable!("no volume is removed while a batch is applied")
             };
             let (target, family) = (self.batch.target(at), self.storage.store.family(volume.id));
             let outcome = MapUpdate::Stays(false);
@@ -188,7 +188,7 @@ impl Applier<'_> {
             self.start_apply(task)?;
             planned = self.readback.slots() - planned_before;
         }
-        if self.batch.is_given_out() || self.awaits_redirects() {
+        if self.batch.is_fully_started() || self.awaits_redirects() {
             self.read_back(at_a_time.saturating_sub(self.tasks.len()));
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Applier<'_> {
         let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
         let SlotUpdate { volume: at, slot, target, family, .. } = task.update;
         let Some(volume) = self.replicas.get(at) else {
-            unreachable!("no volume is removed while a piece is applied")
+            unreachable!("no volume is removed while a batch is applied")
         };
         let id = volume.id;
         let map = match self.storage.store.lookup(id, slot) {
@@ -428,7 +428,7 @@ impl Applier<'_> {
         let auths =
             self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, target, slot));
         let Some(volume) = self.replicas.get(at) else {
-            unreachable!("no volume is removed while a piece is applied")
+            unreachable!("no volume is removed while a batch is applied")
         };
         let has_phys = match update.outcome {
             MapUpdate::Stays(has_phys) => has_phys,
@@ -441,7 +441,7 @@ impl Applier<'_> {
             }
         };
         self.storage.store.unpin(volume.id, slot);
-        // A slot that is only folded has no records in the piece.
+        // A slot that is only folded has no records in the batch.
         if self.replicas.chain(volume, slot, target).next().is_some() {
             self.replicas.slot_applied(at, slot, target);
             self.storage.space.settle(self.replicas, at, slot, has_phys);

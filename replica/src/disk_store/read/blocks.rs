@@ -60,11 +60,11 @@ struct ReadTask {
     wanted: ReadKind,
     /// Number of blocks looked up so far.
     resolved: u64,
-    pieces: Vec<ReadRun>,
+    runs: Vec<ReadRun>,
     /// For blocks that come from the disk: the checksum of the payload.
     crcs: Vec<u32>,
     auth: BlockAuths,
-    /// Pieces queued or in flight.
+    /// Runs queued or in flight.
     waiting: u32,
     retries: u8,
     has_missed: bool,
@@ -89,9 +89,9 @@ struct ReadCrcMismatch {
 pub(crate) struct Reads {
     tasks: Slab<Box<ReadTask>>,
     /// Finished tasks, kept to reuse their allocations.
-    #[expect(clippy::vec_box, reason = "a task changes its place four times in a read")]
+    #[expect(clippy::vec_box, reason = "a task is moved four times in a read")]
     spare: Vec<Box<ReadTask>>,
-    /// Queued disk reads, as task number and piece index.
+    /// Queued disk reads, as task number and run index.
     queue: VecDeque<(usize, u32)>,
     in_flight: usize,
     /// The number of reads that never waited for a map leaf.
@@ -224,9 +224,9 @@ impl ReadHandler<'_> {
                 }
             }
         }
-        for i in 0..task.pieces.len() {
-            if matches!(task.pieces[i].from, ReadSource::Disk { data: None, .. })
-                && (task.retries > 0 || join_request(&mut task.pieces, i).is_none())
+        for i in 0..task.runs.len() {
+            if matches!(task.runs[i].from, ReadSource::Disk { data: None, .. })
+                && (task.retries > 0 || join_request(&mut task.runs, i).is_none())
             {
                 task.waiting += 1;
                 self.reads.queue.push_back((number, i as u32));
@@ -241,17 +241,17 @@ impl ReadHandler<'_> {
         }
     }
 
-    /// Adds the next block to a read, extending the previous piece if the block is contiguous with
+    /// Adds the next block to a read, extending the previous run if the block is contiguous with
     /// it.
     fn add_block(&self, task: &mut ReadTask, found: BlockLocation) {
         let first = task.resolved as u32;
         task.resolved += 1;
-        let last = task.pieces.last_mut();
+        let last = task.runs.last_mut();
         let crc = if let BlockLocation::Disk(_, _, crc) = found { crc } else { 0 };
         task.crcs.push(crc);
         let from = match (found, last) {
-            (BlockLocation::Zeroes, Some(piece @ ReadRun { from: ReadSource::Zeroes, .. })) => {
-                piece.count += 1;
+            (BlockLocation::Zeroes, Some(run @ ReadRun { from: ReadSource::Zeroes, .. })) => {
+                run.count += 1;
                 return;
             }
             (
@@ -295,8 +295,8 @@ impl ReadHandler<'_> {
                 ReadSource::Memory { lsn, block, data: blocks_of(payload, block, 1) }
             }
         };
-        let fetched_by = task.pieces.len();
-        task.pieces.push(ReadRun { first, count: 1, from, fetched_by, extra: 0 });
+        let fetched_by = task.runs.len();
+        task.runs.push(ReadRun { first, count: 1, from, fetched_by, extra: 0 });
     }
 
     /// Starts disk reads as far as the limit allows.
@@ -305,9 +305,9 @@ impl ReadHandler<'_> {
             let Some((number, at)) = self.reads.queue.pop_front() else { return };
             let Some(task) = self.reads.tasks.get_mut(number) else { continue };
             let Some(ReadRun { count, extra, from: ReadSource::Disk { file, offset, .. }, .. }) =
-                task.pieces.get(at as usize)
+                task.runs.get(at as usize)
             else {
-                unreachable!("queued pieces are read from the disk")
+                unreachable!("queued runs are read from the disk")
             };
             let buf = self.out.pool.alloc((count + extra) as usize * BLOCK_BYTES);
             self.reads.in_flight += 1;
@@ -350,9 +350,10 @@ impl ReadHandler<'_> {
             let log = ring.base..ring.base + ring.bytes();
             task.mismatches.retain(|bad| bad.file != ring.file || !log.contains(&bad.offset));
         }
-        // The error may be in a replaced block, so the retry reads only the wanted ones.
+        // A merged request also reads the stale blocks between its runs, and the I/O error may be
+        // in one of those. Retry without merging.
         let was_joined =
-            task.error.take_if(|_| task.pieces.iter().any(|it| it.extra > 0)).is_some();
+            task.error.take_if(|_| task.runs.iter().any(|it| it.extra > 0)).is_some();
         if (was_joined || task.error.is_none() && !task.mismatches.is_empty())
             && self.retry_read(number)
         {
@@ -390,7 +391,7 @@ impl ReadHandler<'_> {
         }
         std::mem::swap(&mut task.before, &mut task.mismatches);
         task.mismatches.clear();
-        task.pieces.clear();
+        task.runs.clear();
         task.crcs.clear();
         task.resolved = 0;
         self.resolve_read(number);
@@ -423,7 +424,7 @@ impl ReadTask {
             range: BlockRange::new(BlockNo::new(0), 0),
             wanted: ReadKind::Blocks,
             resolved: 0,
-            pieces: Vec::new(),
+            runs: Vec::new(),
             crcs: Vec::new(),
             auth: BlockAuths::NONE,
             waiting: 0,
@@ -437,7 +438,7 @@ impl ReadTask {
 
     fn clear(&mut self) {
         self.resolved = 0;
-        self.pieces.clear();
+        self.runs.clear();
         self.crcs.clear();
         self.auth = BlockAuths::NONE;
         self.waiting = 0;
@@ -452,27 +453,27 @@ impl ReadTask {
         self.mismatches.iter().any(|mismatch| self.before.contains(mismatch))
     }
 
-    /// Divides the result of the request of piece `at` among the pieces that it fetched.
+    /// Divides the result of the request of run `at` among the runs that it fetched.
     fn distribute(&mut self, at: usize, read: Buf) {
-        let ReadRun { first: start, extra, .. } = self.pieces[at];
+        let ReadRun { first: start, extra, .. } = self.runs[at];
         if extra == 0 {
             return self.verify(at, read);
         }
-        for nth in at..self.pieces.len().min(at + 1 + extra as usize) {
-            let ReadRun { first, count, fetched_by, .. } = self.pieces[nth];
+        for nth in at..self.runs.len().min(at + 1 + extra as usize) {
+            let ReadRun { first, count, fetched_by, .. } = self.runs[nth];
             if fetched_by == at {
                 self.verify(nth, blocks_of(&read, first - start, count));
             }
         }
     }
 
-    /// Stores the data read for a piece and verifies each block's checksum.
+    /// Stores the data read for a run and verifies each block's checksum.
     fn verify(&mut self, at: usize, read: Buf) {
-        let Self { pieces, crcs, mismatches, .. } = self;
+        let Self { runs, crcs, mismatches, .. } = self;
         let Some(ReadRun { first, count, from: ReadSource::Disk { file, offset, data }, .. }) =
-            pieces.get_mut(at)
+            runs.get_mut(at)
         else {
-            unreachable!("only pieces on the disk are read")
+            unreachable!("only runs on the disk are read")
         };
         for i in 0..*count {
             let bytes = i as usize * BLOCK_BYTES;
@@ -492,15 +493,15 @@ impl ReadTask {
 
     /// The data in address order.
     fn segments(&mut self) -> ReadSegments {
-        let mut out = SmallVec::with_capacity(self.pieces.len());
-        for piece in self.pieces.drain(..) {
-            match piece.from {
+        let mut out = SmallVec::with_capacity(self.runs.len());
+        for run in self.runs.drain(..) {
+            match run.from {
                 ReadSource::Memory { data, .. } | ReadSource::Disk { data: Some(data), .. } => {
                     out.push(data)
                 }
-                ReadSource::Disk { data: None, .. } => unreachable!("every piece was read"),
+                ReadSource::Disk { data: None, .. } => unreachable!("every run was read"),
                 ReadSource::Zeroes => {
-                    let mut left = piece.count;
+                    let mut left = run.count;
                     while left > 0 {
                         let count = left.min(READ_BLOCKS_MAX);
                         out.push(Buf::zeroes(count as usize * BLOCK_BYTES));

@@ -28,8 +28,8 @@ pub(crate) struct ClientQuery {
 }
 
 impl DiskStore {
-    /// Starts a query. The index cannot show a revert, so a query behind one waits until it is
-    /// applied.
+    /// Starts a query. The index does not reflect an unapplied revert, so a query at or above the
+    /// revert's LSN waits until the revert is applied.
     pub(crate) fn query(&mut self, query: ClientQuery) {
         let ClientQuery { tag, volume, epoch, at, range, kind } = query;
         if self.replicas.has_snapshot_ops()
@@ -43,7 +43,8 @@ impl DiskStore {
                     None => Event::Status { tag, result: Err(error) },
                 });
             }
-            // An engine reads only at its commit LSN.
+            // An engine reads only at its commit LSN, so mark `at` as committed. That allows the
+            // revert to be applied.
             self.appender().commit_to(volume, at);
             return self.snapshots.queries.push(query);
         }

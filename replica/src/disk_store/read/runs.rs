@@ -46,7 +46,7 @@ impl ReadRun {
 }
 
 /// Extends an earlier request to the run at `at`, if only a few redirected blocks separate them.
-/// Reading the replaced blocks costs less than a further request. Returns `None` otherwise.
+/// Reading their stale versions too costs less than a further request. Returns `None` otherwise.
 pub(super) fn join_request(runs: &mut [ReadRun], at: usize) -> Option<()> {
     let (ReadRun { first, count, .. }, (file, offset)) = (&runs[at], runs[at].location()?);
     let mut nearby = runs[..at].iter().rev().take_while(|run| {

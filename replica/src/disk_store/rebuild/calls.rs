@@ -125,7 +125,8 @@ impl DiskStore {
         self.filler().take_fill_done(tag, volume, opened);
     }
 
-    /// On a full sink, deletes the snapshots that its source has deleted, ahead of its own log.
+    /// On a sink that is out of space, deletes the snapshots that its source has deleted, ahead of
+    /// its own log.
     pub(crate) fn drop_deleted_snapshots(&mut self, volume: VolumeId, opened: SourceState) {
         if let Ok(at) = self.filler().may_fill(volume) {
             self.peers.passes.deletions.push((at, opened));
@@ -151,7 +152,7 @@ impl DiskStore {
     /// but at most [`HOLD_MS_MAX`]. A second call only changes the deadline. The hold ends early if
     /// it leaves the WAL or the volume without space, or if it blocks a catch-up.
     pub fn hold(&mut self, volume: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
-        let at = self.replicas.may_show(&self.health, volume)?;
+        let at = self.replicas.find_trusted(&self.health, volume)?;
         self.replicas.hold(at, until_ms, self.clock.now_ms())
     }
 

@@ -343,7 +343,7 @@ impl Copier<'_> {
                 Some(Event::SourceRecords { tag, result: Ok((records, prev_epoch, settled)) })
             }
             CopyKind::Digest(digest) => {
-                digest.take_wave(&runs);
+                digest.add_batch(&runs);
                 let slots = digest.take_answer()?;
                 Some(Event::Digest { tag, result: Ok(slots) })
             }
@@ -354,7 +354,8 @@ impl Copier<'_> {
     pub(crate) fn fail_copy(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
         let map = self.copies.tasks.get(number).and_then(|task| task.what.map());
         if map.is_some_and(|map| !self.storage.store.has_map(map)) {
-            // The snapshot was deleted while its leaf was read.
+            // The snapshot was deleted while its leaf was read. Repeat the lookup instead of
+            // reporting corruption.
             return self.resume_copy(number);
         }
         let Some(task) = self.copies.tasks.try_remove(number) else { return };

@@ -13,7 +13,7 @@ use crate::store::MapId;
 use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId};
 use holdfast_wire::Refusal;
 
-/// A digest request, processed in batches (*waves*) of slots.
+/// A digest request, processed in batches of slots.
 #[derive(Debug)]
 pub(crate) struct DigestTask {
     /// The snapshot to read, or `None` for the volume as of `at`.
@@ -70,7 +70,7 @@ impl DigestTask {
     }
 
     /// Adds the digests of a batch that has been read and verified.
-    pub(crate) fn take_wave(&mut self, runs: &[CopyRun]) {
+    pub(crate) fn add_batch(&mut self, runs: &[CopyRun]) {
         let mut read = runs.iter().flat_map(|run| run.crcs.iter().copied());
         for SlotItem { slot, mask, auth: auths, .. } in self.items.drain(..) {
             let mut auths = auths.iter();

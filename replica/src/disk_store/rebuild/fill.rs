@@ -61,7 +61,7 @@ pub(super) struct FillTask {
     /// The blocks that have been read for merges, by the number of their plan.
     pub(super) kept: IdMap<usize, KeptBlocks>,
     /// Number of plans that have been applied to the map.
-    turned: usize,
+    mapped: usize,
     /// Number of disk operations in flight. Planning and map updates pause until they complete.
     pub(super) in_flight: u32,
     /// When the next writes may start, and how many bytes they may have.
@@ -112,7 +112,7 @@ impl Fills {
 
     /// Whether any call relies on map records that it has looked up.
     pub(crate) fn has_plans(&self) -> bool {
-        self.tasks.iter().any(|(_, task)| task.turned < task.plans.len())
+        self.tasks.iter().any(|(_, task)| task.mapped < task.plans.len())
     }
 
     /// Whether a call for this volume is in progress.
@@ -131,7 +131,7 @@ impl Fills {
         let is_patch = |plan: &SlotFillPlan| matches!(plan, SlotFillPlan::Patch(_));
         self.tasks
             .iter()
-            .any(|(_, it)| it.in_flight > 0 && it.plans[it.turned..].iter().any(is_patch))
+            .any(|(_, it)| it.in_flight > 0 && it.plans[it.mapped..].iter().any(is_patch))
     }
 
     pub(super) fn request_checkpoint(&mut self) {
@@ -203,7 +203,7 @@ impl FillHandler<'_> {
             slots,
             has_patches,
             kept: IdMap::default(),
-            turned: 0,
+            mapped: 0,
             in_flight: 0,
             grant: Grant::default(),
             on_leaf: false,
@@ -219,11 +219,11 @@ impl FillHandler<'_> {
 
     /// The replica of a volume, if it can be a sink.
     pub(crate) fn may_fill(&self, id: VolumeId) -> Result<VolIx, FillError> {
-        let at = self.replicas.may_show(self.health, id)?;
+        let at = self.replicas.find_trusted(self.health, id)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
-        // Slots fetched now could be newer than the LSN that the log is about to jump to.
+        // Reject further slots, which could be newer than the LSN that the log is about to jump to.
         if self.jumps.is_jumping(at) {
             return Err(FillError::Malformed("more slots after the end of the transfer"));
         }
@@ -297,17 +297,17 @@ impl FillHandler<'_> {
         }
         let mut missing = None;
         while task.failed.is_none() && task.in_flight == 0 && missing.is_none() {
-            let before = (task.plans.len(), task.turned);
-            missing = match task.turned == task.plans.len() {
+            let before = (task.plans.len(), task.mapped);
+            missing = match task.mapped == task.plans.len() {
                 true => self.allocate_slots(number, &mut task),
-                false => self.turn_slots(&mut task),
+                false => self.map_written_slots(&mut task),
             };
-            if before == (task.plans.len(), task.turned) {
+            if before == (task.plans.len(), task.mapped) {
                 break;
             }
             task.checkpoints = 0;
         }
-        let done = task.failed.is_some() || task.turned == task.slots.len();
+        let done = task.failed.is_some() || task.mapped == task.slots.len();
         if done && task.in_flight == 0 {
             return self.end_fill(task);
         }
@@ -336,7 +336,7 @@ impl FillHandler<'_> {
     fn end_fill(&mut self, task: FillTask) {
         // A failed disk allocates nothing more, so the unused slots need not be freed.
         if !self.health.has_failed() {
-            task.plans[task.turned..].iter().for_each(|plan| self.abandon(*plan));
+            task.plans[task.mapped..].iter().for_each(|plan| self.abandon(*plan));
         }
         let result = match task.failed {
             Some(error) => Err(error),
@@ -405,7 +405,7 @@ impl FillHandler<'_> {
             };
             let Some(plan) = plan.or(task.is_incomplete.then_some(SlotFillPlan::Keep)) else {
                 // Finish the slots that are already planned first, which frees those they replace.
-                if task.turned == task.plans.len() {
+                if task.mapped == task.plans.len() {
                     let applying = self.apply_pass.is_under_way(self.replicas);
                     task.is_short =
                         self.storage.may_free_space(self.health, applying, task.checkpoints);
@@ -446,9 +446,9 @@ impl FillHandler<'_> {
     }
 
     /// Switches map records to the written slots, for as long as the map may be changed.
-    fn turn_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
-        while let Some(plan) = task.plans.get(task.turned).copied() {
-            let copy = &task.slots[task.turned];
+    fn map_written_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
+        while let Some(plan) = task.plans.get(task.mapped).copied() {
+            let copy = &task.slots[task.mapped];
             let phase = self.apply_pass.phase();
             if matches!(phase, ApplyPhase::Applying | ApplyPhase::Checkpoint) {
                 return None;
@@ -464,7 +464,7 @@ impl FillHandler<'_> {
             let (volume, map) = (self.replicas.get_mut(task.volume)?, task.target.map);
             let phys = match plan {
                 SlotFillPlan::Keep => {
-                    task.turned += 1;
+                    task.mapped += 1;
                     continue;
                 }
                 SlotFillPlan::Tombstone => None,
@@ -477,16 +477,17 @@ impl FillHandler<'_> {
                 MapLookup::Absent => None,
                 MapLookup::Record(map) => Some(map),
             };
-            // The replica may have lost its map in the meantime.
+            // Check again that the kept blocks are mapped, because a damaged map leaf may have been
+            // replaced with an empty one since planning.
             base_of(copy, here).map_err(|error| task.failed = Some(error)).ok()?;
             let is_shared = here.is_some_and(|it| it.birth <= self.storage.store.copy_upto(map));
             if matches!(plan, SlotFillPlan::Redirect(..)) && !is_shared {
                 // The snapshot is gone, so the rest is planned again. A fold could otherwise
                 // overwrite blocks that the last checkpoint names.
-                task.plans.drain(task.turned..).for_each(|plan| self.abandon(plan));
+                task.plans.drain(task.mapped..).for_each(|plan| self.abandon(plan));
                 return None;
             }
-            task.turned += 1;
+            task.mapped += 1;
             if here.map(|here| here.lsn).max(Some(self.storage.store.parent_lsn(map)))
                 >= Some(copy.lsn)
             {

@@ -129,7 +129,8 @@ pub(crate) fn adopt_source_state(
         && let Some(newest) = pass.staged
     {
         store.switch_to_staging(volume.id, opened.maps.since);
-        // The new head does not hold the volume's contents as of the log's old position.
+        // Raise the fetched LSN to block reads at the log's old position, whose contents the new
+        // head does not hold.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
     drop_deleted(volume, opened, store);
@@ -196,7 +197,8 @@ impl FillHandler<'_> {
             return;
         }
         for (at, opened) in self.passes.deletions.drain(..) {
-            // A revert that the replica has missed may still arrive as a record, and need its snapshot.
+            // Keep the snapshots if the replica has missed a revert, which may still arrive as a
+            // record and need one of them.
             if let Some(volume) = self.replicas.get(at).filter(|_| !self.health.has_failed())
                 && opened.maps.since <= volume.log.applied()
             {
@@ -248,7 +250,7 @@ impl FillHandler<'_> {
                 .frozen_state(map.id)
                 .is_some_and(|it| (it.volume, it.applied) != (map.volume, map.lsn))
             {
-                return Err(FillError::Malformed("a snapshot that is another one here"));
+                return Err(FillError::Malformed("a snapshot whose volume or LSN differs here"));
             }
             store.adopt_snapshot(map);
         }
@@ -299,7 +301,8 @@ impl FillHandler<'_> {
         if !store.is_stored(head) {
             return Ok(None);
         }
-        // Another replica's catch-up may have fetched the same origin in the meantime.
+        // Discard the staging head if another replica's catch-up has fetched the same origin in the
+        // meantime.
         match store.has_map(MapId::Frozen(map.id)) && is_staged {
             true => drop(store.remove_head(head)),
             false => store.freeze(head, &map),

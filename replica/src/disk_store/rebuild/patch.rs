@@ -75,7 +75,7 @@ impl FillHandler<'_> {
         let Some(volume) = self.replicas.get_mut(task.volume) else { return false };
         let phase = self.apply_pass.phase();
         if volume.fetched_stored >= lsn || mutant::active(Mutant::PatchedBeforeMarked) {
-            // A barrier waits for the patches in flight.
+            // Start no patch during the barrier phase, which waits for the patches in flight.
             return !matches!(phase, ApplyPhase::Barrier(_));
         }
         if phase != ApplyPhase::Checkpoint {

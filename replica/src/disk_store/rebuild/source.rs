@@ -26,7 +26,7 @@ use std::iter::Peekable;
 
 /// Maximum number of map records examined, or log records returned, per reply. It keeps a turn
 /// short.
-const LOOKED_MAX: usize = 4096;
+const EXAMINED_MAX: usize = 4096;
 
 /// A request for slots.
 #[derive(Debug)]
@@ -178,7 +178,7 @@ impl Copier<'_> {
         above: Lsn,
         accepts_partial: bool,
     ) {
-        match self.replicas.may_show(self.health, id) {
+        match self.replicas.find_trusted(self.health, id) {
             Err(refusal) => {
                 self.out.emit(Event::SourceSlots { tag, result: Err(refusal.into()) });
             }
@@ -249,7 +249,7 @@ impl Copier<'_> {
                 None => self.storage.store.next_leaf_after(map, from, known),
             };
             let Some(slot) = slots.next else { break };
-            if slots.looked >= LOOKED_MAX || bytes > 0 && bytes + SLOT_BYTES > bytes_max {
+            if slots.looked >= EXAMINED_MAX || bytes > 0 && bytes + SLOT_BYTES > bytes_max {
                 break;
             }
             let view = match map {
@@ -279,7 +279,7 @@ impl Copier<'_> {
     }
 
     pub(crate) fn take_source_records(&mut self, tag: Tag, id: VolumeId, from: Lsn) {
-        match self.replicas.may_show(self.health, id) {
+        match self.replicas.find_trusted(self.health, id) {
             Err(refusal) => {
                 self.out.emit(Event::SourceRecords { tag, result: Err(refusal.into()) });
             }
@@ -314,14 +314,15 @@ impl Copier<'_> {
                 LogOp::Discard { range } => RecordOp::Discard { range: *range },
                 LogOp::EpochStart => RecordOp::EpochStart,
                 LogOp::Snapshot(op) => {
-                    // A label goes into the frame's body, whose limit is lower than the payload's.
+                    // Count a snapshot label as two blocks, because it goes into the frame's body,
+                    // whose size limit is lower than the payload's.
                     bytes += usize::from(matches!(op, SnapshotOp::Create { .. })) * 2 * BLOCK_BYTES;
                     RecordOp::Snapshot(op.clone())
                 }
                 LogOp::Resize { blocks } => RecordOp::Resize { blocks: *blocks },
             };
             let number = records.items.len();
-            if number >= LOOKED_MAX || number > 0 && bytes > COPY_BYTES_MAX {
+            if number >= EXAMINED_MAX || number > 0 && bytes > COPY_BYTES_MAX {
                 break;
             }
             match &record.op {

@@ -40,7 +40,7 @@ impl PeerTasks {
     }
 
     /// Whether a local replica is serving a catch-up or a digest.
-    pub(crate) fn is_showing(&self) -> bool {
+    pub(crate) fn is_serving_peers(&self) -> bool {
         !self.copies.is_empty() || self.awaited.has_sources()
     }
 }

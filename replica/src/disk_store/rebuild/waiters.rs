@@ -113,7 +113,7 @@ impl ApplyWaitHandler<'_> {
         above: Lsn,
         settle: Lsn,
     ) -> Result<(), Refusal> {
-        let at = self.replicas.may_show(self.health, id)?;
+        let at = self.replicas.find_trusted(self.health, id)?;
         let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
         // Slots that this replica has fetched itself are consistent, and may be served, only once
         // its log is applied up to `fetched`.
@@ -159,7 +159,7 @@ impl ApplyWaitHandler<'_> {
     }
 
     pub(crate) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
-        let at = match self.replicas.may_show(self.health, id) {
+        let at = match self.replicas.find_trusted(self.health, id) {
             Ok(at) => at,
             Err(refusal) => {
                 return self.out.emit(Event::SettledAll { tag, result: Err(refusal) });

@@ -19,7 +19,7 @@ use holdfast_types::{
 };
 
 /// Whether a replica of history `held` may accept an engine of history `other`.
-pub(crate) fn is_of(held: HistoryId, other: HistoryId) -> bool {
+pub(crate) fn history_matches(held: HistoryId, other: HistoryId) -> bool {
     held == other || mutant::active(Mutant::OldHistoryLetIn)
 }
 

@@ -40,7 +40,7 @@ impl DiskStore {
         let (mut wal, end) = Wal::recover(disk, pool.clone(), log.ring, log.start, &mut replay)?;
         wal.set_flushing(disk.flushes(log.ring.file));
         let replayed = replay.finish(end.is_suspect())?;
-        let volumes = settle_store(&mut store, replayed.replicas)?;
+        let volumes = sync_replica_list(&mut store, replayed.replicas)?;
         let damaged = wal.is_damaged();
         let mut replicas = ReplicaTable::new(options.payload_cache_bytes);
         let mut storage = Storage::new(store, options.spare);
@@ -51,7 +51,7 @@ impl DiskStore {
         }
         for (entry, slot) in replayed.held {
             // A slot that a map or a record has since claimed, or that is listed twice, must not be
-            // freed here. A piece of an apply pass frees slots that the WAL still refers to.
+            // freed here. A batch of an apply pass frees slots that the WAL still refers to.
             if storage.store.mark_used(slot) {
                 storage.space.hold(entry, slot);
             }
@@ -64,7 +64,7 @@ impl DiskStore {
             end: end.to_string(),
             suspect: end.is_suspect(),
         };
-        let wal_queue = WalQueue::behind(replayed.last_entry, end.entries);
+        let wal_queue = WalQueue::after_recovery(replayed.last_entry, end.entries);
         let disk_store = Self {
             replicas,
             journal: Journal::new(wal, wal_queue, options.unapplied_bytes_max),
@@ -144,7 +144,7 @@ fn replica_of(
 }
 
 /// Applies the replayed creations and deletions to the store, and returns the surviving replicas.
-fn settle_store(
+fn sync_replica_list(
     store: &mut SlotStore,
     found: Vec<FoundReplica>,
 ) -> Result<Vec<FoundReplica>, DiskStoreError> {

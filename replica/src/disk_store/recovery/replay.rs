@@ -54,7 +54,7 @@ pub(crate) struct Replay<'a> {
     replicas: HashMap<ReplicaId, FoundReplica>,
     /// Replicas that entries refer to but that are neither in the store nor created in the WAL.
     /// Unless a later entry deletes them, this indicates damage.
-    strangers: HashSet<ReplicaId>,
+    unknown_replicas: HashSet<ReplicaId>,
     deleted: HashSet<ReplicaId>,
     /// Fresh slots of records that are no longer in any log.
     held: Vec<(EntryId, PhysSlot)>,
@@ -86,7 +86,7 @@ impl<'a> Replay<'a> {
             replicas: store.volumes().map(replica).collect(),
             store,
             pool,
-            strangers: HashSet::new(),
+            unknown_replicas: HashSet::new(),
             deleted: HashSet::new(),
             held: Vec::new(),
             last_entry: EntryId::ZERO,
@@ -97,7 +97,7 @@ impl<'a> Replay<'a> {
     fn take(&mut self, entry: &RecoveredEntry<'_>) -> Result<(), BadEntry> {
         let meta = EntryMeta::decode(entry.meta)?;
         let Some(replica) = self.replicas.get_mut(&meta.replica) else {
-            self.take_stranger(entry, meta);
+            self.take_unknown_replica(entry, meta);
             return Ok(());
         };
         match meta.body {
@@ -151,7 +151,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn take_stranger(&mut self, entry: &RecoveredEntry<'_>, meta: EntryMeta) {
+    fn take_unknown_replica(&mut self, entry: &RecoveredEntry<'_>, meta: EntryMeta) {
         match meta.body {
             EntryBody::Create { volume, history, blocks, encrypted } => {
                 let replica = meta.replica;
@@ -169,7 +169,7 @@ impl<'a> Replay<'a> {
                 self.deleted.insert(meta.replica);
             }
             EntryBody::Record { op, .. } => {
-                self.strangers.insert(meta.replica);
+                self.unknown_replicas.insert(meta.replica);
                 if let MetaOp::Fresh { slots, .. } = op {
                     self.held.extend(slots.iter().map(|slot| (entry.id, PhysSlot(*slot))));
                 }
@@ -178,7 +178,7 @@ impl<'a> Replay<'a> {
             | EntryBody::Truncate { .. }
             | EntryBody::Note { .. }
             | EntryBody::History { .. } => {
-                self.strangers.insert(meta.replica);
+                self.unknown_replicas.insert(meta.replica);
             }
         }
     }
@@ -195,12 +195,13 @@ impl<'a> Replay<'a> {
         if let Some(fault) = self.fault {
             return Err(DiskStoreError::Damaged(fault));
         }
-        // A log that was cut short by damage may lack the deletion.
-        if let Some(stranger) = self.strangers.difference(&self.deleted).next()
+        // Tolerate entries of unknown replicas only in a damaged log, which may have lost their
+        // deletion entry.
+        if let Some(unknown) = self.unknown_replicas.difference(&self.deleted).next()
             && !suspect
         {
             return Err(DiskStoreError::Damaged(format!(
-                "the log has entries of replica {stranger}, which is not on this disk"
+                "the log has entries of replica {unknown}, which is not on this disk"
             )));
         }
         let mut replicas: Vec<_> = self.replicas.into_values().collect();

@@ -1,8 +1,8 @@
 //! Applies the records that create a snapshot or revert to one.
 //!
-//! They are applied at the start of a volume's piece, when a checkpoint has stored every earlier
+//! They are applied at the start of a volume's batch, when a checkpoint has stored every earlier
 //! record and no slot is being written. The record leaves the log at once, so the list of snapshots
-//! always matches the applied LSN. The piece's checkpoint stores both.
+//! always matches the applied LSN. The batch's checkpoint stores both.
 
 use crate::disk_store::{
     log::LogTransition,
@@ -48,7 +48,7 @@ pub(crate) fn apply_leading(
         if let Some(volume) = replicas.get_mut(at) {
             volume.log.step(LogTransition::Floor(lsn));
         }
-        replicas.leave_log(at, lsn, &mut 1, &mut 0);
+        replicas.trim_log(at, lsn, &mut 1, &mut 0);
         replicas.finish_snapshot_ops(storage);
         is_first = false;
     }

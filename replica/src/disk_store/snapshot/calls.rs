@@ -2,7 +2,7 @@
 
 use super::{
     clone::PendingClone,
-    tasks::{Attention, SnapshotWork},
+    tasks::{Handoff, SnapshotWork},
 };
 use crate::disk_store::{DiskStore, NewVolume, Tag, record::LogOp};
 use holdfast_io::{DiskError, OpResult};
@@ -35,7 +35,7 @@ impl DiskStore {
     /// which blocks all later records.
     pub fn has_space_for_snapshot(&mut self, volume: VolumeId) -> bool {
         let pages = self.storage.store.page_count(volume);
-        self.replicas.may_show(&self.health, volume).is_ok()
+        self.replicas.find_trusted(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
             && self.storage.has_space_to_share(pages)
     }
@@ -105,10 +105,10 @@ impl DiskStore {
             return;
         }
         let now_ms = self.clock.now_ms();
-        for attention in self.snapshot_handler().turn(now_ms) {
-            match attention {
-                Attention::Digest(tag, at, task) => self.copier().start_digest(tag, at, task),
-                Attention::Damaged(volume) => self.controller().give_up(volume),
+        for handoff in self.snapshot_handler().turn(now_ms) {
+            match handoff {
+                Handoff::Digest(tag, at, task) => self.copier().start_digest(tag, at, task),
+                Handoff::Damaged(volume) => self.controller().give_up(volume),
             }
         }
         self.snapshot_handler().turn_clones();

@@ -57,7 +57,7 @@ impl SnapshotHandler<'_> {
         }
         let Some(snapshot) = self.storage.store.frozen_state(*origin) else {
             let mut logs = self.replicas.with_snapshot_ops().collect::<Vec<_>>().into_iter();
-            let is_coming = logs.any(|at| self.hasten(at, *origin));
+            let is_coming = logs.any(|at| self.expedite_snapshot(at, *origin));
             return if is_coming { Ok(()) } else { Err(DiskStoreError::NoSnapshot(*origin)) };
         };
         if new.blocks < snapshot.blocks || new.encrypted != snapshot.encrypted {

@@ -57,7 +57,7 @@ struct SnapshotTask {
 }
 
 /// Work that another handler has to take over.
-pub(crate) enum Attention {
+pub(crate) enum Handoff {
     Digest(Tag, VolIx, DigestTask),
     /// A snapshot's map is damaged where a block is to be repaired.
     Damaged(VolumeId),
@@ -150,15 +150,15 @@ impl SnapshotHandler<'_> {
     }
 
     /// Tries every task that is not waiting for its own disk operation.
-    pub(super) fn turn(&mut self, now_ms: u64) -> Vec<Attention> {
+    pub(super) fn turn(&mut self, now_ms: u64) -> Vec<Handoff> {
         (self.tasks.has_more, self.tasks.awaits_record) = (false, false);
         self.tasks.awaits_writes = false;
         for query in &self.tasks.queries {
             self.replicas.end_hold(query.volume);
         }
-        let (mut tasks, mut attention) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
-        // Snapshots share slots, so two repairs of one block number may write to the same disk
-        // offset.
+        let (mut tasks, mut handoffs) = (std::mem::take(&mut self.tasks.tasks), Vec::new());
+        // Serialize repairs of the same block number. Snapshots share slots, so they may write to
+        // the same disk offset.
         let in_flight = tasks.iter().filter(|(_, task)| task.in_flight.is_some());
         let mut repairing: Vec<_> = in_flight.filter_map(|(_, task)| task.repairs()).collect();
         tasks.retain(|number, task| {
@@ -166,7 +166,7 @@ impl SnapshotHandler<'_> {
                 return true;
             }
             let stepped =
-                task.in_flight.is_none().then(|| self.step(number, task, &mut attention, now_ms));
+                task.in_flight.is_none().then(|| self.step(number, task, &mut handoffs, now_ms));
             repairing.extend(task.repairs().filter(|_| task.in_flight.is_some()));
             let result = match stepped {
                 None | Some(Err(Stop::Waits)) => return true,
@@ -178,12 +178,12 @@ impl SnapshotHandler<'_> {
             false
         });
         self.tasks.tasks = tasks;
-        attention
+        handoffs
     }
 
     /// Whether a replica's log has the committed record that creates a snapshot. If so, this ends
     /// any hold and requests an apply pass.
-    pub(super) fn hasten(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
+    pub(super) fn expedite_snapshot(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
         let Some(volume) = self.replicas.get_mut(at) else { return false };
         let creates = |lsn: Lsn| matches!(volume.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
         let is_coming =
@@ -197,14 +197,14 @@ impl SnapshotHandler<'_> {
 
     /// Succeeds once the replica has the snapshot in its store.
     pub(super) fn listed(&mut self, volume: VolumeId, snapshot: SnapshotId) -> Result<VolIx, Stop> {
-        let at = self.replicas.may_show(self.health, volume)?;
+        let at = self.replicas.find_trusted(self.health, volume)?;
         if self.storage.store.is_listed(volume, snapshot) {
             return Ok(at);
         }
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
-        Err(if self.hasten(at, snapshot) { Stop::Waits } else { Refusal::NoSnapshot.into() })
+        Err(if self.expedite_snapshot(at, snapshot) { Stop::Waits } else { Refusal::NoSnapshot.into() })
     }
 
     /// Returns the reply, or `None` if another handler will send it.
@@ -212,7 +212,7 @@ impl SnapshotHandler<'_> {
         &mut self,
         number: usize,
         task: &mut SnapshotTask,
-        attention: &mut Vec<Attention>,
+        handoffs: &mut Vec<Handoff>,
         now_ms: u64,
     ) -> Result<Option<SnapshotReply>, Stop> {
         let request = match &mut task.work {
@@ -223,9 +223,10 @@ impl SnapshotHandler<'_> {
                 return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
             }
             SnapshotWork::HeadDigest { at, from, count } => {
-                let index = self.replicas.may_show(self.health, task.volume)?;
+                let index = self.replicas.find_trusted(self.health, task.volume)?;
                 let volume = self.replicas.get_mut(index).ok_or(Refusal::Unknown)?;
-                // The index cannot show a revert, so a pass must apply it first, despite any hold.
+                // The index does not reflect an unapplied revert. Wait until a pass has applied it,
+                // and raise any hold that would prevent that.
                 let reverts = volume.snapshot_ops.reverts_upto(*at);
                 let is_coming = volume.log.settled() >= *at && !self.health.has_failed();
                 if is_coming && (reverts || volume.log.durable() < *at) {
@@ -236,12 +237,12 @@ impl SnapshotHandler<'_> {
                     return Err(Stop::Waits);
                 }
                 let digest = DigestTask::of_head(volume, *at, *from, *count);
-                attention.push(Attention::Digest(task.tag, index, digest));
+                handoffs.push(Handoff::Digest(task.tag, index, digest));
                 return Ok(None);
             }
             SnapshotWork::Digest { snapshot, above, from, count } => {
                 let at = self.listed(task.volume, *snapshot)?;
-                attention.push(Attention::Digest(
+                handoffs.push(Handoff::Digest(
                     task.tag,
                     at,
                     DigestTask::of_snapshot(*snapshot, *above, *from, *count),
@@ -294,7 +295,7 @@ impl SnapshotHandler<'_> {
                     && let Err(NotReady::Unreadable(Unreadable::Damaged)) =
                         self.storage.store.frozen_record(*snapshot, block.slot())
                 {
-                    attention.push(Attention::Damaged(task.volume));
+                    handoffs.push(Handoff::Damaged(task.volume));
                 }
                 task.in_flight =
                     Some((*block, self.start_io(number, *snapshot, *block, Some(data))?));

@@ -1,4 +1,4 @@
-//! Recovery of a store that is newer than the start of its WAL. Between the pieces of an apply
+//! Recovery of a store that is newer than the start of its WAL. Between the batches of an apply
 //! pass, the WAL still has records that have since been truncated, deleted or applied.
 
 use super::{
@@ -24,18 +24,18 @@ fn fresh_slots(rig: &TestStore, volume: VolumeId) -> Vec<u64> {
     slots.flatten().collect()
 }
 
-/// The first piece of a pass applies a volume's fresh slot, and the second frees it because the
+/// The first batch of a pass applies a volume's fresh slot, and the second frees it because the
 /// volume is deleted. Another volume reuses the slot before the start of the WAL has moved.
 #[test]
 fn a_reused_slot_of_a_deleted_volume_survives_recovery() {
-    // With such a small cache, an apply pass needs many pieces.
+    // With such a small cache, an apply pass needs many batches.
     let options =
         DiskStoreOptions { map_cache_bytes: 4096, unapplied_bytes_max: 16 * MIB, ..options() };
     let mut rig = TestStore::with_log(3, 64 * MIB, 16, options);
     let mut gone = Writer::create(&mut rig, GONE, 1 << 20);
     let mut wide = Writer::create(&mut rig, WIDE, 1 << 20);
     let mut next = Writer::create(&mut rig, NEXT, 1 << 20);
-    // The volume frees more slots than the next piece allocates.
+    // The volume frees more slots than the next batch allocates.
     for i in 0..12 {
         gone.commit_write(&mut rig, i * 64, 64, 100);
     }
@@ -56,7 +56,7 @@ fn a_reused_slot_of_a_deleted_volume_survives_recovery() {
         assert_ne!(
             rig.disk_store.apply_pass.phase(),
             ApplyPhase::Idle,
-            "the apply pass has more pieces"
+            "the apply pass has more batches"
         );
         // Keep one write in flight, so that writes do not outpace the disk.
         if rig.disk_store.journal.fresh.is_empty() {
@@ -76,7 +76,7 @@ fn a_reused_slot_of_a_deleted_volume_survives_recovery() {
     assert_eq!(next.read(&mut rig, (written - 1) * 16, 2), [last, last + 1]);
 }
 
-/// A piece has applied records of epoch 2, but the WAL still starts before the truncated tail of
+/// A batch has applied records of epoch 2, but the WAL still starts before the truncated tail of
 /// epoch 1. The entry that truncated that tail is damaged.
 #[test]
 fn a_tail_whose_truncation_is_lost_does_not_come_back() {
@@ -104,7 +104,7 @@ fn a_tail_whose_truncation_is_lost_does_not_come_back() {
     }
     assert!(
         rig.disk_store.volumes()[0].applied_lsn < Lsn::new(30),
-        "the apply pass has more pieces"
+        "the apply pass has more batches"
     );
     rig.disk.power_cut();
     // A frame's position is at offset 32 of its header.

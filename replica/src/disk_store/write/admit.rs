@@ -39,7 +39,7 @@ impl Appender<'_> {
         new: &[Record],
     ) -> Result<(), Refusal> {
         let Some(first) = new.first() else { return Ok(()) };
-        if !new.iter().all(|record| suits(record, volume.encrypted)) {
+        if !new.iter().all(|record| matches_encryption(record, volume.encrypted)) {
             return Err(Refusal::Encryption);
         }
         if self.peers.excludes_records(at) {
@@ -161,8 +161,8 @@ pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
         }
         RecordOp::EpochStart | RecordOp::Snapshot(_) => true,
         RecordOp::Resize { blocks: new } => {
-            // Shrinking would leave data beyond the volume's end, which would reappear when it
-            // grows.
+            // Reject shrinking. It would leave data beyond the volume's end, which would reappear
+            // when it grows.
             let grows = *new >= *blocks;
             *blocks = (*blocks).max(*new);
             grows
@@ -171,7 +171,7 @@ pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
 }
 
 /// Whether a record is valid for the volume's encryption setting.
-fn suits(record: &Record, encrypted: bool) -> bool {
+fn matches_encryption(record: &Record, encrypted: bool) -> bool {
     match &record.op {
         RecordOp::Write { crcs, .. } => crcs.suit(encrypted),
         RecordOp::Discard { range } => {

@@ -33,7 +33,7 @@ impl CreditCalculator<'_> {
         // forward.
         let twice = self.journal.wal.free_reserved_bytes().saturating_sub(carry + 2 * outgoing) / 2;
         let ring = self.journal.wal.free_bytes().saturating_sub(outgoing).min(twice);
-        // Each payload block needs at most one header block.
+        // Halve the space, because each payload block may need a header block of its own.
         let mut wal_bytes = limit.min(ring) / 2;
         if unapplied == 0 {
             // If nothing is unapplied, the credits cover the largest record however small the limit
@@ -69,7 +69,7 @@ impl CreditCalculator<'_> {
 
     /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the
     /// comparison is better than stalling clients or dropping the replica from its set.
-    pub(crate) fn holds_in_the_way(&self) -> Vec<VolumeId> {
+    pub(crate) fn blocking_holds(&self) -> Vec<VolumeId> {
         // Credits are normally at most half of the limit, so a small limit needs a lower threshold.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
         let held = self.replicas.held.iter().filter_map(|at| Some((*at, self.replicas.get(*at)?)));

@@ -40,7 +40,7 @@ struct FreshWrite {
     entry: Option<EntryId>,
     /// The next write, if it was merged entirely into one of this write's operations and completes
     /// with that operation.
-    rider: Option<usize>,
+    merged_next: Option<usize>,
 }
 
 /// A queued part of a [`FreshWrite`] that covers consecutive slots.
@@ -69,7 +69,7 @@ pub(crate) struct DurableFreshWrite {
     /// The WAL entry that can now be released.
     pub(crate) entry: Option<EntryId>,
     /// The next write, if it was merged into the same disk operation.
-    pub(crate) rider: Option<usize>,
+    pub(crate) merged_next: Option<usize>,
 }
 
 impl FreshWrites {
@@ -119,7 +119,7 @@ impl FreshWrites {
         };
         self.since_cut += slots.len() as u64;
         let write =
-            self.writes.insert(FreshWrite { volume: at, lsn, ops: 0, entry: None, rider: None });
+            self.writes.insert(FreshWrite { volume: at, lsn, ops: 0, entry: None, merged_next: None });
         let mut first = 0;
         while first < slots.len() {
             let mut end = first + 1;
@@ -156,7 +156,7 @@ impl FreshWrites {
                 let Some(before) = self.writes.get_mut(last) else {
                     unreachable!("the previous write is still pending")
                 };
-                before.rider = Some(next.write);
+                before.merged_next = Some(next.write);
                 (last, bytes) = (next.write, bytes + next.data.len());
                 bufs.push(next.data);
             }
@@ -201,7 +201,7 @@ impl FreshWrites {
             *payload = None;
             *writing = None;
         }
-        Some(DurableFreshWrite { entry: state.entry, rider: state.rider })
+        Some(DurableFreshWrite { entry: state.entry, merged_next: state.merged_next })
     }
 }
 

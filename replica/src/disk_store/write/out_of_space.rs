@@ -26,10 +26,10 @@ const FREE_SPACE_MIN_BYTES: u64 = 32 << 20;
 pub(crate) struct OutOfSpace {
     held: VecDeque<(Token, UnfinishedWrite)>,
     /// The write that is being retried as a probe.
-    trying: Option<Token>,
+    probe: Option<Token>,
     tried_ms: u64,
     /// The probe succeeded, so all held writes can be retried.
-    go: bool,
+    retry_all: bool,
     /// The error and time of the most recently held write.
     why: Option<(DiskError, u64)>,
     free_space_bytes: Option<u64>,
@@ -38,7 +38,7 @@ pub(crate) struct OutOfSpace {
 impl OutOfSpace {
     /// Whether any write is waiting for free space.
     pub(crate) fn holds(&self) -> bool {
-        !self.held.is_empty() || self.trying.is_some()
+        !self.held.is_empty() || self.probe.is_some()
     }
 
     /// Returns the error of a write that is held or was held recently.
@@ -53,9 +53,9 @@ impl OutOfSpace {
         has_failed: bool,
         now_ms: u64,
     ) -> Option<Completion> {
-        let tried = self.trying.take_if(|trying| *trying == completion.token).is_some();
+        let tried = self.probe.take_if(|probe| *probe == completion.token).is_some();
         let Err(error) = &completion.result else {
-            self.go |= tried;
+            self.retry_all |= tried;
             return Some(completion);
         };
         // A WAL migration is abandoned instead of retried, so that it does not keep the disk full.
@@ -75,14 +75,14 @@ impl OutOfSpace {
 
     /// Submits held writes again, when it is time to.
     pub(crate) fn flush(&mut self, queue: &mut IoQueue, now_ms: u64) {
-        let due = self.trying.is_none() && now_ms.saturating_sub(self.tried_ms) >= RETRY_MS;
-        let count = match std::mem::take(&mut self.go) {
+        let due = self.probe.is_none() && now_ms.saturating_sub(self.tried_ms) >= RETRY_MS;
+        let count = match std::mem::take(&mut self.retry_all) {
             true => self.held.len(),
             false => usize::from(due),
         };
         for (token, UnfinishedWrite { file, offset, bufs, durable }) in self.held.drain(..count) {
-            if due && self.trying.is_none() {
-                self.trying = Some(token);
+            if due && self.probe.is_none() {
+                self.probe = Some(token);
                 self.tried_ms = now_ms;
             }
             queue.push(token, Op::Write { file, offset, bufs, durable });

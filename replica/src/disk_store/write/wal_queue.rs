@@ -74,7 +74,7 @@ pub(crate) struct WalQueue {
 
 impl WalQueue {
     /// Creates the state for a recovered WAL with `entries` entries, the last of which is `last`.
-    pub(crate) fn behind(last: EntryId, entries: u64) -> Self {
+    pub(crate) fn after_recovery(last: EntryId, entries: u64) -> Self {
         Self { framed_upto: last, entries_since_cut: entries, ..Self::default() }
     }
 
@@ -116,7 +116,7 @@ impl WalQueue {
 
     /// Returns how many of `entries_since_cut` would be below a cut made now.
     pub(crate) fn entries_below_cut(&self) -> u64 {
-        // Entries that are not in a frame yet will be above the cut.
+        // Exclude the entries that are not in a frame yet, because they will be above the cut.
         let above = self.pending.iter().rev().take_while(|(entry, _)| *entry > self.framed_upto);
         let counts = |pending: &PendingWalEntry| {
             matches!(pending, PendingWalEntry::Record { .. } | PendingWalEntry::Control(_))
@@ -283,8 +283,9 @@ impl WalSubmitter<'_> {
         let (settled, replica) = (volume.log.settled(), volume.replica);
         let Some(record) = volume.log.record_mut(lsn) else { return Ok(None) };
         let carry = carry_charge(record);
-        // An epoch-start record settles all earlier records, and nothing else can. After crashes
-        // during carry-forward, the ring stays full until that record is logged.
+        // An epoch-start record may use the ring's reserve, because only it can settle all earlier
+        // records. After crashes during carry-forward, the ring stays full until that record is
+        // logged.
         let settles = matches!(record.op, LogOp::EpochStart);
         // Unsettled records must fit in the ring a second time. Otherwise they could not be carried
         // forward, and the ring would stay full.

@@ -124,7 +124,7 @@ impl Pair {
         outputs
     }
 
-    fn is_level(&mut self) {
+    fn expect_caught_up(&mut self) {
         let all = range(0, BLOCKS);
         assert_eq!(self.source.contents(all), self.sink.contents(all));
         assert!(self.sink.server.pulls().is_empty());
@@ -148,7 +148,7 @@ fn records_are_fetched_as_long_as_the_source_has_them() {
     assert_eq!(caught_up(&pair.run(quiet)), 40);
     let report = pair.sink.disk_store.volume_report(VOLUME).unwrap();
     assert_eq!((report.last_lsn.get(), report.fetched_lsn), (40, Lsn::ZERO));
-    pair.is_level();
+    pair.expect_caught_up();
     // A second catch-up has nothing to fetch.
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 40);
@@ -184,7 +184,7 @@ fn slots_are_fetched_where_the_log_does_not_reach_back() {
     pair.write(vec![RecordOp::Discard { range: range(70, 32) }, write(71, 1, 200)]);
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 52);
-    pair.is_level();
+    pair.expect_caught_up();
     // The engine's stream continues directly after the fetched records.
     let mut engine = Engine { conn: 1, session: 1, ..pair.ahead };
     engine.commit(&mut pair.sink, vec![write(5, 1, 99)]);
@@ -203,7 +203,7 @@ fn sources_are_tried_in_order_and_then_again() {
     pair.catch_up(&[lost, gone, COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 1);
     assert_eq!(pair.tried, [lost, gone, COMPLETE]);
-    pair.is_level();
+    pair.expect_caught_up();
     pair.tried.clear();
     pair.write(vec![write(1, 1, 1)]);
     pair.catch_up(&[lost, gone]);
@@ -292,7 +292,7 @@ fn a_catch_up_ignores_disk_store_replies_to_its_predecessor() {
     // Replace the catch-up while its disk store call is outstanding.
     pair.catch_up(&[COMPLETE]);
     assert_eq!(caught_up(&pair.run(quiet)), 50);
-    pair.is_level();
+    pair.expect_caught_up();
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn the_local_engine_can_order_a_catch_up() {
         [ServerOutput::CaughtUp { volume: VOLUME, session: s, result: Ok(last), .. }]
             if *s == session && last.get() == 2
     );
-    pair.is_level();
+    pair.expect_caught_up();
 }
 
 #[test]
@@ -348,13 +348,13 @@ fn a_catch_up_retries_after_its_source_fails_during_a_pass() {
         // The sink notices only through its request timeout.
         let mut all = outputs;
         if all.is_empty() {
-            pair.sink.tick(crate::catchup::QUESTION_MS);
+            pair.sink.tick(crate::catchup::REQUEST_TIMEOUT_MS);
             all = pair.run(quiet);
         }
         assert_eq!(caught_up(&all), 50, "after {questions} requests");
         pair.source.connect(5000 + questions, A);
     }
-    pair.is_level();
+    pair.expect_caught_up();
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn later_passes_copy_only_the_changed_blocks_unless_the_sink_is_of_an_earlier_re
             pair.scatter(1 + pass);
             let bytes = pair.pass(quiet).last().unwrap().bytes;
             assert_eq!(bytes / BLOCK_BYTES as u64, SLOTS * (SLOT + u64::from(pass) * blocks));
-            pair.is_level();
+            pair.expect_caught_up();
         }
     }
 }
@@ -64,7 +64,7 @@ fn a_catch_up_returns_to_the_engine_although_the_source_always_has_more() {
         source.settle();
     });
     pair.pass(quiet);
-    pair.is_level();
+    pair.expect_caught_up();
 }
 
 #[test]
