@@ -31,7 +31,7 @@ fn damage(rig: &mut TestStore, file: &str, value: u64) -> usize {
     })
 }
 
-fn is_corrupt<T: std::fmt::Debug>(result: &Result<T, ReadError>, block: u64) {
+fn expect_corrupt<T: std::fmt::Debug>(result: &Result<T, ReadError>, block: u64) {
     assert!(matches!(result, Err(ReadError::Corrupt { block: b }) if *b == block), "{result:?}");
 }
 
@@ -79,15 +79,15 @@ fn a_digest_finds_one_flipped_bit_in_the_data_file_and_in_the_log() {
     let at = Lsn::new(writer.commit);
     assert_eq!(rig.digest(at, 0, 100).unwrap().len(), 4);
     assert_eq!(damage(&mut rig, "wal", 701), 1);
-    is_corrupt(&rig.digest(at, 0, 100), 41);
+    expect_corrupt(&rig.digest(at, 0, 100), 41);
     assert_eq!(writer.read(&mut rig, 41, 1), [701]);
     assert_eq!(rig.digest(at, 0, 2).unwrap().len(), 1, "other slots are unaffected");
     assert_eq!(damage(&mut rig, "data", 502), 1);
-    is_corrupt(&rig.digest(at, 60, 5), 16 * 60 + 2);
+    expect_corrupt(&rig.digest(at, 60, 5), 16 * 60 + 2);
     assert_eq!(damage(&mut rig, "data", 903), 1);
-    is_corrupt(&rig.digest(at, 70, 1), 16 * 70 + 3);
+    expect_corrupt(&rig.digest(at, 70, 1), 16 * 70 + 3);
     assert_eq!(damage(&mut rig, "data", 101), 1);
-    is_corrupt(&rig.digest(at, 0, 1), 11);
+    expect_corrupt(&rig.digest(at, 0, 1), 11);
 }
 
 #[test]
@@ -104,12 +104,12 @@ fn a_source_never_serves_corrupt_blocks() {
     let RecordOp::Write { data: found, .. } = &records[1].op else { panic!("{records:?}") };
     assert_eq!(super::rig::values(std::slice::from_ref(found)), (900..948).collect::<Vec<_>>());
     assert_eq!(damage(&mut rig, "data", 947), 1);
-    is_corrupt(&rig.records(first).map(drop), 16 * 72 + 15);
-    is_corrupt(&rig.records(first.next()).map(drop), 16 * 72 + 15);
+    expect_corrupt(&rig.records(first).map(drop), 16 * 72 + 15);
+    expect_corrupt(&rig.records(first.next()).map(drop), 16 * 72 + 15);
     assert_eq!(damage(&mut rig, "wal", 702), 1);
-    is_corrupt(&rig.records(first).map(drop), 42);
+    expect_corrupt(&rig.records(first).map(drop), 42);
     assert_eq!(damage(&mut rig, "data", 100), 1);
-    is_corrupt(&rig.slots(SlotNo::new(0), Lsn::ZERO).map(drop), 10);
+    expect_corrupt(&rig.slots(SlotNo::new(0), Lsn::ZERO).map(drop), 10);
 }
 
 /// An apply pass overwrites blocks in place while a source is about to read them.

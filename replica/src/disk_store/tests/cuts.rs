@@ -29,7 +29,7 @@ fn written(seed: u64) -> TestStore {
 }
 
 /// Opens the replica as a source, and returns its applied LSN and the values of all its blocks.
-fn shown(rig: &mut TestStore) -> (Lsn, Vec<u64>) {
+fn read_as_source(rig: &mut TestStore) -> (Lsn, Vec<u64>) {
     let settled = rig.disk_store.volumes()[0].commit_lsn;
     let opened = rig.open_source(Lsn::ZERO, settled).unwrap();
     let (mut next, mut blocks) = (Some(SlotNo::new(0)), Vec::new());
@@ -48,7 +48,7 @@ fn shown(rig: &mut TestStore) -> (Lsn, Vec<u64>) {
 
 #[test]
 fn every_slot_can_be_served_after_power_loss_during_an_apply_pass() {
-    let (mut before, mut in_it) = (0, 0);
+    let (mut before, mut mid_pass) = (0, 0);
     for turns in 0.. {
         let mut rig = written(turns);
         rig.disk_store.drain();
@@ -56,9 +56,9 @@ fn every_slot_can_be_served_after_power_loss_during_an_apply_pass() {
         if rig.disk_store.is_drained() {
             break;
         }
-        in_it += u64::from(rig.disk_store.apply_pass.phase() == ApplyPhase::Applying);
+        mid_pass += u64::from(rig.disk_store.apply_pass.phase() == ApplyPhase::Applying);
         rig.crash();
-        let (applied, blocks) = shown(&mut rig);
+        let (applied, blocks) = read_as_source(&mut rig);
         let old = blocks.iter().filter(|value| **value < 2000).count() as u64;
         assert_eq!(blocks.len() as u64, BLOCKS, "cut in turn {turns}");
         assert_eq!(
@@ -68,7 +68,7 @@ fn every_slot_can_be_served_after_power_loss_during_an_apply_pass() {
         );
         before += u64::from(old > 0);
     }
-    assert!(before > 0 && in_it > 0, "{before} cuts before the note, {in_it} while applying");
+    assert!(before > 0 && mid_pass > 0, "{before} cuts before the note, {mid_pass} while applying");
 }
 
 /// Only the pass that applies a volume's last records needs a commit note for them. The note itself

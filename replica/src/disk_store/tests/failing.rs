@@ -57,7 +57,8 @@ fn queued_entries_are_not_logged_after_a_data_write_fails() {
     assert_eq!(rig.disk_store.journal.wal.cut().position, head, "nothing is logged any more");
 }
 
-/// The failed write's flush may have lost applied data, and a second sync would not report that.
+/// The checkpoint must stop, because the failed write's flush may have lost applied data, and a
+/// second sync would not report that.
 #[test]
 fn a_disk_failure_stops_the_running_checkpoint() {
     let (mut rig, mut writer) = start();

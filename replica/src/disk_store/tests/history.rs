@@ -25,7 +25,7 @@ fn begin(rig: &mut TestStore, epoch: u64, history: HistoryId) -> Result<(), Stri
 }
 
 /// Checks that an engine of the new history finds all of the replica's records.
-fn goes_on(rig: &mut TestStore, epoch: u64) {
+fn expect_all_records(rig: &mut TestStore, epoch: u64) {
     rig.history = NEXT;
     let mut writer = Writer::attach(rig, VOLUME, epoch);
     assert_eq!((writer.last, writer.last_epoch), (3, 1));
@@ -45,7 +45,7 @@ fn a_new_history_rejects_the_old_engine_and_keeps_all_records() {
     assert!(rig.read(VOLUME, 1, 2, super::rig::range(1, 1)).is_err());
     // An engine of the old history is rejected however high its epoch is.
     assert_eq!(rig.fence(VOLUME, 9), Err(Refusal::History { held: NEXT }));
-    goes_on(&mut rig, 4);
+    expect_all_records(&mut rig, 4);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_new_history_below_the_promised_epoch_is_rejected() {
     begin(&mut rig, 5, NEXT).unwrap();
     // The call is idempotent, so it can be retried after a lost reply.
     begin(&mut rig, 5, NEXT).unwrap();
-    goes_on(&mut rig, 5);
+    expect_all_records(&mut rig, 5);
 }
 
 /// Once acknowledged, the new history survives a power loss at any moment, including after a
@@ -88,7 +88,7 @@ fn an_acknowledged_history_survives_power_loss() {
         cut += u64::from(!begun);
         kept += u64::from(answered);
         if begun {
-            goes_on(&mut rig, 3);
+            expect_all_records(&mut rig, 3);
             rig.drain();
             rig.crash();
             assert_eq!(

@@ -19,12 +19,12 @@ fn started(seed: u64) -> (TestStore, Writer) {
     (rig, writer)
 }
 
-fn ask(rig: &mut TestStore) {
+fn request_move(rig: &mut TestStore) {
     rig.disk_store.shape_log(&mut rig.disk, &WANTED).unwrap();
 }
 
 /// Runs turns and advances the clock until the WAL has moved. Returns `false` on a timeout.
-fn moves(rig: &mut TestStore, now_ms: &mut u64, mut between: impl FnMut(&mut TestStore)) -> bool {
+fn await_move(rig: &mut TestStore, now_ms: &mut u64, mut between: impl FnMut(&mut TestStore)) -> bool {
     for _ in 0..6000 {
         *now_ms += 10;
         rig.disk_store.tick(*now_ms);
@@ -40,10 +40,10 @@ fn moves(rig: &mut TestStore, now_ms: &mut u64, mut between: impl FnMut(&mut Tes
 #[test]
 fn the_wal_moves_during_writes_without_losing_data() {
     let (mut rig, mut writer) = started(1);
-    ask(&mut rig);
+    request_move(&mut rig);
     assert_eq!(rig.disk_store.new_log_progress().map(|(done, _)| done), Some(0));
     let (mut now_ms, mut n) = (0, 0);
-    let moved = moves(&mut rig, &mut now_ms, |rig| {
+    let moved = await_move(&mut rig, &mut now_ms, |rig| {
         n += 1;
         writer.commit_write(rig, n % 512, 1, n);
     });
@@ -64,21 +64,21 @@ fn an_uncommitted_record_postpones_the_wal_move() {
     let (mut rig, mut writer) = started(2);
     let last = writer.write(&mut rig, 3, 1, 33);
     rig.acked(VOLUME, last);
-    ask(&mut rig);
+    request_move(&mut rig);
     let mut now_ms = 0;
     assert!(
-        !moves(&mut rig, &mut now_ms, |_| {}),
+        !await_move(&mut rig, &mut now_ms, |_| {}),
         "the uncommitted record exists only in the old ring"
     );
     writer.commit_write(&mut rig, 4, 1, 44);
-    assert!(moves(&mut rig, &mut now_ms, |_| {}));
+    assert!(await_move(&mut rig, &mut now_ms, |_| {}));
     assert_eq!(writer.read(&mut rig, 3, 2), [33, 44]);
 }
 
 #[test]
 fn a_wal_move_without_free_space_is_abandoned_and_writes_continue() {
     let (mut rig, mut writer) = started(3);
-    ask(&mut rig);
+    request_move(&mut rig);
     let mut now_ms = 0;
     let mut turn_until = |rig: &mut TestStore, end: fn((u64, u64)) -> bool| {
         for _ in 0..6000 {
@@ -114,7 +114,7 @@ fn power_loss_at_any_point_of_the_move_loses_nothing() {
             }
         }
         writer.commit_all(&mut rig);
-        ask(&mut rig);
+        request_move(&mut rig);
         // Each seed crashes later in the sequence of initial delay, zeroing and switch of rings.
         for turn in 1..=40 + 2 * seed {
             rig.disk_store.tick(turn * 100);
@@ -170,7 +170,7 @@ fn the_wal_moves_to_a_dedicated_disk_and_back() {
 #[test]
 fn a_busy_disk_prepares_the_new_ring_as_fast_as_clients_fill_the_log() {
     let (mut rig, mut writer) = started(9);
-    ask(&mut rig);
+    request_move(&mut rig);
     rig.disk_store.tick(0);
     rig.settle();
     rig.disk_store.clock.note_activity();

@@ -325,7 +325,7 @@ impl Test {
     }
 
     /// Starts a random control operation for the crash to interrupt.
-    fn begin_something(&mut self) {
+    fn start_control_op(&mut self) {
         let at = self.some_volume();
         let tag = self.rig.tag();
         let volume = &mut self.volumes[at];
@@ -361,7 +361,7 @@ impl Test {
     }
 
     fn crash(&mut self) {
-        self.begin_something();
+        self.start_control_op();
         match self.rng.below(3) {
             0 => {
                 self.rig.disk.kill();
@@ -445,9 +445,9 @@ impl Test {
     }
 }
 
-fn run(seed: u64, lives: u64, steps: u64) -> Sums {
+fn run(seed: u64, crashes: u64, steps: u64) -> Coverage {
     let mut test = Test::new(seed);
-    for _ in 0..lives {
+    for _ in 0..crashes {
         for _ in 0..steps / 2 + test.rng.below(steps) {
             test.step();
         }
@@ -484,12 +484,12 @@ fn run(seed: u64, lives: u64, steps: u64) -> Sums {
         let after = test.rig.disk_store.storage.store.free_slots();
         assert!(after <= free + 1, "{free} slots were free, {after} after a restart");
     }
-    Sums { checked: test.checked, grants: test.grants, refusals: test.refusals }
+    Coverage { checked: test.checked, grants: test.grants, refusals: test.refusals }
 }
 
 /// Counters that show what a run has covered.
 #[derive(Debug, Default)]
-struct Sums {
+struct Coverage {
     checked: u64,
     grants: u64,
     refusals: u64,
@@ -515,7 +515,7 @@ fn a_disk_store_matches_the_model() {
         let (first, last) = range.split_once("..").unwrap();
         first.parse().unwrap()..last.parse().unwrap()
     });
-    let mut sums = Sums::default();
+    let mut sums = Coverage::default();
     for seed in seeds {
         eprintln!("seed {seed}");
         let one = run(seed, 4, 400);

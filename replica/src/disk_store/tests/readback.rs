@@ -37,7 +37,7 @@ fn read_all(rig: &mut TestStore, writer: &Writer) -> Vec<u64> {
 
 #[test]
 fn reads_and_power_cuts_in_the_middle_of_a_pass_see_the_newest_blocks() {
-    let mut in_it = 0;
+    let mut mid_pass = 0;
     for turns in 0.. {
         let (mut rig, writer, values) = scattered(turns);
         rig.disk_store.drain();
@@ -45,7 +45,7 @@ fn reads_and_power_cuts_in_the_middle_of_a_pass_see_the_newest_blocks() {
         if rig.disk_store.is_drained() {
             break;
         }
-        in_it += u64::from(!rig.disk_store.apply_pass.readback.is_empty());
+        mid_pass += u64::from(!rig.disk_store.apply_pass.readback.is_empty());
         if turns % 2 == 0 {
             assert_eq!(read_all(&mut rig, &writer), values, "read in turn {turns}");
         }
@@ -54,7 +54,7 @@ fn reads_and_power_cuts_in_the_middle_of_a_pass_see_the_newest_blocks() {
         rig.drain();
         assert_eq!(read_all(&mut rig, &writer), values, "cut in turn {turns}");
     }
-    assert!(in_it > 2, "{in_it} power cuts happened during the read-back");
+    assert!(mid_pass > 2, "{mid_pass} power cuts happened during the read-back");
 }
 
 #[test]

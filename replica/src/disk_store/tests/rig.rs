@@ -352,7 +352,8 @@ impl TestStore {
         let replicas = &self.disk_store.replicas;
         let covered = |id: VolumeId, block: BlockNo| {
             let Some(volume) = replicas.number(id).and_then(|at| replicas.get(at)) else {
-                // The replica is being removed, and may have been deleted during an apply pass.
+                // Skip a replica that is being removed. It may have been deleted during an apply
+                // pass.
                 return true;
             };
             // An apply pass applies only the records that the WAL marks as committed.

@@ -13,7 +13,7 @@ fn start() -> (TestStore, Writer) {
     (rig, writer)
 }
 
-fn later(rig: &mut TestStore, now_ms: &mut u64) {
+fn advance_clock(rig: &mut TestStore, now_ms: &mut u64) {
     *now_ms += 600;
     rig.disk_store.tick(*now_ms);
     rig.settle();
@@ -27,7 +27,7 @@ fn wal_writes_wait_for_free_space_and_then_become_durable() {
     let before = rig.acked_lsn(VOLUME);
     for i in 0..10 {
         writer.write(&mut rig, 100 + i, 1, 500 + i);
-        later(&mut rig, &mut now_ms);
+        advance_clock(&mut rig, &mut now_ms);
     }
     assert!(rig.disk_store.failure().is_none(), "{:?}", rig.disk_store.failure());
     assert!(rig.disk_store.lacks_space().is_some());
@@ -37,12 +37,12 @@ fn wal_writes_wait_for_free_space_and_then_become_durable() {
     assert_eq!(rig.disk_store.credits().slots, 0);
     assert!(!rig.reserve(VOLUME, range(0, 1)).1);
     rig.disk.lacks_space = false;
-    later(&mut rig, &mut now_ms);
+    advance_clock(&mut rig, &mut now_ms);
     rig.acked(VOLUME, writer.last);
     assert!(rig.disk_store.credits().slots > 0);
     assert!(rig.reserve(VOLUME, range(0, 1)).1);
     now_ms += 10_000;
-    later(&mut rig, &mut now_ms);
+    advance_clock(&mut rig, &mut now_ms);
     assert!(rig.disk_store.lacks_space().is_none());
     writer.commit_all(&mut rig);
     rig.crash();
@@ -64,7 +64,7 @@ fn apply_passes_and_checkpoints_resume_when_space_returns() {
         rig.turns(round);
         rig.disk.lacks_space = true;
         rig.settle();
-        later(&mut rig, &mut now_ms);
+        advance_clock(&mut rig, &mut now_ms);
         if round % 3 == 0 {
             rig.disk.lacks_space = false;
             rig.crash();
@@ -73,7 +73,7 @@ fn apply_passes_and_checkpoints_resume_when_space_returns() {
             writer.commit_all(&mut rig);
         }
         rig.disk.lacks_space = false;
-        later(&mut rig, &mut now_ms);
+        advance_clock(&mut rig, &mut now_ms);
         rig.drain();
         assert!(rig.disk_store.failure().is_none(), "{:?}", rig.disk_store.failure());
         assert_eq!(writer.read(&mut rig, 16 * (round % 7), 1), [1000 * round]);
@@ -92,7 +92,7 @@ fn held_writes_end_when_the_disk_fails() {
     rig.disk.lacks_space = false;
     rig.disk.fail = Some(Fail::WriteTo("wal"));
     let mut now_ms = 1000;
-    later(&mut rig, &mut now_ms);
+    advance_clock(&mut rig, &mut now_ms);
     assert!(rig.disk_store.failure().is_some());
     rig.settle();
     assert!(!rig.disk_store.health.full.holds());

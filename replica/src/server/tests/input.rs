@@ -21,7 +21,7 @@ fn append() -> Append {
 }
 
 /// Returns messages that are invalid for a replica that promised epoch 5 on session 1.
-fn nonsense() -> Vec<ToReplica> {
+fn invalid_messages() -> Vec<ToReplica> {
     let (tag, epoch, at) = (StreamTag(1), Epoch::new(5), Lsn::ZERO);
     let huge = BlockRange::new(BlockNo::new(u64::MAX - 3), u64::MAX - 3);
     let other = VolumeId::from_u128(2);
@@ -53,7 +53,7 @@ fn nonsense() -> Vec<ToReplica> {
 
 #[test]
 fn an_invalid_message_closes_the_stream() {
-    for (number, message) in nonsense().into_iter().enumerate() {
+    for (number, message) in invalid_messages().into_iter().enumerate() {
         let (mut rig, _) = TestNode::attached();
         let shown = format!("{number}: {message:?}");
         rig.send(1, message);

@@ -65,25 +65,25 @@ impl Pair {
     }
 
     /// Relays messages between sink and source until the sink is idle, and returns its other
-    /// outputs. `meddle` runs before each request reaches the source.
-    fn run(&mut self, mut meddle: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<ServerOutput> {
+    /// outputs. `on_request` runs before each request reaches the source.
+    fn run(&mut self, mut on_request: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<ServerOutput> {
         let mut outputs = Vec::new();
         for _ in 0..1000 {
             let out = self.sink.replies();
             if out.is_empty() {
                 return outputs;
             }
-            outputs.extend(self.carry(out, &mut meddle));
+            outputs.extend(self.relay(out, &mut on_request));
         }
         panic!("the exchange never ends; {outputs:?}");
     }
 
     /// Delivers the sink's requests in `out` to the source and the replies to the sink. Returns the
     /// remaining outputs.
-    fn carry(
+    fn relay(
         &mut self,
         out: Vec<ServerOutput>,
-        meddle: &mut impl FnMut(&mut TestNode, &mut Engine),
+        on_request: &mut impl FnMut(&mut TestNode, &mut Engine),
     ) -> Vec<ServerOutput> {
         let mut outputs = Vec::new();
         for out in out {
@@ -104,12 +104,12 @@ impl Pair {
                     }
                 }
                 ServerOutput::Ask(pull, question) => {
-                    meddle(source, &mut self.ahead);
+                    on_request(source, &mut self.ahead);
                     let (conn, now_ms) = (ConnId(1000 + pull.0), source.now_ms);
                     source.server.question(conn, question, &mut source.disk_store, now_ms);
                 }
                 Hangup(pull) => source.close(1000 + pull.0),
-                // An acknowledgement only repeats the result of the catch-up.
+                // Drop acknowledgements, which only repeat the result of the catch-up.
                 Send(_, FromReplica::Ack(_)) => {}
                 out => outputs.push(out),
             }
@@ -167,7 +167,7 @@ fn an_engine_gets_new_credits_after_a_catch_up() {
         if out.is_empty() {
             break;
         }
-        outputs.extend(pair.carry(out, &mut quiet));
+        outputs.extend(pair.relay(out, &mut quiet));
     }
     let [.., Send(_, level), Send(_, credits)] = outputs.as_slice() else { panic!("{outputs:?}") };
     assert_matches!(level, CaughtUp(_, Ok(last)) if last.get() == 40);

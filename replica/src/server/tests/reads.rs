@@ -75,7 +75,8 @@ fn requests_beyond_the_log_or_the_volume_are_rejected() {
     assert_matches!(rig.replies().as_slice(), [Send(_, ReadDone { result: Ok(_), .. })]);
 }
 
-/// The records that a catch-up appends bypass the stream.
+/// The records that a catch-up appends bypass the stream, so the stream must ask the disk store for
+/// the current size.
 #[test]
 fn a_stream_sees_a_resize_that_a_catch_up_fetched() {
     let (mut rig, mut engine) = TestNode::attached();
@@ -102,8 +103,8 @@ fn reads_beyond_the_byte_limit_are_queued_and_complete() {
     let reads = 3 * fit + 1;
     for tag in 0..reads {
         rig.send(1, read(tag, 0, range(0, blocks)));
-        let in_hand = rig.server.stream(ConnId(1)).unwrap().read_bytes;
-        assert_eq!(in_hand, each * (tag + 1).min(fit), "the remaining reads are queued");
+        let in_flight = rig.server.stream(ConnId(1)).unwrap().read_bytes;
+        assert_eq!(in_flight, each * (tag + 1).min(fit), "the remaining reads are queued");
     }
     let outputs = rig.replies();
     assert_eq!(outputs.len() as u64, reads);

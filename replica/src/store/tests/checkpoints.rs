@@ -86,7 +86,7 @@ fn cut_everywhere(prepare: impl Fn(&mut ModelledStore), change: impl Fn(&mut Mod
     prepare(&mut rig);
     rig.idle();
     let (base, old) = (rig.disk.fork(0), rig.model.clone());
-    let (mut news, mut olds) = (0, 0);
+    let (mut saw_new, mut saw_old) = (0, 0);
     for cut in 0.. {
         for seed in 0..4 {
             let mut rig = ModelledStore::open(base.fork(seed * 1000 + cut));
@@ -108,9 +108,9 @@ fn cut_everywhere(prepare: impl Fn(&mut ModelledStore), change: impl Fn(&mut Mod
                 assert!(found == new, "cut {cut}: a finished checkpoint was lost");
             }
             if found == new {
-                news += 1
+                saw_new += 1
             } else {
-                olds += 1
+                saw_old += 1
             }
             // The recovered store accepts further changes and checkpoints.
             after.model = found;
@@ -119,7 +119,7 @@ fn cut_everywhere(prepare: impl Fn(&mut ModelledStore), change: impl Fn(&mut Mod
             after.fsck();
             assert_eq!(after.contents(), after.model);
             if done && seed == 3 {
-                assert!(news > 0 && olds > 0, "the test must see both the old and the new state");
+                assert!(saw_new > 0 && saw_old > 0, "the test must see both the old and the new state");
                 return;
             }
         }

@@ -31,18 +31,18 @@ fn a_flipped_bit_in_any_page_is_found() {
     let mut rng = Rng(5);
     for (level, offset, map) in pages {
         for _ in 0..20 {
-            let mut hurt = disk.fork(0);
-            hurt.flip("data", offset + rng.below(PAGE_BYTES as u64), rng.below(8) as u32);
-            let report = fsck(&mut hurt, &FsckOptions::default()).unwrap();
+            let mut damaged = disk.fork(0);
+            damaged.flip("data", offset + rng.below(PAGE_BYTES as u64), rng.below(8) as u32);
+            let report = fsck(&mut damaged, &FsckOptions::default()).unwrap();
             assert!(!report.faults.is_empty(), "level {level} at {offset}");
-            let opened = SlotStore::open(&mut hurt, BufPool::new(0), CACHE_BYTES);
+            let opened = SlotStore::open(&mut damaged, BufPool::new(0), CACHE_BYTES);
             if !map || level > 0 {
                 assert!(matches!(opened, Err(StoreError::Damaged(_))));
                 continue;
             }
             // A corrupt leaf is detected when it is loaded, and only the slots that it maps are
             // lost.
-            let mut rig = ModelledStore::open(hurt);
+            let mut rig = ModelledStore::open(damaged);
             let misses =
                 (0..20).filter(|leaf| rig.lookup(volume, leaf * 46) == MapLookup::Miss).count();
             assert_eq!(misses, 1);

@@ -15,8 +15,8 @@ const SIZE: u64 = 64 << 20;
 const DEVICE: FileId = FileId(0);
 
 fn format(disk: &mut TestDisk, overwrite: &[Fingerprint]) -> Result<DiskId, StoreError> {
-    let leave = WipeConsent { device: DeviceInstance::default(), given: overwrite.to_vec() };
-    SlotStore::format(disk, &options(), &leave)
+    let consent = WipeConsent { device: DeviceInstance::default(), given: overwrite.to_vec() };
+    SlotStore::format(disk, &options(), &consent)
 }
 
 fn open(disk: &mut TestDisk) -> Result<SlotStore, StoreError> {
@@ -84,10 +84,10 @@ fn power_loss_during_an_overwrite_leaves_a_device_rejected_or_formatted() {
     let (mut refused, mut marked, mut formatted) = (0, 0, 0);
     for cut in 0.. {
         let mut disk = used();
-        let (_, leave) = refusal(&mut disk);
+        let (_, consent) = refusal(&mut disk);
         disk.rng.0 = cut;
         disk.cut_after(cut);
-        let done = format(&mut disk, &[leave]).is_ok();
+        let done = format(&mut disk, &[consent]).is_ok();
         disk.power_cut();
         match open(&mut disk) {
             Ok(_) => formatted += 1,
@@ -99,8 +99,8 @@ fn power_loss_during_an_overwrite_leaves_a_device_rejected_or_formatted() {
                     false => refused += 1,
                 }
                 // The original fingerprint still permits the overwrite.
-                assert_eq!(now, leave, "{held}");
-                format(&mut disk, &[leave]).unwrap();
+                assert_eq!(now, consent, "{held}");
+                format(&mut disk, &[consent]).unwrap();
             }
             Err(other) => panic!("cut {cut}: {other}"),
         }
@@ -109,7 +109,7 @@ fn power_loss_during_an_overwrite_leaves_a_device_rejected_or_formatted() {
         let mut copy = [0; 4096];
         disk.look(DEVICE, 64 << 20, &mut copy);
         assert_eq!(copy, [0; 4096], "a copy of the old signature remains");
-        assert!(matches!(format(&mut disk, &[leave]), Err(StoreError::AlreadyFormatted)));
+        assert!(matches!(format(&mut disk, &[consent]), Err(StoreError::AlreadyFormatted)));
         if done {
             break;
         }
@@ -123,27 +123,27 @@ fn an_overwrite_of_a_holdfast_disk_can_be_repeated_after_power_loss() {
     rig.write(volume, 3, 0xffff).unwrap();
     rig.checkpoint();
     let old = rig.store.disk_id();
-    let leave = Fingerprint::of_id(old.to_bytes(), DeviceInstance::default());
+    let consent = Fingerprint::of_id(old.to_bytes(), DeviceInstance::default());
     let other = Fingerprint::from_bytes([7; 16]);
     assert!(matches!(format(&mut rig.disk, &[other]), Err(StoreError::AlreadyFormatted)));
     let (mut kept, mut marked) = (0, 0);
     for cut in 0.. {
         let mut disk = rig.disk.fork(cut);
         disk.cut_after(cut);
-        let done = format(&mut disk, &[leave]).is_ok();
+        let done = format(&mut disk, &[consent]).is_ok();
         disk.power_cut();
         match open(&mut disk) {
             Ok(store) if store.disk_id() == old => {
                 assert!(!done);
                 kept += 1;
                 assert_eq!(fsck_clean(&mut disk, true).volumes.len(), 1);
-                format(&mut disk, &[leave]).unwrap();
+                format(&mut disk, &[consent]).unwrap();
             }
             Ok(_) => {}
             Err(StoreError::NotFormatted) => {
                 marked += 1;
-                assert_eq!(refusal(&mut disk).1, leave);
-                format(&mut disk, &[leave]).unwrap();
+                assert_eq!(refusal(&mut disk).1, consent);
+                format(&mut disk, &[consent]).unwrap();
             }
             Err(other) => panic!("cut {cut}: {other}"),
         }

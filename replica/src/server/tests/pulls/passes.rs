@@ -26,14 +26,14 @@ impl Pair {
     }
 
     /// Runs one catch-up, and returns the progress that it reported at each step.
-    fn pass(&mut self, mut meddle: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<CatchUpProgress> {
+    fn pass(&mut self, mut on_request: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<CatchUpProgress> {
         self.catch_up(&[COMPLETE]);
         let (mut seen, mut outputs) = (Vec::new(), Vec::new());
         while let Some(pull) = self.sink.server.pulls().first() {
             assert!(seen.len() < 50, "the catch-up does not end: {pull:?}");
             seen.push(pull.progress);
             let out = self.sink.replies();
-            outputs.extend(self.carry(out, &mut meddle));
+            outputs.extend(self.relay(out, &mut on_request));
         }
         caught_up(&outputs);
         assert!(seen.iter().all(|it| it.bytes == 0 || it.bytes < it.expected_bytes), "{seen:?}");
